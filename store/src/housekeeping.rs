@@ -41,7 +41,8 @@ pub(crate) struct Orders {
     log_between: u64,
     sweep: AtomicBool,
     checkpoint: AtomicBool,
-    logged: AtomicU64,
+    /// Bytes of log applied since the last checkpoint.
+    applied: AtomicU64,
     state_size: AtomicU64,
 }
 
@@ -54,7 +55,7 @@ impl Orders {
             log_between,
             sweep: AtomicBool::new(false),
             checkpoint: AtomicBool::new(false),
-            logged: AtomicU64::new(0),
+            applied: AtomicU64::new(0),
             state_size: AtomicU64::new(0),
         };
         (orders, Inbox(inbox))
@@ -74,10 +75,11 @@ impl Orders {
         answer
     }
 
-    /// The log has grown; checkpoints follow from that.
-    pub(crate) fn log_grew(&self, bytes: usize) {
-        let logged = self.logged.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
-        if logged >= self.log_between.max(self.state_size.load(Ordering::Relaxed)) {
+    /// An entry of that size was applied; checkpoints follow from that. After a start this counts what the
+    /// newest checkpoint lacks, too: a member that ends often would never write one otherwise.
+    pub(crate) fn applied(&self, bytes: usize) {
+        let applied = self.applied.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
+        if applied >= self.log_between.max(self.state_size.load(Ordering::Relaxed)) {
             self.checkpoint();
         }
     }
@@ -166,13 +168,13 @@ fn sweep(shared: &Shared) {
 }
 
 fn attempt(shared: &Arc<Shared>, engine: &dyn Engine) -> Option<u64> {
-    let logged = shared.housekeeping.logged.swap(0, Ordering::Relaxed);
+    let applied = shared.housekeeping.applied.swap(0, Ordering::Relaxed);
     match checkpoint(shared, engine) {
         Ok(index) => Some(index),
         Err(error) => {
             let source = std::error::Error::source(&error).map(ToString::to_string);
             error!(%error, source, "no checkpoint was written; the log goes on growing");
-            shared.housekeeping.logged.fetch_add(logged / 2, Ordering::Relaxed);
+            shared.housekeeping.applied.fetch_add(applied / 2, Ordering::Relaxed);
             if error.is_full() {
                 keep_newest(shared, engine);
             }

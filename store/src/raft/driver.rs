@@ -84,8 +84,6 @@ impl Driver {
         now: Instant,
     ) -> Self {
         let applied = shared.state.read().applied.index;
-        // Log from earlier lives counts as well: a member that ends often would never write a checkpoint.
-        shared.housekeeping.log_grew(node.log_size());
         Self {
             node,
             wal,
@@ -275,8 +273,7 @@ impl Driver {
 
     fn persist(&mut self, work: &Work) -> Result<(), WalError> {
         if let Some(frame) = &work.persist {
-            let bytes = self.wal.append(frame.index(), |buffer| frame.encode(buffer))?;
-            self.shared.housekeeping.log_grew(bytes);
+            self.wal.append(frame.index(), |buffer| frame.encode(buffer))?;
             if self.shared.disk_failure.lock().take().is_some() {
                 info!("the disk takes writes again");
             }
@@ -322,11 +319,13 @@ impl Driver {
     }
 
     fn apply_commands(&mut self, position: Position, entry: Bytes) -> Result<(), DriverError> {
+        let size = entry.len();
         let mut commands: Vec<Proposal> = commands(entry).collect::<Result<_, _>>()?;
         if planted(Mistake::AppliedOutOfOrder) && self.node.standing().role == Role::Follower {
             commands.reverse();
         }
         let outcomes = time(&METRICS.apply, || self.shared.apply(position, &commands, self.now));
+        self.shared.housekeeping.applied(size);
         for (proposal, outcome) in commands.iter().zip(outcomes) {
             if let Some(waiter) = self.waiting.remove(&proposal.id) {
                 let _ = waiter.send(Ok(outcome));

@@ -314,18 +314,13 @@ impl Node {
         self.raw.store().checkpoint_wanted.get()
     }
 
-    /// Bytes of log in memory. After a start that is all that the newest checkpoint lacks.
-    pub(crate) fn log_size(&self) -> usize {
-        self.raw.store().size
-    }
-
     /// Forgets applied entries beyond those that the settings tell to keep.
     pub(crate) fn forget(&mut self, applied: u64) {
         let Settings { mut keep, keep_for_others, .. } = self.settings;
         if self.raw.raft.prs().iter().count() == 1 {
             keep = keep.min(KEEP_ALONE);
         }
-        if self.log_size() <= keep {
+        if self.raw.store().size <= keep {
             return;
         }
         let needed = self

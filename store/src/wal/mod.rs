@@ -119,23 +119,19 @@ impl Wal {
         Ok(Self { disk, directory, current, finished, position, next: None, segment_size })
     }
 
-    /// Writes a frame, whose payload `fill` adds to a buffer, and returns its size once it is on disk.
+    /// Writes a frame, whose payload `fill` adds to a buffer, and returns once it is on disk.
     /// `position` tells [`Wal::release`] what the frame is about. After an error only the same frame may
     /// follow: it takes the place of what may have arrived.
-    pub(crate) fn append(
-        &mut self,
-        position: u64,
-        fill: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<usize, WalError> {
+    pub(crate) fn append(&mut self, position: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), WalError> {
         if self.current.end() >= self.segment_size {
             self.rotate()?;
         }
-        let size = self.current.append(position, fill)?;
+        self.current.append(position, fill)?;
         self.position = self.position.max(position);
         if self.next.is_none() && self.current.end() > self.segment_size / 2 {
             self.prepare_next();
         }
-        Ok(size)
+        Ok(())
     }
 
     /// Makes the next segment under a name that does not count yet.

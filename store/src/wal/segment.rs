@@ -67,11 +67,7 @@ impl Segment {
     }
 
     /// Writes a frame and waits until it is on disk.
-    pub(super) fn append(
-        &mut self,
-        position: u64,
-        fill: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<usize, WalError> {
+    pub(super) fn append(&mut self, position: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), WalError> {
         self.buffer.clear();
         self.buffer.resize(HEADER, 0);
         fill(&mut self.buffer);
@@ -91,12 +87,11 @@ impl Segment {
         if !planted(Mistake::SyncBelieved) {
             synced.map_err(WalError::io("sync", &self.path))?;
         }
-        let size = self.buffer.len();
-        self.end += size as u64;
+        self.end += self.buffer.len() as u64;
         if self.buffer.capacity() > BUFFER {
             self.buffer = Vec::new();
         }
-        Ok(size)
+        Ok(())
     }
 }
 
