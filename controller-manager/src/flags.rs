@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{ArgAction, Parser};
 use client::kubeconfig::KubeconfigArgs;
 use ipnet::IpNet;
+use process::flags::duration;
 use process::{OpsArgs, logging::LogArgs};
 
 use crate::controllers::loadbalancer::AddressRange;
@@ -65,23 +66,9 @@ pub(crate) struct Flags {
     pub(crate) terminated_pod_gc_threshold: usize,
 }
 
-/// A duration as Go writes it, as `1m30s`.
-fn duration(text: &str) -> Result<Duration, String> {
-    let parsed: jiff::SignedDuration =
-        text.parse().map_err(|error| format!("{error}; write it as 40s or 1m30s"))?;
-    Duration::try_from(parsed).map_err(|_| "must not be negative".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_written_as_upstream_writes_them() {
-        assert_eq!(duration("5m0s"), Ok(Duration::from_secs(300)));
-        assert_eq!(duration("40s"), Ok(Duration::from_secs(40)));
-        assert!(duration("forty").is_err() && duration("-5s").is_err());
-    }
 
     #[test]
     fn controllers_can_be_left_out() {

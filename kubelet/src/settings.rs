@@ -9,6 +9,7 @@ use clap::Parser;
 use client::kubeconfig::KubeconfigArgs;
 use k8s_openapi::api::core::v1::Taint;
 use process::OpsArgs;
+use process::flags::duration;
 use process::logging::LogArgs;
 
 use crate::node::pressure::Thresholds;
@@ -146,12 +147,6 @@ fn taint(text: &str) -> Result<Taint, String> {
     let (key, value) = key.split_once('=').unwrap_or((key, ""));
     let value = (!value.is_empty()).then(|| value.to_owned());
     Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), time_added: None })
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    let parsed: jiff::SignedDuration =
-        text.parse().map_err(|error| format!("{text:?} is no time as 10s: {error}"))?;
-    Duration::try_from(parsed).map_err(|_| format!("{text:?} is negative"))
 }
 
 #[cfg(test)]

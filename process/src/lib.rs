@@ -3,6 +3,7 @@
 //! A daemon's `main` reads: parse flags, [`logging::init`], build, spawn on a [`Drain`],
 //! [`Drain::until_signal`].
 
+pub mod flags;
 pub mod health;
 pub mod logging;
 pub mod server;
@@ -12,9 +13,11 @@ mod drain;
 mod gather;
 mod ops;
 mod panics;
+mod reloading;
 mod streams;
 
 pub use drain::Drain;
 pub use health::Health;
 pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, version};
 pub use panics::{Panicked, contain, contained};
+pub use reloading::Reloading;

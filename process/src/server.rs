@@ -28,13 +28,13 @@ use tracing::{debug, warn};
 
 use crate::gather::Gather;
 use crate::streams::Streams;
-use crate::{Drain, contained};
+use crate::{Drain, Reloading, contained};
 
 /// Connections served at once; further ones wait in the kernel's backlog.
 const CONNECTIONS: usize = 20_000;
 /// For the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Until an HTTP/1 connection has brought the headers of its next request. Clients keep connections for later, and
+/// Until a connection has brought the headers of its next request. Clients keep connections for later, and
 /// upstream waits as long for them. Whoever sends headers slowly gains nothing: idle connections take a place as well.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Silence after which the kernel asks whether the other end is still there, and seconds between its
@@ -61,7 +61,7 @@ pub struct Peer {
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Reloading<Arc<ServerConfig>>>,
     streams_together: bool,
 }
 
@@ -71,9 +71,9 @@ impl Server {
         Ok(Self { listener: TcpListener::bind(address).await?, tls: None, streams_together: false })
     }
 
-    /// Speaks TLS alone from now on.
-    pub fn with_tls(mut self, config: Arc<ServerConfig>) -> Self {
-        self.tls = Some(config);
+    /// Speaks TLS alone from now on, each connection with the configuration of its time.
+    pub fn with_tls(mut self, config: impl Into<Reloading<Arc<ServerConfig>>>) -> Self {
+        self.tls = Some(config.into());
         self
     }
 
@@ -92,7 +92,6 @@ impl Server {
     /// close, and each task ends with its connection.
     pub async fn run(self, router: Router, drain: Drain) {
         let places = Arc::new(Semaphore::new(CONNECTIONS));
-        let acceptor = self.tls.map(TlsAcceptor::from);
         loop {
             let Ok(place) = places.clone().acquire_owned().await else { return };
             let (stream, address) = tokio::select! {
@@ -111,7 +110,8 @@ impl Server {
                 true => Streams::Together(Arc::default()),
                 false => Streams::Apart(drain.clone()),
             };
-            let (acceptor, router, connection) = (acceptor.clone(), router.clone(), drain.clone());
+            let acceptor = self.tls.as_ref().map(|config| TlsAcceptor::from(config.current()));
+            let (router, connection) = (router.clone(), drain.clone());
             drain.track(async move {
                 let _place = place;
                 let _ = contained(serve_stream(stream, address, acceptor, router, streams, connection)).await;
@@ -159,7 +159,9 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let are_apart = matches!(streams, Streams::Apart(_));
+    let used = streams.clone();
     let service = TowerToHyperService::new(tower::service_fn(move |mut request: Request<Incoming>| {
+        used.note_use();
         request.extensions_mut().insert(peer.clone());
         let is_alone = are_apart || request.version() < Version::HTTP_2;
         let answer = contained(router.clone().oneshot(request.map(Body::new)));
@@ -189,12 +191,12 @@ where
     let connection = async {
         let mut connection = pin!(connection);
         tokio::select! {
-            ended = connection.as_mut() => ended,
-            () = drain.begun() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
+            ended = connection.as_mut() => return ended,
+            () = drain.begun() => {}
+            () = streams.idle(IDLE_TIMEOUT) => {}
         }
+        connection.as_mut().graceful_shutdown();
+        connection.await
     };
     if let Err(error) = streams.run(connection, stream).await {
         debug!(%error, "connection ended");
@@ -284,6 +286,30 @@ mod tests {
         drain.begin();
         running.await.unwrap();
         connection.await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_and_slow_callers_are_sent_away_but_not_those_who_wait_for_an_answer() {
+        let connect = || {
+            let (ours, theirs) = tokio::io::duplex(1 << 16);
+            let peer = Peer { address: "127.0.0.1:1".parse().unwrap(), certificates: Arc::from([]) };
+            let router = Router::new().route("/", get(|| tokio::time::sleep(IDLE_TIMEOUT * 5)));
+            let streams = Streams::Together(Arc::default());
+            (ours, tokio::spawn(serve_connection(theirs, peer, router, streams, Drain::new())))
+        };
+        for said in ["", "GET / HTTP/1.1\r\nhost: x\r\nand-so-"] {
+            let (mut stream, serving) = connect();
+            stream.write_all(said.as_bytes()).await.unwrap();
+            tokio::time::timeout(IDLE_TIMEOUT * 3, serving).await.expect(said).unwrap();
+        }
+        let (stream, serving) = connect();
+        let (mut client, connection) =
+            http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        tokio::spawn(connection);
+        for _ in 0..2 {
+            assert_eq!(get_from(&mut client, "/").await.0, StatusCode::OK);
+        }
+        tokio::time::timeout(IDLE_TIMEOUT * 3, serving).await.unwrap().unwrap();
     }
 
     #[tokio::test]

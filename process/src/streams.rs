@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use futures_buffered::FuturesUnordered;
 use futures_util::future::BoxFuture;
@@ -28,8 +29,16 @@ const ROUNDS: usize = 16;
 #[derive(Clone)]
 pub(crate) enum Streams {
     Apart(Drain),
+    Together(Arc<Together>),
+}
+
+/// The streams of one connection.
+#[derive(Default)]
+pub(crate) struct Together {
     /// Those that do not run yet.
-    Together(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>),
+    opened: Mutex<Vec<BoxFuture<'static, ()>>>,
+    /// Whether anything was asked or under way since the last look.
+    was_used: AtomicBool,
 }
 
 impl<F> Executor<F> for Streams
@@ -39,19 +48,38 @@ where
     fn execute(&self, stream: F) {
         match self {
             Self::Apart(drain) => drop(drain.track(contained(stream))),
-            Self::Together(opened) => opened.lock().push(contained(stream).map(drop).boxed()),
+            Self::Together(together) => together.opened.lock().push(contained(stream).map(drop).boxed()),
         }
     }
 }
 
 impl Streams {
+    /// A request has come.
+    pub(crate) fn note_use(&self) {
+        if let Self::Together(together) = self {
+            together.was_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Completes after a `period` in which there was no stream, if polled as part of the connection. Streams that run
+    /// apart are not known here: then it never does.
+    pub(crate) async fn idle(&self, period: Duration) {
+        let Self::Together(together) = self else { return std::future::pending().await };
+        loop {
+            tokio::time::sleep(period).await;
+            if !together.was_used.swap(false, Ordering::Relaxed) {
+                return;
+            }
+        }
+    }
+
     /// Runs a connection that writes to `socket`, until it ends.
     pub(crate) async fn run<C, S>(&self, connection: C, socket: Gather<S>) -> C::Output
     where
         C: Future,
         S: AsyncWrite + Unpin,
     {
-        let Self::Together(opened) = self else { return connection.await };
+        let Self::Together(together) = self else { return connection.await };
         let (mut connection, mut open) = (pin!(connection), FuturesUnordered::new());
         let task = Arc::new(AtomicWaker::new());
         let [for_connection, for_streams] =
@@ -64,6 +92,7 @@ impl Streams {
             // HTTP/1 writes each answer at once by itself, and may hand the socket over after it.
             let gathers = !open.is_empty();
             if gathers {
+                self.note_use();
                 socket.hold();
             }
             let mut ended = Poll::Pending;
@@ -76,7 +105,7 @@ impl Streams {
                 }
                 if itself {
                     ended = connection.as_mut().poll(&mut by_connection);
-                    for stream in opened.lock().drain(..) {
+                    for stream in together.opened.lock().drain(..) {
                         open.push(stream);
                         for_streams.set();
                     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
 use yasna::models::ObjectIdentifier;
@@ -104,6 +105,12 @@ fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
     Ok(store)
 }
 
+/// Takes the client certificates that `ca` has signed, and clients that show none.
+pub fn client_verifier(ca: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
+    builder.allow_unauthenticated().build().map_err(TlsError::ClientCa)
+}
+
 /// A server that speaks HTTP/2 and HTTP/1.1. With `client_ca`, client certificates are optional,
 /// but one that is shown must be signed by it.
 pub fn server_config(
@@ -111,19 +118,12 @@ pub fn server_config(
     key: &[u8],
     client_ca: Option<&[u8]>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
-    let provider = provider();
-    let builder = ServerConfig::builder_with_provider(provider.clone())
+    let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Refused)?;
     let builder = match client_ca {
         None => builder.with_no_client_auth(),
-        Some(pem) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(pem)?), provider)
-                .allow_unauthenticated()
-                .build()
-                .map_err(TlsError::ClientCa)?;
-            builder.with_client_cert_verifier(verifier)
-        }
+        Some(pem) => builder.with_client_cert_verifier(client_verifier(pem)?),
     };
     let mut config =
         builder.with_single_cert(certificates(cert)?, any_private_key(key)?).map_err(TlsError::Refused)?;

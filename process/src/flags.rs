@@ -1,0 +1,27 @@
+//! Values of flags, written as for upstream's programs.
+
+use std::time::Duration;
+
+/// A duration as Go writes it: `100ms`, `1h30m`, `5m0s`, `0`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let span: jiff::SignedDuration = text.parse().map_err(|_| "write it with units, as 1m30s")?;
+    span.try_into().map_err(|_| "it must not be negative".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_units() {
+        for (text, milliseconds) in [("0", 0), ("100ms", 100), ("1.5s", 1_500), ("1h0m1s", 3_601_000)] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(milliseconds)));
+        }
+        for text in ["", "5", "-1s", "soon"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+    }
+}
