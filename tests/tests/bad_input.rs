@@ -34,6 +34,14 @@ fn a_wrong_manifest_is_refused_with_its_reason() -> Result<()> {
 }
 
 #[test]
+fn a_kubelet_cannot_make_pods_to_get_at_secrets() -> Result<()> {
+    let run = "run thief --image=none --dry-run=server --as=system:node:any --as-group=system:nodes";
+    let refusal = Lab::open()?.kubectl(run).expect_err("a node may make mirror pods alone");
+    ensure!(refusal.to_string().contains("can only create mirror pods"), "{refusal}");
+    Ok(())
+}
+
+#[test]
 fn what_nobody_can_satisfy_waits_and_says_why() -> Result<()> {
     let lab = Lab::open()?;
     lab.namespace("waits")?;

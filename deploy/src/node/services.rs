@@ -120,6 +120,8 @@ fn api_server(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Serv
             ("proxy-client-cert-file", &pki("front-proxy-client.crt")),
             ("proxy-client-key-file", &pki("front-proxy-client.key")),
             ("authorization-mode", "Node,RBAC"),
+            // Without it the Node authorizer lets a kubelet make pods that need any secret.
+            ("enable-admission-plugins", "NodeRestriction"),
             ("allow-privileged", "true"),
         ],
     );
