@@ -148,6 +148,22 @@ impl Error {
         Self::UnsupportedMediaType(format!("{text}: {known}"))
     }
 
+    /// The request has had its time.
+    pub(crate) fn timed_out() -> Self {
+        let message = "request did not complete within the allotted timeout".to_owned();
+        Self::Timeout { message, retry_after: 0, causes: Vec::new() }
+    }
+
+    /// The caller may try again in a second.
+    pub(crate) fn too_many(message: String) -> Self {
+        Self::TooManyRequests { message, retry_after: 1, causes: Vec::new() }
+    }
+
+    /// Whether a write that ends so may have happened all the same.
+    pub(crate) fn is_uncertain(&self) -> bool {
+        matches!(self, Self::Timeout { .. })
+    }
+
     /// The options of a request are not valid; `kind` as `CreateOptions`.
     pub(crate) fn invalid_options(kind: &str, faults: Vec<FieldError>) -> Self {
         Self::Invalid { group: "meta.k8s.io".to_owned(), kind: kind.to_owned(), name: String::new(), faults }

@@ -1,23 +1,28 @@
 //! The Kubernetes API as gRPC: `proto/windlass.proto`. The same chain as for REST.
 
+mod receive;
+
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use api::Resource;
+use axum::Router;
+use axum::middleware::from_fn;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use http::HeaderMap;
-use pb::api_server::Api;
+use pb::api_server::{Api, ApiServer};
 use pb::watch_event::Type;
 use process::server::Peer;
 use proto::windlass as pb;
+use tonic::service::Routes;
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::admission::Warnings;
 use crate::audit::{Asked, Trail};
 use crate::auth::{Access, User, impersonate};
 use crate::error::Error;
-use crate::flow;
 use crate::handle::{self, Answer, List, StreamEvent};
 use crate::metrics::{self, End};
 use crate::query::Query;
@@ -25,13 +30,20 @@ use crate::request::{Request as Work, Verb};
 use crate::rest::{authorize, is_misplaced};
 use crate::state::State;
 use crate::storage::Seen;
+use crate::{aggregate, flow, start};
 
 /// Text in one part of a list.
 const PART_BYTES: usize = 1 << 20;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The service.
-pub(crate) struct Grpc(pub(crate) Arc<State>);
+/// The paths of the calls.
+pub(crate) fn routes(state: &Arc<State>) -> Router {
+    let (calls, state) = (Routes::new(ApiServer::new(Grpc(state.clone()))), state.clone());
+    calls
+        .into_axum_router()
+        .route_layer(from_fn(move |request, next| receive::receive(state.clone(), request, next)))
+}
+
+struct Grpc(Arc<State>);
 
 type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -42,13 +54,14 @@ impl Grpc {
         call: Request<T>,
         verb: Verb,
         parts: impl FnOnce(T) -> (Option<pb::Target>, Vec<(&'static str, String)>, String, String, Bytes),
-    ) -> Result<Answer, Status> {
+    ) -> Result<Response<Answer>, Status> {
         let started = Instant::now();
         let (metadata, extensions, message) = call.into_parts();
         let headers = metadata.into_headers();
         let (target, parameters, options, content_type, body) = parts(message);
         let target = target.unwrap_or_default();
         let query = Query::parse(&options).with(parameters);
+        let selects = target.name.is_empty() && matches!(verb, Verb::List | Verb::Watch);
         let access = Access {
             verb: verb.name().into(),
             group: target.group,
@@ -56,7 +69,7 @@ impl Grpc {
             resource: target.resource,
             subresource: target.subresource,
             namespace: target.namespace,
-            name: target.name,
+            name: if selects { query.selected_name() } else { target.name },
             fields: query.text("fieldSelector").to_owned(),
             path: String::new(),
         };
@@ -72,11 +85,7 @@ impl Grpc {
                 None => None,
             };
             authorize(state, &user, &access, &trail).await?;
-            let resource = state
-                .served
-                .find(&access.group, &access.version, &access.resource)
-                .filter(|resource| !is_misplaced(resource, &access))
-                .ok_or(Error::NoSuchPath)?;
+            let resource = locate(state, &access)?;
             let agent = headers
                 .get(http::header::USER_AGENT)
                 .and_then(|value| value.to_str().ok())
@@ -97,25 +106,27 @@ impl Grpc {
                 resource,
             };
             trail.send(&work.body, &work.content_type);
-            let late = |_| Error::Timeout {
-                message: "request did not complete within the allotted timeout".to_owned(),
-                retry_after: 0,
-                causes: Vec::new(),
-            };
-            let answer = tokio::time::timeout(TIMEOUT, handle::run(state, &work)).await.map_err(late)?;
-            work.warnings.pour_into(&notes);
-            for (key, value) in notes.take_annotations() {
-                trail.annotate(&key, value);
-            }
-            answer
+            handle::run_limited(state, &work, &notes).await
         };
         let result: Result<Answer, Error> = work.await;
+        notes.take_annotations().into_iter().for_each(|(key, value)| trail.annotate(&key, value));
         trail.finish_call(shown(&result)).await;
         let code = result.as_ref().map_or_else(Error::code, |_| 200);
         let end = End::new(code, started.elapsed(), &notes);
         metrics::request(&self.0.served, &access, verb == Verb::Watch, end);
-        result.map_err(Status::from)
+        let mut response = Response::new(result?);
+        notes.show(response.metadata_mut().as_mut());
+        Ok(response)
     }
+}
+
+fn locate(state: &State, access: &Access) -> Result<Arc<Resource>, Error> {
+    start::check_known(state, access)?;
+    if aggregate::responsible(&state.served, access).is_some() {
+        return Err(Error::BadRequest(format!("another server has {}: use the REST API", access.group)));
+    }
+    let found = state.served.find(&access.group, &access.version, &access.resource);
+    found.filter(|resource| !is_misplaced(resource, access)).ok_or(Error::NoSuchPath)
 }
 
 /// What the audit log has of the answer; lists and watches go there without their objects.
@@ -147,11 +158,35 @@ async fn caller(
     impersonate(state, user?, headers, access, trail).await
 }
 
-fn object(answer: Answer) -> Result<Response<pb::Object>, Status> {
-    match answer {
-        Answer::Object { json, .. } => Ok(Response::new(pb::Object { json })),
+fn object(response: Response<Answer>) -> Result<Response<pb::Object>, Status> {
+    match response.into_parts() {
+        (metadata, Answer::Object { json, .. }, rest) => {
+            Ok(Response::from_parts(metadata, pb::Object { json }, rest))
+        }
         _ => Err(Status::internal("this call answers one object")),
     }
+}
+
+fn objects(response: Response<Answer>) -> Result<Response<Parts<pb::ListPart>>, Status> {
+    match response.into_parts() {
+        (metadata, Answer::List(list), rest) => {
+            Ok(Response::from_parts(metadata, Box::pin(parts(list)), rest))
+        }
+        _ => Err(Status::internal("this call answers a list")),
+    }
+}
+
+/// What a list is about, and its query.
+fn selection(list: pb::ListRequest) -> (Option<pb::Target>, Vec<(&'static str, String)>) {
+    let parameters = vec![
+        ("labelSelector", list.label_selector),
+        ("fieldSelector", list.field_selector),
+        ("resourceVersion", list.resource_version),
+        ("resourceVersionMatch", list.resource_version_match),
+        ("limit", if list.limit > 0 { list.limit.to_string() } else { String::new() }),
+        ("continue", list.r#continue),
+    ];
+    (list.target, parameters)
 }
 
 /// A part of a list for each megabyte of text.
@@ -191,6 +226,7 @@ fn event(event: StreamEvent) -> pb::WatchEvent {
 #[tonic::async_trait]
 impl Api for Grpc {
     type ListStream = Parts<pb::ListPart>;
+    type DeleteCollectionStream = Self::ListStream;
     type WatchStream = Parts<pb::WatchEvent>;
 
     async fn get(&self, call: Request<pb::GetRequest>) -> Result<Response<pb::Object>, Status> {
@@ -208,21 +244,21 @@ impl Api for Grpc {
 
     async fn list(&self, call: Request<pb::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
         let answer = self.run(call, Verb::List, |list| {
-            let limit = if list.limit > 0 { list.limit.to_string() } else { String::new() };
-            let parameters = vec![
-                ("labelSelector", list.label_selector),
-                ("fieldSelector", list.field_selector),
-                ("resourceVersion", list.resource_version),
-                ("resourceVersionMatch", list.resource_version_match),
-                ("limit", limit),
-                ("continue", list.r#continue),
-            ];
-            (list.target, parameters, String::new(), String::new(), Bytes::new())
+            let (target, parameters) = selection(list);
+            (target, parameters, String::new(), String::new(), Bytes::new())
         });
-        match answer.await? {
-            Answer::List(list) => Ok(Response::new(Box::pin(parts(list)))),
-            _ => Err(Status::internal("this call answers a list")),
-        }
+        objects(answer.await?)
+    }
+
+    async fn delete_collection(
+        &self,
+        call: Request<pb::DeleteCollectionRequest>,
+    ) -> Result<Response<Self::ListStream>, Status> {
+        let answer = self.run(call, Verb::DeleteCollection, |delete| {
+            let (target, parameters) = selection(delete.list.unwrap_or_default());
+            (target, parameters, String::new(), "application/json".to_owned(), delete.options_json)
+        });
+        objects(answer.await?)
     }
 
     async fn watch(&self, call: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
@@ -244,7 +280,7 @@ impl Api for Grpc {
             }
             (watch.target, parameters, String::new(), String::new(), Bytes::new())
         });
-        let Answer::Watch(watch) = answer.await? else {
+        let (metadata, Answer::Watch(watch), rest) = answer.await?.into_parts() else {
             return Err(Status::internal("this call answers a watch"));
         };
         let events = stream::unfold((watch, Vec::new().into_iter()), |(mut watch, mut waiting)| async move {
@@ -255,7 +291,7 @@ impl Api for Grpc {
                 waiting = watch.next().await?.into_iter();
             }
         });
-        Ok(Response::new(Box::pin(events)))
+        Ok(Response::from_parts(metadata, Box::pin(events), rest))
     }
 
     async fn create(&self, call: Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {

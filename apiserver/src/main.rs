@@ -13,6 +13,7 @@ mod handle;
 mod metrics;
 mod query;
 mod registry;
+mod remote;
 mod request;
 mod rest;
 mod served;
@@ -34,16 +35,13 @@ use axum::extract::Request;
 use clap::Parser;
 use process::server::Server;
 use process::{Drain, Health, logging};
-use proto::windlass::api_server::ApiServer;
 
 use crate::settings::Settings;
 use crate::state::State;
-use crate::storage::{Caches, Encryption, Kv, Location, Store};
+use crate::storage::{Caches, Encryption, Kv, Store};
 
 /// Open requests may take this long at the end.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// One gRPC message: an object, or a patch of one.
-const MESSAGE_BYTES: usize = 16 << 20;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -60,33 +58,26 @@ async fn main() -> anyhow::Result<()> {
         .with_streams_together();
     serving.spawn("server", server.run(router(&state), serving.clone()));
     serving.spawn_until_drain("start", start::run(state.clone()));
+    let limit = state.settings.serving.shutdown_delay_duration + DRAIN_TIME * 2;
     drain.spawn("end", end(state, drain.clone(), serving));
-    drain.until_signal(DRAIN_TIME * 2).await?;
+    drain.until_signal(limit).await?;
     Ok(())
 }
 
 /// First nobody is sent here any more, then open requests end.
 async fn end(state: Arc<State>, drain: Drain, serving: Drain) {
     drain.begun().await;
+    let delay = tokio::time::sleep(state.settings.serving.shutdown_delay_duration);
     state.health.check("shutdown").fail("the server is shutting down");
-    start::withdraw(&state).await;
-    tokio::time::sleep(Duration::from_secs(state.settings.serving.shutdown_delay_duration)).await;
+    let _ = tokio::time::timeout(DRAIN_TIME, start::withdraw(&state)).await;
+    delay.await;
     serving.begin();
     let _ = serving.until_signal(DRAIN_TIME).await;
 }
 
 fn build(settings: Settings, drain: &Drain) -> anyhow::Result<Arc<State>> {
     let flags = &settings.store;
-    let read = |path: &std::path::PathBuf| {
-        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-    };
-    let identity = match (&flags.etcd_certfile, &flags.etcd_keyfile) {
-        (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
-        _ => None,
-    };
-    let ca = flags.etcd_cafile.as_ref().map(read).transpose()?;
-    let location = Location { servers: flags.etcd_servers.clone(), ca, identity };
-    let kv = Kv::new(&location).context("--etcd-servers cannot be used")?;
+    let kv = Kv::new(flags).context("--etcd-servers cannot be used")?;
     let encryption = flags.encryption_provider_config.as_deref().map(Encryption::load).transpose()?;
     let store = Store {
         kv,
@@ -98,7 +89,8 @@ fn build(settings: Settings, drain: &Drain) -> anyhow::Result<Arc<State>> {
         &authorization.enable_admission_plugins,
         &authorization.disable_admission_plugins,
     );
-    let (kubelet_tls, any_tls) = serving::clients(&settings.kubelet)?;
+    let health = Health::new();
+    store.encryption.start(&health, drain);
     Ok(Arc::new(State {
         address: serving::address(&settings),
         caches: Caches::start(store.clone(), drain),
@@ -107,24 +99,21 @@ fn build(settings: Settings, drain: &Drain) -> anyhow::Result<Arc<State>> {
         documents: rest::Documents::default(),
         admission: admission.map_err(|name| anyhow!("there is no admission plugin {name:?}"))?,
         authenticator: auth::Authenticator::new(&settings)?,
-        authorizer: auth::Authorizer::new(&authorization.authorization_mode).map_err(|name| {
-            anyhow!("--authorization-mode {name} is none of Node, RBAC, AlwaysAllow, AlwaysDeny")
-        })?,
+        authorizer: auth::Authorizer::new(authorization)?,
         audit: audit::Audit::start(&settings.audit, drain)?,
         flows: flow::Flows::new(&settings.serving),
-        health: Health::new(),
+        watches: Arc::default(),
+        is_withdrawn: Default::default(),
+        health,
         drain: drain.clone(),
-        kubelet_tls,
-        any_tls,
+        kubelet_tls: serving::kubelet_client(&settings.kubelet)?,
+        any_tls: Arc::new(rest::unverified(None)?),
         settings,
     }))
 }
 
 /// gRPC calls have their own paths; everything else is REST.
 fn router(state: &Arc<State>) -> Router {
-    let calls = ApiServer::new(grpc::Grpc(state.clone())).max_decoding_message_size(MESSAGE_BYTES);
     let rest = state.clone();
-    tonic::service::Routes::new(calls)
-        .into_axum_router()
-        .fallback(move |request: Request| rest::serve(rest.clone(), request))
+    grpc::routes(state).fallback(move |request: Request| rest::serve(rest.clone(), request))
 }

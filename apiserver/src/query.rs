@@ -43,6 +43,12 @@ impl Query {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str()).unwrap_or_default()
     }
 
+    /// The one object that the field selector is about; empty if there may be others.
+    pub(crate) fn selected_name(&self) -> String {
+        let fields = api::selector::Fields::parse(self.text("fieldSelector")).unwrap_or_default();
+        fields.exact("metadata.name").unwrap_or_default().to_owned()
+    }
+
     /// All values of a parameter.
     pub(crate) fn all(&self, name: &str) -> Vec<String> {
         self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.clone()).collect()

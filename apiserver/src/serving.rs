@@ -5,14 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use process::Reloading;
+use process::tls::{self, read};
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::rest::unverified;
 use crate::settings::{KubeletArgs, Settings};
-
-fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-}
+use crate::tls::{identity, paths};
 
 /// The address to tell others: the flag, the one we listen on, or the one that the default route uses.
 pub(crate) fn address(settings: &Settings) -> IpAddr {
@@ -30,14 +29,19 @@ fn routed() -> Option<IpAddr> {
 }
 
 /// What the server shows, and whom it lets show certificates.
-pub(crate) fn server(settings: &Settings, address: IpAddr) -> anyhow::Result<Arc<ServerConfig>> {
-    let serving = &settings.serving;
-    let (certificate, key) = match (&serving.tls_cert_file, &serving.tls_private_key_file) {
-        (Some(certificate), Some(key)) => (read(certificate)?, read(key)?),
-        _ => self_signed(&serving.cert_dir, address)?,
-    };
-    let ca = settings.authentication.client_ca_file.as_deref().map(read).transpose()?;
-    Ok(process::tls::server_config(&certificate, &key, ca.as_deref())?)
+pub(crate) fn server(settings: &Settings, address: IpAddr) -> anyhow::Result<Reloading<Arc<ServerConfig>>> {
+    let (serving, flags) = (settings.serving.clone(), &settings.authentication);
+    let authorities = paths([&flags.client_ca_file, &flags.requestheader_client_ca_file]);
+    let own = paths([&serving.tls_cert_file, &serving.tls_private_key_file]);
+    Reloading::new([own, authorities.clone()].concat(), move || {
+        let (certificate, key) = match identity(&serving.tls_cert_file, &serving.tls_private_key_file)? {
+            Some(given) => given,
+            None => self_signed(&serving.cert_dir, address)?,
+        };
+        let texts = authorities.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
+        let ca = (!texts.is_empty()).then(|| texts.join(&b'\n'));
+        Ok(tls::server_config(&certificate, &key, ca.as_deref())?)
+    })
 }
 
 fn self_signed(directory: &Path, address: IpAddr) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
@@ -77,16 +81,20 @@ fn write_secret(path: &Path, text: &[u8]) -> std::io::Result<()> {
         .write_all(text)
 }
 
-/// How to speak to kubelets, and to anything else in the cluster.
-pub(crate) fn clients(flags: &KubeletArgs) -> anyhow::Result<(Arc<ClientConfig>, Arc<ClientConfig>)> {
-    let identity = match (&flags.kubelet_client_certificate, &flags.kubelet_client_key) {
-        (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
-        _ => None,
-    };
-    let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
-    let kubelet = match &flags.kubelet_certificate_authority {
-        Some(ca) => process::tls::client_config(&read(ca)?, identity)?,
-        None => unverified(identity)?,
-    };
-    Ok((Arc::new(kubelet), Arc::new(unverified(None)?)))
+/// How to speak to kubelets.
+pub(crate) fn kubelet_client(flags: &KubeletArgs) -> Result<Reloading<Arc<ClientConfig>>, tls::TlsError> {
+    let KubeletArgs {
+        kubelet_client_certificate: certificate,
+        kubelet_client_key: key,
+        kubelet_certificate_authority: ca,
+        ..
+    } = flags.clone();
+    Reloading::new(paths([&certificate, &key, &ca]), move || {
+        let identity = identity(&certificate, &key)?;
+        let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
+        Ok(Arc::new(match &ca {
+            Some(ca) => tls::client_config(&read(ca)?, identity)?,
+            None => unverified(identity)?,
+        }))
+    })
 }

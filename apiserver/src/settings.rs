@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Parser};
 use ipnet::IpNet;
 use jsonwebtoken::Algorithm;
+use process::flags::duration;
 
 /// The door to the cluster's state: the Kubernetes API over REST and gRPC on one TLS port.
 #[derive(Clone, Debug, Parser)]
@@ -51,9 +52,9 @@ pub(crate) struct StoreArgs {
     /// Prefix of all keys.
     #[arg(long, default_value = "/registry", value_name = "PATH")]
     pub(crate) etcd_prefix: String,
-    /// How often the store forgets old revisions, in seconds; 0 leaves that to others.
-    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
-    pub(crate) etcd_compaction_interval: u64,
+    /// How often the store forgets old revisions; 0 leaves that to others.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
+    pub(crate) etcd_compaction_interval: Duration,
     /// Keys to encrypt objects with before they are stored: an EncryptionConfiguration.
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_provider_config: Option<PathBuf>,
@@ -84,9 +85,15 @@ pub(crate) struct ServingArgs {
     /// Shortest random time limit of a watch that names none, in seconds.
     #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
     pub(crate) min_request_timeout: u64,
-    /// Seconds to go on serving after the readiness check began to fail.
-    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
-    pub(crate) shutdown_delay_duration: u64,
+    /// Time for a request that is no watch and no stream, unless its `timeout` asks for less.
+    #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = duration)]
+    pub(crate) request_timeout: Duration,
+    /// Watches that one user may have at once.
+    #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
+    pub(crate) max_watches_per_user: usize,
+    /// How long to go on serving after the readiness check began to fail.
+    #[arg(long, default_value = "0", value_name = "DURATION", value_parser = duration)]
+    pub(crate) shutdown_delay_duration: Duration,
     /// Requests in flight at once, together with the next; priority levels share them.
     #[arg(long, default_value_t = 400, value_name = "COUNT")]
     pub(crate) max_requests_inflight: usize,
@@ -114,6 +121,15 @@ pub(crate) struct AuthenticationArgs {
     pub(crate) authentication_config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) oidc: OidcArgs,
+    /// Server that is asked about tokens that nobody here knows: a kubeconfig.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authentication_token_webhook_config_file: Option<PathBuf>,
+    /// Version of the TokenReviews that it gets.
+    #[arg(long, default_value = "v1beta1", value_name = "VERSION", value_parser = ["v1", "v1beta1"])]
+    pub(crate) authentication_token_webhook_version: String,
+    /// How long its answers count.
+    #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = duration)]
+    pub(crate) authentication_token_webhook_cache_ttl: Duration,
     /// Accept the bootstrap tokens in secrets of kube-system.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) enable_bootstrap_token_auth: bool,
@@ -131,9 +147,9 @@ pub(crate) struct AuthenticationArgs {
     /// Private key that signs service-account tokens, PEM.
     #[arg(long, value_name = "FILE")]
     pub(crate) service_account_signing_key_file: Option<PathBuf>,
-    /// Longest life of a service-account token, in seconds; 0 sets no limit.
-    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
-    pub(crate) service_account_max_token_expiration: i64,
+    /// Longest life of a service-account token; 0 sets no limit.
+    #[arg(long, default_value = "0", value_name = "DURATION", value_parser = duration)]
+    pub(crate) service_account_max_token_expiration: Duration,
     /// Audiences this server is; by default the issuer.
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub(crate) api_audiences: Vec<String>,
@@ -196,9 +212,21 @@ pub(crate) struct OidcArgs {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Authorization and admission")]
 pub(crate) struct AuthorizationArgs {
-    /// Authorizers, asked in this order: Node, RBAC, AlwaysAllow, AlwaysDeny.
+    /// Authorizers, asked in this order: Node, RBAC, Webhook, AlwaysAllow, AlwaysDeny.
     #[arg(long, value_delimiter = ',', default_value = "Node,RBAC", value_name = "MODE")]
     pub(crate) authorization_mode: Vec<String>,
+    /// Server that the mode Webhook asks: a kubeconfig.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authorization_webhook_config_file: Option<PathBuf>,
+    /// Version of the SubjectAccessReviews that it gets.
+    #[arg(long, default_value = "v1beta1", value_name = "VERSION", value_parser = ["v1", "v1beta1"])]
+    pub(crate) authorization_webhook_version: String,
+    /// How long it counts that it has allowed something.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
+    pub(crate) authorization_webhook_cache_authorized_ttl: Duration,
+    /// How long it counts that it has not.
+    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = duration)]
+    pub(crate) authorization_webhook_cache_unauthorized_ttl: Duration,
     /// Admission plugins to run besides the default ones.
     #[arg(long, value_delimiter = ',', value_name = "PLUGIN")]
     pub(crate) enable_admission_plugins: Vec<String>,
@@ -309,11 +337,6 @@ fn signing(text: &str) -> Result<Algorithm, String> {
 fn claim(text: &str) -> Result<(String, String), String> {
     let (claim, value) = text.split_once('=').ok_or("write it as claim=value")?;
     Ok((claim.to_owned(), value.to_owned()))
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    let span: jiff::SignedDuration = text.parse().map_err(|error| format!("write it as 1m30s: {error}"))?;
-    span.try_into().map_err(|_| "it must not be negative".to_owned())
 }
 
 fn port_range(text: &str) -> Result<(u16, u16), String> {

@@ -12,13 +12,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use process::{Drain, Health};
+use process::{Drain, Health, Reloading};
 use rustls::ClientConfig;
 
 use crate::admission::Chain;
 use crate::audit::Audit;
 use crate::auth::{Authenticator, Authorizer};
 use crate::flow::Flows;
+use crate::handle::Watches;
 use crate::rest::Documents;
 use crate::served::Served;
 use crate::settings::Settings;
@@ -42,11 +43,14 @@ pub(crate) struct State {
     /// `None` if nothing is to be recorded.
     pub(crate) audit: Option<Arc<Audit>>,
     pub(crate) flows: Flows,
+    pub(crate) watches: Arc<Watches>,
+    /// Whether it has left the endpoints of the service `kubernetes`; held while they are written.
+    pub(crate) is_withdrawn: tokio::sync::Mutex<bool>,
     pub(crate) health: Health,
     /// Begins when open connections are to end.
     pub(crate) drain: Drain,
     /// How to speak to kubelets.
-    pub(crate) kubelet_tls: Arc<ClientConfig>,
+    pub(crate) kubelet_tls: Reloading<Arc<ClientConfig>>,
     /// How to speak to pods and services, whose certificates nobody can check.
     pub(crate) any_tls: Arc<ClientConfig>,
 }

@@ -3,6 +3,7 @@
 //! Many of them show a certificate that is its own authority, as one command makes it. rustls takes no authority for
 //! a server; upstream does if it is among the trusted ones, and so do we.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,6 +43,23 @@ pub(crate) fn client(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Clie
         None => Ok(builder.with_no_client_auth()),
         Some((certificate, key)) => with_identity(builder, certificate, key),
     }
+}
+
+/// A certificate and its key, PEM.
+pub(crate) type Identity = (Vec<u8>, Vec<u8>);
+
+/// Reads the files that two flags name, if they do.
+pub(crate) fn identity(
+    certificate: &Option<PathBuf>,
+    key: &Option<PathBuf>,
+) -> Result<Option<Identity>, TlsError> {
+    let (Some(certificate), Some(key)) = (certificate, key) else { return Ok(None) };
+    Ok(Some((read(certificate)?, read(key)?)))
+}
+
+/// The files that some flags name.
+pub(crate) fn paths<'a>(flags: impl IntoIterator<Item = &'a Option<PathBuf>>) -> Vec<PathBuf> {
+    flags.into_iter().flatten().cloned().collect()
 }
 
 /// Calls servers over HTTP.

@@ -110,9 +110,15 @@ impl Client {
         &self.rest
     }
 
+    /// Groups that another server may stand behind are reached by REST alone.
+    fn grpc(&self, Target { group, .. }: &Target) -> Option<&Grpc> {
+        let is_own = !group.contains('.') || group.ends_with(".k8s.io") && !group.ends_with("metrics.k8s.io");
+        self.grpc.as_ref().filter(|_| is_own)
+    }
+
     /// Reads one object, at least as new as the newest acknowledged write.
     pub async fn get(&self, target: &Target) -> Result<Raw, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.get(target).await,
             None => self.rest.get(target).await,
         }
@@ -120,7 +126,7 @@ impl Client {
 
     /// Reads a collection, or a page of it.
     pub async fn list(&self, target: &Target, options: &ListOptions) -> Result<Page, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.list(target, options).await,
             None => self.rest.list(target, options).await,
         }
@@ -133,7 +139,7 @@ impl Client {
         target: &Target,
         options: &ListOptions,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.watch(target, options).await,
             None => self.rest.watch(target, options).await,
         }
@@ -146,7 +152,7 @@ impl Client {
         object: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.create(target, object, options).await,
             None => self.rest.create(target, object, options).await,
         }
@@ -159,7 +165,7 @@ impl Client {
         object: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.update(target, object, options).await,
             None => self.rest.update(target, object, options).await,
         }
@@ -173,7 +179,7 @@ impl Client {
         patch: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.patch(target, kind, patch, options).await,
             None => self.rest.patch(target, kind, patch, options).await,
         }
@@ -181,7 +187,7 @@ impl Client {
 
     /// Deletes an object. Answers the object if it lives on for a while, else a `Status`.
     pub async fn delete(&self, target: &Target, request: &DeleteRequest) -> Result<Raw, Error> {
-        match &self.grpc {
+        match self.grpc(target) {
             Some(wire) => wire.delete(target, request).await,
             None => self.rest.delete(target, request).await,
         }

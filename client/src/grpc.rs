@@ -78,7 +78,7 @@ impl Grpc {
 
     pub(crate) async fn list(&self, target: &Target, options: &ListOptions) -> Result<Page, Error> {
         let request = self.call(pb::ListRequest {
-            target: Some(selected(target, options)),
+            target: Some(wire(target)),
             label_selector: options.labels.clone(),
             field_selector: options.fields.clone(),
             resource_version: options.resource_version.clone(),
@@ -102,7 +102,7 @@ impl Grpc {
         options: &ListOptions,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
         let request = self.request(pb::WatchRequest {
-            target: Some(selected(target, options)),
+            target: Some(wire(target)),
             label_selector: options.labels.clone(),
             field_selector: options.fields.clone(),
             resource_version: options.resource_version.clone(),
@@ -164,13 +164,6 @@ fn wire(target: &Target) -> pb::Target {
         name: target.name.clone(),
         subresource: target.subresource.clone(),
     }
-}
-
-/// A collection; or its one object that the fields name, for nodes may follow no more than that.
-fn selected(target: &Target, options: &ListOptions) -> pb::Target {
-    let fields = api::selector::Fields::parse(&options.fields).unwrap_or_default();
-    let name = fields.exact("metadata.name").unwrap_or(&target.name);
-    pb::Target { name: name.to_owned(), ..wire(target) }
 }
 
 fn object(answer: Result<tonic::Response<pb::Object>, tonic::Status>) -> Result<Raw, Error> {

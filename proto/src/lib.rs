@@ -16,6 +16,9 @@ mod generated {
     pub mod runtime {
         include!("generated/runtime.v1.rs");
     }
+    pub mod kms {
+        include!("generated/v2.rs");
+    }
     pub mod windlass {
         include!("generated/windlass.v1.rs");
     }
@@ -27,6 +30,8 @@ use codec::Codec;
 pub use generated::authpb as etcd_auth;
 /// Services and requests of the etcd v3 API.
 pub use generated::etcdserverpb as etcd;
+/// Key services for encryption at rest, KMS v2.
+pub use generated::kms;
 /// The stored record and its change events, etcd v3 API.
 pub use generated::mvccpb as kv;
 /// The Container Runtime Interface v1.

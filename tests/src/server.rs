@@ -1,13 +1,14 @@
 //! An API server and its store alone, as processes on loopback: no controllers, no nodes.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::lab::binary;
@@ -19,6 +20,22 @@ alice-token,alice,u-alice
 bob-token,bob,u-bob,\"dev\"
 node-token,system:node:n1,u-node-n1,\"system:nodes\"
 ";
+
+/// What the recordings ask for. Files are in the server's own folder.
+const FLAGS: &[&str] = &[
+    "--bind-address=127.0.0.1",
+    "--advertise-address=127.0.0.1",
+    "--tls-cert-file=tls.crt",
+    "--tls-private-key-file=tls.key",
+    "--token-auth-file=tokens.csv",
+    "--authorization-mode=Node,RBAC",
+    "--service-account-key-file=sa.pub",
+    "--service-account-signing-key-file=sa.key",
+    "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
+    "--service-cluster-ip-range=10.96.0.0/16",
+    "--allow-privileged=true",
+    "--enable-admission-plugins=NodeRestriction",
+];
 
 /// Which store stands behind the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +51,8 @@ pub enum Store {
 pub struct ApiServer {
     children: Vec<Child>,
     folder: TempDir,
+    /// Where the store takes clients, as `http://127.0.0.1:PORT`.
+    pub store: String,
     /// As `https://127.0.0.1:PORT`.
     pub url: String,
 }
@@ -41,10 +60,14 @@ pub struct ApiServer {
 impl ApiServer {
     /// Starts both processes and waits until the API server is ready.
     pub fn start(store: Store) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let [client, peer, metrics, secure] = free_ports()?;
-        let mut server = Self { children: Vec::new(), folder, url: format!("https://127.0.0.1:{secure}") };
+        Self::start_with(store, &[])
+    }
+
+    /// The same with flags of its own, each as `--name=value`.
+    pub fn start_with(store: Store, flags: &[&str]) -> Result<Self> {
+        let [client, peer, metrics] = [free_port()?, free_port()?, free_port()?];
         let at = |port: u16| format!("http://127.0.0.1:{port}");
+        let mut server = Self::new(at(client))?;
         let program = match store {
             Store::Windlass => binary("windlass-store"),
             Store::Etcd => "etcd".into(),
@@ -64,27 +87,68 @@ impl ApiServer {
                 ]),
             "store",
         )?;
-        write_secrets(&path)?;
-        let file = |name: &str| path.join(name).display().to_string();
-        server.run(
-            Command::new(binary("windlass-apiserver"))
-                .args(["--etcd-servers", &at(client), "--secure-port", &secure.to_string()])
-                .args(["--bind-address", "127.0.0.1", "--advertise-address", "127.0.0.1"])
-                .args(["--tls-cert-file", &file("tls.crt"), "--tls-private-key-file", &file("tls.key")])
-                .args(["--token-auth-file", &file("tokens.csv"), "--authorization-mode", "Node,RBAC"])
-                .args([
-                    "--service-account-key-file",
-                    &file("sa.pub"),
-                    "--service-account-signing-key-file",
-                    &file("sa.key"),
-                ])
-                .args(["--service-account-issuer", "https://kubernetes.default.svc.cluster.local"])
-                .args(["--service-cluster-ip-range", "10.96.0.0/16", "--allow-privileged=true"])
-                .args(["--enable-admission-plugins", "NodeRestriction"]),
-            "apiserver",
-        )?;
-        server.wait_until_ready(secure)?;
-        Ok(server)
+        server.serve(flags)?.ready()
+    }
+
+    /// Another API server on the same store; it may not be ready yet.
+    pub fn beside(&self, flags: &[&str]) -> Result<Self> {
+        Self::new(self.store.clone())?.serve(flags)
+    }
+
+    fn new(store: String) -> Result<Self> {
+        let url = format!("https://127.0.0.1:{}", free_port()?);
+        Ok(Self { children: Vec::new(), folder: tempfile::tempdir()?, store, url })
+    }
+
+    fn serve(mut self, flags: &[&str]) -> Result<Self> {
+        write_secrets(self.folder.path())?;
+        let is_given =
+            |usual: &str| flags.iter().any(|flag| flag.split('=').next() == usual.split('=').next());
+        let mut command = Command::new(binary("windlass-apiserver"));
+        command.args([
+            "--etcd-servers",
+            &self.store,
+            "--secure-port",
+            self.address().trim_start_matches("127.0.0.1:"),
+        ]);
+        command.args(FLAGS.iter().filter(|usual| !is_given(usual))).args(flags).current_dir(&self.folder);
+        self.run(&mut command, "apiserver")?;
+        Ok(self)
+    }
+
+    /// Sends SIGTERM to the API server.
+    pub fn terminate(&self) -> Result<()> {
+        let server = self.children.last().context("it runs")?.id();
+        ensure!(Command::new("kill").arg(server.to_string()).status()?.success(), "it has ended");
+        Ok(())
+    }
+
+    /// Asks for a path with further arguments of curl: the status and the answer, as a string unless it is JSON.
+    pub fn curl(&self, path: &str, arguments: &[&str]) -> Result<(u16, Value)> {
+        let mut command = Command::new("curl");
+        // Over HTTP/2 older ones drop a refusal that comes before they have sent their body.
+        command.arg("--http1.1");
+        command
+            .args(["-sS", "--max-time", "120", "-w", "\n%{http_code}", "--cacert"])
+            .arg(self.certificate());
+        let output = command.args(arguments).arg(format!("{}{path}", self.url)).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8(output.stdout)?;
+        let (body, status) = text.rsplit_once('\n').context("curl tells the status")?;
+        Ok((status.parse()?, serde_json::from_str(body).unwrap_or_else(|_| body.into())))
+    }
+
+    /// A request as `GET /api` by a user as `admin`. The answer, if it has the expected status.
+    pub fn ask(&self, user: &str, request: &str, body: &Value, expected: u16) -> Result<Value> {
+        let (method, path) = request.split_once(' ').context("a request has a method and a path")?;
+        let (token, text) = (format!("Authorization: Bearer {user}-token"), body.to_string());
+        let mut arguments = vec!["-X", method, "-H", &token];
+        if !body.is_null() {
+            arguments.extend(["--json", &text]);
+        }
+        let (status, answer) = self.curl(path, &arguments)?;
+        ensure!(status == expected, "{request}: {status} {answer}");
+        Ok(answer)
     }
 
     /// The file that tells a player of conversations the users' tokens.
@@ -138,13 +202,12 @@ impl ApiServer {
         Ok(())
     }
 
-    fn wait_until_ready(&mut self, port: u16) -> Result<()> {
+    /// Waits until it says that it is ready.
+    pub fn ready(mut self) -> Result<Self> {
         let begun = Instant::now();
-        let url = format!("https://127.0.0.1:{port}/readyz");
         loop {
-            let probe = Command::new("python3").args(["-c", PROBE, &url]).status()?;
-            if probe.success() {
-                return Ok(());
+            if matches!(self.curl("/readyz", &[]), Ok((200, _))) {
+                return Ok(self);
             }
             let ended = self.children.iter_mut().any(|child| matches!(child.try_wait(), Ok(Some(_))));
             ensure!(!ended && begun.elapsed() < Duration::from_secs(60), "not ready:\n{}", self.logs());
@@ -163,8 +226,6 @@ impl ApiServer {
     }
 }
 
-const PROBE: &str = "import ssl, sys, urllib.request as r; r.urlopen(sys.argv[1], context=ssl._create_unverified_context(), timeout=5)";
-
 impl Drop for ApiServer {
     fn drop(&mut self) {
         for child in self.children.iter_mut().rev() {
@@ -174,14 +235,14 @@ impl Drop for ApiServer {
     }
 }
 
-fn free_ports() -> Result<[u16; 4]> {
-    // Held together, so that no port is given twice.
-    let listeners: Vec<_> = (0..4).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    let ports: Vec<_> = listeners
-        .iter()
-        .map(|listener| listener.local_addr().map(|at| at.port()))
-        .collect::<Result<_, _>>()?;
-    ports.try_into().map_err(|_| anyhow::anyhow!("four listeners have four ports"))
+/// A port that is this process's until it ends. The kernel gives none of these to connections.
+fn free_port() -> Result<u16> {
+    let claim = |port: &u16| {
+        // Other tests ask for the UDP port of the same number first, too.
+        let claim = UdpSocket::bind(("127.0.0.1", *port)).map(std::mem::forget);
+        claim.is_ok() && TcpListener::bind(("127.0.0.1", *port)).is_ok()
+    };
+    (25_000..30_000).find(claim).context("no port is free")
 }
 
 fn write_secrets(folder: &Path) -> Result<()> {

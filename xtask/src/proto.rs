@@ -8,7 +8,7 @@ pub(crate) fn generate(root: &Path) -> Result<()> {
     let folder = root.join("proto");
     let out = folder.join("src/generated");
     std::fs::create_dir_all(&out)?;
-    let files = protox::compile(["etcd.proto", "cri.proto", "windlass.proto"], [&folder])
+    let files = protox::compile(["etcd.proto", "cri.proto", "kms.proto", "windlass.proto"], [&folder])
         .context("the .proto files do not compile")?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);

@@ -79,7 +79,7 @@ pub fn row(resource: &Resource, object: &Value, now: Option<i64>) -> Value {
     let columns = shown(resource, object["kind"] == "Scale");
     let cells: Vec<_> = columns.iter().map(|column| column.cell(object, now)).collect();
     let mut row = json!({"cells": cells, "object": null});
-    if resource.kind == "Pod"
+    if resource.builtin_kind() == "Pod"
         && resource.group.is_empty()
         && let Some(condition) = pods::completion(object)
     {

@@ -71,6 +71,11 @@ impl Resource {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
 
+    /// The kind, or nothing for a custom one: those may be called `Job` or `Node` too, and share no rule with them.
+    pub fn builtin_kind(&self) -> &str {
+        if self.schema.source.is_some() { "" } else { &self.kind }
+    }
+
     /// What upstream writes for a part of an object that nobody has set yet, as `status`.
     pub fn blank(&self, field: &str) -> Value {
         self.schema.root.member(field).map(Type::zero).unwrap_or_default()

@@ -9,6 +9,8 @@ use api::cel::{self, Check, Decision, Subject, Thing};
 use futures_util::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
 use super::{Attributes, matching, webhook};
 use crate::auth::{Access, User};
@@ -150,10 +152,11 @@ pub(super) fn authorize(state: &State, user: &User, check: &Check) -> Decision {
         name: check.name.clone(),
         fields: String::new(),
     };
-    // Expressions do not wait. What the authorizers need has been in memory since the server became ready.
-    match state.authorizer.authorize(&state.caches, &user, &access).now_or_never() {
-        Some(Ok(decision)) => Decision { allowed: decision.allowed, reason: decision.reason, error: None },
-        Some(Err(error)) => Decision { error: Some(error.to_string()), ..Decision::default() },
-        None => Decision { error: Some("the authorizer is not ready".to_owned()), ..Decision::default() },
+    // Expressions cannot wait, and only a webhook makes them: its answer is awaited off the threads that serve.
+    let mut decision = std::pin::pin!(state.authorizer.authorize(&state.caches, &user, &access));
+    let at_once = decision.as_mut().now_or_never();
+    match at_once.unwrap_or_else(|| block_in_place(|| Handle::current().block_on(decision))) {
+        Ok(decision) => Decision { allowed: decision.allowed, reason: decision.reason, error: None },
+        Err(error) => Decision { error: Some(error.to_string()), ..Decision::default() },
     }
 }

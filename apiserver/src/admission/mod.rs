@@ -8,6 +8,7 @@ mod anti_affinity;
 mod attributes;
 mod certificates;
 mod claim_resize;
+mod declared_features;
 mod default_class;
 mod expressions;
 mod extended_resources;
@@ -16,10 +17,12 @@ mod limit_ranger;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
+mod pod_needs;
 mod pod_resize;
 mod pod_security;
 mod policy;
 mod priority;
+pub(crate) mod privileged;
 mod resource_quota;
 mod rounds;
 mod runtime_class;
@@ -40,6 +43,7 @@ use std::time::Duration;
 
 use api::Resource;
 use futures_util::future::{BoxFuture, FutureExt, ready};
+use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -48,6 +52,9 @@ use crate::error::Error;
 use crate::request::Options;
 use crate::state::State;
 use rounds::Round;
+
+/// Warnings of one request.
+const WARNINGS_MAX: usize = 256;
 
 /// What is being done to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +108,11 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
-    /// Adds one, unless it was given already.
+    /// Adds one, unless it was given already or there are too many.
     pub(crate) fn add(&self, text: impl Into<String>) {
         let text = text.into();
         let mut all = self.texts.lock();
-        if !all.contains(&text) {
+        if all.len() < WARNINGS_MAX && !all.contains(&text) {
             all.push(text);
         }
     }
@@ -121,6 +128,16 @@ impl Warnings {
     /// Empties the collection.
     pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.texts.lock())
+    }
+
+    /// The same, into `Warning` headers (RFC 7234, 5.5).
+    pub(crate) fn show(&self, headers: &mut HeaderMap) {
+        for warning in self.take() {
+            let quoted = warning.replace(char::is_control, "").replace('\\', "\\\\").replace('"', "\\\"");
+            if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+                headers.append(header::WARNING, value);
+            }
+        }
     }
 
     /// Hands everything over to another collection.
@@ -219,6 +236,7 @@ fn plugins() -> Vec<(Box<dyn Plugin>, bool)> {
         (Box::new(default_class::INGRESS), true),
         (Box::new(external_ips::DenyServiceExternalIPs), false),
         (Box::new(topology_labels::PodTopologyLabels), true),
+        (Box::new(declared_features::NodeDeclaredFeatureValidator), true),
         (Box::new(pod_resize::PodResizeValidator), true),
         (Box::new(policy::Validating), true),
         (Box::<webhook::Validating>::default(), true),
@@ -227,13 +245,8 @@ fn plugins() -> Vec<(Box<dyn Plugin>, bool)> {
 }
 
 /// Upstream's default plugins that have nothing to do here: they concern alpha kinds alone.
-const IDLE: [&str; 5] = [
-    "ClusterTrustBundleAttest",
-    "JobValidation",
-    "NodeDeclaredFeatureValidator",
-    "PodGroupProtection",
-    "PodGroupWorkloadExists",
-];
+const IDLE: [&str; 4] =
+    ["ClusterTrustBundleAttest", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 /// Upstream's other plugins, which may be switched off but not on.
 const ABSENT: [&str; 10] = [
     "AlwaysAdmit",

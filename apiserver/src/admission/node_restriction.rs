@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::attributes::{items, text};
 use super::certificates::subject;
+use super::pod_needs::{has_audience, referenced};
 use super::{Attributes, Operation, Plugin};
+use crate::auth::Access;
 use crate::error::{Error, Qualified};
 use crate::state::State;
 
@@ -116,6 +118,8 @@ impl Write<'_> {
 
     async fn existing_pod(&self, name: &str) -> Result<Arc<Pod>, Error> {
         let cache = self.state.caches.of("", "pods").await?;
+        // The kubelet may have heard of the pod from another API server.
+        self.state.caches.fresh().await?;
         let pod = cache.get(self.attributes.namespace, name).and_then(|object| object.typed());
         // Upstream asks its cache, which names the kind like this.
         let on = Qualified { group: String::new(), resource: "pod".to_owned() };
@@ -173,7 +177,7 @@ impl Write<'_> {
         if uid != own {
             return Ok(refuse(format!("node {node} UID mismatch: expected {uid} got {own}")));
         }
-        Ok(match referenced(&pod["spec"]) {
+        Ok(match referenced(pod) {
             Some(what) => refuse(format!("node {node:?} can not create pods that reference {what}")),
             None => Ok(()),
         })
@@ -278,7 +282,24 @@ impl Write<'_> {
         if audiences.len() > 1 {
             return Ok(refuse("node may only request 0 or 1 audiences"));
         }
-        Ok(Ok(()))
+        let (audience, caches, user) = (audiences.concat(), &self.state.caches, self.attributes.user);
+        let right = Access {
+            verb: "request-serviceaccounts-token-audience".into(),
+            version: "v1".to_owned(),
+            resource: audience.clone(),
+            namespace: self.attributes.namespace.to_owned(),
+            name: self.attributes.name.to_owned(),
+            ..Access::default()
+        };
+        if has_audience(caches, &json!(pod), &audience).await?
+            || self.state.authorizer.authorize(caches, user, &right).await?.allowed
+        {
+            return Ok(Ok(()));
+        }
+        Ok(refuse(format!(
+            "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
+            user.name
+        )))
     }
 
     fn namesake(&self, what: &str) -> Verdict {
@@ -325,38 +346,6 @@ fn runs_on(pod: &Pod, node: &str) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node)
 }
 
-/// The first thing in the API that a pod needs.
-fn referenced(spec: &Value) -> Option<&'static str> {
-    if !text(spec, "serviceAccountName").is_empty() {
-        return Some("serviceaccounts");
-    }
-    let kinds = ["initContainers", "containers", "ephemeralContainers"];
-    let containers: Vec<_> = kinds.into_iter().flat_map(|kind| items(spec, kind)).collect();
-    let env = |field: &str, from: &str| {
-        containers.iter().any(|container| {
-            items(container, "env").any(|env| env["valueFrom"].get(field).is_some())
-                || items(container, "envFrom").any(|source| source.get(from).is_some())
-        })
-    };
-    let volume = |field: &str| items(spec, "volumes").any(|volume| volume.get(field).is_some());
-    if env("secretKeyRef", "secretRef")
-        || volume("secret")
-        || items(spec, "imagePullSecrets").next().is_some()
-    {
-        return Some("secrets");
-    }
-    if env("configMapKeyRef", "configMapRef") || volume("configMap") {
-        return Some("configmaps");
-    }
-    if items(spec, "resourceClaims").next().is_some() {
-        return Some("resourceclaims");
-    }
-    if volume("persistentVolumeClaim") || volume("ephemeral") {
-        return Some("persistentvolumeclaims");
-    }
-    volume("projected").then_some("projected volumes")
-}
-
 /// Labels that differ and that a kubelet may not decide.
 fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
     let keys = |labels: &Value| {
@@ -378,7 +367,6 @@ fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn kubelets_set_only_labels_about_themselves() {

@@ -10,6 +10,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceSpec, ServiceReference,
 };
+use process::health::Check;
 use serde_json::Value;
 use tracing::{info, warn};
 
@@ -45,7 +46,7 @@ struct Seen {
 }
 
 /// Keeps the delegates and their conditions until the server ends.
-pub(crate) async fn run(state: Arc<State>) {
+pub(crate) async fn run(state: Arc<State>, known: Check) {
     let names =
         [("apiregistration.k8s.io", "apiservices"), ("", "services"), ("discovery.k8s.io", "endpointslices")];
     let mut caches: Vec<Arc<Cache>> = Vec::new();
@@ -63,6 +64,7 @@ pub(crate) async fn run(state: Arc<State>) {
     loop {
         changes.iter_mut().for_each(|change| drop(change.borrow_and_update()));
         let settled = look(&state, &caches, &mut seen).await;
+        known.pass();
         if let Err(why) = &settled {
             info!(%why, "the condition of an APIService is not written yet");
         }
@@ -228,11 +230,8 @@ async fn answers(state: &Arc<State>, delegate: &Delegate) -> Result<(), Fault> {
 /// How to know the server, and how it knows us.
 fn trust(state: &State, spec: &APIServiceSpec) -> Result<rustls::ClientConfig, String> {
     let flags = &state.settings.aggregation;
-    let read = |path: &std::path::Path| process::tls::read(path).map_err(|error| error.to_string());
-    let identity = match (&flags.proxy_client_cert_file, &flags.proxy_client_key_file) {
-        (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
-        _ => None,
-    };
+    let identity = tls::identity(&flags.proxy_client_cert_file, &flags.proxy_client_key_file)
+        .map_err(|error| error.to_string())?;
     let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
     let ca = spec.ca_bundle.as_ref().map(|ca| ca.0.as_slice()).unwrap_or_default();
     let is_unverified = spec.insecure_skip_tls_verify == Some(true);

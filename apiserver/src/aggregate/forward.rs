@@ -38,6 +38,7 @@ pub(crate) async fn forward(
     }
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let Ok(target) = target(state, delegate, path).await else { return Ok(unavailable()) };
+    state.authenticator.certificates.strip(request.headers_mut());
     identify(request.headers_mut(), user);
     // This is the time until the answer begins; streams may go on from there.
     match tokio::time::timeout(TIMEOUT, pass(state, request, &target)).await {

@@ -3,7 +3,6 @@
 //! Each request has a [`Trail`]. Once its caller is known the [`policy`] says how much of it to record; its events
 //! go to the backends: a file ([`log`]) and a server of the cluster's own ([`webhook`]).
 
-mod kubeconfig;
 mod log;
 mod policy;
 mod trail;

@@ -16,9 +16,10 @@ use super::Audit;
 use super::policy::{Level, Stage, Wanted};
 use crate::auth::{Access, User};
 use crate::error::Error;
+use crate::rest::protobuf_schema;
 
-/// Larger objects are not recorded.
-const OBJECT_MAX: u64 = 1 << 20;
+/// Larger answers are not recorded; any one object is smaller.
+const OBJECT_MAX: u64 = 4 << 20;
 const AGENT_MAX: usize = 1_024;
 
 /// What a request is, as its first event says.
@@ -77,8 +78,19 @@ impl Trail {
     /// The body of the request.
     pub(crate) fn send(&self, body: &[u8], media: &str) {
         self.with(|record| {
-            if record.wanted.level >= Level::Request && !body.is_empty() && body.len() as u64 <= OBJECT_MAX {
-                record.put("requestObject", parse(body, media));
+            let lacks_name = record.event["verb"] == "create" && record.event["objectRef"]["name"].is_null();
+            let wants_object = record.wanted.level >= Level::Request;
+            if body.is_empty() || !lacks_name && !wants_object {
+                return;
+            }
+            let object = parse(body, media);
+            if let Some(name) =
+                object["metadata"]["name"].as_str().filter(|name| lacks_name && !name.is_empty())
+            {
+                record.event["objectRef"]["name"] = name.into();
+            }
+            if wants_object {
+                record.put("requestObject", object);
             }
         });
     }
@@ -243,23 +255,28 @@ fn person(user: &User) -> Value {
 /// Where the request came from, the connection's own address last.
 fn sources(forwarded: &str, real: &str, address: Option<IpAddr>) -> Vec<String> {
     let named = forwarded.split(',').chain([real]).filter_map(|text| text.trim().parse::<IpAddr>().ok());
-    let mut all: Vec<String> = Vec::new();
-    for one in named.chain(address.map(|address| address.to_canonical())) {
-        if !all.contains(&one.to_string()) {
-            all.push(one.to_string());
-        }
-    }
-    all
+    let mut all: Vec<_> = named.chain(address.map(|address| address.to_canonical())).collect();
+    all.dedup();
+    all.iter().map(ToString::to_string).collect()
 }
 
 fn parse(body: &[u8], media: &str) -> Value {
     if media.contains("protobuf") {
-        return Value::Null;
+        return from_protobuf(body).unwrap_or_default();
     }
     serde_json::from_slice(body)
         .ok()
         .or_else(|| api::yaml::from_str(std::str::from_utf8(body).ok()?).ok())
         .unwrap_or_default()
+}
+
+fn from_protobuf(body: &[u8]) -> Option<Value> {
+    let envelope = api::protobuf::open(body).ok()?;
+    let schema = protobuf_schema(&envelope.api_version, &envelope.kind)?;
+    let mut object = api::protobuf::decode(envelope.raw, &schema).ok().filter(Value::is_object)?;
+    object["apiVersion"] = envelope.api_version.into();
+    object["kind"] = envelope.kind.into();
+    Some(object)
 }
 
 fn now() -> String {
@@ -284,9 +301,10 @@ mod tests {
     }
 
     #[test]
-    fn every_address_on_the_way_is_named_once() {
+    fn the_address_of_the_connection_comes_last() {
         let own = "::ffff:10.0.0.9".parse().ok();
         assert_eq!(sources("1.2.3.4, 5.6.7.8", "5.6.7.8", own), ["1.2.3.4", "5.6.7.8", "10.0.0.9"]);
+        assert_eq!(sources("10.0.0.9, 1.2.3.4", "", own), ["10.0.0.9", "1.2.3.4", "10.0.0.9"]);
         assert_eq!(sources("", "", own), ["10.0.0.9"]);
     }
 }

@@ -3,41 +3,32 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
 use bytes::Bytes;
-use http::{Request, Uri, header};
-use http_body_util::Full;
 use process::Drain;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
 use super::log::LINGER;
-use super::{kubeconfig, lose};
+use super::lose;
+use crate::remote::{self, Remote};
 use crate::settings::AuditArgs;
-use crate::tls::{self, HttpClient};
 
 /// How often a batch is sent before it is lost, and how long after the first failure; each time twice as long.
 const TRIES: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The server and the size of batches.
 pub(super) struct Webhook {
-    client: HttpClient,
-    server: Uri,
-    token: Option<String>,
+    server: Remote,
     size: usize,
     wait: Duration,
 }
 
 impl Webhook {
     pub(super) fn new(path: &Path, flags: &AuditArgs) -> anyhow::Result<Self> {
-        let place = kubeconfig::read(path)?;
         Ok(Self {
-            client: tls::http_client(place.tls),
-            server: place.server.parse().with_context(|| format!("{:?} is no URL", place.server))?,
-            token: place.token,
+            server: remote::read(path)?,
             size: flags.audit_webhook_batch_max_size.max(1),
             wait: flags.audit_webhook_batch_max_wait,
         })
@@ -77,26 +68,12 @@ impl Webhook {
         text.extend_from_slice(b"]}");
         let text = Bytes::from(text);
         for attempt in 0..TRIES {
-            match self.post(text.clone()).await {
-                Ok(()) => return,
+            match self.server.post(text.clone()).await {
+                Ok(_) => return,
                 Err(why) => debug!(why, attempt, "the audit webhook did not take a batch"),
             }
             tokio::time::sleep(PAUSE * 2u32.pow(attempt)).await;
         }
         lose("webhook", batch.len());
-    }
-
-    async fn post(&self, text: Bytes) -> Result<(), String> {
-        let mut request = Request::post(self.server.clone()).header(header::CONTENT_TYPE, "application/json");
-        if let Some(token) = &self.token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
-        }
-        let request = request.body(Full::from(text)).map_err(|error| error.to_string())?;
-        match timeout(ANSWER_TIMEOUT, self.client.request(request)).await {
-            Ok(Ok(answer)) if answer.status().is_success() => Ok(()),
-            Ok(Ok(answer)) => Err(answer.status().to_string()),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("no answer in time".to_owned()),
-        }
     }
 }

@@ -8,14 +8,15 @@ use http::HeaderMap;
 use k8s_openapi::api::core::v1::Secret;
 use process::server::Peer;
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::certificates::Certificates;
 use super::oidc::{Anonymous, Issuers};
 use super::tokens::Tokens;
 use super::user::User;
+use super::webhook::Webhook;
 use crate::admission::Warnings;
 use crate::error::Error;
-use crate::metrics::{AUTHENTICATIONS, CERTIFICATES};
+use crate::metrics::AUTHENTICATIONS;
 use crate::settings::Settings;
 use crate::storage::{Caches, Store};
 
@@ -24,6 +25,8 @@ pub(crate) struct Authenticator {
     fixed: HashMap<String, User>,
     pub(crate) tokens: Tokens,
     pub(crate) issuers: Issuers,
+    pub(crate) certificates: Certificates,
+    webhook: Option<Webhook>,
     anonymous: Anonymous,
     accepts_bootstrap: bool,
     audiences: Vec<String>,
@@ -47,6 +50,8 @@ impl Authenticator {
             fixed,
             tokens: Tokens::new(settings)?,
             issuers,
+            certificates: Certificates::new(flags)?,
+            webhook: Webhook::for_tokens(flags)?,
             anonymous: anonymous.unwrap_or(by_flag),
             accepts_bootstrap: flags.enable_bootstrap_token_auth,
             audiences: settings.audiences().to_vec(),
@@ -64,8 +69,10 @@ impl Authenticator {
         warnings: &Warnings,
     ) -> Result<User, Error> {
         let identify = async {
-            if let Some(user) = peer.certificates.first().and_then(|leaf| from_certificate(leaf)) {
-                return Ok(user);
+            let holder = self.certificates.user(&peer.certificates, headers);
+            let is_void = holder.is_none() && !peer.certificates.is_empty();
+            if let Some(user) = holder.filter(|user| !user.name.is_empty()) {
+                return Ok(authenticated(user));
             }
             let token = bearer(headers);
             if token == Some("") {
@@ -77,7 +84,8 @@ impl Authenticator {
                 return found.map(|(user, _)| user).map_err(|_| Error::Unauthorized);
             }
             let Anonymous { enabled, conditions } = &self.anonymous;
-            if !enabled || !conditions.is_empty() && conditions.iter().all(|one| one.path != path) {
+            if is_void || !enabled || !conditions.is_empty() && conditions.iter().all(|one| one.path != path)
+            {
                 return Err(Error::Unauthorized);
             }
             let groups = vec!["system:unauthenticated".to_owned()];
@@ -102,22 +110,32 @@ impl Authenticator {
         audiences: &[String],
     ) -> Result<(User, Vec<String>), String> {
         let Some(claims) = self.tokens.claims(token) else {
-            // All others say nothing of audiences, so they are for this server's alone.
-            let here: Vec<_> = audiences.iter().filter(|one| self.audiences.contains(one)).cloned().collect();
-            let user = if here.is_empty() { None } else { self.other(caches, token).await.transpose()? };
-            let user = user.ok_or("invalid bearer token")?;
-            return Ok((authenticated(user), here));
+            let is_for_here = audiences.iter().any(|one| self.audiences.contains(one));
+            let user = if is_for_here { self.other(caches, token).await.transpose()? } else { None };
+            let found = match (user, &self.webhook) {
+                (None, Some(webhook)) => Box::pin(webhook.user(token, audiences)).await?,
+                (user, _) => user.map(|user| (user, Vec::new())),
+            };
+            let found = found.map(|(user, own)| (authenticated(user), self.common(&own, audiences).1));
+            return found
+                .filter(|(_, common)| !common.is_empty())
+                .ok_or_else(|| "invalid bearer token".to_owned());
         };
-        let own = if claims.aud.is_empty() { &self.audiences } else { &claims.aud };
-        let common: Vec<_> = own.iter().filter(|one| audiences.contains(one)).cloned().collect();
+        let (own, common) = self.common(&claims.aud, audiences);
         if common.is_empty() {
             let (own, wanted) = (quoted(own), quoted(audiences));
             return Err(format!(
                 "[invalid bearer token, token audiences {own} is invalid for the target audiences {wanted}]"
             ));
         }
-        let user = self.tokens.user(store, caches, &claims).await;
+        let user = self.tokens.user(store, caches, token, &claims).await;
         user.map(|user| (authenticated(user), common)).map_err(|why| format!("[invalid bearer token, {why}]"))
+    }
+
+    /// The audiences of a token, and the wanted ones among them. One that names none is for this server alone.
+    fn common<'a>(&'a self, named: &'a [String], wanted: &[String]) -> (&'a [String], Vec<String>) {
+        let own = if named.is_empty() { &self.audiences } else { named };
+        (own, own.iter().filter(|one| wanted.contains(one)).cloned().collect())
     }
 
     /// The user of a token that is no service account's. `None` if nobody knows it.
@@ -142,7 +160,7 @@ fn quoted(list: &[String]) -> String {
 
 fn authenticated(mut user: User) -> User {
     const GROUP: &str = "system:authenticated";
-    if !user.is_in(GROUP) {
+    if !user.is_in(GROUP) && !user.is_in("system:unauthenticated") && user.name != "system:anonymous" {
         user.groups.push(GROUP.to_owned());
     }
     user
@@ -153,20 +171,6 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     let mut words = headers.get(http::header::AUTHORIZATION)?.to_str().ok()?.trim().split(' ');
     words.next().filter(|scheme| scheme.eq_ignore_ascii_case("bearer"))?;
     words.next()
-}
-
-/// The common name is the user, the organizations are the groups.
-fn from_certificate(leaf: &[u8]) -> Option<User> {
-    let (_, certificate) = X509Certificate::from_der(leaf).ok()?;
-    let left = certificate.validity().time_to_expiration().unwrap_or_default();
-    CERTIFICATES.observe(left.as_seconds_f64());
-    let subject = certificate.subject();
-    let name = subject.iter_common_name().next()?.as_str().ok().filter(|name| !name.is_empty())?;
-    let groups = subject.iter_organization().filter_map(|one| one.as_str().ok()).map(str::to_owned).collect();
-    let digest: String = Sha256::digest(leaf).iter().map(|byte| format!("{byte:02x}")).collect();
-    let extra =
-        [("authentication.kubernetes.io/credential-id".to_owned(), vec![format!("X509SHA256={digest}")])];
-    Some(authenticated(User { name: name.to_owned(), uid: String::new(), groups, extra: extra.into() }))
 }
 
 /// Lines of `token,user,uid,"group1,group2"`.

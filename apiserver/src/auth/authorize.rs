@@ -1,18 +1,22 @@
 //! What callers may do: the authorizers in the order of the flags.
 
+use anyhow::{Context, bail, ensure};
+
 use super::access::{Access, Decision};
 use super::impersonate::Habits;
 use super::node::Nodes;
 use super::rbac::Rbac;
 use super::user::User;
+use super::webhook::Webhook;
 use crate::error::Error;
+use crate::settings::AuthorizationArgs;
 use crate::storage::Caches;
 
 /// One of `--authorization-mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Node,
     Rbac,
+    Webhook(Box<Webhook>),
     AlwaysAllow,
     AlwaysDeny,
 }
@@ -26,16 +30,21 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
-    /// Fails with the name of an unknown mode.
-    pub(crate) fn new(modes: &[String]) -> Result<Self, String> {
+    /// Fails if the flags name an unknown mode, or a webhook by halves.
+    pub(crate) fn new(flags: &AuthorizationArgs) -> anyhow::Result<Self> {
+        const TOGETHER: &str =
+            "--authorization-mode Webhook and --authorization-webhook-config-file go together";
+        let mut webhook = Webhook::for_rights(flags)?;
         let mode = |name: &String| match name.as_str() {
             "Node" => Ok(Mode::Node),
             "RBAC" => Ok(Mode::Rbac),
+            "Webhook" => Ok(Mode::Webhook(webhook.take().context(TOGETHER)?.into())),
             "AlwaysAllow" => Ok(Mode::AlwaysAllow),
             "AlwaysDeny" => Ok(Mode::AlwaysDeny),
-            _ => Err(name.clone()),
+            _ => bail!("--authorization-mode {name} is none of Node, RBAC, Webhook, AlwaysAllow, AlwaysDeny"),
         };
-        let modes = modes.iter().map(mode).collect::<Result<_, _>>()?;
+        let modes = flags.authorization_mode.iter().map(mode).collect::<Result<_, _>>()?;
+        ensure!(webhook.is_none(), TOGETHER);
         Ok(Self { modes, nodes: Nodes::default(), rbac: Rbac::default(), habits: Habits::default() })
     }
 
@@ -49,11 +58,18 @@ impl Authorizer {
         if user.is_in("system:masters") {
             return Ok(Decision::allow(""));
         }
-        let mut reasons = Vec::new();
+        let (mut reasons, mut failure) = (Vec::new(), None);
         for mode in &self.modes {
             let decision = match mode {
                 Mode::Node => self.nodes.authorize(caches, user, access).await?,
                 Mode::Rbac => self.rbac.authorize(caches, user, access).await?,
+                // One that is down must not keep those after it from allowing.
+                Mode::Webhook(webhook) => {
+                    Box::pin(webhook.authorize(user, access)).await.unwrap_or_else(|error| {
+                        failure = Some(error);
+                        Decision::default()
+                    })
+                }
                 Mode::AlwaysAllow => Decision::allow(""),
                 Mode::AlwaysDeny => {
                     Decision { denied: true, ..Decision::no_opinion("Everything is forbidden.") }
@@ -65,6 +81,6 @@ impl Authorizer {
             reasons.push(decision.reason);
         }
         reasons.retain(|reason| !reason.is_empty());
-        Ok(Decision::no_opinion(reasons.join("\n")))
+        failure.map_or_else(|| Ok(Decision::no_opinion(reasons.join("\n"))), Err)
     }
 }

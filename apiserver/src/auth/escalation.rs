@@ -13,6 +13,8 @@ use crate::error::Error;
 use crate::state::State;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
+/// Bytes that the single rights of a role may take: half a million of the usual length.
+const SPELLED_OUT_MAX: usize = 64 << 20;
 
 /// Refuses a role or binding that gives more than the user has, unless the user may `escalate` or `bind`.
 pub(crate) async fn check(
@@ -58,7 +60,13 @@ pub(crate) async fn check(
     };
     let held = state.authorizer.rbac.rules(&state.caches, user, &namespace).await?;
     let refuse = |why: String| Err(Error::forbidden(resource, &name, why));
-    let missing = missing(&held, &serde_json::from_value::<Vec<PolicyRule>>(rules).unwrap_or_default());
+    let wanted: Vec<PolicyRule> = serde_json::from_value(rules).unwrap_or_default();
+    if wanted.iter().map(spelled_out).fold(0, usize::saturating_add) > SPELLED_OUT_MAX {
+        return refuse(format!(
+            "the rules grant too much to be compared: split them, or get the right to {verb}"
+        ));
+    }
+    let missing = missing(&held, &wanted);
     if !missing.is_empty() {
         let groups = user.groups.iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(" ");
         let lines = missing.into_iter().collect::<Vec<_>>().join("\n");
@@ -79,6 +87,15 @@ pub(crate) async fn check(
         return refuse("must have cluster-admin privileges to use the aggregationRule".to_owned());
     }
     Ok(())
+}
+
+/// Bytes that all combinations of a rule's lists take, at most.
+fn spelled_out(rule: &PolicyRule) -> usize {
+    const OVERHEAD: usize = 64;
+    let lists = [&rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls];
+    let lists = lists.into_iter().flatten().chain([&rule.verbs]);
+    let longest: usize = lists.clone().filter_map(|list| list.iter().map(String::len).max()).sum();
+    lists.map(|list| list.len().max(1)).fold(OVERHEAD + longest, usize::saturating_mul)
 }
 
 /// What the wanted rules allow and the held ones do not, a line for each resource.

@@ -66,10 +66,14 @@ pub(crate) async fn impersonate(
 ) -> Result<User, Error> {
     let Some(mut wanted) = wanted(headers)? else { return Ok(caller) };
     let (mut first, habits) = (None, &state.authorizer.habits);
-    for mode in habits.modes(&caller).filter(|mode| mode.applies(&wanted, &caller)) {
+    let modes: Vec<_> = habits.modes(&caller).filter(|mode| mode.applies(&wanted, &caller)).collect();
+    for mode in modes {
         match permitted(state, &caller, mode.rights(&wanted, request)).await {
             Ok(()) => {
                 habits.keep(&caller, mode);
+                if matches!(mode, Mode::AssociatedNode | Mode::ArbitraryNode) {
+                    wanted.groups = vec!["system:nodes".to_owned()];
+                }
                 first = None;
                 break;
             }
@@ -141,7 +145,8 @@ fn wanted(headers: &HeaderMap) -> Result<Option<User>, Error> {
     Err(Error::BadRequest(format!("requested {shown} without impersonating a user name")))
 }
 
-async fn permitted(state: &State, caller: &User, rights: Vec<Access>) -> Result<(), Error> {
+/// Refuses unless the caller has all the rights.
+pub(super) async fn permitted(state: &State, caller: &User, rights: Vec<Access>) -> Result<(), Error> {
     for access in rights {
         let decision = state.authorizer.authorize(&state.caches, caller, &access).await?;
         if !decision.allowed {
@@ -171,12 +176,7 @@ impl Mode {
         let name_alone = wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty();
         let node = wanted.name.strip_prefix("system:node:");
         match self {
-            Self::AssociatedNode => {
-                let own = caller.extra.get("authentication.kubernetes.io/node-name").map(Vec::as_slice);
-                name_alone
-                    && account(&caller.name).is_some()
-                    && node.is_some_and(|node| own == Some(&[node.to_owned()]))
-            }
+            Self::AssociatedNode => name_alone && node.is_some() && node == caller.associated_node(),
             Self::ArbitraryNode => name_alone && node.is_some(),
             Self::ServiceAccount => name_alone && account(&wanted.name).is_some(),
             // Whoever could act as an administrator needs no bounds.

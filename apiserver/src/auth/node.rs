@@ -1,5 +1,7 @@
 //! What kubelets may do: only what concerns their own node and the pods bound to it.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use k8s_openapi::api::resource::v1::ResourceSlice;
@@ -159,19 +161,29 @@ impl Nodes {
         access: &Access,
     ) -> Result<bool, Error> {
         let claimed = self.references.lock().all(node, Kind::Claim);
-        let (claims, volumes) =
-            (caches.of("", "persistentvolumeclaims").await?, caches.of("", "persistentvolumes").await?);
-        Ok(claimed.iter().any(|(namespace, name)| {
-            let claim =
-                claims.get(namespace, name).and_then(|object| object.typed::<PersistentVolumeClaim>());
-            let volume = claim.and_then(|claim| claim.spec.as_ref()?.volume_name.clone()).unwrap_or_default();
-            if kind == Kind::Volume {
-                return volume == access.name;
-            }
-            let volume = volumes.get("", &volume).and_then(|object| object.typed::<PersistentVolume>());
-            volume.is_some_and(|volume| needs_secret(&volume, &access.namespace, &access.name))
+        let volumes = bound_volumes(caches, &claimed).await?;
+        Ok(volumes.iter().any(|volume| match kind {
+            Kind::Volume => volume.metadata.name.as_ref() == Some(&access.name),
+            _ => needs_secret(volume, &access.namespace, &access.name),
         }))
     }
+}
+
+/// The volumes of claims, given by namespace and name. A claim may name any volume: it must name the claim in turn.
+pub(crate) async fn bound_volumes(
+    caches: &Caches,
+    claimed: &[(String, String)],
+) -> Result<Vec<Arc<PersistentVolume>>, Error> {
+    let (claims, volumes) =
+        (caches.of("", "persistentvolumeclaims").await?, caches.of("", "persistentvolumes").await?);
+    let volume = |(namespace, name): &(String, String)| {
+        let claim = claims.get(namespace, name)?.typed::<PersistentVolumeClaim>()?;
+        let volume =
+            volumes.get("", claim.spec.as_ref()?.volume_name.as_ref()?)?.typed::<PersistentVolume>()?;
+        let owner = volume.spec.as_ref()?.claim_ref.as_ref()?;
+        (owner.namespace.as_ref() == Some(namespace) && owner.name.as_ref() == Some(name)).then_some(volume)
+    };
+    Ok(claimed.iter().filter_map(volume).collect())
 }
 
 fn needs_secret(volume: &PersistentVolume, namespace: &str, name: &str) -> bool {

@@ -8,7 +8,7 @@ use crate::storage::{Cache, Changes, EventKind, Object};
 
 /// Kinds of objects that a kubelet may read only if its pods use them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Pod,
     Secret,
     ConfigMap,
@@ -86,8 +86,9 @@ impl References {
 
     fn put(&mut self, object: &Object) {
         let key = key(object);
-        if self.pods.get(&key).is_some_and(|pod| !pod.uses.contains(&(Kind::ResourceClaim, Box::default()))) {
-            // What a bound pod uses is fixed, claims made for it excepted.
+        // What a bound pod uses is fixed, but for these; most changes are of its state and need no parsing.
+        let may_grow = |text: &str| text.contains("ephemeralContainers") || text.contains("ClaimStatus");
+        if self.pods.contains_key(&key) && !std::str::from_utf8(&object.json()).is_ok_and(may_grow) {
             return;
         }
         let pod = object.value();
@@ -113,7 +114,8 @@ fn key(object: &Object) -> Key {
     (object.namespace.clone(), object.name.clone())
 }
 
-fn uses(pod: &Value) -> HashSet<(Kind, Box<str>)> {
+/// The objects that a pod names.
+pub(crate) fn uses(pod: &Value) -> HashSet<(Kind, Box<str>)> {
     let spec = &pod["spec"];
     let mut used = HashSet::new();
     let mut add = |kind, name: &Value| {
@@ -156,13 +158,10 @@ fn uses(pod: &Value) -> HashSet<(Kind, Box<str>)> {
     }
     for claim in items(&spec["resourceClaims"]) {
         add(Kind::ResourceClaim, &claim["resourceClaimName"]);
-        if !claim["resourceClaimTemplateName"].is_null() {
-            // Marks that the pod's claims get their names later.
-            add(Kind::ResourceClaim, &"".into());
-        }
     }
     items(&pod["status"]["resourceClaimStatuses"])
         .for_each(|claim| add(Kind::ResourceClaim, &claim["resourceClaimName"]));
+    add(Kind::ResourceClaim, &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"]);
     used
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -158,7 +159,13 @@ impl Tokens {
     }
 
     /// The user a token stands for, if it is valid now and what it is bound to exists.
-    pub(super) async fn user(&self, store: &Store, caches: &Caches, claims: &Claims) -> Result<User, String> {
+    pub(super) async fn user(
+        &self,
+        store: &Store,
+        caches: &Caches,
+        token: &str,
+        claims: &Claims,
+    ) -> Result<User, String> {
         let now = Timestamp::now().as_second();
         if now > claims.exp.saturating_add(LEEWAY) {
             return Err("service account token has expired".to_owned());
@@ -174,14 +181,17 @@ impl Tokens {
             let deleted =
                 value["metadata"]["deletionTimestamp"].as_str().and_then(|at| at.parse::<Timestamp>().ok());
             let is_gone = deleted.is_some_and(|at| at.as_second() < now - LEEWAY);
-            ((wanted.uid.is_empty() || uid == wanted.uid) && !is_gone).then_some(())
+            ((wanted.uid.is_empty() || uid == wanted.uid) && !is_gone).then_some(value)
         };
         let gone = || "service account token has been invalidated".to_owned();
         exists("serviceaccounts", namespace, account).await.ok_or_else(gone)?;
         if let Some(secret) = secret {
-            exists("secrets", namespace, secret).await.ok_or_else(gone)?;
+            let kept = exists("secrets", namespace, secret).await.ok_or_else(gone)?;
             // Only old tokens do not know the uid of their secret.
             if secret.uid.is_empty() {
+                if kept["data"]["token"] != BASE64_STANDARD.encode(token) {
+                    return Err("Token does not match server's copy".to_owned());
+                }
                 note_use(store, caches, namespace, &secret.name).await?;
             }
         }

@@ -26,6 +26,14 @@ impl User {
         self.groups.iter().any(|own| own == group)
     }
 
+    /// The node of the pod whose service account calls.
+    pub(super) fn associated_node(&self) -> Option<&str> {
+        match self.extra.get("authentication.kubernetes.io/node-name")?.as_slice() {
+            [node] if self.name.starts_with("system:serviceaccount:") => Some(node),
+            _ => None,
+        }
+    }
+
     /// The node's name if a kubelet calls (`system:node:NAME` in group `system:nodes`).
     pub(crate) fn node(&self) -> Option<&str> {
         self.name.strip_prefix("system:node:").filter(|_| self.is_in("system:nodes"))

@@ -14,6 +14,7 @@ pub(crate) use names::set as set_condition;
 use std::sync::Arc;
 use std::time::Duration;
 
+use process::health::Check;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
@@ -27,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const GROUP: &str = "apiextensions.k8s.io";
 
 /// Follows the definitions until the server ends.
-pub(crate) async fn run(state: Arc<State>) {
+pub(crate) async fn run(state: Arc<State>, known: Check) {
     let cache = loop {
         match state.caches.of(GROUP, "customresourcedefinitions").await {
             Ok(cache) => break cache,
@@ -42,6 +43,7 @@ pub(crate) async fn run(state: Arc<State>) {
         changes.borrow_and_update();
         let definitions: Vec<Value> = cache.list("").iter().map(|object| object.value()).collect();
         serve(&state, &definitions, &mut served);
+        known.pass();
         let result = settle(&state, &definitions).await;
         let published = services::publish(&state).await;
         if let Err(why) = result.and(published) {

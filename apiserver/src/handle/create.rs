@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::body::{self, Expected};
 use super::{Answer, meta, parts};
-use crate::admission::{Attributes, Operation};
+use crate::admission::{Attributes, Operation, privileged};
 use crate::auth::{User, check_escalation};
 use crate::error::Error;
 use crate::registry::{self, Call};
@@ -69,7 +69,7 @@ async fn attempt(state: &Arc<State>, request: &Request, mut object: Value) -> Re
     let dry_run = request.options.dry_run;
     meta::fill(&mut object);
     check_escalation(state, &request.user, resource, &object, None).await?;
-    match resource.kind.as_str() {
+    match resource.builtin_kind() {
         "CertificateSigningRequest" => name_requester(&request.user, &mut object),
         "LimitRange" if meta::text(&object, "name").is_empty() => {
             meta::of(&mut object).insert("name".to_owned(), uuid::Uuid::new_v4().to_string().into());
@@ -84,7 +84,7 @@ async fn attempt(state: &Arc<State>, request: &Request, mut object: Value) -> Re
         None => registry::Claim::none(),
     };
     let result = check_and_put(state, request, object).await;
-    claim.settle(result.is_ok() && !dry_run).await;
+    claim.settle(result.as_ref().map(|_| !dry_run)).await;
     result
 }
 
@@ -114,18 +114,19 @@ fn shares_labels(job: &Value) -> bool {
 async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value) -> Result<Bytes, Error> {
     let resource = &request.resource;
     defaults::drop_disabled(&resource.schema, &mut object);
-    let shares = resource.kind == "Job" && request.lacks_labels() && shares_labels(&object);
+    let shares = resource.builtin_kind() == "Job" && request.lacks_labels() && shares_labels(&object);
     (resource.strategy.prepare)("", &mut object, None);
     if shares {
         object["metadata"]["labels"] = object["spec"]["template"]["metadata"]["labels"].clone();
     }
-    if resource.kind == "Pod" && resource.group.is_empty() {
+    if resource.builtin_kind() == "Pod" {
         let outdated = api::resource::app_armor::fill_in(&mut object);
         outdated.into_iter().for_each(|warning| request.warnings.add(warning));
     }
     let mut faults = request.check(&mut object, |object| validation::validate(resource, "", object, None));
     let warn = &mut |warning| request.warnings.add(warning);
     faults.extend(validation::custom::check(resource, "", &object, None, warn));
+    faults.extend(privileged::faults(state, resource, "", &object));
     if !faults.is_empty() {
         // As upstream, by the group that the kind is stored in.
         return Err(Error::invalid(&state.served.stored(resource), meta::text(&object, "name"), faults));
@@ -167,7 +168,7 @@ async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value)
 
 /// A write as admission sees it.
 pub(super) fn attributes<'a>(request: &'a Request, operation: Operation, name: &'a str) -> Attributes<'a> {
-    let is_namespace = request.resource.kind == "Namespace" && request.resource.group.is_empty();
+    let is_namespace = request.resource.builtin_kind() == "Namespace";
     Attributes {
         resource: &request.resource,
         subresource: &request.subresource,

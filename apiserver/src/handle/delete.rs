@@ -73,7 +73,7 @@ pub(super) async fn delete_collection(state: &Arc<State>, request: &Request) -> 
 /// The pods of jobs stay unless told, which surprises people.
 fn warn_of_orphans(request: &Request) {
     let options = &request.options.delete;
-    if request.resource.kind == "Job"
+    if request.resource.builtin_kind() == "Job"
         && options.propagation_policy.is_none()
         && options.orphan_dependents.is_none()
     {
@@ -173,7 +173,7 @@ fn has_finalizers(resource: &Resource, object: &Value) -> bool {
 }
 
 fn is_namespace(resource: &Resource) -> bool {
-    resource.group.is_empty() && resource.kind == "Namespace"
+    resource.group.is_empty() && resource.builtin_kind() == "Namespace"
 }
 
 fn judge(
@@ -184,7 +184,8 @@ fn judge(
 ) -> Result<Verdict, Error> {
     check_preconditions(resource, old, options)?;
     let name = meta::text(old, "name");
-    if resource.kind == "PriorityClass" && matches!(name, "system-node-critical" | "system-cluster-critical")
+    if resource.builtin_kind() == "PriorityClass"
+        && matches!(name, "system-node-critical" | "system-cluster-critical")
     {
         return Err(Error::forbidden(
             resource,
@@ -202,7 +203,7 @@ fn judge(
         object["status"]["phase"] = "Terminating".into();
         return Ok(Verdict::Mark(object));
     }
-    if resource.kind == "CustomResourceDefinition" && metadata["deletionTimestamp"].is_null() {
+    if resource.builtin_kind() == "CustomResourceDefinition" && metadata["deletionTimestamp"].is_null() {
         custom::mark_deleted(&mut object, &meta::time(now));
         return Ok(Verdict::Mark(object));
     }
@@ -243,7 +244,7 @@ enum Grace {
 
 /// The grace period of a pod; other kinds have none, and a pod whose grace is over has none left.
 fn grace(resource: &Resource, old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<Grace> {
-    if !resource.group.is_empty() || resource.kind != "Pod" {
+    if !resource.group.is_empty() || resource.builtin_kind() != "Pod" {
         return None;
     }
     let bounded = |seconds: i64| seconds.min(i32::MAX.into());
@@ -269,7 +270,7 @@ fn is_running(pod: &Value) -> bool {
 /// The finalizers after the garbage collector's own are set as the options say.
 fn finalizers(resource: &Resource, old: &Value, options: &DeleteOptions) -> Vec<Value> {
     let all = old["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-    if resource.kind == "Event" {
+    if resource.builtin_kind() == "Event" {
         return all;
     }
     let has = |name: &str| all.iter().any(|finalizer| finalizer == name);
@@ -315,7 +316,7 @@ pub(super) fn check_preconditions(
     for (title, field, wanted, why) in checks {
         let own = meta::text(old, field);
         if let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != own) {
-            if matches!(resource.kind.as_str(), "Namespace" | "CustomResourceDefinition") {
+            if matches!(resource.builtin_kind(), "Namespace" | "CustomResourceDefinition") {
                 let text = format!(
                     "Precondition failed: {title} in precondition: {wanted}, {title} in object meta: {own}"
                 );

@@ -7,6 +7,7 @@ mod conflicts;
 mod create;
 mod delete;
 mod eviction;
+mod limits;
 mod meta;
 mod page_token;
 mod parts;
@@ -24,6 +25,7 @@ use api::Resource;
 use bytes::Bytes;
 use serde_json::Value;
 
+pub(crate) use limits::{BODY_MAX, BODY_TIMEOUT, Watches, run_limited};
 pub(crate) use meta::{generate_name, manager_from_agent, now};
 pub(crate) use read::List;
 pub(crate) use watch::{Stream, StreamEvent};

@@ -11,7 +11,9 @@ const RESIZABLE: &[&str] = &["resources", "resizePolicy"];
 pub(super) fn keep_apart(resource: &Resource, subresource: &str, new: &mut Value, old: Option<&Value>) {
     let Some(old) = old else {
         // Kubelets register their node with its status.
-        if resource.subresource("status").is_some() && resource.kind != "Node" && new.get("status").is_some()
+        if resource.subresource("status").is_some()
+            && resource.builtin_kind() != "Node"
+            && new.get("status").is_some()
         {
             let blank = api::decode::json(b"{}", &resource.schema, FieldValidation::Ignore);
             copy(new, &blank.map_or(Value::Null, |blank| blank.object), "status");

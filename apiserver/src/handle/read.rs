@@ -36,9 +36,10 @@ pub(super) async fn get(state: &Arc<State>, request: &Request) -> Result<Answer,
         "0" => 0,
         version => state.caches.at_least(parse_version(version)?).await?,
     };
-    let object = cache
-        .get(&request.namespace, &request.name)
-        .ok_or_else(|| Error::not_found(&**resource, &request.name))?;
+    let Some(object) = cache.get(&request.namespace, &request.name) else {
+        cache.check_readable(&request.namespace, &request.name)?;
+        return Err(Error::not_found(&**resource, &request.name));
+    };
     let object = if request.as_stored { object } else { versions::serve(state, resource, object).await? };
     Ok(Answer::object(object.json()))
 }
@@ -120,6 +121,7 @@ pub(super) async fn select(state: &Arc<State>, request: &Request) -> Result<List
         }
         after = last;
     };
+    cache.check_readable(&request.namespace, selection.fields.exact("metadata.name").unwrap_or_default())?;
     let continue_token = match last {
         Some(last) if remaining > 0 => write_token(&last, &selection.scope, revision),
         _ => String::new(),
@@ -143,7 +145,7 @@ pub(super) fn selection(state: &State, request: &Request) -> Result<Selection, E
         other => selectable.iter().any(|field| field == other),
     };
     if let Some(path) = fields.paths().find(|path| !is_known(path)) {
-        return Err(Error::BadRequest(match resource.kind.as_str() {
+        return Err(Error::BadRequest(match resource.builtin_kind() {
             "Job" => format!("field label {path:?} not supported for Job"),
             "ResourceSlice" => {
                 format!(

@@ -31,8 +31,8 @@ pub(super) enum Review {
 
 /// The review that creating such an object is; `None` for objects that are stored.
 pub(super) fn of(resource: &Resource) -> Option<Review> {
-    Some(match resource.kind.as_str() {
-        "Binding" if resource.group.is_empty() => Review::Binding,
+    Some(match resource.builtin_kind() {
+        "Binding" => Review::Binding,
         "SelfSubjectReview" => Review::WhoAmI,
         "TokenReview" => Review::Token,
         "SubjectAccessReview" => Review::Access,

@@ -31,6 +31,24 @@ pub(super) fn owned_view(resource: &Resource, paths: &ScalePaths, object: &Value
     scale
 }
 
+/// The scale of a workload as admission sees it.
+pub(super) fn admitted(resource: &Resource, object: &Value) -> Value {
+    let mut scale = view(resource, &resource.schema.scale_paths(), object);
+    if scale["spec"]["replicas"] == MISSING {
+        scale["spec"] = json!({});
+    }
+    scale
+}
+
+/// Of what admission has made of a scale, the replicas alone reach the workload.
+pub(super) fn take_replicas(resource: &Resource, object: &mut Value, scale: &Value) {
+    set(
+        object,
+        &resource.schema.scale_paths().spec,
+        scale["spec"]["replicas"].as_i64().unwrap_or_default().into(),
+    );
+}
+
 fn view(resource: &Resource, paths: &ScalePaths, object: &Value) -> Value {
     let mut metadata = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
@@ -135,7 +153,7 @@ fn set(object: &mut Value, pointer: &str, value: Value) {
 }
 
 fn selector(resource: &Resource, selector: &Value) -> String {
-    if resource.kind == "ReplicationController" {
+    if resource.builtin_kind() == "ReplicationController" {
         let pairs = selector.as_object().into_iter().flatten();
         return pairs
             .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))

@@ -14,7 +14,10 @@ use crate::error::{Error, Qualified};
 use crate::request::{Request, Verb};
 use crate::state::State;
 
-/// Does what is asked of a subresource. Those that open a stream to a kubelet never come here.
+/// Parts that are read and written through the object itself. Each has rules for what it may change.
+const OF_OBJECT: [&str; 6] = ["status", "scale", "finalize", "approval", "ephemeralcontainers", "resize"];
+
+/// Does what is asked of a subresource, unless it opens a stream.
 pub(super) async fn run(state: &Arc<State>, request: &Request) -> Result<Answer, Error> {
     match (request.subresource.as_str(), request.verb) {
         ("binding", _) => bind(state, request, &request.name).await,
@@ -27,10 +30,13 @@ pub(super) async fn run(state: &Arc<State>, request: &Request) -> Result<Answer,
             }
             other => Ok(other),
         },
+        (part, _) if !OF_OBJECT.contains(&part) => {
+            Err(Error::BadRequest("streams need HTTP: use the REST API".to_owned()))
+        }
         (_, Verb::Get) => read::get(state, request).await,
         (_, Verb::Update) => update::replace(state, request).await,
         (_, Verb::Patch) => update::patch(state, request).await,
-        _ => Err(Error::BadRequest("streams need HTTP: use the REST API".to_owned())),
+        _ => Err(Error::MethodNotAllowed),
     }
 }
 

@@ -45,6 +45,8 @@ pub(super) async fn create(state: &Arc<State>, request: &Request) -> Result<Answ
     if let Some(schema) = schema {
         track_update(&schema, None, &mut wanted, &manager(request, "authentication.k8s.io/v1", &now));
     }
+    let attributes = attributes(request, Operation::Create, &request.name);
+    state.admission.mutate(state, &attributes, &mut wanted, None).await?;
     if wanted["spec"]["audiences"].as_array().is_none_or(Vec::is_empty) {
         wanted["spec"]["audiences"] = json!(state.settings.audiences());
     }
@@ -53,8 +55,6 @@ pub(super) async fn create(state: &Arc<State>, request: &Request) -> Result<Answ
         wanted["metadata"][field] = value.clone();
     }
     check_life(&wanted)?;
-    let attributes = attributes(request, Operation::Create, &request.name);
-    state.admission.mutate(state, &attributes, &mut wanted, None).await?;
     state.admission.validate(state, &attributes, &wanted, None).await?;
 
     let mut bound = Bound {
@@ -65,7 +65,7 @@ pub(super) async fn create(state: &Arc<State>, request: &Request) -> Result<Answ
     bind(state, request, &wanted["spec"]["boundObjectRef"], &mut bound).await?;
 
     let mut seconds = wanted["spec"]["expirationSeconds"].as_i64().unwrap_or(3600);
-    let limit = state.settings.authentication.service_account_max_token_expiration;
+    let limit = state.settings.authentication.service_account_max_token_expiration.as_secs().cast_signed();
     if limit > 0 && seconds > limit {
         request
             .warnings

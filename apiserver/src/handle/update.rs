@@ -16,8 +16,8 @@ use super::change::{self, Change};
 use super::conflicts::{check_versions, overtaken};
 use super::create::{attributes, store_new, track};
 use super::{Answer, delete, meta, parts, scale};
-use crate::admission::Operation;
-use crate::auth::{Access, check_escalation};
+use crate::admission::{Operation, privileged};
+use crate::auth::{Access, check_claim_status, check_escalation};
 use crate::error::Error;
 use crate::registry::{self, Call, Claim};
 use crate::request::Request;
@@ -73,7 +73,9 @@ pub(super) async fn change(state: &Arc<State>, request: &Request, change: &Chang
                 return Ok(Answer::Object { json, created });
             }
             Ok(Tried::Overtaken(newest)) => (present, is_newest) = (newest, true),
-            Err(error) if is_newest => return Err(error),
+            // The newer state may be this very write, and a patch must not be made twice.
+            Err(error) if error.is_uncertain() => return Err(error),
+            Err(error) if is_newest && !matches!(error, Error::AlreadyExists { .. }) => return Err(error),
             Err(error) => {
                 let newest = state.store.get(&stored, &request.namespace, &request.name).await?;
                 let revision = |object: Option<&Object>| object.map(|object| object.revision);
@@ -122,7 +124,13 @@ async fn attempt(
     }
 
     let attributes = attributes(request, Operation::Update, &request.name);
-    state.admission.mutate(state, &attributes, &mut new, Some(&old)).await?;
+    if request.subresource == "scale" {
+        let [mut wanted, before] = [&new, &old].map(|object| scale::admitted(resource, object));
+        state.admission.mutate(state, &attributes, &mut wanted, Some(&before)).await?;
+        scale::take_replicas(resource, &mut new, &wanted);
+    } else {
+        state.admission.mutate(state, &attributes, &mut new, Some(&old)).await?;
+    }
     meta::dedup_owners(request, &mut new, true);
     check_versions(state, request, &mut new, &old)?;
     check_escalation(state, &request.user, resource, &new, Some(&old)).await?;
@@ -133,7 +141,9 @@ async fn attempt(
         None => Claim::none(),
     };
     let result = check_and_put(state, request, new, &old, &present).await;
-    claim.settle(matches!(result, Ok(Tried::Done(..))) && !request.options.dry_run).await;
+    claim
+        .settle(result.as_ref().map(|tried| matches!(tried, Tried::Done(..)) && !request.options.dry_run))
+        .await;
     result
 }
 
@@ -155,6 +165,8 @@ async fn check_and_put(
         request.check(&mut new, |new| validation::validate(resource, subresource, new, Some(old)));
     let warn = &mut |warning| request.warnings.add(warning);
     faults.extend(validation::custom::check(resource, subresource, &new, Some(old), warn));
+    faults.extend(privileged::faults(state, resource, subresource, &new));
+    faults.splice(..0, check_claim_status(state, request, &new, old).await);
     if !faults.is_empty() {
         return Err(Error::invalid(&state.served.stored(resource), &request.name, faults));
     }
@@ -165,14 +177,18 @@ async fn check_and_put(
     }
     meta::keep_times(&mut new, old);
     let attributes = attributes(request, Operation::Update, &request.name);
-    state.admission.validate(state, &attributes, &new, Some(old)).await?;
+    let scales =
+        (subresource == "scale").then(|| [&new, old].map(|object| scale::admitted(resource, object)));
+    let [wanted, before] = scales.as_ref().map_or([&new, old], |scales| scales.each_ref());
+    state.admission.validate(state, &attributes, wanted, Some(before)).await?;
 
     let is_freed = delete::is_freed(resource, &new, old);
     let stored = state.served.stored(resource);
     if !is_freed && !present.is_stale && meta::is_same(&new, old) {
         // Nothing to write, if what we compared with is the newest there is.
         let newest = state.store.get(&stored, &request.namespace, &request.name).await?;
-        if newest.as_ref().is_none_or(|newest| newest.revision != present.revision) {
+        // A key service may have changed its key since the cache read it.
+        if newest.as_ref().is_none_or(|newest| newest.revision != present.revision || newest.is_stale) {
             return Ok(Tried::Overtaken(newest.map(Arc::new)));
         }
         return Ok(Tried::Done(versions::serve(state, resource, present.clone()).await?.json(), false));

@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::Answer;
+use super::limits::Place;
 use super::read::{parse_version, selection};
 use crate::error::Error;
 use crate::metrics::Counted;
@@ -30,6 +31,7 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
     check_watch(request)?;
     let selection = selection(state, request)?;
     let cache = state.caches.cache(&state.served.stored(&request.resource)).await?;
+    let place = state.watches.enter(&request.user.name, state.settings.serving.max_watches_per_user)?;
     let version = request.parameter("resourceVersion");
     let with_state = request.boolean("sendInitialEvents");
     let bookmarks = request.boolean("allowWatchBookmarks").unwrap_or_default();
@@ -43,12 +45,13 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
         } else {
             state.caches.at_least(from).await?
         };
-        let (objects, watcher) = Watcher::from_now(cache, selection, known);
+        let (objects, watcher) = Watcher::from_now(cache.clone(), selection, known);
         (objects, Ok(watcher))
     } else {
         let from = if from == 0 { state.caches.fresh().await? } else { from };
-        (Vec::new(), Watcher::from_revision(cache, selection, from).ok_or(from))
+        (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).ok_or(from))
     };
+    cache.check_readable(&request.namespace, &request.name)?;
     let shortest = state.settings.serving.min_request_timeout;
     let random = || shortest + rand::rng().random_range(0..=shortest);
     let seconds = request
@@ -73,6 +76,7 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
         bookmarks,
         seldom,
         end,
+        _place: place,
         _running: Counted::watch(&request.resource),
     })))
 }
@@ -95,6 +99,7 @@ pub(crate) struct Stream {
     /// Looked at only when it happens, not with every event.
     seldom: FuturesUnordered<Awaited>,
     end: Instant,
+    _place: Place,
     _running: Counted,
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Call<'a> {
     pub(crate) dry_run: bool,
 }
 
-/// What a hook claimed for a write. Exactly one of the two runs, when the write's fate is known.
+/// What a hook claimed for a write. One of the two runs, when the write's fate is known.
 #[derive(Default)]
 pub(crate) struct Claim {
     /// The write happened: let go of what the object no longer uses.
@@ -40,8 +40,12 @@ impl Claim {
         Self::default()
     }
 
-    /// Ends the claim.
-    pub(crate) async fn settle(self, written: bool) {
+    /// Ends the claim by whether the object was written. If nobody knows, all stays claimed until the repair looks.
+    pub(crate) async fn settle(self, outcome: Result<bool, &Error>) {
+        if outcome.is_err_and(Error::is_uncertain) {
+            return;
+        }
+        let written = matches!(outcome, Ok(true));
         if let Some(action) = if written { self.keep } else { self.undo } {
             action.await;
         }
@@ -94,4 +98,21 @@ pub(crate) fn hook(resource: &Resource) -> Option<&'static dyn Hook> {
 /// Starts what the hooks need to run by themselves, as repairing claims that lost their object.
 pub(crate) fn start(state: &std::sync::Arc<State>) {
     services::start(state);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::KvError;
+
+    #[tokio::test]
+    async fn nothing_is_given_back_for_a_write_that_may_have_happened() {
+        let errors = [(KvError::Unavailable(String::new()), false), (KvError::Refused(String::new()), true)];
+        for (error, is_undone) in errors {
+            let (tell, told) = tokio::sync::oneshot::channel();
+            let undo = Some(async move { tell.send(()).unwrap() }.boxed());
+            Claim { keep: None, undo }.settle(Err(&error.into())).await;
+            assert_eq!(told.await.is_ok(), is_undone);
+        }
+    }
 }

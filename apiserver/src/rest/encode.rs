@@ -83,7 +83,7 @@ pub(super) fn protobuf(value: &Value) -> Option<Vec<u8>> {
 }
 
 /// The schema of a built-in kind, or of one that all groups share.
-pub(super) fn protobuf_schema(api_version: &str, kind: &str) -> Option<Arc<Schema>> {
+pub(crate) fn protobuf_schema(api_version: &str, kind: &str) -> Option<Arc<Schema>> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let built_in = api::schema::builtin(group, version, kind);
     built_in.or_else(|| api::schema::named("meta.v1", kind).map(Arc::new))

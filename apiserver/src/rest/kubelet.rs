@@ -164,7 +164,7 @@ pub(super) async fn node_target(state: &Arc<State>, name: &str, path: String) ->
         .map(|endpoint| endpoint.port);
     let port =
         port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0).unwrap_or(KUBELET_PORT);
-    let (host, tls) = (host.address.clone(), Some(state.kubelet_tls.clone()));
+    let (host, tls) = (host.address.clone(), Some(state.kubelet_tls.current()));
     Ok(Target { host, port, path, tls, name: None, caller_host: None })
 }
 

@@ -17,12 +17,13 @@ mod proxy;
 mod socket;
 mod tunnel;
 
+pub(crate) use encode::protobuf_schema;
 pub(crate) use openapi::Documents;
 pub(crate) use tunnel::{Target, pass, unverified};
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use api::Resource;
 use axum::body::Body;
@@ -32,8 +33,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, header};
 use http_body_util::{BodyExt, Limited};
 use process::server::Peer;
-use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 
 use self::accept::{Offer, View, negotiate};
 use self::path::Route;
@@ -44,22 +43,13 @@ use crate::audit::{Asked, Trail};
 use crate::auth::{Access, User, impersonate};
 use crate::error::Error;
 use crate::flow::{self, Flow};
-use crate::handle;
+use crate::handle::{self, BODY_MAX, BODY_TIMEOUT};
 use crate::metrics::{self, End};
 use crate::query::{Query, is_encoded};
 use crate::request::{Request, Verb};
+use crate::start;
 use crate::state::State;
 use crate::storage::is_custom;
-
-/// The largest body a request may have.
-const BODY_MAX: usize = 3 << 20;
-/// Bodies from this size on are handled apart, so many at once.
-const BULKY: usize = 256 << 10;
-const BULKY_AT_ONCE: usize = 2;
-/// A request that is no watch and no stream ends after this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
-/// A client must have sent its body by then.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is gathered on a request's way besides its answer.
 #[derive(Default)]
@@ -100,11 +90,7 @@ pub(crate) async fn serve(state: Arc<State>, mut request: http::Request<Body>) -
     let end = End::new(response.status().as_u16(), started.elapsed(), &notes.warnings);
     metrics::request(&state.served, &route.access, for_watch, end);
     let headers = response.headers_mut();
-    for warning in notes.warnings.take() {
-        if let Ok(value) = HeaderValue::from_str(&format!("299 - {}", quoted(&warning))) {
-            headers.append(header::WARNING, value);
-        }
-    }
+    notes.warnings.show(headers);
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
     if let Ok(id) = HeaderValue::from_str(&notes.id) {
         headers.insert("audit-id", id);
@@ -113,12 +99,6 @@ pub(crate) async fn serve(state: Arc<State>, mut request: http::Request<Body>) -
         flow.show(headers);
     }
     response
-}
-
-/// As a quoted string of a header: backslashes and quotes escaped, nothing that a header cannot hold.
-fn quoted(text: &str) -> String {
-    let plain: String = text.chars().filter(|character| !character.is_control()).collect();
-    format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 async fn answer(
@@ -135,6 +115,7 @@ async fn answer(
     let user = caller(state, &parts, &route.access, notes).await?;
     let _served = take_turn(state, &user, route, query, notes).await?;
     authorize(state, &user, &route.access, &notes.trail).await?;
+    start::check_known(state, &route.access)?;
     let request = http::Request::from_parts(parts, body);
     if let Some(delegate) = aggregate::responsible(&state.served, &route.access) {
         return aggregate::forward(state, request, &user, &delegate).await;
@@ -182,23 +163,8 @@ async fn answer(
         resource,
     };
     notes.trail.send(&work.body, &work.content_type);
-    let result = tokio::time::timeout(TIMEOUT, run(state, &work)).await;
-    work.warnings.pour_into(&notes.warnings);
-    let answer = result.map_err(|_| {
-        notes.warnings.terminate();
-        timed_out()
-    })??;
+    let answer = handle::run_limited(state, &work, &notes.warnings).await?;
     encode::answer(state, &work.resource, answer, &wanted, query)
-}
-
-/// Does it. A large body can take seconds of work: few of them at once, and not on a thread that serves others.
-async fn run(state: &Arc<State>, work: &Request) -> Result<handle::Answer, Error> {
-    static PLACES: Semaphore = Semaphore::const_new(BULKY_AT_ONCE);
-    if work.body.len() < BULKY {
-        return handle::run(state, work).await;
-    }
-    let _place = PLACES.acquire().await;
-    tokio::task::block_in_place(|| Handle::current().block_on(handle::run(state, work)))
 }
 
 /// The resource that a path is about. `None` stands for the plain answer where custom kinds could be.
@@ -338,7 +304,7 @@ fn media_type(headers: &HeaderMap) -> String {
 async fn read_body(body: Body) -> Result<Bytes, Error> {
     let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_MAX).collect())
         .await
-        .map_err(|_| timed_out())?;
+        .map_err(|_| Error::timed_out())?;
     match collected {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {
@@ -354,9 +320,4 @@ fn legible(body: Bytes) -> Bytes {
         Cow::Borrowed(_) => body,
         Cow::Owned(text) => text.into(),
     }
-}
-
-fn timed_out() -> Error {
-    let message = "request did not complete within the allotted timeout".to_owned();
-    Error::Timeout { message, retry_after: 0, causes: Vec::new() }
 }

@@ -1,6 +1,5 @@
 //! What a URL is about.
 
-use api::selector::Fields;
 use http::Method;
 
 use crate::auth::Access;
@@ -71,8 +70,6 @@ impl Route {
             _ => "",
         };
         let fields = query.text("fieldSelector");
-        let selected =
-            || Fields::parse(fields).ok().and_then(|fields| fields.exact("metadata.name").map(str::to_owned));
         let reads_many = matches!(verb, "list" | "watch" | "deletecollection");
         Self {
             access: Access {
@@ -84,7 +81,7 @@ impl Route {
                 subresource: part(2),
                 namespace: namespace.to_owned(),
                 name: if !on_object && matches!(verb, "list" | "watch") && !fields.is_empty() {
-                    selected().unwrap_or_default()
+                    query.selected_name()
                 } else {
                     name
                 },

@@ -1,7 +1,6 @@
 //! Lets the store forget what is older than watchers can ask for.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tracing::{debug, warn};
 
@@ -10,7 +9,7 @@ use crate::storage::{KvError, Outcome};
 
 /// Forgets, at each interval, everything before the interval. Several servers agree through a key on who does it.
 pub(super) async fn keep(state: Arc<State>) {
-    let interval = Duration::from_secs(state.settings.store.etcd_compaction_interval);
+    let interval = state.settings.store.etcd_compaction_interval;
     if interval.is_zero() {
         return;
     }

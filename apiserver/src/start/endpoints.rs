@@ -32,7 +32,8 @@ pub(super) async fn keep(state: Arc<State>) {
 
 /// The same once. A server whose address nobody may publish (loopback, say) serves all the same.
 pub(super) async fn refresh(state: &Arc<State>) {
-    if let Err(why) = publish(state).await {
+    let is_withdrawn = state.is_withdrawn.lock().await;
+    if !*is_withdrawn && let Err(why) = publish(state).await {
         warn!(%why, "cannot publish this server's address");
     }
 }
@@ -41,8 +42,16 @@ pub(super) async fn refresh(state: &Arc<State>) {
 async fn publish(state: &Arc<State>) -> Result<(), Error> {
     ensure(state, builtin("", "v1", "services"), &service(state)).await?;
     announce(state).await?;
+    write_endpoints(state).await
+}
+
+async fn write_endpoints(state: &Arc<State>) -> Result<(), Error> {
     let prefix = format!("{}/masterleases/", state.store.prefix);
     let mut addresses: Vec<String> = state.store.kv.keys(&prefix).await?;
+    if addresses.is_empty() {
+        // The last one to go stays: it is the likeliest to come back.
+        return Ok(());
+    }
     addresses.sort();
     let port = state.settings.serving.secure_port;
     let targets: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
@@ -66,9 +75,12 @@ async fn publish(state: &Arc<State>) -> Result<(), Error> {
 
 /// Removes this server from the endpoints, so that nobody is sent to it any more.
 pub(crate) async fn withdraw(state: &Arc<State>) {
+    *state.is_withdrawn.lock().await = true;
     let key = key(state);
     if let Ok(Some(record)) = state.store.kv.get(&key).await {
         let _ = state.store.kv.delete(&key, record.mod_revision).await;
+        // Failing that, the others notice.
+        let _ = write_endpoints(state).await;
     }
 }
 

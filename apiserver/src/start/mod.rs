@@ -19,6 +19,7 @@ use serde_json::Value;
 use tracing::{info, warn};
 
 use crate::aggregate;
+use crate::auth::Access;
 use crate::custom;
 use crate::error::Error;
 use crate::flow;
@@ -27,10 +28,27 @@ use crate::registry;
 use crate::request::{Request, Verb};
 use crate::state::State;
 
+/// The checks that pass once custom kinds and aggregated groups are known.
+const EXTENSIONS: [&str; 2] =
+    ["poststarthook/crd-informer-synced", "poststarthook/apiservice-registration-controller"];
+
+/// Refuses what is about them until then. "Not found" would have a garbage collector delete what their objects own.
+pub(crate) fn check_known(state: &State, access: &Access) -> Result<(), Error> {
+    let is_extension = match access.is_resource() {
+        true => !state.served.is_builtin(&access.group),
+        false => access.path.starts_with("/apis"),
+    };
+    if is_extension && EXTENSIONS.iter().any(|check| state.health.state_of(check) != Some(Ok(()))) {
+        return Err(Error::too_many("the server does not know all API groups yet".to_owned()));
+    }
+    Ok(())
+}
+
 /// Creates what is missing, then reports ready and keeps up what needs keeping.
 pub(crate) async fn run(state: Arc<State>) {
     state.drain.spawn_until_drain("store check", watch_store(state.clone()));
     let ready = state.health.check("poststarthook/start-system-objects");
+    let [kinds_known, groups_known] = EXTENSIONS.map(|name| state.health.check(name));
     while let Err(why) = begin(&state).await {
         warn!(%why, "cannot set up the cluster's first objects; trying again");
         ready.fail(why.to_string());
@@ -43,14 +61,14 @@ pub(crate) async fn run(state: Arc<State>) {
     let drain = state.drain.clone();
     drain.spawn_until_drain("endpoints", endpoints::keep(state.clone()));
     drain.spawn_until_drain("identity", identity::keep(state.clone()));
-    drain.spawn_until_drain("custom kinds", custom::run(state.clone()));
+    drain.spawn_until_drain("custom kinds", custom::run(state.clone(), kinds_known));
     let own = state.clone();
     drain.spawn_until_drain("issuers", async move {
         own.authenticator.issuers.follow(&own.settings.authentication).await;
     });
     drain.spawn_until_drain("flows", flow::run(state.clone()));
     drain.spawn_until_drain("flow objects", flows::keep(state.clone()));
-    drain.spawn_until_drain("aggregation", aggregate::run(state.clone()));
+    drain.spawn_until_drain("aggregation", aggregate::run(state.clone(), groups_known));
     drain.spawn_until_drain("trust", trust::keep(state.clone()));
     drain.spawn_until_drain("compaction", compaction::keep(state.clone()));
 }

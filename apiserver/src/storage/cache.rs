@@ -1,9 +1,8 @@
 //! All objects of one resource in memory, and what happened to them lately.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use api::Resource;
 use parking_lot::{RwLock, RwLockWriteGuard};
@@ -12,19 +11,14 @@ use tokio::sync::watch;
 use tracing::error;
 
 use super::bell::Bell;
+use super::contents::{Contents, Objects, Unreadable};
 use super::encryption::Encryption;
 use super::nodes::{Nodes, are_on_nodes};
 use super::object::Object;
 use super::select::{Scope, Selection};
-use super::topics::{News, Topic, Topics};
-
-/// This many events are kept however old they are, so that quiet kinds never make their watchers list again.
-const EVENTS_KEPT: usize = 1_000;
-/// Younger events are kept beyond that, for watchers that reconnect.
-const EVENT_AGE: Duration = Duration::from_secs(75);
-/// But never more events than these, nor more text.
-const EVENTS_MAX: usize = 100_000;
-const EVENT_BYTES_MAX: usize = 64 << 20;
+use super::store;
+use super::topics::{News, Topic};
+use crate::error::Error;
 
 /// What happened to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +35,7 @@ pub(crate) struct Event {
     pub(crate) object: Arc<Object>,
     /// The state before; `None` if the object is new.
     pub(crate) old: Option<Arc<Object>>,
-    at: Instant,
+    pub(super) at: Instant,
 }
 
 /// What a follower of a cache missed.
@@ -74,30 +68,6 @@ pub(crate) struct Cache {
     /// Wakes watchers of everything.
     pub(super) bell: Arc<Bell>,
     pub(super) ready: watch::Sender<bool>,
-}
-
-/// By their keys, as `namespace/name`.
-pub(super) type Objects = BTreeMap<Box<str>, Arc<Object>>;
-
-#[derive(Default)]
-struct Contents {
-    objects: Objects,
-    /// `None` if they are not on nodes.
-    nodes: Option<Nodes>,
-    events: VecDeque<Event>,
-    topics: Topics,
-    /// Length of the events' texts.
-    event_bytes: usize,
-    /// The number of the first event kept.
-    first_event: u64,
-    /// Every event after this revision is kept.
-    history_from: i64,
-    /// The objects were read from the store as of this revision.
-    loaded: i64,
-    /// The last change seen.
-    revision: i64,
-    /// While the objects are being read, events wait here.
-    waiting: Option<Vec<KeyValue>>,
 }
 
 impl Cache {
@@ -237,28 +207,17 @@ impl Cache {
 
     /// The objects as of `revision`; events that came meanwhile follow. A cache that was filled before
     /// forgets its history, and its watchers are cut.
-    pub(super) fn fill(&self, objects: Objects, revision: i64) {
+    pub(super) fn fill(&self, (objects, unreadable): (Objects, Unreadable), revision: i64) {
         let nodes = are_on_nodes(&self.resource).then(|| Nodes::of(&objects));
         let mut contents = self.contents.write();
         if contents.loaded > revision {
             return;
         }
-        let first_event = contents.end() + 1;
-        let waiting = contents.waiting.take().unwrap_or_default();
-        let mut topics = std::mem::take(&mut contents.topics);
+        (contents.objects, contents.unreadable, contents.nodes) = (objects, unreadable, nodes);
+        (contents.loaded, contents.revision) = (revision, revision);
         let mut bells = Vec::new();
-        topics.forget(first_event, &mut bells);
-        *contents = Contents {
-            objects,
-            nodes,
-            topics,
-            first_event,
-            loaded: revision,
-            revision,
-            history_from: revision,
-            ..Contents::default()
-        };
-        for record in waiting {
+        contents.cut(&mut bells);
+        for record in contents.waiting.take().unwrap_or_default() {
             self.apply(&mut contents, record, &mut bells);
         }
         self.tell(contents, &bells);
@@ -289,106 +248,75 @@ impl Cache {
         }
         contents.revision = record.mod_revision;
         let at = Instant::now();
+        let Some(key) = self.suffix(&record) else { return };
+        if contents.unreadable.remove(key).is_some() {
+            // Lists as of the time in between would lack it.
+            contents.cut(bells);
+        }
         if record.version == 0 {
-            let Some(key) = self.suffix(&record) else { return };
-            let Some(old) = contents.objects.remove(key) else { return };
-            contents.nodes.iter_mut().for_each(|nodes| nodes.change(key, Some(&old), None));
+            let Some(old) = contents.remove(key) else { return };
             let object = Arc::new(old.at(record.mod_revision));
             contents.note(
                 Event { kind: EventKind::Delete, object, old: Some(old), at },
                 &self.resource,
                 bells,
             );
-        } else if let Some((key, object)) = self.read(&record) {
-            let old = contents.objects.insert(key.clone(), object.clone());
-            contents.nodes.iter_mut().for_each(|nodes| nodes.change(&key, old.as_deref(), Some(&object)));
+        } else if let Some(object) = self.read(key, &record) {
+            let old = contents.objects.insert(key.into(), object.clone());
+            contents.nodes.iter_mut().for_each(|nodes| nodes.change(key, old.as_deref(), Some(&object)));
             contents.note(Event { kind: EventKind::Put, object, old, at }, &self.resource, bells);
+        } else {
+            contents.remove(key);
+            contents.unreadable.insert(key.into(), detached(&record));
+            contents.cut(bells);
         }
+    }
+
+    /// Puts a record with the objects for [`Cache::fill`], or with what cannot be read.
+    pub(super) fn sort(&self, record: &KeyValue, (objects, unreadable): &mut (Objects, Unreadable)) {
+        let Some(key) = self.suffix(record) else { return };
+        match self.read(key, record) {
+            Some(object) => drop(objects.insert(key.into(), object)),
+            None => drop(unreadable.insert(key.into(), detached(record))),
+        }
+    }
+
+    /// Whether one of the records that could not be read can be now.
+    pub(super) fn can_read_more(&self) -> bool {
+        self.contents.read().unreadable.iter().any(|(key, record)| self.open(key, record).is_ok())
+    }
+
+    /// Fails if one of them has that namespace and name, of which an empty one stands for any: it must not look as
+    /// if it were not there.
+    pub(crate) fn check_readable(&self, namespace: &str, name: &str) -> Result<(), Error> {
+        let is_meant = |key: &str| {
+            let own = key.split_once('/').unwrap_or(("", key));
+            ["", own.0].contains(&namespace) && ["", own.1].contains(&name)
+        };
+        let contents = self.contents.read();
+        let Some(key) = contents.unreadable.keys().find(|key| is_meant(key)) else { return Ok(()) };
+        Err(Error::Internal(format!("the stored object {}{key} cannot be decrypted or decoded", self.prefix)))
     }
 
     fn suffix<'a>(&self, record: &'a KeyValue) -> Option<&'a str> {
         std::str::from_utf8(&record.key).ok()?.strip_prefix(&self.prefix)
     }
 
-    /// The object of a record, by its key; `None` if it cannot be read.
-    pub(super) fn read(&self, record: &KeyValue) -> Option<(Box<str>, Arc<Object>)> {
-        let key = self.suffix(record)?;
-        let (namespace, name) = if self.resource.namespaced { key.split_once('/')? } else { ("", key) };
-        let opened = self.encryption.open(&self.resource, &record.key, &record.value);
-        let (text, is_stale) = match opened {
-            Ok(opened) => opened,
-            Err(why) => {
-                error!(key, %why, "a stored object cannot be decrypted and is left out");
-                return None;
-            }
-        };
-        match Object::from_stored(namespace, name, record.mod_revision, &text) {
-            Ok(mut object) => {
-                object.is_stale = is_stale;
-                Some((key.into(), Arc::new(object)))
-            }
-            Err(why) => {
-                error!(key, %why, "a stored object cannot be read and is left out");
-                None
-            }
-        }
+    /// The object of a record; `None` if it cannot be read.
+    fn read(&self, key: &str, record: &KeyValue) -> Option<Arc<Object>> {
+        self.open(key, record)
+            .inspect_err(|why| error!(prefix = self.prefix, key, "{why}"))
+            .ok()
+            .map(Arc::new)
+    }
+
+    fn open(&self, key: &str, record: &KeyValue) -> Result<Object, Error> {
+        let (namespace, name) = key.split_once('/').filter(|_| self.resource.namespaced).unwrap_or(("", key));
+        store::open(&self.encryption, &self.resource, namespace, name, record)
     }
 }
 
-impl Contents {
-    fn range(&self, scope: &Scope, after: Option<&str>) -> impl Iterator<Item = (&Box<str>, &Arc<Object>)> {
-        let begin = match after {
-            Some(after) if after >= scope.prefix.as_str() => Bound::Excluded(after),
-            _ => Bound::Included(scope.prefix.as_str()),
-        };
-        let prefix = scope.prefix.clone();
-        self.objects
-            .range::<str, _>((begin, Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(&prefix))
-    }
-
-    fn candidates<'a>(
-        &'a self,
-        selection: &'a Selection,
-        after: Option<&'a str>,
-    ) -> Box<dyn Iterator<Item = &'a Arc<Object>> + 'a> {
-        let scope = &selection.scope;
-        if let (Some(nodes), Some(node)) = (&self.nodes, selection.node()) {
-            let is_wanted =
-                move |key: &&str| key.starts_with(&scope.prefix) && after.is_none_or(|after| *key > after);
-            return Box::new(nodes.keys(node).filter(is_wanted).filter_map(|key| self.objects.get(key)));
-        }
-        Box::new(self.range(scope, after).map(|(_, object)| object))
-    }
-
-    /// What changed since `revision`, as it was then; `None` if that is forgotten.
-    fn past(&self, revision: i64) -> Option<BTreeMap<Box<str>, Option<Arc<Object>>>> {
-        if revision < self.history_from {
-            return None;
-        }
-        let since = self.events.iter().rev().take_while(|event| event.object.revision > revision);
-        Some(since.map(|event| (event.object.key(), event.old.clone())).collect())
-    }
-
-    /// The number of the next event.
-    fn end(&self) -> u64 {
-        self.first_event + self.events.len() as u64
-    }
-
-    fn note(&mut self, event: Event, resource: &Resource, bells: &mut Vec<Arc<Bell>>) {
-        self.topics.note(&event, resource, self.end(), bells);
-        self.event_bytes += event.object.size();
-        self.events.push_back(event);
-        while self.events.len() > EVENTS_KEPT || self.event_bytes > EVENT_BYTES_MAX {
-            let Some(first) = self.events.front() else { return };
-            let is_over = self.events.len() > EVENTS_MAX || self.event_bytes > EVENT_BYTES_MAX;
-            if !is_over && first.at.elapsed() < EVENT_AGE {
-                return;
-            }
-            self.history_from = first.object.revision;
-            self.event_bytes -= first.object.size();
-            self.first_event += 1;
-            self.events.pop_front();
-        }
-    }
+/// A copy that does not keep the whole answer alive that the record came in.
+fn detached(record: &KeyValue) -> KeyValue {
+    KeyValue { key: record.key.to_vec().into(), value: record.value.to_vec().into(), ..KeyValue::default() }
 }

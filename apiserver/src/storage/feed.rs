@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
 
-use super::cache::{Cache, Objects};
+use super::cache::Cache;
 use super::kv::{KvError, range_end, revision};
 use super::store::Store;
 use crate::error::Error;
@@ -31,6 +31,8 @@ const PAGE: i64 = 5_000;
 const PATIENCE: Duration = Duration::from_millis(20);
 /// A read that would have to wait longer for the caches fails.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// How often records that could not be read are tried again.
+const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// Reads waiting for the store's revision at once.
 const READERS_MAX: usize = 10_000;
 
@@ -208,12 +210,13 @@ impl Caches {
         };
         // The channel is new and has room.
         let _ = requests.try_send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let mut answers =
-            self.store.kv.watch.clone().watch(ReceiverStream::new(outgoing)).await?.into_inner();
+        let mut answers = self.store.kv.watch(ReceiverStream::new(outgoing)).await?;
+        let mut look = tokio::time::interval(LOOK_AGAIN);
         loop {
             tokio::select! {
+                _ = look.tick() => self.refill_unreadable().await?,
                 answer = answers.message() => match answer? {
-                    Some(answer) => self.take(answer)?,
+                    Some(answer) => self.take(answer).await?,
                     None => return Ok(()),
                 },
                 () = self.nudge.notified() => {
@@ -224,7 +227,7 @@ impl Caches {
         }
     }
 
-    fn take(&self, answer: WatchResponse) -> Result<(), KvError> {
+    async fn take(&self, answer: WatchResponse) -> Result<(), KvError> {
         if answer.compact_revision > 0 {
             return Err(KvError::Compacted);
         }
@@ -237,6 +240,7 @@ impl Caches {
         for record in events.into_iter().filter_map(|event| event.kv) {
             reached = record.mod_revision;
             if let Some(cache) = self.holder(&record.key) {
+                self.store.encryption.fetch_key(&cache.resource, &record.value).await;
                 cache.change(record);
             }
         }
@@ -255,6 +259,17 @@ impl Caches {
         key.starts_with(prefix.as_str()).then(|| cache.clone())
     }
 
+    /// Fills those caches anew for which a key has come that was missed.
+    async fn refill_unreadable(&self) -> Result<(), KvError> {
+        let caches: Vec<_> = self.by_prefix.read().values().cloned().collect();
+        for cache in caches {
+            if cache.can_read_more() {
+                fill(&self.store, &cache).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn refill(&self) -> Result<(), KvError> {
         let now = self.store.kv.revision().await?;
         let caches: Vec<_> = self.by_prefix.read().values().cloned().collect();
@@ -268,13 +283,16 @@ impl Caches {
 
 async fn fill(store: &Store, cache: &Cache) -> Result<(), KvError> {
     let end = range_end(&cache.prefix);
-    let (mut objects, mut from, mut at) = (Objects::new(), cache.prefix.clone().into_bytes(), 0);
+    let (mut objects, mut from, mut at) = (Default::default(), cache.prefix.clone().into_bytes(), 0);
     loop {
         let page = store.kv.range(&from, &end, PAGE, at).await?;
         if at == 0 {
             at = revision(page.header);
         }
-        objects.extend(page.kvs.iter().filter_map(|record| cache.read(record)));
+        for record in &page.kvs {
+            store.encryption.fetch_key(&cache.resource, &record.value).await;
+            cache.sort(record, &mut objects);
+        }
         match page.kvs.last() {
             Some(last) if page.more => {
                 from = last.key.to_vec();

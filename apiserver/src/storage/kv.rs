@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use process::Reloading;
 use proto::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::kv_client::KvClient;
 use proto::etcd::lease_client::LeaseClient;
@@ -11,13 +12,18 @@ use proto::etcd::response_op::Response as Done;
 use proto::etcd::watch_client::WatchClient;
 use proto::etcd::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, ResponseHeader, TxnRequest,
+    RangeResponse, RequestOp, ResponseHeader, TxnRequest, WatchRequest, WatchResponse,
 };
 use proto::kv::KeyValue;
 use thiserror::Error as ThisError;
 use tokio::sync::Mutex;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
+
+use crate::settings::StoreArgs;
+use crate::tls;
 
 /// How long one call may take before the store counts as unavailable.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,9 +53,12 @@ impl From<Status> for KvError {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::OutOfRange if status.message().contains("compacted") => Self::Compacted,
-            Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled | Code::Aborted => {
-                Self::Unavailable(status.message().to_owned())
-            }
+            Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Unknown
+            | Code::Cancelled
+            | Code::Aborted
+            | Code::Internal => Self::Unavailable(status.message().to_owned()),
             _ => Self::Refused(status.message().to_owned()),
         }
     }
@@ -64,60 +73,39 @@ pub(crate) enum Outcome {
     Differs(Option<KeyValue>),
 }
 
-/// Where the store is and how to prove who we are.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Location {
-    pub(crate) servers: Vec<String>,
-    /// PEM.
-    pub(crate) ca: Option<Vec<u8>>,
-    /// Certificate and key, PEM.
-    pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
-}
-
 /// A client of the store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Kv {
-    kv: KvClient<Channel>,
-    lease: LeaseClient<Channel>,
-    pub(super) watch: WatchClient<Channel>,
+    channel: Reloading<Channel>,
     shared_lease: std::sync::Arc<Mutex<Option<(i64, Duration, Instant)>>>,
 }
 
 impl Kv {
     /// Checks the addresses; connects with the first call.
-    pub(crate) fn new(location: &Location) -> Result<Self, tonic::transport::Error> {
-        let endpoint = |server: &String| {
-            let mut endpoint = Endpoint::from_shared(server.clone())?
-                .connect_timeout(CONNECT_TIMEOUT)
-                .http2_keep_alive_interval(Duration::from_secs(10))
-                .keep_alive_timeout(Duration::from_secs(5))
-                .keep_alive_while_idle(true)
-                .initial_stream_window_size(4 << 20)
-                .initial_connection_window_size(16 << 20)
-                .tcp_nodelay(true);
-            if server.starts_with("https:") {
-                let mut tls = ClientTlsConfig::new();
-                if let Some(ca) = &location.ca {
-                    tls = tls.ca_certificate(Certificate::from_pem(ca));
-                }
-                if let Some((certificate, key)) = &location.identity {
-                    tls = tls.identity(Identity::from_pem(certificate, key));
-                }
-                endpoint = endpoint.tls_config(tls)?;
-            }
-            Ok::<_, tonic::transport::Error>(endpoint)
-        };
-        let endpoints = location.servers.iter().map(endpoint).collect::<Result<Vec<_>, _>>()?;
-        let channel = match &endpoints[..] {
-            [one] => one.connect_lazy(),
-            _ => Channel::balance_list(endpoints.into_iter()),
-        };
+    pub(crate) fn new(flags: &StoreArgs) -> anyhow::Result<Self> {
+        let (files, flags) =
+            (tls::paths([&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile]), flags.clone());
         Ok(Self {
-            kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES),
-            lease: LeaseClient::new(channel.clone()),
-            watch: WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES),
-            shared_lease: std::sync::Arc::default(),
+            channel: Reloading::new(files, move || connect(&flags))?,
+            shared_lease: Default::default(),
         })
+    }
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel.current()).max_decoding_message_size(MESSAGE_BYTES)
+    }
+
+    /// Opens a stream of watches. It ends when its member is cut off from the others, instead of falling silent.
+    pub(super) async fn watch(
+        &self,
+        requests: ReceiverStream<WatchRequest>,
+    ) -> Result<Streaming<WatchResponse>, KvError> {
+        let mut request = tonic::Request::new(requests);
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        limited(
+            WatchClient::new(self.channel.current()).max_decoding_message_size(MESSAGE_BYTES).watch(request),
+        )
+        .await
     }
 
     /// Reads a range of keys. `end` empty reads one key; `revision` 0 reads the newest state.
@@ -170,7 +158,7 @@ impl Kv {
         let mut tries = 0;
         loop {
             tries += 1;
-            match limited(self.kv.clone().range(request.clone())).await {
+            match limited(self.kv().range(request.clone())).await {
                 Err(KvError::Unavailable(why)) if tries < READ_TRIES => {
                     tracing::debug!(why, "the store did not answer; trying again");
                     tokio::time::sleep(Duration::from_millis(50) * tries).await;
@@ -213,7 +201,7 @@ impl Kv {
             success: vec![RequestOp { request: Some(action) }],
             failure: vec![RequestOp { request: Some(Op::RequestRange(read)) }],
         };
-        let mut answer = limited(self.kv.clone().txn(request)).await?;
+        let mut answer = limited(self.kv().txn(request)).await?;
         if answer.succeeded {
             return Ok(Outcome::Written(revision(answer.header)));
         }
@@ -234,15 +222,46 @@ impl Kv {
         }
         let seconds = (ttl + LEASE_SHARING.min(ttl / 10)).as_secs().max(1);
         let request = LeaseGrantRequest { ttl: i64::try_from(seconds).unwrap_or(i64::MAX), id: 0 };
-        let id = limited(self.lease.clone().lease_grant(request)).await?.id;
+        let id = limited(LeaseClient::new(self.channel.current()).lease_grant(request)).await?.id;
         *shared = Some((id, ttl, Instant::now()));
         Ok(id)
     }
 
     /// Lets the store forget what was before `revision`.
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), KvError> {
-        limited(self.kv.clone().compact(CompactionRequest { revision, physical: false })).await.map(drop)
+        limited(self.kv().compact(CompactionRequest { revision, physical: false })).await.map(drop)
     }
+}
+
+fn connect(flags: &StoreArgs) -> anyhow::Result<Channel> {
+    let ca = flags.etcd_cafile.as_deref().map(process::tls::read).transpose()?;
+    let identity = tls::identity(&flags.etcd_certfile, &flags.etcd_keyfile)?;
+    let endpoint = |server: &String| {
+        let mut endpoint = Endpoint::from_shared(server.clone())?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(Duration::from_secs(10))
+            .keep_alive_timeout(Duration::from_secs(5))
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(4 << 20)
+            .initial_connection_window_size(16 << 20)
+            .tcp_nodelay(true);
+        if server.starts_with("https:") {
+            let mut tls = ClientTlsConfig::new();
+            if let Some(ca) = &ca {
+                tls = tls.ca_certificate(Certificate::from_pem(ca));
+            }
+            if let Some((certificate, key)) = &identity {
+                tls = tls.identity(Identity::from_pem(certificate, key));
+            }
+            endpoint = endpoint.tls_config(tls)?;
+        }
+        Ok::<_, tonic::transport::Error>(endpoint)
+    };
+    let endpoints = flags.etcd_servers.iter().map(endpoint).collect::<Result<Vec<_>, _>>()?;
+    Ok(match &endpoints[..] {
+        [one] => one.connect_lazy(),
+        _ => Channel::balance_list(endpoints.into_iter()),
+    })
 }
 
 async fn limited<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, KvError> {

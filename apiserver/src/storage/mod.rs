@@ -5,6 +5,7 @@
 
 mod bell;
 mod cache;
+mod contents;
 mod encryption;
 mod feed;
 mod kv;
@@ -18,7 +19,7 @@ mod watcher;
 pub(crate) use cache::{Cache, Changes, Event, EventKind, Page};
 pub(crate) use encryption::Encryption;
 pub(crate) use feed::Caches;
-pub(crate) use kv::{Kv, KvError, Location, Outcome};
+pub(crate) use kv::{Kv, KvError, Outcome};
 pub(crate) use object::Object;
 pub(crate) use select::{Scope, Seen, Selection};
 pub(crate) use store::{Store, Write, is_custom};

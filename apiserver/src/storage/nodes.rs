@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use api::Resource;
 
-use super::cache::Objects;
+use super::contents::Objects;
 use super::object::Object;
 
 /// The field that names it.

@@ -74,7 +74,7 @@ impl Store {
         name: &str,
     ) -> Result<Option<Object>, Error> {
         let found = self.kv.get(&self.key(resource, namespace, name)).await?;
-        found.map(|record| self.read(resource, namespace, name, &record)).transpose()
+        self.read(resource, namespace, name, found).await
     }
 
     /// Stores an object if it is still at `revision`; 0 means that it must not exist.
@@ -102,10 +102,7 @@ impl Store {
             Outcome::Written(revision) => Object::from_stored(namespace, name, revision, &text)
                 .map(Write::Done)
                 .map_err(|error| damaged(&error)),
-            Outcome::Differs(found) => found
-                .map(|record| self.read(resource, namespace, name, &record))
-                .transpose()
-                .map(Write::Stale),
+            Outcome::Differs(found) => self.read(resource, namespace, name, found).await.map(Write::Stale),
         }
     }
 
@@ -155,18 +152,16 @@ impl Store {
         .await
     }
 
-    fn read(
+    async fn read(
         &self,
         resource: &Resource,
         namespace: &str,
         name: &str,
-        record: &KeyValue,
-    ) -> Result<Object, Error> {
-        let (text, is_stale) = self.encryption.open(resource, &record.key, &record.value)?;
-        let mut object = Object::from_stored(namespace, name, record.mod_revision, &text)
-            .map_err(|error| damaged(&error))?;
-        object.is_stale = is_stale;
-        Ok(object)
+        found: Option<KeyValue>,
+    ) -> Result<Option<Object>, Error> {
+        let Some(record) = found else { return Ok(None) };
+        self.encryption.fetch_key(resource, &record.value).await;
+        open(&self.encryption, resource, namespace, name, &record).map(Some)
     }
 
     /// Removes an object if it is still at `revision`; answers its last state, at the revision of the deletion.
@@ -174,17 +169,31 @@ impl Store {
         let key = self.key(resource, &object.namespace, &object.name);
         match self.kv.delete(&key, object.revision).await? {
             Outcome::Written(revision) => Ok(Write::Done(object.at(revision))),
-            Outcome::Differs(found) => found
-                .map(|record| self.read(resource, &object.namespace, &object.name, &record))
-                .transpose()
-                .map(Write::Stale),
+            Outcome::Differs(found) => {
+                self.read(resource, &object.namespace, &object.name, found).await.map(Write::Stale)
+            }
         }
     }
 }
 
+/// The object in a record, by the keys that are at hand.
+pub(super) fn open(
+    encryption: &Encryption,
+    resource: &Resource,
+    namespace: &str,
+    name: &str,
+    record: &KeyValue,
+) -> Result<Object, Error> {
+    let (text, is_stale) = encryption.open(resource, &record.key, &record.value)?;
+    let mut object =
+        Object::from_stored(namespace, name, record.mod_revision, &text).map_err(|error| damaged(&error))?;
+    object.is_stale = is_stale;
+    Ok(object)
+}
+
 impl From<EncryptionError> for Error {
     fn from(error: EncryptionError) -> Self {
-        Self::Internal(format!("a stored object cannot be read: {error}"))
+        Self::Internal(error.to_string())
     }
 }
 

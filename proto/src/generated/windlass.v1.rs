@@ -166,6 +166,14 @@ pub struct DeleteRequest {
     #[prost(bytes = "bytes", tag = "2")]
     pub options_json: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCollectionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub list: ::core::option::Option<ListRequest>,
+    /// A DeleteOptions object as JSON, or empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub options_json: ::prost::bytes::Bytes,
+}
 /// Generated client implementations.
 pub mod api_client {
     #![allow(
@@ -380,6 +388,31 @@ pub mod api_client {
             req.extensions_mut().insert(GrpcMethod::new("windlass.v1.Api", "Delete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes what the list would show, and sends that.
+        pub async fn delete_collection(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ListPart>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/windlass.v1.Api/DeleteCollection",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("windlass.v1.Api", "DeleteCollection"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -437,6 +470,20 @@ pub mod api_server {
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::Object>, tonic::Status>;
+        /// Server streaming response type for the DeleteCollection method.
+        type DeleteCollectionStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ListPart, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Deletes what the list would show, and sends that.
+        async fn delete_collection(
+            &self,
+            request: tonic::Request<super::DeleteCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::DeleteCollectionStream>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ApiServer<T> {
@@ -817,6 +864,53 @@ pub mod api_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/windlass.v1.Api/DeleteCollection" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteCollectionSvc<T: Api>(pub Arc<T>);
+                    impl<
+                        T: Api,
+                    > tonic::server::ServerStreamingService<
+                        super::DeleteCollectionRequest,
+                    > for DeleteCollectionSvc<T> {
+                        type Response = super::ListPart;
+                        type ResponseStream = T::DeleteCollectionStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteCollectionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Api>::delete_collection(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteCollectionSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -90,7 +90,7 @@ impl Plugin for PodSecurity {
 }
 
 /// Where in an object the pod or its template is.
-fn template_path(group: &str, plural: &str) -> Option<&'static str> {
+pub(super) fn template_path(group: &str, plural: &str) -> Option<&'static str> {
     Some(match (group, plural) {
         ("", "pods") => "",
         ("", "podtemplates") => "/template",

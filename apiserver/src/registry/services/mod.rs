@@ -95,7 +95,7 @@ async fn assign(state: &State, call: Call<'_>, new: &mut Value, old: Option<&Val
     match assigned {
         Ok(()) => Ok(claims.finish()),
         Err(error) => {
-            claims.finish().settle(false).await;
+            claims.finish().settle(Ok(false)).await;
             Err(error)
         }
     }

@@ -77,8 +77,14 @@ async fn repair(state: &State, before: &HashMap<Holding, Owner>) -> Result<HashM
         let service = service.value();
         let owner = Owner::of(&service);
         for holding in holdings::of(&super::read(&service)?) {
-            if claimed.remove(&holding).is_none() && holding.take(&state.store, &owner).await? {
-                info!(?holding, service = ?owner, "claimed what a service holds");
+            match claimed.remove(&holding) {
+                None if holding.take(&state.store, &owner).await? => {
+                    info!(?holding, service = ?owner, "claimed what a service holds");
+                }
+                Some(other) if other != owner => {
+                    warn!(?holding, service = ?owner, ?other, "a service holds another's")
+                }
+                _ => {}
             }
         }
     }

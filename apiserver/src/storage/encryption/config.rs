@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use super::{Encryption, EncryptionError, Key, Rule, ciphers};
+use super::{Encryption, EncryptionError, Key, Kms, Means, Rule, ciphers};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -28,7 +28,18 @@ enum Provider {
     AesGcm(Keys),
     AesCbc(Keys),
     SecretBox(Keys),
+    Kms(Service),
     Identity {},
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Service {
+    #[serde(default)]
+    api_version: String,
+    name: String,
+    endpoint: String,
+    timeout: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -67,7 +78,8 @@ pub(super) fn parse(text: &str) -> Result<Encryption, EncryptionError> {
 
 fn keys_of(provider: Provider) -> Result<Vec<Key>, EncryptionError> {
     let (name, keys) = match provider {
-        Provider::Identity {} => return Ok(vec![Key { prefix: Vec::new(), cipher: None }]),
+        Provider::Identity {} => return Ok(vec![Key { prefix: Vec::new(), means: Means::Plain }]),
+        Provider::Kms(service) => return Ok(vec![key_of(service).map_err(EncryptionError::Config)?]),
         Provider::AesGcm(keys) => ("aesgcm", keys),
         Provider::AesCbc(keys) => ("aescbc", keys),
         Provider::SecretBox(keys) => ("secretbox", keys),
@@ -81,7 +93,22 @@ fn keys_of(provider: Provider) -> Result<Vec<Key>, EncryptionError> {
                 key.name
             ))
         })?;
-        Ok(Key { prefix: format!("k8s:enc:{name}:v1:{}:", key.name).into_bytes(), cipher: Some(cipher) })
+        Ok(Key {
+            prefix: format!("k8s:enc:{name}:v1:{}:", key.name).into_bytes(),
+            means: Means::Cipher(cipher),
+        })
     };
     keys.keys.into_iter().map(key).collect()
+}
+
+fn key_of(Service { api_version, name, endpoint, timeout }: Service) -> Result<Key, String> {
+    if api_version != "v2" || name.is_empty() || name.contains(':') || !endpoint.starts_with("unix:///") {
+        return Err(
+            "kms needs apiVersion v2, a name without a colon, and an endpoint unix:///PATH".to_owned()
+        );
+    }
+    let timeout = process::flags::duration(timeout.as_deref().unwrap_or("3s"))
+        .map_err(|why| format!("timeout: {why}"))?;
+    let service = Kms::new(endpoint, timeout).map_err(|error| error.to_string())?;
+    Ok(Key { prefix: format!("k8s:enc:kms:v2:{name}:").into_bytes(), means: Means::Service(service.into()) })
 }

@@ -3,23 +3,27 @@
 //! A stored value begins with how it was made, as `k8s:enc:aesgcm:v1:KEY:`, and the cipher's text follows. The
 //! first key of a resource writes, all of them read. What another than the first has written is stale: the next
 //! update writes it anew, even one that changes nothing.
-//!
-//! A new provider is a [`Cipher`] and a field of `config::Provider`. One that asks a key service (KMS v2) keeps its
-//! data keys at hand, as values are opened wherever a cache reads them.
 
 mod ciphers;
 mod config;
+mod kms;
 
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use api::Resource;
 use bytes::Bytes;
+use process::{Drain, Health};
 use thiserror::Error as ThisError;
 
 use self::ciphers::Cipher;
+use self::kms::Kms;
 
 /// How every encrypted value begins.
 const MARK: &[u8] = b"k8s:enc:";
+/// How often key services are asked how they are.
+const ASK_EVERY: Duration = Duration::from_secs(10);
 
 /// Why a value cannot be read or written, or the file not be used.
 #[derive(Debug, ThisError)]
@@ -30,9 +34,9 @@ pub(crate) enum EncryptionError {
     #[error("the encryption configuration is not valid: {0}")]
     Config(String),
     /// A stored value.
-    #[error("no key of the encryption configuration opens it")]
+    #[error("no key of the encryption configuration opens the stored object")]
     NoKey,
-    #[error("the cipher failed")]
+    #[error("the object cannot be encrypted: the cipher failed, or the key service does not answer")]
     Cipher,
 }
 
@@ -49,10 +53,16 @@ struct Rule {
     keys: Vec<Key>,
 }
 
-/// How a value begins that this key has made, and what opens the rest; without a cipher it is plain.
+/// How a value begins that this key has made, and what opens the rest.
 struct Key {
     prefix: Vec<u8>,
-    cipher: Option<Box<dyn Cipher>>,
+    means: Means,
+}
+
+enum Means {
+    Plain,
+    Cipher(Box<dyn Cipher>),
+    Service(Arc<Kms>),
 }
 
 impl std::fmt::Debug for Encryption {
@@ -65,6 +75,40 @@ impl Encryption {
     /// Reads an `EncryptionConfiguration`.
     pub(crate) fn load(path: &Path) -> Result<Self, EncryptionError> {
         config::parse(&std::fs::read_to_string(path)?)
+    }
+
+    /// Keeps in touch with the key services, if there are any. The server is ready while all answer.
+    pub(crate) fn start(&self, health: &Health, drain: &Drain) {
+        let services = self.rules.iter().flat_map(|rule| &rule.keys).filter_map(|key| match &key.means {
+            Means::Service(service) => Some(service.clone()),
+            _ => None,
+        });
+        let services: Vec<_> = services.collect();
+        if services.is_empty() {
+            return;
+        }
+        let check = health.check("kms-providers");
+        drain.spawn_until_drain("key services", async move {
+            loop {
+                let answers =
+                    futures_util::future::join_all(services.iter().map(|service| service.refresh())).await;
+                match answers.into_iter().find_map(Result::err) {
+                    Some(status) => check.fail(status.message()),
+                    None => check.pass(),
+                }
+                tokio::time::sleep(ASK_EVERY).await;
+            }
+        });
+    }
+
+    /// Has at hand what [`Encryption::open`] needs for a value, if a key service must give that and does.
+    pub(super) async fn fetch_key(&self, resource: &Resource, value: &[u8]) {
+        for key in self.keys(resource) {
+            if let (Means::Service(service), Some(sealed)) = (&key.means, value.strip_prefix(&key.prefix[..]))
+            {
+                service.fetch(sealed).await;
+            }
+        }
     }
 
     fn keys(&self, resource: &Resource) -> &[Key] {
@@ -83,9 +127,13 @@ impl Encryption {
         place: &str,
         text: Bytes,
     ) -> Result<Bytes, EncryptionError> {
-        let Some(Key { prefix, cipher: Some(cipher) }) = self.keys(resource).first() else { return Ok(text) };
-        let sealed = cipher.seal(&text, place.as_bytes()).ok_or(EncryptionError::Cipher)?;
-        Ok([&prefix[..], &sealed[..]].concat().into())
+        let Some(key) = self.keys(resource).first() else { return Ok(text) };
+        let sealed = match &key.means {
+            Means::Plain => return Ok(text),
+            Means::Cipher(cipher) => cipher.seal(&text, place.as_bytes()),
+            Means::Service(service) => service.seal(&text, place.as_bytes()),
+        };
+        Ok([&key.prefix[..], &sealed.ok_or(EncryptionError::Cipher)?].concat().into())
     }
 
     /// The text of a stored value, and whether it is stale.
@@ -96,18 +144,19 @@ impl Encryption {
         value: &Bytes,
     ) -> Result<(Bytes, bool), EncryptionError> {
         let (is_sealed, keys) = (value.starts_with(MARK), self.keys(resource));
-        if !is_sealed {
-            return Ok((value.clone(), keys.first().is_some_and(|key| key.cipher.is_some())));
+        if keys.is_empty() && !is_sealed {
+            return Ok((value.clone(), false));
         }
-        for (at, key) in keys.iter().enumerate() {
-            let (Some(sealed), Some(cipher)) = (value.strip_prefix(&key.prefix[..]), &key.cipher) else {
-                continue;
+        let open = |(at, key): (usize, &Key)| {
+            let sealed = value.strip_prefix(&key.prefix[..])?;
+            let (text, is_outdated) = match &key.means {
+                Means::Plain => return (!is_sealed).then(|| (value.clone(), at > 0)),
+                Means::Cipher(cipher) => (cipher.open(sealed, place)?, false),
+                Means::Service(service) => service.open(sealed, place)?,
             };
-            if let Some(text) = cipher.open(sealed, place) {
-                return Ok((text.into(), at > 0));
-            }
-        }
-        Err(EncryptionError::NoKey)
+            Some((text.into(), is_outdated || at > 0))
+        };
+        keys.iter().enumerate().find_map(open).ok_or(EncryptionError::NoKey)
     }
 }
 
@@ -147,7 +196,9 @@ mod tests {
             assert_eq!(leaving.open(secrets, place.as_bytes(), &sealed).unwrap(), (text.clone(), true));
             assert_eq!(leaving.seal(secrets, place, text.clone()).unwrap(), text);
             assert!(Encryption::default().open(secrets, place.as_bytes(), &sealed).is_err());
-            assert!(old.open(secrets, place.as_bytes(), &text).unwrap().1, "plain values are stale");
+            assert!(old.open(secrets, place.as_bytes(), &text).is_err(), "anybody could have put it there");
+            let coming = encryption("secrets", &format!("{}, {{identity: {{}}}}", provider(kind, &["one"])));
+            assert!(coming.open(secrets, place.as_bytes(), &text).unwrap().1, "plain values are stale");
 
             let mut damaged = sealed.to_vec();
             damaged.truncate(sealed.len() - 1);

@@ -1,15 +1,21 @@
-//! The file that says how to reach a server of the cluster's own: a kubeconfig with one cluster and one user.
+//! A server that takes audit events or reviews, as a kubeconfig with one cluster and one user names it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rustls::ClientConfig;
+use bytes::Bytes;
+use http::{Request, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
 use serde::Deserialize;
 
 use crate::rest::unverified;
-use crate::tls;
+use crate::tls::{self, HttpClient};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const ANSWER_MAX: usize = 1 << 20;
 
 #[derive(Deserialize)]
 struct Kubeconfig {
@@ -50,14 +56,34 @@ struct Credentials {
 }
 
 /// A server and how to speak to it.
-pub(super) struct Place {
-    /// Its URL.
-    pub(super) server: String,
-    pub(super) tls: ClientConfig,
-    pub(super) token: Option<String>,
+pub(crate) struct Remote {
+    server: Uri,
+    client: HttpClient,
+    token: Option<String>,
 }
 
-pub(super) fn read(path: &Path) -> anyhow::Result<Place> {
+impl Remote {
+    /// Sends JSON once; the body of a good answer, or why there is none.
+    pub(crate) async fn post(&self, text: Bytes) -> Result<Bytes, String> {
+        let mut request = Request::post(self.server.clone()).header(header::CONTENT_TYPE, "application/json");
+        if let Some(token) = &self.token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request.body(Full::from(text)).map_err(|error| error.to_string())?;
+        let exchange = async {
+            let answer = self.client.request(request).await.map_err(|error| error.to_string())?;
+            if !answer.status().is_success() {
+                return Err(answer.status().to_string());
+            }
+            let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
+            body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
+        };
+        tokio::time::timeout(ANSWER_TIMEOUT, exchange).await.map_err(|_| "no answer in time")?
+    }
+}
+
+/// Reads the kubeconfig.
+pub(crate) fn read(path: &Path) -> anyhow::Result<Remote> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let file: Kubeconfig =
         api::yaml::from_str(&text).with_context(|| format!("{} is no kubeconfig", path.display()))?;
@@ -88,5 +114,6 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Place> {
         let ca = load(&cluster.certificate_authority_data, &cluster.certificate_authority)?;
         tls::client(&ca.unwrap_or_default(), identity)?
     };
-    Ok(Place { server: cluster.server.clone(), tls, token: user.token.clone() })
+    let server = cluster.server.parse().with_context(|| format!("{:?} is no URL", cluster.server))?;
+    Ok(Remote { server, client: tls::http_client(tls), token: user.token.clone() })
 }

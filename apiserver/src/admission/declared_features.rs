@@ -1,0 +1,63 @@
+//! A pod is resized only in ways that its node says it knows (KEP-5328).
+
+use futures_util::future::{BoxFuture, FutureExt};
+use serde_json::Value;
+
+use super::attributes::{items, text};
+use super::{Attributes, Plugin};
+use crate::error::Error;
+use crate::state::State;
+
+pub(super) struct NodeDeclaredFeatureValidator;
+
+impl Plugin for NodeDeclaredFeatureValidator {
+    fn name(&self) -> &'static str {
+        "NodeDeclaredFeatureValidator"
+    }
+
+    fn handles(&self, attributes: &Attributes<'_>) -> bool {
+        attributes.is_of("", "pods") && attributes.subresource == "resize"
+    }
+
+    fn validate<'a>(
+        &'a self,
+        state: &'a State,
+        attributes: &'a Attributes<'a>,
+        pod: &'a Value,
+        old: Option<&'a Value>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        async move {
+            let (name, mut needed) =
+                (text(&pod["spec"], "nodeName"), needed(&pod["spec"], &old.unwrap_or(pod)["spec"]));
+            if name.is_empty() || needed.is_empty() {
+                return Ok(());
+            }
+            let node = state.caches.of("", "nodes").await?.get("", name);
+            let node =
+                node.ok_or_else(|| attributes.forbidden(pod, format!("node {name:?} not found")))?.value();
+            needed.retain(|feature| {
+                items(&node["status"], "declaredFeatures").all(|declared| declared != feature)
+            });
+            if needed.is_empty() {
+                return Ok(());
+            }
+            let needed = needed.join(", ");
+            let why =
+                format!("pod update requires features {needed} which are not available on node {name:?}");
+            Err(attributes.forbidden(pod, why))
+        }
+        .boxed()
+    }
+}
+
+/// The features that a change of a pod's spec takes.
+fn needed(new: &Value, old: &Value) -> Vec<&'static str> {
+    let is_resized = |new: &Value, old: &Value| new["resources"] != old["resources"];
+    let mut first = items(new, "initContainers").zip(items(old, "initContainers"));
+    let of_first = first.any(|(new, old)| old["restartPolicy"] != "Always" && is_resized(new, old));
+    let features = [
+        ("InPlacePodLevelResourcesVerticalScaling", is_resized(new, old)),
+        ("InPlacePodVerticalScalingInitContainers", of_first),
+    ];
+    features.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature)).collect()
+}

@@ -1,0 +1,59 @@
+//! What a pod needs of the API, and so what its node may ask for on its behalf.
+
+use serde_json::Value;
+
+use super::attributes::{items, text};
+use crate::auth::bound_volumes;
+use crate::auth::references::{Kind, uses};
+use crate::error::Error;
+use crate::storage::Caches;
+
+/// Sources of volumes that come from the API, besides those that name a secret or a config map.
+const SOURCES: [(&str, &str); 7] = [
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+    ("persistentVolumeClaim", "persistentvolumeclaims"),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+    ("clusterTrustBundle", "clustertrustbundles"),
+    ("podCertificate", "podcertificates"),
+];
+
+/// The first thing in the API that a pod needs.
+pub(super) fn referenced(pod: &Value) -> Option<&'static str> {
+    let used = uses(pod);
+    let named =
+        [(Kind::Account, "serviceaccounts"), (Kind::Secret, "secrets"), (Kind::ConfigMap, "configmaps")];
+    if let Some((_, what)) = named.iter().find(|(kind, _)| used.iter().any(|(one, _)| one == kind)) {
+        return Some(what);
+    }
+    if items(&pod["spec"], "resourceClaims").next().is_some() {
+        return Some("resourceclaims");
+    }
+    let found = sources(pod).find_map(|source| SOURCES.iter().find(|(field, _)| source.get(field).is_some()));
+    found.map(|(_, what)| *what)
+}
+
+/// Whether a volume of the pod, or the CSI driver of one, wants a token for the audience; empty is the API server's.
+pub(super) async fn has_audience(caches: &Caches, pod: &Value, audience: &str) -> Result<bool, Error> {
+    let is_it = |token: &Value| text(token, "audience") == audience;
+    if sources(pod).filter_map(|source| source.get("serviceAccountToken")).any(is_it) {
+        return Ok(true);
+    }
+    let claims = uses(pod).into_iter().filter(|(kind, _)| *kind == Kind::Claim);
+    let claims: Vec<_> =
+        claims.map(|(_, name)| (text(&pod["metadata"], "namespace").to_owned(), name.into())).collect();
+    let (volumes, drivers) =
+        (bound_volumes(caches, &claims).await?, caches.of("storage.k8s.io", "csidrivers").await?);
+    let of_claims =
+        volumes.iter().filter_map(|volume| Some(volume.spec.as_ref()?.csi.as_ref()?.driver.as_str()));
+    let names = sources(pod).filter_map(|source| source["csi"]["driver"].as_str()).chain(of_claims);
+    Ok(names
+        .filter_map(|name| drivers.get("", name))
+        .any(|driver| items(&driver.value()["spec"], "tokenRequests").any(is_it)))
+}
+
+/// Its volumes, and what is projected into them.
+fn sources(pod: &Value) -> impl Iterator<Item = &Value> {
+    items(&pod["spec"], "volumes").flat_map(|volume| items(&volume["projected"], "sources").chain([volume]))
+}

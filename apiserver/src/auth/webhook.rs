@@ -1,0 +1,128 @@
+//! Servers that say who has a token, or what a user may do. Their answers count for a while.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::access::{Access, Decision};
+use super::user::User;
+use crate::error::Error;
+use crate::remote::{self, Remote};
+use crate::settings::{AuthenticationArgs, AuthorizationArgs};
+
+/// Answers that are remembered.
+const REMEMBERED: usize = 10_000;
+/// How often a server is asked again, and how long after the first failure; each time twice as long.
+const RETRIES: u32 = 3;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// One such server.
+pub(super) struct Webhook {
+    server: Remote,
+    api_version: String,
+    /// How long a refusal counts, and how long consent.
+    lives: [Duration; 2],
+    /// By the digest of the question, which may hold a token: the status and its end.
+    answers: Mutex<HashMap<[u8; 32], (Value, Instant)>>,
+}
+
+impl Webhook {
+    /// The one that knows tokens, if the flags name one.
+    pub(super) fn for_tokens(flags: &AuthenticationArgs) -> anyhow::Result<Option<Self>> {
+        let Some(path) = &flags.authentication_token_webhook_config_file else { return Ok(None) };
+        Ok(Some(Self {
+            server: remote::read(path)?,
+            api_version: format!("authentication.k8s.io/{}", flags.authentication_token_webhook_version),
+            lives: [flags.authentication_token_webhook_cache_ttl; 2],
+            answers: Mutex::default(),
+        }))
+    }
+
+    /// The one that knows rights, if the flags name one.
+    pub(super) fn for_rights(flags: &AuthorizationArgs) -> anyhow::Result<Option<Self>> {
+        let Some(path) = &flags.authorization_webhook_config_file else { return Ok(None) };
+        Ok(Some(Self {
+            server: remote::read(path)?,
+            api_version: format!("authorization.k8s.io/{}", flags.authorization_webhook_version),
+            lives: [
+                flags.authorization_webhook_cache_unauthorized_ttl,
+                flags.authorization_webhook_cache_authorized_ttl,
+            ],
+            answers: Mutex::default(),
+        }))
+    }
+
+    /// Whose token it is, and the audiences that it is for, if the server says so.
+    pub(super) async fn user(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<Option<(User, Vec<String>)>, String> {
+        let status = self.ask("TokenReview", json!({"token": token, "audiences": audiences})).await?;
+        let who = &status["user"];
+        let user = User {
+            name: field(who, "username"),
+            uid: field(who, "uid"),
+            groups: field(who, "groups"),
+            extra: field(who, "extra"),
+        };
+        Ok((status["authenticated"] == true).then(|| (user, field(&status, "audiences"))))
+    }
+
+    /// What it thinks of a request.
+    pub(super) async fn authorize(&self, user: &User, access: &Access) -> Result<Decision, Error> {
+        let groups = if self.api_version.ends_with("beta1") { "group" } else { "groups" };
+        let mut spec = json!({"user": user.name, "uid": user.uid, groups: user.groups, "extra": user.extra});
+        if access.is_resource() {
+            let Access { verb, group, version, resource, subresource, namespace, name, .. } = access;
+            spec["resourceAttributes"] = json!({"verb": verb, "group": group, "version": version,
+                "resource": resource, "subresource": subresource, "namespace": namespace, "name": name});
+        } else {
+            spec["nonResourceAttributes"] = json!({"verb": access.verb, "path": access.path});
+        }
+        let status = self.ask("SubjectAccessReview", spec).await;
+        let status =
+            status.map_err(|why| Error::Internal(format!("the authorization webhook failed: {why}")))?;
+        let denied = status["denied"] == true;
+        Ok(Decision {
+            allowed: status["allowed"] == true && !denied,
+            denied,
+            reason: field(&status, "reason"),
+        })
+    }
+
+    /// The status of a review. Failures are not remembered.
+    async fn ask(&self, kind: &str, spec: Value) -> Result<Value, String> {
+        let review =
+            Bytes::from(json!({"apiVersion": self.api_version, "kind": kind, "spec": spec}).to_string());
+        let digest = Sha256::digest(&review).into();
+        if let Some((status, _)) = self.answers.lock().get(&digest).filter(|(_, end)| *end > Instant::now()) {
+            return Ok(status.clone());
+        }
+        let mut pauses = (0..RETRIES).map(|failures| PAUSE * 2u32.pow(failures));
+        let answer = loop {
+            match self.server.post(review.clone()).await {
+                Ok(answer) => break answer,
+                Err(why) => tokio::time::sleep(pauses.next().ok_or(why)?).await,
+            }
+        };
+        let answer: Value = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
+        let status = &answer["status"];
+        let end = Instant::now() + self.lives[usize::from(status["allowed"] == true)];
+        let mut answers = self.answers.lock();
+        if answers.len() >= REMEMBERED {
+            answers.clear();
+        }
+        answers.insert(digest, (status.clone(), end));
+        Ok(status.clone())
+    }
+}
+
+fn field<'a, T: Deserialize<'a> + Default>(object: &'a Value, name: &str) -> T {
+    T::deserialize(&object[name]).unwrap_or_default()
+}

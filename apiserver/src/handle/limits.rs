@@ -1,0 +1,95 @@
+//! What a caller's request may take, by whichever protocol it comes: size, time, threads, watches.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::block_in_place;
+
+use super::Answer;
+use crate::admission::Warnings;
+use crate::error::Error;
+use crate::request::{Request, Verb};
+use crate::state::State;
+
+/// The largest body a request may have.
+pub(crate) const BODY_MAX: usize = 3 << 20;
+/// A client must have sent its body by then.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bodies from this size on are handled apart, so many at once.
+const BULKY: usize = 256 << 10;
+const BULKY_AT_ONCE: usize = 2;
+
+/// Does what a caller asks, unless its time ends first. What is noted on the way goes to `notes`.
+pub(crate) async fn run_limited(
+    state: &Arc<State>,
+    request: &Request,
+    notes: &Warnings,
+) -> Result<Answer, Error> {
+    let result = tokio::time::timeout(time(state, request)?, run(state, request)).await;
+    request.warnings.pour_into(notes);
+    result.map_err(|_| {
+        notes.terminate();
+        Error::timed_out()
+    })?
+}
+
+fn time(state: &State, request: &Request) -> Result<Duration, Error> {
+    let (longest, text) = (state.settings.serving.request_timeout, request.parameter("timeout"));
+    if text.is_empty() || text.starts_with('-') || request.verb == Verb::Watch {
+        return Ok(longest);
+    }
+    let wanted = process::flags::duration(text).map_err(|_| {
+        Error::BadRequest(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))
+    })?;
+    Ok(if wanted.is_zero() { longest } else { wanted.min(longest) })
+}
+
+/// A large body can take seconds of work: few of them at once, and not on a thread that serves others.
+async fn run(state: &Arc<State>, request: &Request) -> Result<Answer, Error> {
+    static PLACES: Semaphore = Semaphore::const_new(BULKY_AT_ONCE);
+    let mut work = pin!(super::run(state, request));
+    if request.body.len() < BULKY {
+        return work.await;
+    }
+    let _place = PLACES.acquire().await;
+    poll_fn(|context| block_in_place(|| work.as_mut().poll(context))).await
+}
+
+/// How many watches each user has.
+#[derive(Default)]
+pub(crate) struct Watches(Mutex<HashMap<String, usize>>);
+
+/// One of them, until it is dropped.
+pub(super) struct Place {
+    watches: Arc<Watches>,
+    user: String,
+}
+
+impl Watches {
+    /// Refuses a user who has `limit` already.
+    pub(super) fn enter(self: &Arc<Self>, user: &str, limit: usize) -> Result<Place, Error> {
+        let count = *self.0.lock().entry(user.to_owned()).and_modify(|count| *count += 1).or_insert(1);
+        let place = Place { watches: self.clone(), user: user.to_owned() };
+        if count > limit {
+            return Err(Error::too_many(format!("user {user:?} has {limit} watches already")));
+        }
+        Ok(place)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut counts = self.watches.0.lock();
+        match counts.get_mut(&self.user) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(counts.remove(&self.user)),
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Envelope encryption with a key service: KMS v2 (KEP-3299).
+//!
+//! Each value has a key of its own, derived from a seed (HKDF-Expand, RFC 5869). The service encrypts only that seed,
+//! which is then stored with each value. So it is asked once for each seed, not for each object.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use proto::kms::key_management_service_client::KeyManagementServiceClient;
+use proto::kms::{DecryptRequest, EncryptRequest, EncryptedObject, StatusRequest};
+use ring::hkdf::{HKDF_SHA256, Prk};
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+use tracing::warn;
+use uuid::Uuid;
+
+use super::ciphers::{self, Cipher};
+
+/// Bytes of a seed, of what makes a key from it, and of that key.
+const SIZE: usize = 32;
+/// A seed writes for so long after the service last said that its key is the present one.
+const TRUSTED: Duration = Duration::from_secs(180);
+/// Seeds kept, and seeds waited for. There is one for each start of a server and each change of the key.
+const SEEDS_MAX: usize = 100_000;
+
+/// One key service.
+pub(super) struct Kms {
+    client: KeyManagementServiceClient<Channel>,
+    seeds: Mutex<Seeds>,
+}
+
+#[derive(Default)]
+struct Seeds {
+    writing: Option<(Arc<Writing>, Instant)>,
+    /// By their encrypted form.
+    known: HashMap<Vec<u8>, Vec<u8>>,
+    /// Those that the service has failed to open. They are asked for in the background: readers do not wait again.
+    missed: HashMap<Vec<u8>, DecryptRequest>,
+}
+
+struct Writing {
+    seed: [u8; SIZE],
+    /// Without data.
+    envelope: EncryptedObject,
+}
+
+impl Kms {
+    /// `endpoint` is `unix:///path`. Connects with the first call.
+    pub(super) fn new(endpoint: String, timeout: Duration) -> Result<Self, tonic::transport::Error> {
+        let channel =
+            Endpoint::from_shared(endpoint)?.connect_timeout(timeout).timeout(timeout).connect_lazy();
+        Ok(Self { client: KeyManagementServiceClient::new(channel), seeds: Mutex::default() })
+    }
+
+    /// Asks how the service is, takes a new seed if its key has changed, and asks again for what was missed.
+    pub(super) async fn refresh(&self) -> Result<(), Status> {
+        let status = self.client.clone().status(StatusRequest {}).await?.into_inner();
+        if status.healthz != "ok" || !status.version.starts_with("v2") || status.key_id.is_empty() {
+            return Err(Status::unavailable(format!("it says {status:?}")));
+        }
+        let present = self.seeds.lock().writing.clone();
+        let writing = match present {
+            Some((writing, _)) if writing.envelope.key_id == status.key_id => writing,
+            _ => self.new_seed().await?,
+        };
+        self.seeds.lock().writing = Some((writing, Instant::now()));
+        let missed: Vec<_> = self.seeds.lock().missed.values().cloned().collect();
+        for request in missed {
+            self.decrypt(request).await;
+        }
+        Ok(())
+    }
+
+    /// Gets the seed of a value, unless it is known, or known to be missed.
+    pub(super) async fn fetch(&self, sealed: &[u8]) {
+        let Ok(EncryptedObject { key_id, source, annotations, .. }) = Message::decode(sealed) else { return };
+        let is_new =
+            |seeds: &Seeds| !seeds.known.contains_key(&*source) && !seeds.missed.contains_key(&*source);
+        if is_new(&self.seeds.lock()) {
+            let uid = Uuid::new_v4().to_string();
+            Box::pin(self.decrypt(DecryptRequest { ciphertext: source, uid, key_id, annotations })).await;
+        }
+    }
+
+    /// `None` unless the service has answered lately.
+    pub(super) fn seal(&self, text: &[u8], place: &[u8]) -> Option<Vec<u8>> {
+        let (writing, _) =
+            self.seeds.lock().writing.clone().filter(|(_, heard)| heard.elapsed() < TRUSTED)?;
+        let info: [u8; SIZE] = rand::random();
+        let data = [&info[..], &derive(&writing.seed, &info)?.seal(text, place)?].concat().into();
+        Some(EncryptedObject { data, ..writing.envelope.clone() }.encode_to_vec())
+    }
+
+    /// The text of a value whose seed is at hand, and whether the service has a newer key.
+    pub(super) fn open(&self, sealed: &[u8], place: &[u8]) -> Option<(Vec<u8>, bool)> {
+        let object = EncryptedObject::decode(sealed).ok()?;
+        let source = self.seeds.lock().known.get(&*object.source)?.clone();
+        if !object.is_seed {
+            return Some((ciphers::of("aesgcm", &source)?.open(&object.data, place)?, true));
+        }
+        let (info, sealed) = object.data.split_at_checked(SIZE)?;
+        let text = derive(&source, info)?.open(sealed, place)?;
+        let seeds = self.seeds.lock();
+        Some((
+            text,
+            seeds.writing.as_ref().is_none_or(|(writing, _)| writing.envelope.key_id != object.key_id),
+        ))
+    }
+
+    async fn new_seed(&self) -> Result<Arc<Writing>, Status> {
+        let seed: [u8; SIZE] = rand::random();
+        let request = EncryptRequest { plaintext: seed.to_vec().into(), uid: Uuid::new_v4().to_string() };
+        let answer = self.client.clone().encrypt(request).await?.into_inner();
+        let (key_id, source, annotations) = (answer.key_id, answer.ciphertext, answer.annotations);
+        if source.is_empty() || key_id.is_empty() {
+            return Err(Status::internal("it gave no ciphertext, or named no key"));
+        }
+        self.seeds.lock().learn(&source, &seed);
+        let envelope = EncryptedObject { data: Bytes::new(), key_id, source, annotations, is_seed: true };
+        Ok(Arc::new(Writing { seed, envelope }))
+    }
+
+    async fn decrypt(&self, request: DecryptRequest) {
+        let answer = self.client.clone().decrypt(request.clone()).await;
+        let mut seeds = self.seeds.lock();
+        match answer {
+            Ok(answer) => seeds.learn(&request.ciphertext, &answer.get_ref().plaintext),
+            Err(status) => {
+                warn!(key = request.key_id, why = status.message(), "the key service does not open a seed");
+                if seeds.missed.len() < SEEDS_MAX {
+                    seeds.missed.insert(request.ciphertext.to_vec(), request);
+                }
+            }
+        }
+    }
+}
+
+impl Seeds {
+    fn learn(&mut self, encrypted: &[u8], seed: &[u8]) {
+        if self.known.len() >= SEEDS_MAX {
+            self.known.clear();
+        }
+        self.missed.remove(encrypted);
+        self.known.insert(encrypted.to_vec(), seed.to_vec());
+    }
+}
+
+fn derive(seed: &[u8], info: &[u8]) -> Option<Box<dyn Cipher>> {
+    let mut key = [0; SIZE];
+    // A seed is random all through, so nothing needs to be extracted from it first.
+    Prk::new_less_safe(HKDF_SHA256, seed).expand(&[info], HKDF_SHA256).ok()?.fill(&mut key).ok()?;
+    ciphers::of("aesgcm", &key)
+}

@@ -1,0 +1,140 @@
+//! Secrets in the store: keys that rotate while several servers run, and a key service that fails.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::SeqCst};
+
+use anyhow::{Result, ensure};
+use proto::etcd::{RangeRequest, kv_client::KvClient};
+use proto::kms::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
+use proto::kms::{
+    DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, StatusRequest, StatusResponse,
+};
+use serde_json::{Value, json};
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::transport::{Endpoint, Server};
+use tonic::{Request, Response, Status};
+use windlass_tests::lab::eventually;
+use windlass_tests::server::{ApiServer, Store};
+
+use crate::surroundings::{NONE, Surroundings};
+
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const DATA: &str = "dG9wIHNlY3JldA==";
+
+fn config(around: &Surroundings, provider: &Value) -> Result<String> {
+    let resources = json!([{"resources": ["secrets"], "providers": [provider]}]);
+    let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources});
+    around.flag("encryption-provider-config", config)
+}
+
+fn create(server: &ApiServer) -> Result<Value> {
+    server.ask(
+        "admin",
+        &format!("POST {SECRETS}"),
+        &json!({"metadata": {"name": "a"}, "data": {"a": DATA}}),
+        201,
+    )
+}
+
+/// Writes the secret as it is. What the store then holds.
+fn rewrite(around: &Surroundings, server: &ApiServer) -> Result<String> {
+    let secret = server.ask("admin", &format!("GET {SECRETS}/a"), NONE, 200)?;
+    assert_eq!(server.ask("admin", &format!("PUT {SECRETS}/a"), &secret, 200)?["data"]["a"], DATA);
+    around.runtime.block_on(async {
+        let mut kv = KvClient::new(Endpoint::from_shared(server.store.clone())?.connect().await?);
+        let found = kv
+            .range(RangeRequest { key: "/registry/secrets/default/a".into(), ..Default::default() })
+            .await?;
+        let stored = String::from_utf8_lossy(&found.get_ref().kvs[0].value).into_owned();
+        assert!(!stored.contains(DATA));
+        Ok(stored)
+    })
+}
+
+#[test]
+fn a_server_without_the_new_key_fails_instead_of_showing_less() -> Result<()> {
+    let around = Surroundings::new()?;
+    let key = |name: &str| json!({"name": name, "secret": name.repeat(32)});
+    let old = ApiServer::start_with(
+        Store::Windlass,
+        &[&config(&around, &json!({"aesgcm": {"keys": [key("A")]}}))?],
+    )?;
+    create(&old)?;
+    assert!(rewrite(&around, &old)?.starts_with("k8s:enc:aesgcm:v1:A:"));
+    let new =
+        old.beside(&[&config(&around, &json!({"aesgcm": {"keys": [key("B"), key("A")]}}))?])?.ready()?;
+    assert!(rewrite(&around, &new)?.starts_with("k8s:enc:aesgcm:v1:B:"));
+    for (rest, expected) in [("/a", 500), ("", 500), ("?watch=1", 500), ("/b", 404)] {
+        old.ask("admin", &format!("GET {SECRETS}{rest}"), NONE, expected)?;
+    }
+    old.ask("admin", "GET /api/v1/namespaces/kube-system/secrets", NONE, 200)?;
+    new.ask("admin", &format!("DELETE {SECRETS}/a"), NONE, 200)?;
+    assert_eq!(old.ask("admin", &format!("GET {SECRETS}"), NONE, 200)?["items"], json!([]));
+    Ok(())
+}
+
+/// Its key is one byte, which it notes in an annotation.
+struct Service {
+    key: AtomicU8,
+    opens: AtomicBool,
+}
+
+#[tonic::async_trait]
+impl KeyManagementService for Service {
+    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        Ok(StatusResponse {
+            version: "v2".into(),
+            healthz: "ok".into(),
+            key_id: format!("key-{}", self.key.load(SeqCst)),
+        }
+        .into())
+    }
+
+    async fn encrypt(&self, request: Request<EncryptRequest>) -> Result<Response<EncryptResponse>, Status> {
+        let key = self.key.load(SeqCst);
+        let ciphertext = request.get_ref().plaintext.iter().map(|byte| byte ^ key).collect();
+        let annotations = [("key.example.com".to_owned(), vec![key].into())].into();
+        Ok(EncryptResponse { ciphertext, key_id: format!("key-{key}"), annotations }.into())
+    }
+
+    async fn decrypt(&self, request: Request<DecryptRequest>) -> Result<Response<DecryptResponse>, Status> {
+        if !self.opens.load(SeqCst) {
+            return Err(Status::unavailable("sealed"));
+        }
+        let DecryptRequest { ciphertext, annotations, .. } = request.into_inner();
+        Ok(DecryptResponse {
+            plaintext: ciphertext.iter().map(|byte| byte ^ annotations["key.example.com"][0]).collect(),
+        }
+        .into())
+    }
+}
+
+#[test]
+fn a_key_service_fails_comes_back_and_changes_its_key() -> Result<()> {
+    let around = Surroundings::new()?;
+    let service = Arc::new(Service { key: 1.into(), opens: false.into() });
+    let listener = around.runtime.block_on(async { tokio::net::UnixListener::bind(around.path("kms")) })?;
+    let calls = KeyManagementServiceServer::from_arc(service.clone());
+    around.runtime.spawn(Server::builder().serve_with_incoming(calls, UnixListenerStream::new(listener)));
+    let endpoint = format!("unix://{}", around.path("kms"));
+    let flag = config(
+        &around,
+        &json!({"kms": {"apiVersion": "v2", "name": "vault", "endpoint": endpoint, "timeout": "1m"}}),
+    )?;
+    let one = ApiServer::start_with(Store::Windlass, &[&flag])?;
+    create(&one)?;
+    let stored = rewrite(&around, &one)?;
+    assert!(stored.starts_with("k8s:enc:kms:v2:vault:") && stored.contains("key-1"));
+
+    let other = one.beside(&[&flag])?.ready()?;
+    other.ask("admin", &format!("GET {SECRETS}"), NONE, 500)?;
+    service.opens.store(true, SeqCst);
+    service.key.store(2, SeqCst);
+    eventually("the seed of the first", || other.ask("admin", &format!("GET {SECRETS}"), NONE, 200))?;
+    eventually("the new key", || {
+        ensure!(rewrite(&around, &one)?.contains("key-2"));
+        Ok(())
+    })?;
+    assert_eq!(other.ask("admin", &format!("GET {SECRETS}/a"), NONE, 200)?["data"]["a"], DATA);
+    Ok(())
+}

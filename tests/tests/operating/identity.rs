@@ -1,0 +1,106 @@
+//! Who callers are and what they may do, by certificates, front proxies and webhooks.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use serde_json::{Value, json};
+use windlass_tests::lab::eventually;
+use windlass_tests::server::{ApiServer, Store};
+
+use crate::surroundings::{MAPS, NONE, Surroundings};
+
+/// Makes a new authority for a flag, and for each user a file of that name with certificate and key.
+fn authority(around: &Surroundings, flag: &str, users: &[&str]) -> Result<String> {
+    let subject = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params
+    };
+    let (mut params, key) = (subject(flag), KeyPair::generate()?);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let flag = around.flag(flag, params.self_signed(&key)?.pem())?;
+    let issuer = Issuer::new(params, key);
+    for user in users {
+        let key = KeyPair::generate()?;
+        fs::write(around.path(user), subject(user).signed_by(&key, &issuer)?.pem() + &key.serialize_pem())?;
+    }
+    Ok(flag)
+}
+
+fn who(server: &ApiServer, certificate: &str, headers: &[&str]) -> Result<Value> {
+    let mut arguments = vec!["--cert", certificate, "--json", "{}"];
+    arguments.extend(headers.iter().flat_map(|header| ["-H", header]));
+    let (status, answer) = server.curl("/apis/authentication.k8s.io/v1/selfsubjectreviews", &arguments)?;
+    ensure!(status == 201, "{status}");
+    Ok(answer["status"]["userInfo"].clone())
+}
+
+#[test]
+fn certificate_and_authority_are_renewed_without_a_restart() -> Result<()> {
+    let around = Surroundings::new()?;
+    let server = ApiServer::start_with(Store::Windlass, &[&authority(&around, "client-ca-file", &["old"])?])?;
+    assert_eq!(who(&server, &around.path("old"), &[])?["username"], "old");
+
+    authority(&around, "client-ca-file", &["new"])?;
+    // The client trusts this file alone.
+    let renewed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    fs::write(server.certificate(), renewed.cert.pem())?;
+    fs::write(server.certificate().with_extension("key"), renewed.signing_key.serialize_pem())?;
+    assert_eq!(eventually("the new files", || who(&server, &around.path("new"), &[]))?["username"], "new");
+    assert!(who(&server, &around.path("old"), &[]).is_err());
+    Ok(())
+}
+
+#[test]
+fn only_a_front_proxy_says_who_calls() -> Result<()> {
+    let around = Surroundings::new()?;
+    let clients = authority(&around, "client-ca-file", &["client"])?;
+    let proxies = authority(&around, "requestheader-client-ca-file", &["proxy", "stranger"])?;
+    let server = ApiServer::start_with(
+        Store::Windlass,
+        &[&clients, &proxies, "--requestheader-allowed-names=proxy,client"],
+    )?;
+    let said = ["X-Remote-User: carol", "X-Remote-Group: ops", "X-Remote-Extra-Example.com%2Fid: 7"];
+    let carol = json!({"username": "carol", "groups": ["ops", "system:authenticated"], "extra": {"example.com/id": ["7"]}});
+    assert_eq!(who(&server, &around.path("proxy"), &said)?, carol);
+    assert_eq!(who(&server, &around.path("client"), &said)?["username"], "client");
+    for (certificate, headers) in [("stranger", &said[..]), ("proxy", &[])] {
+        assert_eq!(who(&server, &around.path(certificate), headers).unwrap_err().to_string(), "401");
+    }
+    Ok(())
+}
+
+#[test]
+fn webhooks_know_tokens_and_rights() -> Result<()> {
+    let around = Surroundings::new()?;
+    let (tokens, token_reviews) = around.webhook("authentication-token-webhook-config-file", |spec| {
+        let user = json!({"username": "carol", "groups": ["ops"]});
+        match spec["token"].as_str() {
+            Some("elsewhere-token") => json!({"authenticated": true, "user": user, "audiences": ["vault"]}),
+            token => json!({"authenticated": token == Some("carol-token"), "user": user}),
+        }
+    })?;
+    let (rights, access_reviews) = around.webhook("authorization-webhook-config-file", |spec| {
+        let allowed = spec["group"][0] == "ops" && spec["resourceAttributes"]["resource"] == "configmaps";
+        json!({"allowed": allowed, "denied": spec["nonResourceAttributes"]["path"] == "/version", "reason": "house rules"})
+    })?;
+    let server =
+        ApiServer::start_with(Store::Windlass, &[&tokens, &rights, "--authorization-mode=Webhook,RBAC"])?;
+    for _ in 0..3 {
+        server.ask("carol", &format!("GET {MAPS}"), NONE, 200)?;
+    }
+    assert_eq!(token_reviews.try_iter().count(), 1);
+    assert_eq!(access_reviews.try_iter().filter(|review| review["spec"]["user"] == "carol").count(), 1);
+    server.ask("nobody", "GET /api", NONE, 401)?;
+    server.ask("elsewhere", "GET /api", NONE, 401)?;
+    assert!(server.ask("carol", "GET /api/v1/secrets", NONE, 403)?.to_string().contains("house rules"));
+    // RBAC allows both.
+    server.ask("carol", "GET /api", NONE, 200)?;
+    server.ask("carol", "GET /version", NONE, 403)?;
+
+    drop(around);
+    server.ask("alice", "GET /api", NONE, 200)?;
+    server.ask("alice", &format!("GET {MAPS}"), NONE, 500)?;
+    Ok(())
+}

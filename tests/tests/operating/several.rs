@@ -1,0 +1,76 @@
+//! Several API servers on one store, of which some come and go.
+
+use std::collections::HashSet;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use windlass_tests::lab::eventually;
+use windlass_tests::server::{ApiServer, Store};
+
+use crate::surroundings::{MAPS, NONE, named};
+
+#[test]
+fn no_address_and_no_port_is_given_twice() -> Result<()> {
+    // Just enough of both, so that the servers reach for the same.
+    let flags = ["--service-cluster-ip-range=10.96.0.0/27", "--service-node-port-range=30000-30023"];
+    let one = ApiServer::start_with(Store::Windlass, &flags)?;
+    let other = one.beside(&flags)?.ready()?;
+    let service =
+        json!({"metadata": {"generateName": "s"}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}});
+    let create = |server: &ApiServer, status| {
+        server.ask("admin", "POST /api/v1/namespaces/default/services", &service, status)
+    };
+    let made: Vec<Value> = std::thread::scope(|scope| {
+        let callers: Vec<_> =
+            [&one, &other].repeat(12).into_iter().map(|server| scope.spawn(|| create(server, 201))).collect();
+        callers.into_iter().map(|caller| caller.join().unwrap()).collect::<Result<_>>()
+    })?;
+    for field in ["/spec/clusterIP", "/spec/ports/0/nodePort"] {
+        assert_eq!(made.iter().map(|service| service.pointer(field)).collect::<HashSet<_>>().len(), 24);
+    }
+    assert!(create(&one, 500)?.to_string().contains("range is full"));
+    Ok(())
+}
+
+#[test]
+fn one_that_goes_leaves_the_endpoints_and_serves_through_its_delay() -> Result<()> {
+    // The addresses are only published.
+    let one = ApiServer::start_with(Store::Windlass, &["--advertise-address=192.0.2.1"])?;
+    let other = one.beside(&["--advertise-address=192.0.2.2", "--shutdown-delay-duration=10m"])?.ready()?;
+    let endpoints = |count: usize| {
+        let found = one.ask("admin", "GET /api/v1/namespaces/default/endpoints/kubernetes", NONE, 200)?;
+        ensure!(found["subsets"][0]["addresses"].as_array().map(Vec::len) == Some(count), "{found}");
+        Ok(())
+    };
+    eventually("both", || endpoints(2))?;
+    other.terminate()?;
+    eventually("not ready", || other.ask("admin", "GET /readyz", NONE, 500))?;
+    // Longer than the usual end, and than between two announcements.
+    std::thread::sleep(std::time::Duration::from_secs(11));
+    eventually("one", || endpoints(1))?;
+    other.ask("admin", &format!("POST {MAPS}"), &named("late"), 201)?;
+    let leases =
+        one.ask("admin", "GET /apis/coordination.k8s.io/v1/namespaces/kube-system/leases", NONE, 200)?;
+    assert_eq!(
+        leases["items"][0]["metadata"]["labels"]["apiserver.kubernetes.io/identity"],
+        "kube-apiserver"
+    );
+    Ok(())
+}
+
+#[test]
+fn one_that_starts_never_denies_that_a_custom_object_exists() -> Result<()> {
+    let one = ApiServer::start(Store::Windlass)?;
+    let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
+    one.ask("admin", "POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition, 201)?;
+    let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "a"}});
+    eventually("the kind", || one.ask("admin", "POST /apis/example.com/v1/things", &thing, 201))?;
+    let other = one.beside(&[])?;
+    let status =
+        || other.curl("/apis/example.com/v1/things/a", &["-H", "Authorization: Bearer admin-token"]).ok();
+    let first = (0..10_000).filter_map(|_| status()).map(|(status, _)| status).find(|status| *status != 429);
+    assert_eq!(first, Some(200));
+    Ok(())
+}
