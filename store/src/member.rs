@@ -37,8 +37,8 @@ const DEFAULT_QUOTA: usize = 8 << 30;
 const KEEP: usize = 8 << 20;
 /// The same while a live member still needs them; beyond that it gets a checkpoint.
 const KEEP_FOR_OTHERS: usize = 128 << 20;
-/// For another member to take over the lead when this one goes down.
-const HANDOVER: Duration = Duration::from_secs(1);
+/// For another member to take over the lead when this one goes down: an election timeout, but no more than this.
+const HANDOVER: Duration = Duration::from_secs(5);
 
 /// A running member. It ends with the [`Drain`] it was started on.
 #[derive(Debug)]
@@ -103,7 +103,10 @@ impl Member {
         drain.spawn_until_drain("leases", revoke_expired(shared.clone()));
         drain.spawn_until_drain("compaction", compact(shared.clone(), compactor));
         drain.spawn_until_drain("publish", publish(shared.clone(), config.clone()));
-        drain.spawn("handover", hand_over(shared, drain.clone()));
+        drain.spawn(
+            "handover",
+            hand_over(shared, HANDOVER.min(Duration::from_millis(election)), drain.clone()),
+        );
         Ok(Self { client_addresses, driver })
     }
 
@@ -275,13 +278,14 @@ async fn publish(shared: Arc<Shared>, config: Config) {
 
 /// At the end, lets another member lead before this one goes, so that the cluster need not wait for
 /// an election.
-async fn hand_over(shared: Arc<Shared>, drain: Drain) {
+async fn hand_over(shared: Arc<Shared>, patience: Duration, drain: Drain) {
     drain.begun().await;
     if shared.standing.borrow().role == Role::Leader && shared.state.read().configuration.voters.len() > 1 {
         let mut standing = shared.standing.subscribe();
         let _ = shared.give(Input::TransferLeadership(None));
-        let _ =
-            tokio::time::timeout(HANDOVER, standing.wait_for(|standing| standing.role != Role::Leader)).await;
+        // Until the other one has won: it may need this member's vote.
+        let replaced = standing.wait_for(|standing| standing.role != Role::Leader && standing.leader != 0);
+        let _ = tokio::time::timeout(patience, replaced).await;
     }
     shared.housekeeping.stop();
     let _ = shared.give(Input::Stop);

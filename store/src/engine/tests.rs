@@ -5,9 +5,17 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{Engine, EngineError, EngineKind, open};
+use super::{Engine, EngineError, EngineKind};
 
 const KINDS: [EngineKind; 2] = [EngineKind::Files, EngineKind::Sled];
+
+/// Threads of sled hold the lock on its file for a while after it was dropped.
+fn open(kind: EngineKind, directory: &Path) -> Result<Box<dyn Engine>, EngineError> {
+    if let Ok(file) = fs::File::open(directory.join("db")) {
+        file.lock().unwrap();
+    }
+    super::open(kind, directory)
+}
 
 fn frames(index: u64) -> Vec<Bytes> {
     (0..20).map(|number| Bytes::from(vec![(index + number) as u8 | 1; 3_000 + number as usize])).collect()

@@ -12,6 +12,7 @@ const INPUTS: usize = 4_096;
 /// Runs until told to stop, or until going on could break a promise.
 pub(crate) fn run(mut driver: Driver, inputs: &Receiver<Input>) -> Result<(), DriverError> {
     driver.round([], Instant::now())?;
+    let mut arrived = Vec::new();
     while !driver.is_done() {
         let first = match inputs.recv_timeout(driver.patience(Instant::now())) {
             Ok(input) => Some(input),
@@ -20,7 +21,9 @@ pub(crate) fn run(mut driver: Driver, inputs: &Receiver<Input>) -> Result<(), Dr
         };
         // Where processors are short, whoever brings the next inputs goes first: a round costs nearly the same for many.
         std::thread::yield_now();
-        driver.round(first.into_iter().chain(inputs.try_iter()).take(INPUTS), Instant::now())?;
+        // The clock is read after them: the time of a lease must not begin before it was asked for.
+        arrived.extend(first.into_iter().chain(inputs.try_iter()).take(INPUTS));
+        driver.round(arrived.drain(..), Instant::now())?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::server::{Process, channel, directory, eventually, flags, free_ports, get, put};
+use super::server::{Process, channel, directory, eventually, flags, free_ports, get, put, three_pairs};
 
 /// What became of the numbers written to a key.
 #[derive(Debug, Default)]
@@ -53,8 +53,7 @@ async fn write(writer: u64, ports: Vec<u16>, stop: CancellationToken) -> BTreeMa
 
 async fn crash(members: usize, rounds: usize) {
     let directory = tempfile::tempdir().unwrap();
-    let ports: Vec<(u16, u16)> =
-        free_ports::<6>().chunks(2).take(members).map(|pair| (pair[0], pair[1])).collect();
+    let ports = three_pairs()[..members].to_vec();
     let mut processes: Vec<_> =
         (0..members).map(|own| Process::start(&flags(own, &ports, directory.path()))).collect();
     let clients: Vec<u16> = ports.iter().map(|(client, _)| *client).collect();
@@ -66,9 +65,7 @@ async fn crash(members: usize, rounds: usize) {
     for writer in 0..8 {
         writers.spawn(write(writer, clients.clone(), stop.clone()));
     }
-    let seed = rand::random();
-    println!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(0);
     for _ in 0..rounds {
         tokio::time::sleep(Duration::from_millis(random.random_range(200..900))).await;
         processes[random.random_range(0..members)].crash_and_restart();

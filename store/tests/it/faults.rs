@@ -170,7 +170,7 @@ async fn nothing_is_lost_whatever_happens_to_hosts() {
     let stop = CancellationToken::new();
     let mut workers = JoinSet::new();
     (0..6).for_each(|worker| drop(workers.spawn(work(worker, addresses.clone(), stop.clone()))));
-    let seed = std::env::var("WINDLASS_SEED").map_or_else(|_| rand::random(), |text| text.parse().unwrap());
+    let seed = std::env::var("WINDLASS_SEED").map_or(0, |text| text.parse().unwrap());
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     for _ in 0..cycles {

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use super::server::claim;
+
 /// Room on each disk: the log between two checkpoints, twice.
 const DISK: &str = "600m";
 
@@ -22,7 +24,7 @@ fn try_to(command: &str) {
 /// Hosts side by side on one bridge. Dropping them removes all traces.
 pub(crate) struct Hosts {
     name: String,
-    net: u32,
+    net: u16,
     count: usize,
     directory: PathBuf,
 }
@@ -30,13 +32,10 @@ pub(crate) struct Hosts {
 impl Hosts {
     /// Makes hosts whose disks are mounted in the directory.
     pub(crate) fn new(count: usize, directory: &Path) -> Self {
-        let id = std::process::id();
-        let hosts = Self {
-            name: format!("wlst{}", id % 100_000),
-            net: id % 250,
-            count,
-            directory: directory.to_owned(),
-        };
+        let net = claim("net", 0..250);
+        let hosts = Self { name: format!("wlst{net}"), net, count, directory: directory.to_owned() };
+        // A test that was killed has left its hosts behind.
+        hosts.remove();
         let bridge = &hosts.name;
         run(&format!("ip link add {bridge} type bridge"));
         run(&format!("ip addr add 10.219.{}.254/24 dev {bridge}", hosts.net));
@@ -103,15 +102,19 @@ impl Hosts {
     pub(crate) fn make_room(&self, host: usize) {
         let _ = std::fs::remove_file(self.disk(host).join("ballast"));
     }
+
+    fn remove(&self) {
+        for host in 0..self.count {
+            try_to(&format!("umount -l {}", self.disk(host).display()));
+            try_to(&format!("ip link delete {}", self.host(host)));
+            try_to(&format!("ip netns delete {}", self.host(host)));
+        }
+        try_to(&format!("ip link delete {}", self.name));
+    }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for host in 0..self.count {
-            try_to(&format!("umount -l {}", self.disk(host).display()));
-            try_to(&format!("ip netns delete {}", self.host(host)));
-            try_to(&format!("ip link delete {}", self.host(host)));
-        }
-        try_to(&format!("ip link delete {}", self.name));
+        self.remove();
     }
 }

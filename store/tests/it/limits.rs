@@ -3,9 +3,10 @@
 use proto::etcd::kv_client::KvClient;
 use proto::etcd::lease_client::LeaseClient;
 use proto::etcd::maintenance_client::MaintenanceClient;
+use proto::etcd::request_op::Request;
 use proto::etcd::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RangeResponse, SnapshotRequest, WatchCreateRequest,
+    RangeResponse, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
 };
 use tonic::Code;
 
@@ -90,26 +91,30 @@ async fn a_snapshot_begins_a_new_cluster() {
 async fn an_abandoned_lease_expires() {
     let (member, port, _directory) = start(&["--election-timeout=200", "--heartbeat-interval=20"]).await;
     let mut kv = KvClient::new(channel(port));
-    let lease = LeaseClient::new(channel(port))
-        .lease_grant(LeaseGrantRequest { id: 0, ttl: 0 })
-        .await
-        .unwrap()
-        .into_inner();
-    let granted = std::time::Instant::now();
-    assert_eq!(lease.ttl, 1, "the shortest lease that outlives an election");
     let mut watching = Watching::start(channel(port)).await;
     watching
         .create(WatchCreateRequest { key: "a".into(), range_end: "z".into(), ..Default::default() })
         .await;
-    for key in ["one", "two"] {
-        kv.put(PutRequest { key: key.into(), lease: lease.id, ..Default::default() }).await.unwrap();
-    }
+    let leased = |key: &'static str, lease| {
+        let put = PutRequest { key: key.into(), lease, ..Default::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    // On a busy machine a lease may be over before it has its keys.
+    let asked = eventually(async || {
+        let asked = std::time::Instant::now();
+        let lease =
+            LeaseClient::new(channel(port)).lease_grant(LeaseGrantRequest::default()).await?.into_inner();
+        assert_eq!(lease.ttl, 1, "the shortest lease that outlives an election");
+        let success = vec![leased("one", lease.id), leased("two", lease.id)];
+        kv.txn(TxnRequest { success, ..Default::default() }).await.map(|_| asked)
+    })
+    .await;
     eventually(async || match watching.seen().get(&0).map_or(0, |seen| seen.events.len()) {
         4 => Ok(()),
         count => Err(format!("{count} events")),
     })
     .await;
-    assert!(granted.elapsed().as_millis() >= 990, "it expired early");
+    assert!(asked.elapsed().as_secs() >= 1, "it expired early");
     let deleted = &watching.seen()[&0].events[2..];
     assert_eq!(deleted[0].kv.as_ref().unwrap().mod_revision, deleted[1].kv.as_ref().unwrap().mod_revision);
     assert_eq!(

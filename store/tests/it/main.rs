@@ -12,5 +12,6 @@ mod hosts;
 mod limits;
 mod operations;
 mod server;
+mod steady;
 mod tls;
 mod watching;

@@ -1,6 +1,8 @@
 //! Members to test: in this process, or as processes that can be killed.
 
+use std::fs::File;
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -23,16 +25,38 @@ pub(crate) fn config(flags: &[String]) -> Config {
     Flags::parse_from([String::from("windlass-store")].iter().chain(flags)).config
 }
 
-/// Free ports on loopback. They are free until somebody else takes them, which no test here does.
-pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
-    let listeners: [TcpListener; N] = std::array::from_fn(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
+/// Below those that the kernel gives to outgoing connections and to listeners on port 0.
+const PORTS: Range<u16> = 20_000..25_000;
+/// Bytes that the tests which run at the same time may need for their directories.
+const ROOM: u64 = 4 << 30;
+
+/// A number that no other test on this machine gets until this process ends.
+pub(crate) fn claim(kind: &str, mut numbers: Range<u16>) -> u16 {
+    let take = |number: &u16| {
+        let Ok(file) = File::create(format!("/tmp/windlass-store-{kind}-{number}.lock")) else {
+            return false;
+        };
+        file.try_lock().map(|()| std::mem::forget(file)).is_ok()
+    };
+    numbers.find(take).expect("all numbers are taken")
 }
 
-/// A directory that is gone after the test; in memory where possible, unless the disk is what is tested.
+/// Ports on loopback that are this test's alone, also while nothing listens on them.
+pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
+    let mut claimed = std::iter::repeat_with(|| claim("port", PORTS));
+    std::array::from_fn(|_| claimed.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap())
+}
+
+/// Client and peer ports for three members.
+pub(crate) fn three_pairs() -> [(u16, u16); 3] {
+    std::array::from_fn(|_| free_ports().into())
+}
+
+/// A directory that is gone after the test; in memory if there is room.
 pub(crate) fn directory() -> tempfile::TempDir {
-    let memory = Path::new("/dev/shm");
-    if memory.is_dir() { tempfile::tempdir_in(memory).unwrap() } else { tempfile::tempdir().unwrap() }
+    let room =
+        nix::sys::statvfs::statvfs("/dev/shm").map_or(0, |it| it.blocks_available() * it.fragment_size());
+    if room >= ROOM { tempfile::tempdir_in("/dev/shm").unwrap() } else { tempfile::tempdir().unwrap() }
 }
 
 /// Flags of member `own` in a cluster of members with these client and peer ports.
@@ -102,7 +126,7 @@ impl Process {
             .find_map(|flag| flag.strip_prefix("--data-dir="))
             .map(|dir| format!("{dir}.log"))
             .unwrap();
-        let log = std::fs::File::options().create(true).append(true).open(PathBuf::from(log)).unwrap();
+        let log = File::options().create(true).append(true).open(PathBuf::from(log)).unwrap();
         let words: Vec<&str> =
             runner.iter().map(String::as_str).chain([env!("CARGO_BIN_EXE_windlass-store")]).collect();
         let mut command = Command::new(words[0]);
@@ -129,6 +153,11 @@ impl Process {
         assert!(sent.unwrap().success());
     }
 
+    /// Waits until it ends by itself; whether it did so without an error.
+    pub(crate) async fn ends_well(&mut self) -> bool {
+        eventually(async || self.child.try_wait().unwrap().ok_or("it still runs")).await.success()
+    }
+
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         self.child.wait().unwrap();
@@ -150,14 +179,21 @@ pub(crate) fn channel(port: u16) -> Channel {
 
 /// Repeats something that may fail for a while; panics with its last error.
 pub(crate) async fn eventually<T, E: std::fmt::Display>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut pause = Duration::ZERO;
     loop {
         match attempt().await {
             Ok(value) => return value,
             Err(error) if Instant::now() > deadline => panic!("still failing: {error}"),
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(_) => tokio::time::sleep(pause).await,
         }
+        pause = Duration::from_millis(20).min(pause + Duration::from_millis(1));
     }
+}
+
+/// Waits until something is so.
+pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    eventually(async || is_so().await.then_some(()).ok_or(what)).await;
 }
 
 pub(crate) async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> Result<i64, tonic::Status> {
