@@ -1,25 +1,29 @@
 //! The same random requests to etcd and to us must get the same answers, errors and events.
 //!
-//! `WINDLASS_SEED=N` repeats one sequence, `WINDLASS_SEQUENCES=N` runs more of them.
+//! Each sequence has watches of its own, and the keys and leases that the one before left. `WINDLASS_SEED=N` begins
+//! with another seed than 0, `WINDLASS_SEQUENCES=N` runs more of them.
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use proto::etcd::kv_client::KvClient;
 use proto::etcd::lease_client::LeaseClient;
 use proto::etcd::maintenance_client::MaintenanceClient;
-use proto::etcd::{DeleteRangeRequest, RangeRequest, ResponseHeader, WatchCreateRequest};
+use proto::etcd::{ResponseHeader, WatchCreateRequest};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::etcd::Etcd;
 use super::operations::{Generator, Operation};
-use super::server::{Running, alone, channel, directory};
+use super::server::{Running, alone, channel, directory, eventually, get, put};
 use super::watching::Watching;
 
-const SEQUENCES: u64 = 8;
-const OPERATIONS: usize = 250;
-/// etcd looks after watches of past revisions ten times a second, and tells nobody when it has.
-const ETCD_SYNCS_WATCHES: Duration = Duration::from_millis(220);
+const SEQUENCES: u64 = 2_000;
+const OPERATIONS: usize = 15;
+/// One in so many sequences has so many operations.
+const LONG: usize = 249;
+/// Pairs of stores that share the sequences, as much of the time goes into waiting for etcd's watches.
+const PAIRS: usize = 4;
 
 /// One of the two stores.
 struct Side {
@@ -89,14 +93,14 @@ fn text<T: std::fmt::Debug>(
     let header = header(&mut response);
     let revision = header.as_ref().map_or(0, |header| header.revision);
     *header = Some(ResponseHeader { revision, ..Default::default() });
-    Ok((format!("{response:#?}"), revision))
+    Ok((format!("{response:?}"), revision))
 }
 
 /// Waits until etcd's watches have been told what ours have.
 async fn compare_watches(ours: &mut Side, theirs: &Side, revision: i64, seed: u64) {
     ours.watching.caught_up(revision).await;
     let expected = ours.watching.seen();
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while theirs.watching.seen() != expected {
         if Instant::now() > deadline {
             let theirs = theirs.watching.seen();
@@ -113,28 +117,55 @@ async fn compare_watches(ours: &mut Side, theirs: &Side, revision: i64, seed: u6
             }
             panic!("watches differ, but not in what they saw: {:?}, {:?}", theirs.keys(), expected.keys());
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-async fn run_sequence(ours: &mut Side, theirs: &mut Side, generator: &mut Generator, seed: u64) {
-    let (mut watches, mut compacted) = (Vec::new(), -1);
-    let mut last_watch = Instant::now();
-    for place in 0..OPERATIONS {
+/// Ends a watch that has been compared, unless compaction has done so.
+async fn cancel(ours: &Side, theirs: &Side, id: i64) {
+    if !ours.watching.seen().get(&id).is_some_and(|seen| seen.canceled) {
+        tokio::join!(ours.watching.cancel(id), theirs.watching.cancel(id));
+    }
+}
+
+/// etcd looks after all watches of past revisions together, ten times a second, and says nothing to those that
+/// missed nothing. So this begins one that has missed something. Returns its ID and the revision.
+async fn mark(side: &mut Side) -> (i64, i64) {
+    let start_revision = put(&mut side.kv, "z", "mark").await.unwrap();
+    let request = WatchCreateRequest { key: "z".into(), start_revision, ..Default::default() };
+    (side.watching.create(request).await.watch_id, start_revision)
+}
+
+/// Of several mistakes in a transaction etcd 3.4 names those of puts first, 3.6 whichever comes first.
+fn differ_by_version(operation: &Operation, theirs: &Status, ours: &Status) -> bool {
+    matches!(operation, Operation::Txn(_))
+        && theirs.message().ends_with("not found")
+        && ours.code() == Code::OutOfRange
+}
+
+async fn run_sequence(ours: &mut Side, theirs: &mut Side, (revision, compacted): &mut (i64, i64), seed: u64) {
+    let mut generator = Generator::new(seed);
+    generator.revision = *revision;
+    let (mut watches, mut lags) = (Vec::new(), false);
+    for place in 0..if seed.is_multiple_of(LONG as u64) { LONG } else { OPERATIONS } {
         let mut operation = generator.next();
         match &mut operation {
             Operation::Compact(request) => {
                 // etcd frees in the background otherwise, and may or may not have got to what we ask next.
                 request.physical = true;
                 // Its watches may not be through with what is about to go.
-                tokio::time::sleep_until((last_watch + ETCD_SYNCS_WATCHES).into()).await;
+                if std::mem::take(&mut lags) {
+                    let ((id, revision), _) = tokio::join!(mark(ours), mark(theirs));
+                    watches.push(id);
+                    generator.revision = revision;
+                }
                 compare_watches(ours, theirs, generator.revision, seed).await;
             }
             Operation::Watch(request) => {
                 request.start_revision = request.start_revision.min(generator.revision + 1);
-                last_watch = Instant::now();
+                lags |= request.start_revision != 0;
                 // Before 3.4.33 etcd forgot deletions at the compacted revision itself.
-                if request.start_revision == compacted {
+                if request.start_revision == *compacted {
                     continue;
                 }
             }
@@ -144,8 +175,7 @@ async fn run_sequence(ours: &mut Side, theirs: &mut Side, generator: &mut Genera
                 if *back <= watches.len() {
                     let id = watches.remove(watches.len() - *back);
                     compare_watches(ours, theirs, generator.revision, seed).await;
-                    ours.watching.cancel(id).await;
-                    theirs.watching.cancel(id).await;
+                    cancel(ours, theirs, id).await;
                 }
                 continue;
             }
@@ -163,26 +193,21 @@ async fn run_sequence(ours: &mut Side, theirs: &mut Side, generator: &mut Genera
                     Operation::Watch(_) if !answer.contains("canceled: true") => {
                         watches.push(watch_id(&answer))
                     }
-                    Operation::Compact(request) => compacted = request.revision,
+                    Operation::Compact(request) => *compacted = request.revision,
                     _ => {}
                 }
             }
-            // Which of several mistakes in a transaction is named first has changed among versions.
-            (Err(expected), Err(error)) if matches!(operation, Operation::Txn(_)) => {
-                assert_ne!(error.code(), Code::Unknown, "{}: {expected}", context());
-            }
-            (Err(expected), Err(error)) => {
-                assert_eq!(
-                    (expected.code(), expected.message()),
-                    (error.code(), error.message()),
-                    "{}",
-                    context()
-                );
-            }
+            (Err(expected), Err(error)) if differ_by_version(&operation, &expected, &error) => {}
+            (Err(expected), Err(error))
+                if (expected.code(), expected.message()) == (error.code(), error.message()) => {}
             (expected, answer) => panic!("{}\n--- etcd\n{expected:?}\n--- ours\n{answer:?}", context()),
         }
     }
     compare_watches(ours, theirs, generator.revision, seed).await;
+    join_all(watches.into_iter().map(|id| cancel(ours, theirs, id))).await;
+    ours.watching.forget();
+    theirs.watching.forget();
+    *revision = generator.revision;
 }
 
 fn watch_id(answer: &str) -> i64 {
@@ -192,24 +217,19 @@ fn watch_id(answer: &str) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_as_etcd_does() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = number("WINDLASS_SEED").unwrap_or(0);
+    let seeds = first..first + number("WINDLASS_SEQUENCES").unwrap_or(SEQUENCES);
+    join_all((0..PAIRS).map(|pair| run_pair(seeds.clone().skip(pair).step_by(PAIRS)))).await;
+}
+
+async fn run_pair(seeds: impl Iterator<Item = u64>) {
     let directory = directory();
     let etcd = Etcd::start(directory.path(), &[]);
     let member = Running::start(alone(directory.path(), &[])).await;
-    super::server::eventually(async || {
-        KvClient::new(channel(etcd.port)).range(RangeRequest { key: "x".into(), ..Default::default() }).await
-    })
-    .await;
+    eventually(async || get(&mut KvClient::new(channel(etcd.port)), "x").await).await;
     let mut theirs = Side::new(etcd.port).await;
     let mut ours = Side::new(member.member.client_addresses()[0].port()).await;
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = match number("WINDLASS_SEED") {
-        Some(seed) => vec![seed],
-        None => {
-            let first = rand::random_range(0..1_000_000);
-            (first..first + number("WINDLASS_SEQUENCES").unwrap_or(SEQUENCES)).collect()
-        }
-    };
-    let everything = DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: false };
     // One watch throughout, so that progress can always be asked for.
     let all = WatchCreateRequest {
         key: vec![0].into(),
@@ -217,18 +237,12 @@ async fn answers_as_etcd_does() {
         prev_kv: true,
         ..Default::default()
     };
-    let mut revision = 1;
+    let mut revisions = (1, -1);
     for side in [&mut theirs, &mut ours] {
         side.answer(&Operation::Watch(all.clone())).await.unwrap();
     }
     for seed in seeds {
-        println!("seed {seed}");
-        let mut generator = Generator::new(seed);
-        generator.revision = revision;
-        run_sequence(&mut ours, &mut theirs, &mut generator, seed).await;
-        for side in [&mut theirs, &mut ours] {
-            (_, revision) = side.answer(&Operation::DeleteRange(everything.clone())).await.unwrap();
-        }
+        run_sequence(&mut ours, &mut theirs, &mut revisions, seed).await;
     }
     member.stop().await;
 }

@@ -101,4 +101,9 @@ impl Watching {
     pub(crate) fn seen(&self) -> BTreeMap<i64, Seen> {
         self.seen.lock().unwrap().clone()
     }
+
+    /// Begins anew with what is seen.
+    pub(crate) fn forget(&self) {
+        self.seen.lock().unwrap().clear();
+    }
 }
