@@ -15,9 +15,10 @@ use crate::config::{ClusterState, Config, texts};
 use crate::disk::{Disk, RealDisk};
 use crate::engine::Engine;
 use crate::raft::{Configuration, Position, Recovered, Recovery};
-use crate::rpc::{PeerTls, channel};
+use crate::rpc::channel;
 use crate::shared::Identity;
 use crate::state::{State, StateDump, StateLoad};
+use crate::tls::PeerTls;
 use crate::wal::{SEGMENT_SIZE, Wal};
 
 /// A member ready to go on from where it was.
@@ -159,7 +160,7 @@ pub(crate) fn save_first(engine: &dyn Engine, state: &State) -> anyhow::Result<(
 async fn join(config: &Config, engine: &dyn Engine, tls: Option<&PeerTls>) -> anyhow::Result<Identity> {
     let own = texts(&config.initial_advertise_peer_urls);
     for url in config.members().into_values().flatten().filter(|url| !own.contains(url)) {
-        let mut client = ClusterClient::new(channel(&url, tls)?);
+        let mut client = ClusterClient::new(channel(std::slice::from_ref(&url), tls));
         let response = match client.member_list(MemberListRequest { linearizable: false }).await {
             Ok(response) => response.into_inner(),
             Err(status) => {

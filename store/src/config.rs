@@ -12,6 +12,7 @@ use thiserror::Error;
 use crate::auth::TokenKind;
 use crate::compaction::CompactionMode;
 use crate::engine::EngineKind;
+use crate::tls::TlsVersion;
 
 /// Whether a member founds a cluster or joins one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -92,10 +93,10 @@ pub struct Config {
     /// Its key.
     #[arg(long, env = "ETCD_KEY_FILE", value_name = "PEM")]
     pub key_file: Option<PathBuf>,
-    /// CA that client certificates must come from.
+    /// CA that client certificates must come from. With it, clients without one are refused.
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE", value_name = "PEM")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Refuse clients without a certificate.
+    /// Take the common name of a client's certificate for its user. Needs --trusted-ca-file.
     #[arg(long, env = "ETCD_CLIENT_CERT_AUTH", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", action = clap::ArgAction::Set, value_name = "BOOL")]
     pub client_cert_auth: bool,
     /// What callers get for their password: simple, or
@@ -114,12 +115,18 @@ pub struct Config {
     /// Its key.
     #[arg(long, env = "ETCD_PEER_KEY_FILE", value_name = "PEM")]
     pub peer_key_file: Option<PathBuf>,
-    /// CA that members' certificates must come from.
+    /// CA that members' certificates must come from. With it, members without one are refused.
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE", value_name = "PEM")]
     pub peer_trusted_ca_file: Option<PathBuf>,
-    /// Refuse members without a certificate.
+    /// Do not start without --peer-trusted-ca-file.
     #[arg(long, env = "ETCD_PEER_CLIENT_CERT_AUTH", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", action = clap::ArgAction::Set, value_name = "BOOL")]
     pub peer_client_cert_auth: bool,
+    /// Oldest version of TLS that is accepted from clients and members.
+    #[arg(long, env = "ETCD_TLS_MIN_VERSION", value_enum, default_value = "TLS1.2")]
+    pub tls_min_version: TlsVersion,
+    /// Cipher suites accepted with TLS 1.2, by their IANA names. [default: all with ECDHE and GCM or ChaCha20]
+    #[arg(long, env = "ETCD_CIPHER_SUITES", value_name = "NAME,..", value_delimiter = ',')]
+    pub cipher_suites: Vec<String>,
 
     /// Where /health and /metrics are answered besides the client URLs.
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_name = "URL,..", value_delimiter = ',')]
@@ -245,6 +252,11 @@ impl std::fmt::Display for Url {
 }
 
 impl Url {
+    /// Without the scheme.
+    pub(crate) fn host_port(&self) -> &str {
+        &self.host_port
+    }
+
     /// The address to listen on.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         let mut found = self.host_port.to_socket_addrs()?;

@@ -6,7 +6,6 @@
 mod auth;
 mod backup;
 mod bootstrap;
-mod certificate;
 mod command;
 mod compaction;
 mod config;
@@ -24,6 +23,7 @@ mod shared;
 #[cfg(test)]
 mod sim;
 mod state;
+mod tls;
 mod wal;
 mod watch;
 
@@ -32,3 +32,4 @@ pub use compaction::CompactionMode;
 pub use config::{ClusterState, Config, NamedUrl, Url, UrlError};
 pub use engine::EngineKind;
 pub use member::Member;
+pub use tls::TlsVersion;

@@ -1,31 +1,29 @@
 //! One server: its parts, put together.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use axum::Router;
+use process::Drain;
 use process::server::Server;
-use process::{Drain, tls};
 use proto::etcd;
 use tracing::{error, info, warn};
 
 use crate::auth::{Signed, TokenKind, Tokens};
 use crate::bootstrap::{self, Restored};
-use crate::certificate;
 use crate::command::Command;
 use crate::compaction::Compactor;
-use crate::config::{Config, Url, texts};
+use crate::config::{Config, texts};
 use crate::engine::{self, Engine};
 use crate::housekeeping::{self, Inbox, Orders};
 use crate::metrics::{self, METRICS};
 use crate::raft::{self, Driver, DriverError, Input, Network, Node, Role, Settings};
-use crate::rpc::{self, Api, PeerTls, Peers};
+use crate::rpc::{self, Api, Peers};
 use crate::shared::Shared;
+use crate::tls::Security;
 
 /// How often the leader looks for expired leases.
 const LEASE_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,7 +57,7 @@ impl Member {
         };
         let directory = config.data_dir();
         let engine: Arc<dyn Engine> = engine::open(config.engine, &directory.join("checkpoints"))?.into();
-        let peer_tls = peer_tls(config)?;
+        let peer_tls = Security::of_peers(config).client()?;
         let restored = bootstrap::restore(config, &*engine, peer_tls.as_ref()).await?;
         let identity = restored.identity;
         let (inputs, received) = channel();
@@ -151,74 +149,26 @@ fn spawn_housekeeping(inbox: Inbox, shared: Arc<Shared>, engine: Arc<dyn Engine>
     Ok(())
 }
 
-fn read(path: Option<&PathBuf>) -> anyhow::Result<Option<Vec<u8>>> {
-    Ok(path.map(|path| tls::read(path)).transpose()?)
-}
-
-fn peer_tls(config: &Config) -> anyhow::Result<Option<PeerTls>> {
-    let Some(ca) = read(config.peer_trusted_ca_file.as_ref())? else { return Ok(None) };
-    let certificate = read(config.peer_cert_file.as_ref())?;
-    Ok(Some(PeerTls { ca, identity: certificate.zip(read(config.peer_key_file.as_ref())?) }))
-}
-
+/// Serves on all URLs. Returns the addresses for clients.
 async fn listen(config: &Config, api: &Api, drain: &Drain) -> anyhow::Result<Vec<SocketAddr>> {
-    let health = rpc::health_routes(api);
-    let client = Security {
-        certificate: config.cert_file.as_ref(),
-        key: config.key_file.as_ref(),
-        ca: config.trusted_ca_file.as_ref(),
-        required: config.client_cert_auth,
-    };
-    let peer = Security {
-        certificate: config.peer_cert_file.as_ref(),
-        key: config.peer_key_file.as_ref(),
-        ca: config.peer_trusted_ca_file.as_ref(),
-        required: config.peer_client_cert_auth,
-    };
-    serve("peers", &config.listen_peer_urls, &peer, &rpc::peer_routes(api), drain).await?;
-    let routes = rpc::client_routes(api).merge(health.clone());
-    let addresses = serve("clients", &config.listen_client_urls, &client, &routes, drain).await?;
-    let open = Security { required: false, ..client };
-    serve("metrics", &config.listen_metrics_urls, &open, &health, drain).await?;
-    Ok(addresses)
-}
-
-/// Files that secure a listener.
-struct Security<'a> {
-    certificate: Option<&'a PathBuf>,
-    key: Option<&'a PathBuf>,
-    ca: Option<&'a PathBuf>,
-    /// Whether callers must show a certificate.
-    required: bool,
-}
-
-async fn serve(
-    name: &'static str,
-    urls: &[Url],
-    security: &Security<'_>,
-    routes: &Router,
-    drain: &Drain,
-) -> anyhow::Result<Vec<SocketAddr>> {
+    let (health, clients) = (rpc::health_routes(api), Security::of_clients(config));
     let mut addresses = Vec::new();
-    for url in urls {
-        let mut server =
-            Server::bind(url.address()?).await.with_context(|| format!("cannot listen on {url}"))?;
-        let mut routes = routes.clone();
-        if url.tls {
-            let (Some(certificate), Some(key)) = (security.certificate, security.key) else {
-                anyhow::bail!("{url} needs a certificate and a key");
-            };
-            let ca = read(security.ca)?;
-            let config = tls::server_config(&tls::read(certificate)?, &tls::read(key)?, ca.as_deref())?;
-            server = server.with_tls(certificate::follow_files(config, certificate, key));
-            if security.required {
-                routes = rpc::require_certificate(routes);
+    for (name, urls, security, routes) in [
+        ("peers", &config.listen_peer_urls, &Security::of_peers(config), rpc::peer_routes(api)),
+        ("clients", &config.listen_client_urls, &clients, rpc::client_routes(api).merge(health.clone())),
+        ("metrics", &config.listen_metrics_urls, &clients, health),
+    ] {
+        for url in urls {
+            let failed = || format!("cannot listen on {url}");
+            let mut server = Server::bind(url.address()?).await.with_context(failed)?;
+            if url.tls {
+                server = server.with_tls(security.server().with_context(failed)?);
             }
+            let address = server.address()?;
+            info!(%address, tls = url.tls, "serving {name}");
+            addresses.extend((name == "clients").then_some(address));
+            drain.spawn("server", server.run(routes.clone(), drain.clone()));
         }
-        let address = server.address()?;
-        info!(%address, tls = url.tls, "serving {name}");
-        addresses.push(address);
-        drain.spawn("server", server.run(routes, drain.clone()));
     }
     Ok(addresses)
 }

@@ -1,12 +1,10 @@
-//! `/health`, `/metrics` and `/version` as etcd answers them, and turning away callers without a certificate.
+//! `/health`, `/metrics` and `/version` as etcd answers them.
 
-use axum::extract::{Extension, Request, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use process::server::Peer;
 use prometheus::{Encoder, TextEncoder};
 use serde_json::json;
 use tonic_health::ServingStatus;
@@ -74,14 +72,4 @@ async fn health(State(api): State<Api>) -> Response {
     let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({"health": healthy.to_string(), "reason": reason});
     (status, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
-}
-
-/// Refuses requests whose connection showed no client certificate.
-pub(crate) fn require_certificate(routes: Router) -> Router {
-    routes.layer(from_fn(|Extension(peer): Extension<Peer>, request: Request, next: Next| async move {
-        if peer.certificates.is_empty() {
-            return (StatusCode::UNAUTHORIZED, "a client certificate is required").into_response();
-        }
-        next.run(request).await
-    }))
 }

@@ -32,11 +32,11 @@ use crate::auth::Signed;
 use crate::engine::Engine;
 use crate::shared::Shared;
 
-pub(crate) use health::{health_routes, require_certificate};
+pub(crate) use health::health_routes;
 pub(crate) use maintenance::ETCD_VERSION;
 #[cfg(test)]
 pub(crate) use peers::store_checkpoint;
-pub(crate) use peers::{PeerService, PeerTls, Peers, channel};
+pub(crate) use peers::{PeerService, Peers, channel};
 
 /// What may surround the largest command that is accepted.
 const OVERHEAD: usize = 512 << 10;

@@ -4,7 +4,7 @@ use futures_util::future::{join_all, select_ok};
 use proto::etcd::lease_client::LeaseClient;
 use proto::etcd::{
     HashKvRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberRemoveRequest,
-    PutRequest, StatusRequest,
+    MemberUpdateRequest, PutRequest, StatusRequest,
 };
 
 use super::server::{channel, eventually, get, put, until};
@@ -104,4 +104,15 @@ async fn not_all_can_leave_at_once() {
     assert!(join_all(steady.ids.iter().map(remove)).await.iter().any(Result::is_err));
     let write = async |own| put(&mut steady.kv(own), "left", "yes").await;
     eventually(async || select_ok((0..3).map(|own| Box::pin(write(own)))).await.map(drop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_reached_at_any_of_its_urls() {
+    let steady = Steady::start(2).await;
+    // Nobody listens at the first.
+    let urls = [2, 1].map(|own| format!("http://127.0.0.1:{}", steady.ports[own].1));
+    let request = MemberUpdateRequest { id: steady.ids[1], peer_ur_ls: urls.to_vec() };
+    let members = steady.cluster(0).member_update(request).await.unwrap().into_inner().members;
+    assert!(members.iter().any(|member| member.peer_ur_ls == urls));
+    put(&mut steady.kv(0), "both", "agree").await.unwrap();
 }

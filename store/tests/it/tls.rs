@@ -8,7 +8,7 @@ use proto::etcd::kv_client::KvClient;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use super::server::{Running, directory, eventually, flags, free_ports, get, put};
+use super::server::{Process, directory, eventually, flags, get, put, three_pairs};
 
 /// Writes ca.pem, node.pem and node.key; the one certificate serves members and clients.
 fn certificates(directory: &Path) {
@@ -35,41 +35,55 @@ fn client(port: u16, directory: &Path, with_certificate: bool) -> KvClient<Chann
     KvClient::new(endpoint.connect_lazy())
 }
 
+/// A member that has nothing but https.
+fn start(own: usize, ports: &[(u16, u16)], directory: &Path, extra: &[&str]) -> Process {
+    let mut flags = flags(own, ports, directory);
+    flags.iter_mut().for_each(|flag| *flag = flag.replace("http://", "https://"));
+    for (flag, name) in [("cert", "node.pem"), ("key", "node.key"), ("trusted-ca", "ca.pem")] {
+        flags.extend(
+            ["", "peer-"].map(|side| format!("--{side}{flag}-file={}", directory.join(name).display())),
+        );
+    }
+    flags.extend(extra.iter().map(ToString::to_string));
+    Process::start(&flags)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn members_and_clients_know_each_other_by_certificate() {
-    let directory = directory();
-    certificates(directory.path());
-    let ports: Vec<(u16, u16)> = free_ports::<6>().chunks(2).map(|pair| (pair[0], pair[1])).collect();
-    let start = |own| {
-        let mut flags = flags(own, &ports, directory.path());
-        flags.iter_mut().for_each(|flag| *flag = flag.replace("http://", "https://"));
-        let file = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
-        for prefix in ["", "peer-"] {
-            flags.push(file(&format!("{prefix}cert-file"), "node.pem"));
-            flags.push(file(&format!("{prefix}key-file"), "node.key"));
-            flags.push(file(&format!("{prefix}trusted-ca-file"), "ca.pem"));
-            flags.push(format!("--{prefix}client-cert-auth"));
-        }
-        Running::start(flags)
-    };
-    let members = futures_util::future::join_all((0..3).map(start)).await;
-    let mut known = client(ports[0].0, directory.path(), true);
-    eventually(async || put(&mut known, "key", "value").await).await;
-    assert_eq!(
-        get(&mut client(ports[1].0, directory.path(), true), "key").await.unwrap(),
-        Some("value".to_owned())
-    );
-    let mut stranger = client(ports[0].0, directory.path(), false);
+    let (directory, ports) = (directory(), &three_pairs()[..2]);
+    let directory = directory.path();
+    certificates(directory);
+    let _first = start(0, ports, directory, &[]);
+    let mut second = start(1, ports, directory, &["--client-cert-auth", "--peer-client-cert-auth"]);
+    eventually(async || put(&mut client(ports[0].0, directory, true), "key", "value").await).await;
     let request = RangeRequest { key: "key".into(), serializable: true, ..Default::default() };
-    assert!(stranger.range(request).await.is_err(), "nobody without a certificate may read");
-    // A new authority takes over, and nobody restarts anything.
-    certificates(directory.path());
-    let mut renewed = client(ports[0].0, directory.path(), false);
-    let request = RangeRequest { key: "key".into(), serializable: true, ..Default::default() };
-    let refused = renewed.range(request).await.unwrap_err();
-    // The client trusts the server by now, and is asked for a certificate of its own.
-    assert!(refused.message().contains("401 Unauthorized"), "{refused}");
-    for member in members {
-        member.stop().await;
+    for (port, _) in ports {
+        assert!(client(*port, directory, false).range(request.clone()).await.is_err(), "a stranger may read");
+    }
+    // A new authority takes over. The first member goes on, and must call and be called under it.
+    second.kill();
+    certificates(directory);
+    second.restart_if_ended();
+    let found = eventually(async || get(&mut client(ports[0].0, directory, true), "key").await).await;
+    assert_eq!(found.unwrap(), "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_and_suites_can_be_ruled_out() {
+    for (flag, speaks) in [
+        ("--tls-min-version=TLS1.3", false),
+        ("--cipher-suites=TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", true),
+        // The key is not of this kind.
+        ("--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", false),
+    ] {
+        let (directory, ports) = (directory(), &three_pairs()[..1]);
+        certificates(directory.path());
+        let _member = start(0, ports, directory.path(), &[flag]);
+        eventually(async || get(&mut client(ports[0].0, directory.path(), true), "key").await).await;
+        let mut curl = std::process::Command::new("curl");
+        curl.args("-k --noproxy * --tls-max 1.2 --cert node.pem --key node.key".split(' '))
+            .current_dir(&directory);
+        let done = curl.arg(format!("https://127.0.0.1:{}/livez", ports[0].0)).output().unwrap();
+        assert_eq!(done.status.success(), speaks, "{flag}: {done:?}");
     }
 }

@@ -3,13 +3,15 @@
 //! `Messages` carries them as they come. `Checkpoint` carries one that announces a state, then the frames
 //! of that state.
 
+mod connect;
 mod incoming;
 mod outgoing;
 
+pub(crate) use connect::channel;
 pub(crate) use incoming::PeerService;
 #[cfg(test)]
 pub(crate) use incoming::store_checkpoint;
-pub(crate) use outgoing::{PeerTls, Peers, channel};
+pub(crate) use outgoing::Peers;
 
 const SERVICE: &str = "windlass.store.v1.Peer";
 const MESSAGES: &str = "/windlass.store.v1.Peer/Messages";

@@ -15,29 +15,21 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tracing::{debug, info, warn};
 
 use super::super::raw::Raw;
-use super::{CHECKPOINT, CLUSTER, MESSAGES};
+use super::{CHECKPOINT, CLUSTER, MESSAGES, channel};
 use crate::engine::Engine;
 use crate::metrics::METRICS;
 use crate::raft::{Envelope, Input, MemberId, Network};
+use crate::tls::PeerTls;
 
 /// Messages waiting for one member. Further ones are dropped, which raft makes up for.
 const QUEUE: usize = 1_024;
 /// Between attempts to reach a member.
 const PAUSE: Duration = Duration::from_millis(100);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// PEM texts with which members know each other.
-#[derive(Clone, Default)]
-pub(crate) struct PeerTls {
-    pub(crate) ca: Vec<u8>,
-    /// Certificate and key.
-    pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
-}
 
 /// Connections to the other members.
 pub(crate) struct Peers {
@@ -75,28 +67,21 @@ impl Peers {
         Self { cluster, own, tls, inputs, engine, runtime, members: Mutex::default() }
     }
 
-    /// The connection to a member, if it is one and has a usable address.
+    /// The connection to a member, if it is one.
     pub(crate) fn channel(&self, member: MemberId) -> Option<Channel> {
         self.members.lock().get(&member).map(|peer| peer.channel.clone())
     }
 
-    fn connect(&self, id: MemberId, urls: &[String]) -> Option<Peer> {
-        let url = urls.first()?;
+    fn connect(&self, id: MemberId, urls: &[String]) -> Peer {
         // Even a connection that is not made yet belongs to a runtime, and the loop's thread has none.
         let _runtime = self.runtime.enter();
-        let channel = match channel(url, self.tls.as_ref()) {
-            Ok(channel) => channel,
-            Err(error) => {
-                warn!(member = %format!("{id:x}"), url, %error, "cannot use a member's peer URL");
-                return None;
-            }
-        };
+        let channel = channel(urls, self.tls.as_ref());
         let (queue, messages) = mpsc::channel(QUEUE);
         let line =
             Line { member: id, cluster: self.cluster, channel: channel.clone(), inputs: self.inputs.clone() };
         self.runtime.spawn(line.talk(messages));
         let sent = METRICS.peer_bytes.with_label_values(&[&format!("{id:x}")]);
-        Some(Peer { urls: urls.to_vec(), queue, channel, sent })
+        Peer { urls: urls.to_vec(), queue, channel, sent }
     }
 
     fn send_checkpoint(&self, envelope: Envelope, index: u64, channel: Channel) {
@@ -152,32 +137,9 @@ impl Network for Arc<Peers> {
             members.iter().any(|member| member.id == *id && member.peer_ur_ls == peer.urls)
         });
         for member in members.iter().filter(|member| member.id != self.own) {
-            if !known.contains_key(&member.id)
-                && let Some(peer) = self.connect(member.id, &member.peer_ur_ls)
-            {
-                known.insert(member.id, peer);
-            }
+            known.entry(member.id).or_insert_with(|| self.connect(member.id, &member.peer_ur_ls));
         }
     }
-}
-
-/// A connection that is made when first used, and again whenever it breaks.
-pub(crate) fn channel(url: &str, tls: Option<&PeerTls>) -> Result<Channel, tonic::transport::Error> {
-    let mut endpoint = Endpoint::from_shared(url.to_owned())?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5))
-        .initial_stream_window_size(8 << 20)
-        .initial_connection_window_size(16 << 20);
-    if let Some(tls) = tls.filter(|_| url.starts_with("https:")) {
-        let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca));
-        if let Some((certificate, key)) = &tls.identity {
-            config = config.identity(Identity::from_pem(certificate, key));
-        }
-        endpoint = endpoint.tls_config(config)?;
-    }
-    Ok(endpoint.connect_lazy())
 }
 
 /// One member at the other end.

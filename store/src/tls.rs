@@ -1,0 +1,125 @@
+//! TLS towards clients and members. Certificates, keys and CAs follow their files, so new ones need no restart.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use process::{Reloading, tls};
+use rustls::crypto::CryptoProvider;
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+use crate::config::Config;
+
+/// A version of TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum TlsVersion {
+    /// RFC 5246.
+    #[value(name = "TLS1.2")]
+    V1_2,
+    /// RFC 8446.
+    #[value(name = "TLS1.3")]
+    V1_3,
+}
+
+/// How this member calls others.
+pub(crate) type PeerTls = Reloading<Arc<ClientConfig>>;
+
+/// What secures the conversation with clients, or that with members.
+#[derive(Clone)]
+pub(crate) struct Security {
+    /// Certificate and key.
+    identity: Option<(PathBuf, PathBuf)>,
+    ca: Option<PathBuf>,
+    needs_ca: bool,
+    provider: Arc<CryptoProvider>,
+}
+
+impl Security {
+    pub(crate) fn of_clients(config: &Config) -> Self {
+        Self {
+            identity: config.cert_file.clone().zip(config.key_file.clone()),
+            ca: config.trusted_ca_file.clone(),
+            needs_ca: config.client_cert_auth,
+            provider: provider(config),
+        }
+    }
+
+    pub(crate) fn of_peers(config: &Config) -> Self {
+        Self {
+            identity: config.peer_cert_file.clone().zip(config.peer_key_file.clone()),
+            ca: config.peer_trusted_ca_file.clone(),
+            needs_ca: config.peer_client_cert_auth,
+            provider: provider(config),
+        }
+    }
+
+    /// For a listener. With a CA, nobody gets through the handshake without a certificate from it.
+    pub(crate) fn server(&self) -> anyhow::Result<Reloading<Arc<ServerConfig>>> {
+        let security = self.clone();
+        Reloading::new(self.files(), move || security.server_now())
+    }
+
+    /// For calling; None without a CA to know the other end by.
+    pub(crate) fn client(self) -> Result<Option<PeerTls>, tls::TlsError> {
+        let (Some(ca), files) = (self.ca.clone(), self.files()) else { return Ok(None) };
+        let make = move || {
+            let identity = self.read_identity()?;
+            let identity = identity.as_ref().map(|[certificate, key]| (&certificate[..], &key[..]));
+            let mut config = tls::client_config(&tls::read(&ca)?, identity)?;
+            config.alpn_protocols = vec![b"h2".to_vec()];
+            Ok(Arc::new(config))
+        };
+        Reloading::new(files, make).map(Some)
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        self.identity
+            .iter()
+            .flat_map(|(certificate, key)| [certificate, key])
+            .chain(&self.ca)
+            .cloned()
+            .collect()
+    }
+
+    fn read_identity(&self) -> Result<Option<[Vec<u8>; 2]>, tls::TlsError> {
+        let Some((certificate, key)) = &self.identity else { return Ok(None) };
+        Ok(Some([tls::read(certificate)?, tls::read(key)?]))
+    }
+
+    fn server_now(&self) -> anyhow::Result<Arc<ServerConfig>> {
+        let [certificate, key] = self.read_identity()?.context("a certificate and a key are needed")?;
+        let verifier = match &self.ca {
+            None if self.needs_ca => bail!("certificates of callers can only be checked with a trusted CA"),
+            None => WebPkiClientVerifier::no_client_auth(),
+            Some(ca) => {
+                let mut roots = RootCertStore::empty();
+                tls::certificates(&tls::read(ca)?)?.into_iter().try_for_each(|root| roots.add(root))?;
+                WebPkiClientVerifier::builder_with_provider(roots.into(), self.provider.clone()).build()?
+            }
+        };
+        let mut versions = vec![&TLS13, &TLS12];
+        versions
+            .retain(|version| self.provider.cipher_suites.iter().any(|suite| suite.version() == *version));
+        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&versions)?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(tls::certificates(&certificate)?, tls::private_key(&key)?)?;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(Arc::new(config))
+    }
+}
+
+/// With the suites that the flags allow. As in Go, those of TLS 1.3 are not a matter of choice, and the hash at the
+/// end of a name may be left out.
+fn provider(config: &Config) -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(tls::provider());
+    provider.cipher_suites.retain(|suite| {
+        let name = format!("{:?}", suite.suite());
+        let names = |given: &String| *given == name || name.strip_suffix("_SHA256") == Some(given);
+        let is_wanted = config.cipher_suites.is_empty() || config.cipher_suites.iter().any(names);
+        suite.tls13().is_some() || (is_wanted && config.tls_min_version == TlsVersion::V1_2)
+    });
+    Arc::new(provider)
+}
