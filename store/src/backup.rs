@@ -41,12 +41,13 @@ pub(crate) enum RestoreError {
     Frames(#[from] StateError),
 }
 
-/// Reads a snapshot back.
-pub(crate) fn read(path: &Path) -> Result<State, RestoreError> {
+/// Reads a snapshot back: the state, and the sum that tells it from other snapshots.
+pub(crate) fn read(path: &Path) -> Result<(State, String), RestoreError> {
     let bytes = Bytes::from(std::fs::read(path)?);
     let content =
         bytes.len().checked_sub(SUM).filter(|_| bytes.starts_with(MAGIC)).ok_or(RestoreError::Foreign)?;
-    if Sha256::digest(&bytes[..content])[..] != bytes[content..] {
+    let sum = Sha256::digest(&bytes[..content]);
+    if sum[..] != bytes[content..] {
         return Err(RestoreError::Damaged);
     }
     let mut rest = bytes.slice(MAGIC.len()..content);
@@ -57,7 +58,7 @@ pub(crate) fn read(path: &Path) -> Result<State, RestoreError> {
         }
         load.feed(&rest.split_to(length as usize))?;
     }
-    load.finish().ok_or(RestoreError::Damaged)
+    Ok((load.finish().ok_or(RestoreError::Damaged)?, format!("{sum:x}")))
 }
 
 /// Writes the current state as a snapshot: magic, frames with their lengths, an empty frame, zeros up to a

@@ -1,18 +1,19 @@
 //! A member's first start, and its return.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use proto::etcd::cluster_client::ClusterClient;
-use proto::etcd::{Member, MemberListRequest};
+use proto::etcd::{Member, MemberListRequest, MemberListResponse};
 use tracing::{info, warn};
 
 use crate::backup;
 use crate::config::{ClusterState, Config, texts};
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{Disk, REPLACE_MEMBER, RealDisk};
 use crate::engine::Engine;
 use crate::raft::{Configuration, Position, Recovered, Recovery};
 use crate::rpc::channel;
@@ -20,6 +21,12 @@ use crate::shared::Identity;
 use crate::state::{State, StateDump, StateLoad};
 use crate::tls::PeerTls;
 use crate::wal::{SEGMENT_SIZE, Wal};
+
+/// For the others to say who is in the cluster. Those of a new one are mostly not there yet.
+const FOUNDING_PATIENCE: Duration = Duration::from_secs(2);
+const JOINING_PATIENCE: Duration = Duration::from_secs(10);
+
+const STARTED_BEFORE: &str = "the others know this member as started, but its data directory is empty";
 
 /// A member ready to go on from where it was.
 pub(crate) struct Restored {
@@ -29,27 +36,47 @@ pub(crate) struct Restored {
     pub(crate) log: Recovered,
 }
 
+/// Makes a directory this member's alone for as long as the file is open.
+pub(crate) fn lock(directory: &Path) -> anyhow::Result<File> {
+    let name = directory.display();
+    let file = fs::create_dir_all(directory).and_then(|()| File::open(directory));
+    let file = file.with_context(|| format!("cannot open {name}"))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => bail!("{name} is in use: stop the member that runs on it first"),
+        Err(TryLockError::Error(error)) => Err(error).context(format!("cannot lock {name}")),
+    }
+}
+
 /// Reads what the data directory holds, after founding or joining the cluster if it holds nothing.
 pub(crate) async fn restore(
     config: &Config,
     engine: &dyn Engine,
     tls: Option<&PeerTls>,
 ) -> anyhow::Result<Restored> {
-    let directory = config.data_dir();
-    let identity_file = directory.join("identity.json");
-    let identity = if identity_file.exists() {
+    let (identity_file, wal_dir) = (config.data_dir().join("identity.json"), config.wal_dir());
+    let (returns, has_log) = (identity_file.try_exists()?, Wal::exists(&RealDisk, &wal_dir)?);
+    let identity = if returns {
+        ensure!(has_log, "the log is missing from {}. {REPLACE_MEMBER}", wal_dir.display());
         read_identity(&identity_file)?
     } else {
-        let identity = match config.initial_cluster_state {
-            ClusterState::New => found(config, engine)?,
-            ClusterState::Existing => join(config, engine, tls).await?,
-        };
-        write_identity(&identity_file, &identity)?;
-        identity
+        if has_log {
+            // An empty one is what a first start leaves that did not get to its end.
+            Wal::open(Arc::new(RealDisk), &wal_dir, SEGMENT_SIZE, |_, _| {
+                bail!("there is a log, but {} is missing. {REPLACE_MEMBER}", identity_file.display())
+            })?;
+        }
+        match config.initial_cluster_state {
+            ClusterState::New => found(config, engine, &ask_others(config, tls, FOUNDING_PATIENCE).await)?,
+            ClusterState::Existing => join(config, engine, &ask_others(config, tls, JOINING_PATIENCE).await)?,
+        }
     };
-    let (state, wal, log) = recover(engine, Arc::new(RealDisk), &directory.join("wal"), SEGMENT_SIZE)?;
-    // The log's directory may be new, and its name must outlast a power cut as well.
-    RealDisk.sync_directory(&directory)?;
+    let (state, wal, log) = recover(engine, Arc::new(RealDisk), &wal_dir, SEGMENT_SIZE)?;
+    if !returns {
+        // The identity comes last, so that it proves there was a log, even after a power cut.
+        RealDisk.sync_directory(&wal_dir.join(".."))?;
+        write_identity(&identity_file, &identity)?;
+    }
     Ok(Restored { identity, state, wal, log })
 }
 
@@ -87,10 +114,7 @@ fn load_newest(engine: &dyn Engine) -> anyhow::Result<State> {
         }
     }
     let Some(error) = newest else { return Ok(State::default()) };
-    Err(error.context(
-        "no checkpoint can be read. If it is damaged, remove this member's data directory and let it join \
-         again, or restore a snapshot",
-    ))
+    Err(error.context(format!("no checkpoint can be read. {REPLACE_MEMBER}")))
 }
 
 fn load(engine: &dyn Engine, index: u64) -> anyhow::Result<State> {
@@ -102,8 +126,14 @@ fn load(engine: &dyn Engine, index: u64) -> anyhow::Result<State> {
 }
 
 /// Every founding member makes the same first checkpoint from the same flags, and so they agree.
-fn found(config: &Config, engine: &dyn Engine) -> anyhow::Result<Identity> {
-    let token = &config.initial_cluster_token;
+fn found(config: &Config, engine: &dyn Engine, others: &[MemberListResponse]) -> anyhow::Result<Identity> {
+    // Its members and alarms stay behind.
+    let (State { kv, auth, .. }, sum) = match &config.initial_snapshot {
+        Some(path) => backup::read(path).with_context(|| format!("cannot begin with {}", path.display()))?,
+        None => Default::default(),
+    };
+    // Neither members of the old cluster nor those given another snapshot may pass for members of this one.
+    let token = &format!("{}{sum}", config.initial_cluster_token);
     let members: Vec<Member> = config
         .members()
         .into_values()
@@ -129,11 +159,7 @@ fn found(config: &Config, engine: &dyn Engine) -> anyhow::Result<Identity> {
     ids.sort_unstable();
     let cluster = hash(&ids.iter().map(ToString::to_string).collect::<Vec<_>>(), token);
     let member = hash(&own_urls, token);
-    // Its members and alarms stay behind.
-    let State { kv, auth, .. } = match &config.initial_snapshot {
-        Some(path) => backup::read(path).with_context(|| format!("cannot begin with {}", path.display()))?,
-        None => State::default(),
-    };
+    ensure!(!has_started(others, member), "{STARTED_BEFORE}. {REPLACE_MEMBER}");
     let state = State {
         kv,
         auth,
@@ -155,37 +181,42 @@ pub(crate) fn save_first(engine: &dyn Engine, state: &State) -> anyhow::Result<(
     Ok(())
 }
 
-/// Asks the members of a running cluster who we are to them, and keeps who they are: without that they
-/// would get no answers.
-async fn join(config: &Config, engine: &dyn Engine, tls: Option<&PeerTls>) -> anyhow::Result<Identity> {
-    let own = texts(&config.initial_advertise_peer_urls);
-    for url in config.members().into_values().flatten().filter(|url| !own.contains(url)) {
+/// Who is in the cluster, according to each of the other members that answers.
+async fn ask_others(config: &Config, tls: Option<&PeerTls>, patience: Duration) -> Vec<MemberListResponse> {
+    let ask = async |url: String| {
         let mut client = ClusterClient::new(channel(std::slice::from_ref(&url), tls));
-        let response = match client.member_list(MemberListRequest { linearizable: false }).await {
-            Ok(response) => response.into_inner(),
-            Err(status) => {
-                warn!(url, %status, "cannot ask a member who is in the cluster");
-                continue;
-            }
-        };
-        let Some(member) =
-            response.members.iter().find(|member| member.peer_ur_ls.iter().any(|url| own.contains(url)))
-        else {
-            bail!(
-                "the cluster at {url} has no member with the URL {}: add it with `etcdctl member add`",
-                own.join(",")
-            );
-        };
-        let identity = Identity {
-            cluster: response.header.as_ref().map_or(0, |header| header.cluster_id),
-            member: member.id,
-        };
-        let members = response.members.iter().map(|member| (member.id, member.clone())).collect();
-        save_first(engine, &State { members, ..Default::default() })?;
-        info!(cluster = %format!("{:x}", identity.cluster), member = %format!("{:x}", member.id), "joining a cluster");
-        return Ok(identity);
-    }
-    bail!("none of the other members in --initial-cluster could be reached")
+        let answer =
+            tokio::time::timeout(patience, client.member_list(MemberListRequest::default())).await.ok()?;
+        answer.inspect_err(|status| info!(url, %status, "cannot ask a member who is in the cluster")).ok()
+    };
+    let own = texts(&config.initial_advertise_peer_urls);
+    let urls = config.members().into_values().flatten().filter(|url| !own.contains(url));
+    let answers = futures_util::future::join_all(urls.map(ask)).await;
+    answers.into_iter().flatten().map(tonic::Response::into_inner).collect()
+}
+
+/// A member tells its name as soon as it takes part.
+fn has_started(lists: &[MemberListResponse], id: u64) -> bool {
+    lists.iter().flat_map(|list| &list.members).any(|member| member.id == id && !member.name.is_empty())
+}
+
+/// Finds out who we are to the members of a running cluster, and keeps who they are: without that they
+/// would get no answers.
+fn join(config: &Config, engine: &dyn Engine, others: &[MemberListResponse]) -> anyhow::Result<Identity> {
+    ensure!(!others.is_empty(), "none of the other members in --initial-cluster could be reached");
+    let own = texts(&config.initial_advertise_peer_urls);
+    let is_own = |member: &&Member| member.peer_ur_ls.iter().any(|url| own.contains(url));
+    let known = others.iter().filter_map(|list| Some((list, list.members.iter().find(is_own)?.id)));
+    // One that lags may still list the member that this one replaces.
+    let Some((list, member)) = known.min_by_key(|(_, id)| has_started(others, *id)) else {
+        bail!("the cluster has no member with the URL {}: add it with `etcdctl member add`", own.join(","));
+    };
+    ensure!(!has_started(others, member), "{STARTED_BEFORE}. {REPLACE_MEMBER}");
+    let cluster = list.header.as_ref().map_or(0, |header| header.cluster_id);
+    let members = list.members.iter().map(|member| (member.id, member.clone())).collect();
+    save_first(engine, &State { members, ..Default::default() })?;
+    info!(cluster = %format!("{cluster:x}"), member = %format!("{member:x}"), "joining a cluster");
+    Ok(Identity { cluster, member })
 }
 
 /// FNV-1a over the texts; never zero, which means nobody.

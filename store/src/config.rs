@@ -33,6 +33,9 @@ pub struct Config {
     /// Directory for everything the member keeps. [default: NAME.etcd]
     #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Directory for the write-ahead log, if that is to have a disk of its own. [default: DATA_DIR/wal]
+    #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
     /// Where to listen to clients.
     #[arg(
         long,
@@ -185,6 +188,11 @@ impl Config {
     /// Where everything is kept.
     pub fn data_dir(&self) -> PathBuf {
         self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", self.name).into())
+    }
+
+    /// Where the log is kept.
+    pub fn wal_dir(&self) -> PathBuf {
+        self.wal_dir.clone().unwrap_or_else(|| self.data_dir().join("wal"))
     }
 
     /// The members to start with, by name, each with its peer URLs.

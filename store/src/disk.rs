@@ -6,6 +6,10 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+/// What to do about a member that has lost some of what it promised. Under its old ID it could vote twice in a term.
+pub(crate) const REPLACE_MEMBER: &str = "Replace this member: `etcdctl member remove`, `etcdctl member add`, and a \
+    start with empty directories and --initial-cluster-state=existing. If no majority is left, restore a snapshot";
+
 /// A file system. Calls block.
 pub(crate) trait Disk: Debug + Send + Sync {
     /// Makes an empty file, in place of one of that name, with its space reserved and on disk.

@@ -30,5 +30,5 @@ async fn main() -> anyhow::Result<()> {
     let drain = Drain::new();
     let member = Member::start(&flags.config, &drain).await?;
     drain.until_signal(DRAIN_LIMIT).await?;
-    member.end()
+    member.end().await
 }

@@ -1,5 +1,6 @@
 //! One server: its parts, put together.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -10,6 +11,7 @@ use anyhow::Context;
 use process::Drain;
 use process::server::Server;
 use proto::etcd;
+use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use crate::auth::{Signed, TokenKind, Tokens};
@@ -42,6 +44,7 @@ const HANDOVER: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Member {
     client_addresses: Vec<SocketAddr>,
+    listeners: Vec<JoinHandle<()>>,
     driver: thread::JoinHandle<Result<(), DriverError>>,
 }
 
@@ -56,6 +59,7 @@ impl Member {
             TokenKind::Jwt(options) => Some(Arc::new(Signed::new(options).context("--auth-token")?)),
         };
         let directory = config.data_dir();
+        let locks = [bootstrap::lock(&directory)?, bootstrap::lock(&config.wal_dir())?];
         let engine: Arc<dyn Engine> = engine::open(config.engine, &directory.join("checkpoints"))?.into();
         let peer_tls = Security::of_peers(config).client()?;
         let restored = bootstrap::restore(config, &*engine, peer_tls.as_ref()).await?;
@@ -77,10 +81,12 @@ impl Member {
         let tick = Duration::from_millis(config.heartbeat_interval);
         let network = Box::new(peers.clone());
         let driver = Driver::new((node, wal), shared.clone(), network, tick, rand::random(), Instant::now());
-        let driver = spawn_driver(driver, received, drain.clone())?;
-        spawn_housekeeping(inbox, shared.clone(), engine.clone())?;
+        let housekeeping = spawn_housekeeping(inbox, shared.clone(), engine.clone())?;
+        let driver = spawn_driver(driver, received, housekeeping, locks, drain.clone())?;
 
         let election = config.election_timeout.max(1);
+        let patience = HANDOVER.min(Duration::from_millis(election));
+        drain.spawn("handover", hand_over(shared.clone(), patience, drain.clone()));
         let api = Api {
             shared: shared.clone(),
             peers,
@@ -97,15 +103,11 @@ impl Member {
             forwards: true,
         };
         metrics::introduce(identity.member, rpc::ETCD_VERSION);
-        let client_addresses = listen(config, &api, drain).await?;
+        let (client_addresses, listeners) = listen(config, &api, drain).await?;
         drain.spawn_until_drain("leases", revoke_expired(shared.clone()));
         drain.spawn_until_drain("compaction", compact(shared.clone(), compactor));
-        drain.spawn_until_drain("publish", publish(shared.clone(), config.clone()));
-        drain.spawn(
-            "handover",
-            hand_over(shared, HANDOVER.min(Duration::from_millis(election)), drain.clone()),
-        );
-        Ok(Self { client_addresses, driver })
+        drain.spawn_until_drain("publish", publish(shared, config.clone()));
+        Ok(Self { client_addresses, listeners, driver })
     }
 
     /// Where clients are served, in the order of the configuration.
@@ -114,8 +116,11 @@ impl Member {
     }
 
     /// Waits for the member to end after its drain has begun; an error if it could not go on.
-    pub fn end(self) -> anyhow::Result<()> {
-        let ended = self.driver.join().map_err(|_| anyhow::anyhow!("the raft loop panicked"))?;
+    /// Its ports and directories are free then.
+    pub async fn end(self) -> anyhow::Result<()> {
+        futures_util::future::join_all(self.listeners).await;
+        let ended = tokio::task::spawn_blocking(|| self.driver.join()).await?;
+        let ended = ended.map_err(|_| anyhow::anyhow!("the raft loop panicked"))?;
         ended.context("this member cannot go on")
     }
 }
@@ -125,9 +130,12 @@ fn settings(config: &Config, id: u64) -> Settings {
     Settings { id, election_ticks, heartbeat_ticks: 1, keep: KEEP, keep_for_others: KEEP_FOR_OTHERS }
 }
 
+/// Its thread is the last of the member to end, and holds the directories until then.
 fn spawn_driver(
     driver: Driver,
     inputs: Receiver<Input>,
+    housekeeping: thread::JoinHandle<()>,
+    locks: [File; 2],
     drain: Drain,
 ) -> anyhow::Result<thread::JoinHandle<Result<(), DriverError>>> {
     let run = move || {
@@ -137,22 +145,32 @@ fn spawn_driver(
             error!(%error, source = std::error::Error::source(error), "this member cannot go on");
         }
         drain.begin();
+        drop(inputs);
+        let _ = housekeeping.join();
+        drop(locks);
         ended
     };
     Ok(thread::Builder::new().name("raft".to_owned()).spawn(run)?)
 }
 
-fn spawn_housekeeping(inbox: Inbox, shared: Arc<Shared>, engine: Arc<dyn Engine>) -> anyhow::Result<()> {
+fn spawn_housekeeping(
+    inbox: Inbox,
+    shared: Arc<Shared>,
+    engine: Arc<dyn Engine>,
+) -> std::io::Result<thread::JoinHandle<()>> {
     thread::Builder::new()
         .name("housekeeping".to_owned())
-        .spawn(move || housekeeping::run(&inbox, &shared, &*engine))?;
-    Ok(())
+        .spawn(move || housekeeping::run(&inbox, &shared, &*engine))
 }
 
-/// Serves on all URLs. Returns the addresses for clients.
-async fn listen(config: &Config, api: &Api, drain: &Drain) -> anyhow::Result<Vec<SocketAddr>> {
+/// Serves on all URLs. Returns the addresses for clients, and the tasks that listen.
+async fn listen(
+    config: &Config,
+    api: &Api,
+    drain: &Drain,
+) -> anyhow::Result<(Vec<SocketAddr>, Vec<JoinHandle<()>>)> {
     let (health, clients) = (rpc::health_routes(api), Security::of_clients(config));
-    let mut addresses = Vec::new();
+    let (mut addresses, mut listeners) = (Vec::new(), Vec::new());
     for (name, urls, security, routes) in [
         ("peers", &config.listen_peer_urls, &Security::of_peers(config), rpc::peer_routes(api)),
         ("clients", &config.listen_client_urls, &clients, rpc::client_routes(api).merge(health.clone())),
@@ -167,10 +185,10 @@ async fn listen(config: &Config, api: &Api, drain: &Drain) -> anyhow::Result<Vec
             let address = server.address()?;
             info!(%address, tls = url.tls, "serving {name}");
             addresses.extend((name == "clients").then_some(address));
-            drain.spawn("server", server.run(routes.clone(), drain.clone()));
+            listeners.push(drain.spawn("server", server.run(routes.clone(), drain.clone())));
         }
     }
-    Ok(addresses)
+    Ok((addresses, listeners))
 }
 
 /// The leader ends leases past their time, by the log like everything else.

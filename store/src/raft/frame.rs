@@ -6,6 +6,7 @@ use thiserror::Error;
 
 use super::memory::MemoryLog;
 use super::types::{Configuration, Position};
+use crate::disk::REPLACE_MEMBER;
 use crate::planted::{Mistake, planted};
 
 /// Term, vote, commit index; position of a state taken over from another member, or zeros.
@@ -52,15 +53,11 @@ pub(crate) enum RecoveryError {
     Unreadable,
     /// Entries between the checkpoint and the log are gone.
     #[error(
-        "the log begins at entry {first}, but the newest readable checkpoint ends at {checkpoint}. \
-             Remove this member's data directory and let it join again, or restore a snapshot"
+        "the log begins at entry {first}, but the newest readable checkpoint ends at {checkpoint}. {REPLACE_MEMBER}"
     )]
     Gap { first: u64, checkpoint: u64 },
     /// The log knows of more than it holds.
-    #[error(
-        "the log ends at entry {last}, though entries up to {commit} were committed. \
-             Remove this member's data directory and let it join again, or restore a snapshot"
-    )]
+    #[error("the log ends at entry {last}, though entries up to {commit} were committed. {REPLACE_MEMBER}")]
     Lost { last: u64, commit: u64 },
 }
 

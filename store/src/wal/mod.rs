@@ -16,7 +16,7 @@ use std::sync::mpsc::Receiver;
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::disk::{self, Disk};
+use crate::disk::{self, Disk, REPLACE_MEMBER};
 use crate::planted::{Mistake, planted};
 use segment::{Frames, Segment};
 
@@ -39,14 +39,11 @@ pub(crate) enum WalError {
     /// Bytes that were once safe on disk have changed.
     #[error(
         "{path} is damaged at byte {offset}, before the end of the log: acknowledged writes may be missing. \
-         Check the disk; then remove this member's data directory and let it join again from the others, \
-         or restore a snapshot"
+         Check the disk. {REPLACE_MEMBER}"
     )]
     Damaged { path: PathBuf, offset: u64 },
     /// A file between two others is gone.
-    #[error(
-        "{0} is missing from the log. Restore it, or remove this member's data directory and let it join again"
-    )]
+    #[error("{0} is missing from the log. {REPLACE_MEMBER}")]
     Missing(PathBuf),
 }
 
@@ -78,6 +75,11 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
+    /// Whether a log was ever begun in the directory.
+    pub(crate) fn exists(disk: &dyn Disk, directory: &Path) -> Result<bool, WalError> {
+        Ok(!segment_numbers(disk, directory)?.is_empty())
+    }
+
     /// Opens the log, or begins one, and gives every frame in it to `replay`, oldest first.
     pub(crate) fn open<E: From<WalError>>(
         disk: Arc<dyn Disk>,

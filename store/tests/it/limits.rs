@@ -66,6 +66,8 @@ async fn a_snapshot_begins_a_new_cluster() {
     let mut kv = KvClient::new(channel(port));
     let first = put(&mut kv, "key", "old").await.unwrap();
     put(&mut kv, "key", "new").await.unwrap();
+    let request = RangeRequest { key: "key".into(), revision: first, ..Default::default() };
+    let before = range(&mut kv, request.clone()).await.unwrap();
     let mut parts =
         MaintenanceClient::new(channel(port)).snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut snapshot = Vec::new();
@@ -81,8 +83,9 @@ async fn a_snapshot_begins_a_new_cluster() {
     let (member, port, _directory) = start(&[&format!("--initial-snapshot={}", file.display())]).await;
     let mut kv = KvClient::new(channel(port));
     assert_eq!(get(&mut kv, "key").await.unwrap(), Some("new".to_owned()));
-    let request = RangeRequest { key: "key".into(), revision: first, ..Default::default() };
-    assert_eq!(range(&mut kv, request).await.unwrap().kvs[0].value, "old");
+    let after = range(&mut kv, request).await.unwrap();
+    assert_eq!(after.kvs[0].value, "old");
+    assert_ne!(after.header.unwrap().cluster_id, before.header.unwrap().cluster_id);
     member.stop().await;
 }
 

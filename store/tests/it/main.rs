@@ -12,6 +12,7 @@ mod hosts;
 mod limits;
 mod operations;
 mod server;
+mod starting;
 mod steady;
 mod tls;
 mod watching;

@@ -102,7 +102,7 @@ impl Running {
 
     pub(crate) async fn stop(self) {
         self.drain.begin();
-        tokio::task::spawn_blocking(move || self.member.end()).await.unwrap().unwrap();
+        self.member.end().await.unwrap();
     }
 }
 
