@@ -92,6 +92,10 @@ pub(crate) fn recover(
     let mut wal =
         Wal::open::<anyhow::Error>(disk, directory, segment_size, |_, frame| Ok(recovery.frame(frame)?))?;
     let log = recovery.finish()?;
+    // Only now is it certain that the log makes up for them.
+    for damaged in engine.list()?.into_iter().filter(|index| *index > state.applied.index) {
+        engine.remove(damaged)?;
+    }
     // The member may have ended between writing a checkpoint and this.
     wal.release(engine.list()?.first().copied().unwrap_or_default());
     Ok((state, wal, log))

@@ -43,6 +43,7 @@ pub(crate) struct Orders {
     checkpoint: AtomicBool,
     /// Bytes of log applied since the last checkpoint.
     applied: AtomicU64,
+    /// Bytes of the last checkpoint, about.
     state_size: AtomicU64,
 }
 
@@ -59,6 +60,11 @@ impl Orders {
             state_size: AtomicU64::new(0),
         };
         (orders, Inbox(inbox))
+    }
+
+    /// A state of that size was read from a checkpoint.
+    pub(crate) fn loaded(&self, bytes: usize) {
+        self.state_size.store(bytes as u64, Ordering::Relaxed);
     }
 
     /// Something was compacted.
@@ -183,10 +189,19 @@ fn attempt(shared: &Arc<Shared>, engine: &dyn Engine) -> Option<u64> {
     }
 }
 
-/// Does without the checkpoint before the newest and the log between them, which are there in case that is damaged.
+/// Does without the checkpoint before the newest and the log between them, which are there in case that is damaged:
+/// so it is read first.
 fn keep_newest(shared: &Shared, engine: &dyn Engine) {
-    match engine.prune(1).and_then(|()| engine.list()) {
-        Ok(kept) => drop(shared.give(Input::Release(kept.last().copied().unwrap_or_default()))),
+    let prune = || -> Result<u64, EngineError> {
+        if let [older, .., newest] = engine.list()?[..]
+            && engine.is_whole(newest)
+        {
+            engine.remove(older)?;
+        }
+        Ok(engine.list()?.first().copied().unwrap_or_default())
+    };
+    match prune() {
+        Ok(kept) => drop(shared.give(Input::Release(kept))),
         Err(error) => error!(%error, "no old checkpoint can be removed"),
     }
 }
@@ -198,7 +213,7 @@ fn checkpoint(shared: &Arc<Shared>, engine: &dyn Engine) -> Result<u64, EngineEr
     };
     let (position, configuration) = (dump.position, dump.configuration.clone());
     let existing = engine.list()?;
-    if existing.last() != Some(&position.index) {
+    if existing.last() != Some(&position.index) || !engine.is_whole(position.index) {
         let mut bytes = 0;
         let mut frames = std::iter::from_fn(|| {
             let state = shared.state.read();

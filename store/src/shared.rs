@@ -75,6 +75,7 @@ impl Shared {
         housekeeping: Orders,
     ) -> Self {
         let size = AtomicUsize::new(state.kv.size());
+        housekeeping.loaded(state.kv.size());
         let watchers = Watchers::default();
         watchers.announce(&[], state.kv.revision());
         Self {
@@ -255,6 +256,8 @@ impl Shared {
             // Who knows which passwords have changed meanwhile.
             self.tokens.clear();
             self.auth_enabled.store(state.auth.enabled, Ordering::Release);
+            self.size.store(state.kv.size(), Ordering::Relaxed);
+            self.housekeeping.loaded(state.kv.size());
             std::mem::replace(&mut *own, state)
         };
         if !planted(Mistake::TakeoverUnannounced) {

@@ -85,10 +85,8 @@ impl Engine for FileEngine {
         self.prune(KEPT)
     }
 
-    fn prune(&self, keep: usize) -> Result<(), EngineError> {
-        for old in self.list()?.iter().rev().skip(keep) {
-            let _ = self.disk.remove(&self.path(*old));
-        }
+    fn remove(&self, index: u64) -> Result<(), EngineError> {
+        let _ = self.disk.remove(&self.path(index));
         Ok(())
     }
 

@@ -41,7 +41,7 @@ pub(crate) enum EngineError {
 impl EngineError {
     /// Whether nothing but room is missing.
     pub(crate) fn is_full(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if disk::is_full(source))
+        matches!(self, Self::Io { source, .. } | Self::Sled(::sled::Error::Io(source)) if disk::is_full(source))
     }
 }
 
@@ -60,7 +60,17 @@ pub(crate) trait Engine: Send + Sync + std::fmt::Debug {
     fn list(&self) -> Result<Vec<u64>, EngineError>;
 
     /// Removes all but the newest few.
-    fn prune(&self, keep: usize) -> Result<(), EngineError>;
+    fn prune(&self, keep: usize) -> Result<(), EngineError> {
+        self.list()?.into_iter().rev().skip(keep).try_for_each(|old| self.remove(old))
+    }
+
+    /// Removes one, if it is there.
+    fn remove(&self, index: u64) -> Result<(), EngineError>;
+
+    /// Whether a checkpoint can be read to its end.
+    fn is_whole(&self, index: u64) -> bool {
+        self.load(index).is_ok_and(|mut frames| frames.all(|frame| frame.is_ok()))
+    }
 
     /// Reads a checkpoint back, verifying each frame and that none is missing.
     fn load(&self, index: u64) -> Result<StoredFrames, EngineError>;

@@ -60,10 +60,8 @@ impl Engine for SledEngine {
         self.prune(KEPT)
     }
 
-    fn prune(&self, keep: usize) -> Result<(), EngineError> {
-        for old in self.list()?.iter().rev().skip(keep) {
-            self.complete.remove(old.to_be_bytes())?;
-        }
+    fn remove(&self, index: u64) -> Result<(), EngineError> {
+        self.complete.remove(index.to_be_bytes())?;
         self.remove_others()
     }
 

@@ -159,6 +159,7 @@ impl Driver {
             Input::Checkpointed { position, configuration } => {
                 self.node.set_checkpoint(position, &configuration);
             }
+            Input::CheckpointUnreadable => self.shared.housekeeping.checkpoint(),
             Input::Release(upto) => self.wal.release(upto),
             Input::RoomMade => self.is_making_room = false,
             input if self.stuck.is_some() => self.refuse(input),

@@ -68,6 +68,8 @@ pub(crate) enum Input {
         member: MemberId,
         arrived: bool,
     },
+    /// The checkpoint that was to be sent is damaged or gone.
+    CheckpointUnreadable,
     /// A checkpoint is on disk.
     Checkpointed {
         position: Position,

@@ -34,9 +34,9 @@ use crate::shared::Shared;
 
 pub(crate) use health::health_routes;
 pub(crate) use maintenance::ETCD_VERSION;
-#[cfg(test)]
-pub(crate) use peers::store_checkpoint;
 pub(crate) use peers::{PeerService, Peers, channel};
+#[cfg(test)]
+pub(crate) use peers::{seal, store_checkpoint};
 
 /// What may surround the largest command that is accepted.
 const OVERHEAD: usize = 512 << 10;

@@ -4,6 +4,7 @@
 //! A seed determines all that happens. `WINDLASS_SEEDS=10000` tries so many, `WINDLASS_SEED=N` one of them.
 //! If one fails, its schedule is cut down to what matters and printed.
 
+mod cases;
 mod chronicle;
 mod client;
 mod disk;

@@ -13,11 +13,11 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
 
 use super::super::raw::Raw;
+use super::transfer::store_checkpoint;
 use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, SERVICE};
-use crate::engine::{Engine, EngineError};
+use crate::engine::Engine;
 use crate::raft::Input;
 use crate::shared::Shared;
-use crate::state::{State, StateLoad};
 
 /// Serves the calls of [`super`].
 #[derive(Clone, Debug)]
@@ -73,33 +73,6 @@ impl PeerService {
         self.shared.give(Input::Offer { message, state })?;
         Ok(Response::new(Bytes::new()))
     }
-}
-
-/// Makes a checkpoint of our own of the frames, and the state they describe.
-pub(crate) fn store_checkpoint(
-    engine: &dyn Engine,
-    mut received: impl Iterator<Item = Bytes>,
-) -> Result<State, EngineError> {
-    let broken = |why: &str| EngineError::Source(why.to_owned());
-    let first = received.next().ok_or_else(|| broken("no frame was sent"))?;
-    let mut load = StateLoad::default();
-    load.feed(&first).map_err(|error| broken(&error.to_string()))?;
-    let index = load.position().index;
-    let mut ended = false;
-    let rest = std::iter::from_fn(|| match received.next() {
-        // An empty frame says that all were sent.
-        Some(frame) if frame.is_empty() => {
-            ended = true;
-            None
-        }
-        Some(frame) => {
-            Some(load.feed(&frame).map(|()| frame).map_err(|error| EngineError::Source(error.to_string())))
-        }
-        None if ended => None,
-        None => Some(Err(EngineError::Source("the connection broke".to_owned()))),
-    });
-    engine.save(index, &mut std::iter::once(Ok(first)).chain(rest.fuse()))?;
-    load.finish().ok_or_else(|| broken("no state was sent"))
 }
 
 impl NamedService for PeerService {

@@ -6,12 +6,13 @@
 mod connect;
 mod incoming;
 mod outgoing;
+mod transfer;
 
 pub(crate) use connect::channel;
 pub(crate) use incoming::PeerService;
-#[cfg(test)]
-pub(crate) use incoming::store_checkpoint;
 pub(crate) use outgoing::Peers;
+#[cfg(test)]
+pub(crate) use transfer::{seal, store_checkpoint};
 
 const SERVICE: &str = "windlass.store.v1.Peer";
 const MESSAGES: &str = "/windlass.store.v1.Peer/Messages";

@@ -20,6 +20,7 @@ use tonic::{Request, Status};
 use tracing::{debug, info, warn};
 
 use super::super::raw::Raw;
+use super::transfer::seal;
 use super::{CHECKPOINT, CLUSTER, MESSAGES, channel};
 use crate::engine::Engine;
 use crate::metrics::METRICS;
@@ -86,24 +87,25 @@ impl Peers {
 
     fn send_checkpoint(&self, envelope: Envelope, index: u64, channel: Channel) {
         let (frames, stream) = mpsc::channel(4);
-        let engine = self.engine.clone();
+        let (engine, inputs) = (self.engine.clone(), self.inputs.clone());
         let message = envelope.message;
         self.runtime.spawn_blocking(move || {
             if frames.blocking_send(message).is_err() {
                 return;
             }
-            let stored = match engine.load(index) {
-                Ok(stored) => stored,
-                Err(error) => return warn!(%error, "a checkpoint for another member cannot be read"),
-            };
-            for frame in stored {
-                // The receiver notices that the end is missing.
-                let Ok(frame) = frame else { return };
-                if frames.blocking_send(frame).is_err() {
-                    return;
+            let read = engine.load(index).and_then(|stored| {
+                for frame in seal(stored) {
+                    if frames.blocking_send(frame?).is_err() {
+                        break;
+                    }
                 }
+                Ok(())
+            });
+            // The receiver notices that the end is missing.
+            if let Err(error) = read {
+                warn!(%error, "a checkpoint for another member cannot be read, writing a new one");
+                let _ = inputs.send(Input::CheckpointUnreadable);
             }
-            let _ = frames.blocking_send(Bytes::new());
         });
         let line = Line { member: envelope.to, cluster: self.cluster, channel, inputs: self.inputs.clone() };
         self.runtime.spawn(async move {

@@ -21,7 +21,7 @@ use super::observer::Observer;
 use super::operator::Operator;
 use super::schedule::{Step, TROUBLED, members};
 use crate::raft::{Configuration, Envelope, Input, Position};
-use crate::rpc::store_checkpoint;
+use crate::rpc::{seal, store_checkpoint};
 use crate::state::State;
 
 /// For everything to be well again once nothing goes wrong any more.
@@ -284,9 +284,8 @@ impl World {
         let receiver = self.machines[to].member.as_ref().filter(|_| connected);
         let message = envelope.message;
         let arrived = match (receiver, frames) {
-            (Some(receiver), Some(mut frames)) => {
-                frames.push(Bytes::new());
-                let state = store_checkpoint(&*receiver.engine, frames.into_iter());
+            (Some(receiver), Some(frames)) => {
+                let state = store_checkpoint(&*receiver.engine, seal(frames.into_iter().map(Ok)).flatten());
                 state.is_ok_and(|state| {
                     receiver.shared.give(Input::Offer { message, state: Box::new(state) }).is_ok()
                 })

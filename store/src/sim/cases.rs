@@ -1,0 +1,148 @@
+//! Single situations, brought about step by step on the machines of the simulation.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures_util::FutureExt;
+use proto::etcd::PutRequest;
+
+use super::machine::{Machine, TICK};
+use crate::command::Command;
+use crate::disk::Disk;
+use crate::engine::Engine;
+use crate::raft::{Configuration, Input, Position};
+use crate::rpc::{seal, store_checkpoint};
+use crate::shared::Shared;
+use crate::state::State;
+
+/// Members of which the first leads, on a network without delay.
+struct Scene {
+    machines: Vec<Machine>,
+    time: u64,
+    /// Places of those that hear nothing.
+    deaf: Vec<usize>,
+}
+
+impl Scene {
+    fn new(count: u64) -> Self {
+        let configuration = Configuration { voters: (1..=count).collect(), ..Default::default() };
+        let first = State { configuration, applied: Position { index: 1, term: 1 }, ..Default::default() };
+        let machines = (1..=count).map(|id| Machine::new(id, &first, Instant::now(), 1.0)).collect();
+        let mut scene = Self { machines, time: 0, deaf: Vec::new() };
+        scene.machines.iter_mut().for_each(|machine| machine.start(0).unwrap());
+        scene.pass(50);
+        scene.give(0, Input::TransferLeadership(Some(1)));
+        assert_eq!(scene.shared(0).standing.borrow().leader, 1);
+        scene
+    }
+
+    fn shared(&self, place: usize) -> Arc<Shared> {
+        self.machines[place].member.as_ref().unwrap().shared.clone()
+    }
+
+    fn engine(&self) -> Arc<dyn Engine> {
+        self.machines[0].member.as_ref().unwrap().engine.clone()
+    }
+
+    /// Lets messages go to and fro while no time passes.
+    fn talk(&mut self) {
+        for place in (0..self.machines.len()).cycle().take(30) {
+            for envelope in self.machines[place].round(self.time).unwrap() {
+                let to = envelope.to as usize - 1;
+                if !self.deaf.contains(&to) {
+                    self.shared(to).receive(envelope.message).now_or_never();
+                }
+            }
+        }
+    }
+
+    fn pass(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.time += TICK.as_micros() as u64;
+            self.talk();
+        }
+    }
+
+    fn give(&mut self, place: usize, input: Input) {
+        self.shared(place).give(input).unwrap();
+        self.talk();
+    }
+
+    fn put(&mut self, bytes: usize) {
+        let request = PutRequest { key: "key".into(), value: vec![1; bytes].into(), ..Default::default() };
+        let (reply, _answer) = tokio::sync::oneshot::channel();
+        self.give(0, Input::Propose { command: Command::Put(request).encode(), reply });
+    }
+
+    fn checkpoint(&mut self) -> u64 {
+        let index = self.shared(0).housekeeping.checkpoint_now();
+        self.talk();
+        index.try_recv().unwrap()
+    }
+
+    fn damaged_checkpoint(&mut self) -> u64 {
+        let index = self.checkpoint();
+        let path = format!("/checkpoints/{index:016x}.ckpt");
+        self.machines[0].disk.open(Path::new(&path)).unwrap().write_at(b"damage", 20).unwrap();
+        index
+    }
+}
+
+#[test]
+fn a_damaged_checkpoint_does_not_count() {
+    let mut scene = Scene::new(1);
+    scene.put(10);
+    scene.damaged_checkpoint();
+    scene.machines[0].start(scene.time).unwrap();
+    assert_eq!(scene.engine().list().unwrap(), [1]);
+
+    let index = scene.damaged_checkpoint();
+    scene.give(0, Input::CheckpointUnreadable);
+    assert!(scene.engine().is_whole(index));
+
+    scene.damaged_checkpoint();
+    // The machine dies before it has written another one.
+    scene.machines[0].disk.set_fuse(Some(2));
+    scene.shared(0).housekeeping.make_room();
+    scene.talk();
+    scene.machines[0].disk.set_fuse(None);
+    scene.machines[0].start(scene.time).unwrap();
+    scene.talk();
+    assert_eq!(scene.shared(0).state.read().kv.revision(), 2);
+}
+
+#[test]
+fn after_a_start_a_large_state_is_not_rewritten_for_little_log() {
+    let mut scene = Scene::new(1);
+    scene.put(100_000);
+    let before = scene.engine().list().unwrap();
+    scene.machines[0].start(scene.time).unwrap();
+    scene.put(20_000);
+    assert_eq!(scene.engine().list().unwrap(), before);
+}
+
+#[test]
+fn a_checkpoint_that_changes_on_its_way_is_refused() {
+    let (mut scene, receiver) = (Scene::new(1), Scene::new(1).engine());
+    scene.put(100);
+    let index = scene.checkpoint();
+    let sent: Vec<_> = seal(scene.engine().load(index).unwrap()).flatten().collect();
+    for place in 0..sent.len() {
+        let (mut fewer, mut changed) = (sent.clone(), sent.clone());
+        let mut frame = fewer.remove(place).to_vec();
+        frame[sent[place].len() / 2] ^= 1;
+        changed[place] = frame.into();
+        for frames in [fewer, changed] {
+            assert!(store_checkpoint(&*receiver, frames.into_iter()).is_err());
+        }
+    }
+    assert_eq!(receiver.list().unwrap(), [1]);
+
+    let state = store_checkpoint(&*receiver, sent.into_iter()).unwrap();
+    let shared = Scene::new(1).shared(0);
+    let mut shared = Arc::into_inner(shared).unwrap();
+    shared.quota = 100;
+    shared.replace(state);
+    assert!(shared.is_full(), "what is taken over counts against the quota");
+}
