@@ -4,8 +4,9 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use prometheus::{
-    Histogram, IntCounter, IntCounterVec, IntGauge, exponential_buckets, register_histogram,
-    register_int_counter, register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
+    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, exponential_buckets,
+    register_histogram_vec, register_int_counter, register_int_counter_vec, register_int_gauge,
+    register_int_gauge_vec,
 };
 
 use crate::raft::Role;
@@ -35,6 +36,9 @@ pub(crate) struct Metrics {
     pub(crate) leases_revoked: IntCounter,
     pub(crate) leases_expired: IntCounter,
     pub(crate) peer_bytes: IntCounterVec,
+    pub(crate) peer_received: IntCounterVec,
+    pub(crate) peer_failures: IntCounterVec,
+    pub(crate) peer_round_trip: HistogramVec,
     pub(crate) calls_started: IntCounterVec,
     pub(crate) calls_handled: IntCounterVec,
 }
@@ -51,10 +55,14 @@ fn counters(name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
 }
 
 /// From a tenth of a millisecond, for disks are faster than when etcd chose its buckets; these include them.
-fn seconds(name: &str, help: &str) -> Histogram {
+fn seconds_by(name: &str, help: &str, labels: &[&str]) -> HistogramVec {
     let mut buckets = vec![0.000_125, 0.000_25, 0.000_5];
     buckets.extend(exponential_buckets(0.001, 2.0, 14).expect("the figures are positive"));
-    register_histogram!(name, help, buckets).expect(UNIQUE)
+    register_histogram_vec!(name, help, labels, buckets).expect(UNIQUE)
+}
+
+fn seconds(name: &str, help: &str) -> Histogram {
+    seconds_by(name, help, &[]).with_label_values::<&str>(&[])
 }
 
 impl Metrics {
@@ -95,6 +103,13 @@ impl Metrics {
                 "Leases this leader found expired.",
             ),
             peer_bytes: counters("etcd_network_peer_sent_bytes_total", "Bytes sent to a member.", &["To"]),
+            peer_received: counters(
+                "etcd_network_peer_received_bytes_total",
+                "Bytes of a member.",
+                &["From"],
+            ),
+            peer_failures: counters("etcd_network_peer_sent_failures_total", "Failures to send.", &["To"]),
+            peer_round_trip: seconds_by("etcd_network_peer_round_trip_time_seconds", "Probing.", &["To"]),
             calls_started: counters("grpc_server_started_total", "Calls that began.", &grpc),
             calls_handled: counters(
                 "grpc_server_handled_total",

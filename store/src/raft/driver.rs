@@ -9,15 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use prost::Message as _;
-use proto::etcd::Member;
 use thiserror::Error;
 use tracing::{error, info, warn};
 
 use super::input::{Input, Network, Refused, Waiter};
 use super::node::{Node, NodeError, Work};
 use super::reads::{Confirmation, Reads};
-use super::types::{Change, ConfigurationChange, Envelope, MemberChange, MemberId, Payload, Position, Role};
+use super::types::{Change, Envelope, MemberChange, MemberId, Payload, Position, Role};
 use crate::command::{Batch, Proposal, UnknownCommand, commands};
 use crate::metrics::{METRICS, time};
 use crate::planted::{Mistake, planted};
@@ -149,6 +147,8 @@ impl Driver {
             Input::Propose { reply, .. } => drop(reply.send(Err(Refused::DiskFails))),
             Input::Read { reply } | Input::Members { reply, .. } => drop(reply.send(refused)),
             Input::Message { .. } | Input::Offer { .. } | Input::TransferLeadership(_) => {}
+            // It is said again for as long as it is true.
+            Input::Unreachable(_) => {}
             other => self.deferred.push(other),
         }
     }
@@ -162,6 +162,8 @@ impl Driver {
             Input::CheckpointUnreadable => self.shared.housekeeping.checkpoint(),
             Input::Release(upto) => self.wal.release(upto),
             Input::RoomMade => self.is_making_room = false,
+            Input::WhoIsAlive(reply) => drop(reply.send(self.node.alive().collect())),
+            Input::UnknownAt(index) => self.unknown_at(index),
             input if self.stuck.is_some() => self.refuse(input),
             Input::Propose { command, reply } => {
                 self.next_id = self.next_id.wrapping_add(1);
@@ -331,33 +333,6 @@ impl Driver {
             if let Some(waiter) = self.waiting.remove(&proposal.id) {
                 let _ = waiter.send(Ok(outcome));
             }
-        }
-        Ok(())
-    }
-
-    fn apply_configuration(
-        &mut self,
-        position: Position,
-        change: &ConfigurationChange,
-    ) -> Result<(), DriverError> {
-        let configuration = self.node.apply_configuration(change)?;
-        let concerned = Member::decode(change.context.clone()).ok();
-        let own = self.shared.identity.member;
-        if ![&configuration.voters, &configuration.learners, &configuration.voters_outgoing]
-            .iter()
-            .any(|ids| ids.contains(&own))
-        {
-            warn!(
-                "this member was removed from the cluster and ends here. Its data directory is of no more use"
-            );
-            self.removed = true;
-        }
-        let members = self.shared.reconfigure(position, configuration, concerned.as_ref());
-        self.network.update(members);
-        for (_, waiter) in
-            self.membership.extract_if(.., |(id, _)| concerned.as_ref().is_some_and(|one| one.id == *id))
-        {
-            let _ = waiter.send(Ok(()));
         }
         Ok(())
     }

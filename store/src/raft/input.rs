@@ -64,6 +64,10 @@ pub(crate) enum Input {
         state: Box<State>,
     },
     Unreachable(MemberId),
+    /// Asks who has been heard of lately, this member included.
+    WhoIsAlive(oneshot::Sender<Vec<MemberId>>),
+    /// Another member has applied the log up to this index, and does not count this one among the members.
+    UnknownAt(u64),
     CheckpointSent {
         member: MemberId,
         arrived: bool,

@@ -1,8 +1,10 @@
 //! The raft node as a function: inputs go in, and [`Node::next`] says what must be done about them.
 //! It knows no clock, no disk and no network.
 
+mod liveness;
 mod succession;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -65,6 +67,8 @@ pub(crate) struct Node {
     raw: RawNode<MemoryLog>,
     settings: Settings,
     random: StdRng,
+    /// Ticks since the last message of each member, for those where that is less than an election timeout.
+    silence: BTreeMap<MemberId, usize>,
 }
 
 /// What to do next, in the order of the fields; then tell [`Node::persisted`].
@@ -122,7 +126,7 @@ impl Node {
             // Nobody else could be leader: waiting for the election timeout would only cost time.
             raw.campaign()?;
         }
-        Ok(Self { raw, settings, random: StdRng::seed_from_u64(seed) })
+        Ok(Self { raw, settings, random: StdRng::seed_from_u64(seed), silence: BTreeMap::new() })
     }
 
     /// Time passes.
@@ -134,6 +138,8 @@ impl Node {
             raft.set_randomized_election_timeout(self.random.random_range(shortest..2 * shortest));
         }
         self.raw.tick();
+        self.count_silence();
+        self.remind_heir();
     }
 
     /// Asks for an entry. It may still be lost with its leader.
@@ -176,6 +182,7 @@ impl Node {
         match Message::parse_from_bytes(message) {
             Ok(message) => {
                 let from = message.from;
+                self.heard(from);
                 if let Err(error) = self.raw.step(message) {
                     tracing::debug!(%error, "a peer's message was refused");
                 }
@@ -203,11 +210,6 @@ impl Node {
     /// lost; then ask again.
     pub(crate) fn read(&mut self, context: Bytes) {
         self.raw.read_index(context.to_vec());
-    }
-
-    /// A message could not be delivered.
-    pub(crate) fn unreachable(&mut self, member: MemberId) {
-        self.raw.report_unreachable(member);
     }
 
     /// A checkpoint has arrived at the member, or not.
@@ -328,7 +330,9 @@ impl Node {
             .raft
             .prs()
             .iter()
-            .filter(|(_, progress)| progress.recent_active || progress.state == ProgressState::Snapshot)
+            // Only a leader knows how far the others are.
+            .filter(|_| self.raw.raft.state == StateRole::Leader)
+            .filter(|(id, progress)| self.is_alive(**id) || progress.state == ProgressState::Snapshot)
             .map(|(_, progress)| progress.matched.max(progress.pending_snapshot))
             .min();
         let log = self.raw.mut_store();

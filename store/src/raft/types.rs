@@ -26,6 +26,13 @@ pub(crate) struct Configuration {
     pub(crate) auto_leave: bool,
 }
 
+impl Configuration {
+    /// Whether the member has any part in it.
+    pub(crate) fn includes(&self, member: MemberId) -> bool {
+        [&self.voters, &self.learners, &self.voters_outgoing].iter().any(|ids| ids.contains(&member))
+    }
+}
+
 impl From<ConfState> for Configuration {
     fn from(mut state: ConfState) -> Self {
         Self {

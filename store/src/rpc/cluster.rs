@@ -7,13 +7,14 @@ use proto::etcd::{
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse,
 };
+use tokio::sync::MutexGuard;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::Api;
 use super::errors::{invalid, precondition};
+use super::{Api, quorum};
 use crate::config::Url;
-use crate::raft::MemberChange;
+use crate::raft::{Input, MemberChange, Refused};
 
 impl Api {
     fn members(&self) -> Vec<Member> {
@@ -25,10 +26,12 @@ impl Api {
         member.ok_or_else(|| Status::not_found("etcdserver: member not found"))
     }
 
-    /// The leader, if it is another member. Changes are checked and made there, one after the other.
-    fn other_leader(&self) -> Option<ClusterClient<Channel>> {
+    /// Changes are checked and made at the leader, one after the other. Waits for the turn of this one; if by then
+    /// another member leads, returns the way there instead.
+    async fn turn(&self) -> Result<MutexGuard<'_, ()>, ClusterClient<Channel>> {
+        let turn = self.shared.membership.lock().await;
         let leader = if self.leads() { None } else { self.leader().ok() };
-        leader.map(ClusterClient::new)
+        leader.map(ClusterClient::new).map_or(Ok(turn), Err)
     }
 
     async fn change(&self, change: MemberChange, member: Member) -> Result<Vec<Member>, Status> {
@@ -36,35 +39,14 @@ impl Api {
         Ok(self.members())
     }
 
-    /// Refuses a change after which fewer members than a majority would have been started, for then nothing
-    /// more could be changed. One that was never started is not missed.
-    fn check_quorum(&self, change: MemberChange) -> Result<(), Status> {
+    async fn check_quorum(&self, change: MemberChange) -> Result<(), Status> {
         if !self.strict_reconfig_check {
             return Ok(());
         }
-        let members = self.members();
-        let stays = |member: &&Member| !member.is_learner && change != MemberChange::Remove(member.id);
-        let voters = members.iter().filter(stays);
-        let (mut count, mut started) = (0, 0);
-        for member in voters {
-            count += 1;
-            started += usize::from(!member.name.is_empty());
-        }
-        match change {
-            MemberChange::AddLearner(_) if members.iter().any(|member| member.is_learner) => {
-                return Err(precondition("too many learner members in cluster"));
-            }
-            MemberChange::AddLearner(_) => return Ok(()),
-            // A second member must come before it can start.
-            MemberChange::Add(_) if (count, started) == (1, 1) => return Ok(()),
-            MemberChange::Add(_) => count += 1,
-            MemberChange::Promote(_) => (count, started) = (count + 1, started + 1),
-            MemberChange::Remove(_) => {}
-        }
-        if started > count / 2 {
-            return Ok(());
-        }
-        Err(precondition("re-configuration failed due to not enough started members"))
+        let (reply, alive) = tokio::sync::oneshot::channel();
+        self.shared.give(Input::WhoIsAlive(reply))?;
+        let alive = alive.await.map_err(|_| Refused::Stopped)?;
+        quorum::check(change, &self.members(), &alive)
     }
 
     /// URLs for a member: well-formed, and nobody else's.
@@ -89,10 +71,10 @@ impl Cluster for Api {
     ) -> Result<Response<MemberAddResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        if let Some(mut leader) = self.other_leader() {
-            return leader.member_add(request).await;
-        }
-        let _others_wait = self.shared.membership.lock().await;
+        let _others_wait = match self.turn().await {
+            Ok(turn) => turn,
+            Err(mut leader) => return leader.member_add(request).await,
+        };
         self.check_urls(&request.peer_ur_ls, 0)?;
         let id = rand::random_range(1..=u64::MAX);
         let member = Member {
@@ -102,7 +84,7 @@ impl Cluster for Api {
             ..Default::default()
         };
         let change = if request.is_learner { MemberChange::AddLearner(id) } else { MemberChange::Add(id) };
-        self.check_quorum(change)?;
+        self.check_quorum(change).await?;
         let members = self.change(change, member.clone()).await?;
         let header = self.shared.header(self.shared.state.read().kv.revision());
         Ok(Response::new(MemberAddResponse { header, member: Some(member), members }))
@@ -114,13 +96,13 @@ impl Cluster for Api {
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        if let Some(mut leader) = self.other_leader() {
-            return leader.member_remove(request).await;
-        }
-        let _others_wait = self.shared.membership.lock().await;
+        let _others_wait = match self.turn().await {
+            Ok(turn) => turn,
+            Err(mut leader) => return leader.member_remove(request).await,
+        };
         let member = self.member(request.id)?;
         if !member.is_learner {
-            self.check_quorum(MemberChange::Remove(member.id))?;
+            self.check_quorum(MemberChange::Remove(member.id)).await?;
         }
         let members = self.change(MemberChange::Remove(member.id), member).await?;
         let header = self.shared.header(self.shared.state.read().kv.revision());
@@ -133,10 +115,10 @@ impl Cluster for Api {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        if let Some(mut leader) = self.other_leader() {
-            return leader.member_update(request).await;
-        }
-        let _others_wait = self.shared.membership.lock().await;
+        let _others_wait = match self.turn().await {
+            Ok(turn) => turn,
+            Err(mut leader) => return leader.member_update(request).await,
+        };
         let mut member = self.member(request.id)?;
         self.check_urls(&request.peer_ur_ls, request.id)?;
         member.peer_ur_ls = request.peer_ur_ls;
@@ -177,7 +159,7 @@ impl Cluster for Api {
         if !member.is_learner {
             return Err(precondition("can only promote a learner member"));
         }
-        self.check_quorum(MemberChange::Promote(member.id))?;
+        self.check_quorum(MemberChange::Promote(member.id)).await?;
         let members = self.change(MemberChange::Promote(member.id), member).await?;
         let header = self.shared.header(self.shared.state.read().kv.revision());
         Ok(Response::new(MemberPromoteResponse { header, members }))

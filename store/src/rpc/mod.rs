@@ -11,6 +11,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod peers;
+mod quorum;
 mod raw;
 mod watch;
 

@@ -146,3 +146,37 @@ fn a_checkpoint_that_changes_on_its_way_is_refused() {
     shared.replace(state);
     assert!(shared.is_full(), "what is taken over counts against the quota");
 }
+
+/// Also at the tick at which raft checks its quorum.
+#[test]
+fn a_leader_has_an_heir_at_any_time() {
+    for ticks in 0..10 {
+        let mut scene = Scene::new(3);
+        scene.pass(ticks);
+        scene.deaf = vec![0];
+        scene.pass(1);
+        scene.deaf.clear();
+        scene.give(0, Input::TransferLeadership(None));
+        assert!(scene.shared(0).standing.borrow().leader > 1, "after {ticks} ticks");
+    }
+}
+
+#[test]
+fn a_member_that_lags_cannot_tell_another_that_it_is_out() {
+    let mut scene = Scene::new(3);
+    let applied = scene.shared(1).state.read().applied.index;
+    for (index, is_out) in [(applied - 1, false), (applied + 1, true)] {
+        scene.give(1, Input::UnknownAt(index));
+        assert_eq!(scene.machines[1].retired, is_out);
+    }
+}
+
+#[test]
+fn an_heir_that_missed_its_call_is_called_again() {
+    let mut scene = Scene::new(3);
+    scene.deaf = vec![1];
+    scene.give(0, Input::TransferLeadership(Some(2)));
+    scene.deaf.clear();
+    scene.pass(1);
+    assert_eq!(scene.shared(0).standing.borrow().leader, 2);
+}

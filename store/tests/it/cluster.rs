@@ -116,3 +116,12 @@ async fn a_member_is_reached_at_any_of_its_urls() {
     assert!(members.iter().any(|member| member.peer_ur_ls == urls));
     put(&mut steady.kv(0), "both", "agree").await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_removed_while_it_was_down_ends_when_it_is_back() {
+    let mut steady = Steady::start(3).await;
+    steady.members[2].kill();
+    steady.cluster(0).member_remove(MemberRemoveRequest { id: steady.ids[2] }).await.unwrap();
+    steady.members[2].restart_if_ended();
+    assert!(steady.members[2].ends_well().await);
+}

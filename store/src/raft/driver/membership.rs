@@ -1,12 +1,13 @@
-//! How a change of members is proposed.
+//! How a change of members is proposed and carried out.
 
 use prost::Message as _;
 use proto::etcd::Member;
+use tracing::warn;
 
-use super::Driver;
+use super::{Driver, DriverError};
 use crate::raft::input::{Input, Refused};
 use crate::raft::reads::Confirmation;
-use crate::raft::types::{MemberChange, Role};
+use crate::raft::types::{ConfigurationChange, MemberChange, MemberId, Position, Role};
 
 impl Driver {
     /// What cannot be proposed yet is tried again with the next tick. A leader that removed itself would be gone before
@@ -37,6 +38,46 @@ impl Driver {
             self.deferred.push(Input::Members { change, member, reply });
         } else {
             self.membership.push((member.id, reply));
+        }
+    }
+
+    pub(super) fn apply_configuration(
+        &mut self,
+        position: Position,
+        change: &ConfigurationChange,
+    ) -> Result<(), DriverError> {
+        let configuration = self.node.apply_configuration(change)?;
+        let concerned = Member::decode(change.context.clone()).ok();
+        let stays = configuration.includes(self.shared.identity.member);
+        self.network.update(self.shared.reconfigure(position, configuration, concerned.as_ref()));
+        if let Some(member) = concerned {
+            self.confirm(member.id);
+        }
+        if !stays {
+            self.leave();
+        }
+        Ok(())
+    }
+
+    /// Nobody sends the log to a member that was removed. But IDs are never used again, so one that belonged at some
+    /// entry and does not at a later one is out for good.
+    pub(super) fn unknown_at(&mut self, index: u64) {
+        if index > self.applied
+            && self.shared.state.read().configuration.includes(self.shared.identity.member)
+        {
+            self.leave();
+        }
+    }
+
+    fn leave(&mut self) {
+        warn!("this member was removed from the cluster and ends here. Its data directory is of no more use");
+        self.removed = true;
+        self.confirm(self.shared.identity.member);
+    }
+
+    fn confirm(&mut self, member: MemberId) {
+        for (_, waiter) in self.membership.extract_if(.., |(id, _)| *id == member) {
+            let _ = waiter.send(Ok(()));
         }
     }
 }

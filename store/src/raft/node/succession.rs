@@ -18,6 +18,17 @@ impl Node {
         }
     }
 
+    /// raft-rs tells the heir once, who ignores it while a change of members waits to be applied. Nothing would be
+    /// written for an election timeout then.
+    pub(super) fn remind_heir(&mut self) {
+        let raft = &mut self.raw.raft;
+        if let Some(heir) = raft.lead_transferee
+            && raft.prs().get(heir).is_some_and(|progress| progress.matched == raft.raft_log.last_index())
+        {
+            raft.send_timeout_now(heir);
+        }
+    }
+
     /// Whether nobody could lead without the member.
     pub(crate) fn is_last_voter(&self, member: MemberId) -> bool {
         let members = self.raw.raft.prs();
@@ -31,7 +42,7 @@ impl Node {
         let others = raft
             .prs()
             .iter()
-            .filter(|(id, one)| **id != raft.id && one.recent_active && voters.contains(**id));
+            .filter(|(id, _)| **id != raft.id && self.is_alive(**id) && voters.contains(**id));
         others.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id)
     }
 }

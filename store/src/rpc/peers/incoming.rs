@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use prometheus::IntCounter;
 use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::codegen::{Body as HttpBody, BoxFuture, Service, StdError};
-use tonic::server::{ClientStreamingService, Grpc, NamedService};
+use tonic::server::{Grpc, NamedService};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
 
 use super::super::raw::Raw;
 use super::transfer::store_checkpoint;
-use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, SERVICE};
+use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, PROBE, SENDER, SERVICE};
 use crate::engine::Engine;
-use crate::raft::Input;
+use crate::metrics::METRICS;
+use crate::raft::{Input, MemberId};
 use crate::shared::Shared;
 
 /// Serves the calls of [`super`].
@@ -43,17 +45,36 @@ impl PeerService {
         }
     }
 
+    /// Counts what the caller sends; under ID 0 if it is no member, as anybody can make up IDs.
+    fn received<T>(&self, request: &Request<T>) -> IntCounter {
+        let known = sender(request).filter(|id| self.shared.state.read().members.contains_key(id));
+        METRICS.peer_received.with_label_values(&[&format!("{:x}", known.unwrap_or_default())])
+    }
+
+    async fn probe(&self, mut request: Request<Streaming<Bytes>>) -> Result<Response<Bytes>, Status> {
+        // To its end, or the stream would be reset.
+        request.get_mut().message().await?;
+        let state = self.shared.state.read();
+        let is_unknown = sender(&request).is_some_and(|id| !state.configuration.includes(id));
+        Ok(Response::new(if is_unknown {
+            state.applied.index.to_le_bytes().to_vec().into()
+        } else {
+            Bytes::new()
+        }))
+    }
+
     async fn messages(&self, request: Request<Streaming<Bytes>>) -> Result<Response<Bytes>, Status> {
-        self.check(&request)?;
+        let bytes = self.received(&request);
         let mut messages = request.into_inner();
         while let Some(message) = messages.message().await? {
+            bytes.inc_by(message.len() as u64);
             self.shared.receive(message).await?;
         }
         Ok(Response::new(Bytes::new()))
     }
 
     async fn checkpoint(&self, request: Request<Streaming<Bytes>>) -> Result<Response<Bytes>, Status> {
-        self.check(&request)?;
+        let bytes = self.received(&request);
         let mut stream = request.into_inner();
         let message = stream.message().await?.ok_or_else(|| Status::invalid_argument("nothing was sent"))?;
         let (frames, mut received) = mpsc::channel(4);
@@ -62,6 +83,7 @@ impl PeerService {
             store_checkpoint(&*engine, std::iter::from_fn(|| received.blocking_recv()))
         });
         while let Some(frame) = stream.message().await? {
+            bytes.inc_by(frame.len() as u64);
             if frames.send(frame).await.is_err() {
                 break;
             }
@@ -75,26 +97,12 @@ impl PeerService {
     }
 }
 
+fn sender<T>(request: &Request<T>) -> Option<MemberId> {
+    request.metadata().get(SENDER)?.to_str().ok()?.parse().ok()
+}
+
 impl NamedService for PeerService {
     const NAME: &'static str = SERVICE;
-}
-
-/// One of the two calls, in the form tonic wants.
-struct Call {
-    service: PeerService,
-    is_checkpoint: bool,
-}
-
-impl ClientStreamingService<Bytes> for Call {
-    type Response = Bytes;
-    type Future = BoxFuture<Response<Bytes>, Status>;
-
-    fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let (service, is_checkpoint) = (self.service.clone(), self.is_checkpoint);
-        Box::pin(async move {
-            if is_checkpoint { service.checkpoint(request).await } else { service.messages(request).await }
-        })
-    }
 }
 
 impl<B> Service<http::Request<B>> for PeerService
@@ -113,13 +121,19 @@ where
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let service = self.clone();
         Box::pin(async move {
-            let is_checkpoint = match request.uri().path() {
-                MESSAGES => false,
-                CHECKPOINT => true,
-                _ => return Ok(Status::unimplemented("members have no such call").into_http()),
-            };
+            let uri = request.uri().clone();
+            let (service, path) = (&service, uri.path());
+            let call = tower::service_fn(move |request: Request<Streaming<Bytes>>| async move {
+                service.check(&request)?;
+                match path {
+                    MESSAGES => service.messages(request).await,
+                    CHECKPOINT => service.checkpoint(request).await,
+                    PROBE => service.probe(request).await,
+                    _ => Err(Status::unimplemented("members have no such call")),
+                }
+            });
             let mut grpc = Grpc::new(Raw).max_decoding_message_size(MAX_MESSAGE);
-            Ok(grpc.client_streaming(Call { service, is_checkpoint }, request).await)
+            Ok(grpc.client_streaming(call, request).await)
         })
     }
 }

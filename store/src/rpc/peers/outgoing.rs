@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, stream};
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use proto::etcd::Member;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -21,7 +22,7 @@ use tracing::{debug, info, warn};
 
 use super::super::raw::Raw;
 use super::transfer::seal;
-use super::{CHECKPOINT, CLUSTER, MESSAGES, channel};
+use super::{CHECKPOINT, CLUSTER, MESSAGES, PROBE, SENDER, channel};
 use crate::engine::Engine;
 use crate::metrics::METRICS;
 use crate::raft::{Envelope, Input, MemberId, Network};
@@ -31,6 +32,8 @@ use crate::tls::PeerTls;
 const QUEUE: usize = 1_024;
 /// Between attempts to reach a member.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Between two probes of a member.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Connections to the other members.
 pub(crate) struct Peers {
@@ -46,8 +49,9 @@ pub(crate) struct Peers {
 struct Peer {
     urls: Vec<String>,
     queue: mpsc::Sender<Bytes>,
-    channel: Channel,
+    line: Line,
     sent: IntCounter,
+    _probing: AbortOnDropHandle<()>,
 }
 
 impl std::fmt::Debug for Peers {
@@ -70,7 +74,7 @@ impl Peers {
 
     /// The connection to a member, if it is one.
     pub(crate) fn channel(&self, member: MemberId) -> Option<Channel> {
-        self.members.lock().get(&member).map(|peer| peer.channel.clone())
+        self.members.lock().get(&member).map(|peer| peer.line.channel.clone())
     }
 
     fn connect(&self, id: MemberId, urls: &[String]) -> Peer {
@@ -78,14 +82,23 @@ impl Peers {
         let _runtime = self.runtime.enter();
         let channel = channel(urls, self.tls.as_ref());
         let (queue, messages) = mpsc::channel(QUEUE);
-        let line =
-            Line { member: id, cluster: self.cluster, channel: channel.clone(), inputs: self.inputs.clone() };
-        self.runtime.spawn(line.talk(messages));
-        let sent = METRICS.peer_bytes.with_label_values(&[&format!("{id:x}")]);
-        Peer { urls: urls.to_vec(), queue, channel, sent }
+        let label = [format!("{id:x}")];
+        let (sent, failures) =
+            (METRICS.peer_bytes.with_label_values(&label), METRICS.peer_failures.with_label_values(&label));
+        let line = Line {
+            member: id,
+            own: self.own,
+            cluster: self.cluster,
+            channel,
+            inputs: self.inputs.clone(),
+            failures,
+        };
+        self.runtime.spawn(line.clone().talk(messages));
+        let _probing = AbortOnDropHandle::new(self.runtime.spawn(line.clone().probe()));
+        Peer { urls: urls.to_vec(), queue, line, sent, _probing }
     }
 
-    fn send_checkpoint(&self, envelope: Envelope, index: u64, channel: Channel) {
+    fn send_checkpoint(&self, envelope: Envelope, index: u64, line: Line) {
         let (frames, stream) = mpsc::channel(4);
         let (engine, inputs) = (self.engine.clone(), self.inputs.clone());
         let message = envelope.message;
@@ -107,7 +120,6 @@ impl Peers {
                 let _ = inputs.send(Input::CheckpointUnreadable);
             }
         });
-        let line = Line { member: envelope.to, cluster: self.cluster, channel, inputs: self.inputs.clone() };
         self.runtime.spawn(async move {
             info!(member = %format!("{:x}", line.member), index, "sending a checkpoint");
             let sent = line.call(CHECKPOINT, ReceiverStream::new(stream)).await;
@@ -124,11 +136,12 @@ impl Network for Arc<Peers> {
         let members = self.members.lock();
         let Some(peer) = members.get(&envelope.to) else { return };
         if let Some(index) = envelope.checkpoint {
-            return self.send_checkpoint(envelope, index, peer.channel.clone());
+            return self.send_checkpoint(envelope, index, peer.line.clone());
         }
         peer.sent.inc_by(envelope.message.len() as u64);
         if let Err(TrySendError::Full(_)) = peer.queue.try_send(envelope.message) {
             METRICS.messages_dropped.inc();
+            peer.line.failures.inc();
             debug!(member = %format!("{:x}", envelope.to), "a message was dropped: too many are waiting");
         }
     }
@@ -145,8 +158,11 @@ impl Network for Arc<Peers> {
 }
 
 /// One member at the other end.
+#[derive(Clone)]
 struct Line {
     member: MemberId,
+    own: MemberId,
+    failures: IntCounter,
     cluster: u64,
     channel: Channel,
     inputs: Sender<Input>,
@@ -166,6 +182,7 @@ impl Line {
                 if std::mem::replace(&mut reachable, false) {
                     warn!(member = %format!("{:x}", self.member), %status, "a member cannot be reached");
                 }
+                self.failures.inc();
                 let _ = self.inputs.send(Input::Unreachable(self.member));
             } else {
                 reachable = true;
@@ -176,16 +193,35 @@ impl Line {
         }
     }
 
+    /// Measures the way there and back, and finds out whether this member still is one.
+    async fn probe(self) {
+        let round_trip = METRICS.peer_round_trip.with_label_values(&[format!("{:x}", self.member)]);
+        loop {
+            let began = Instant::now();
+            if let Ok(mut answer) = self.call(PROBE, stream::empty()).await {
+                round_trip.observe(began.elapsed().as_secs_f64());
+                if let Ok(index) = answer.try_get_u64_le() {
+                    let _ = self.inputs.send(Input::UnknownAt(index));
+                }
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+
     async fn call(
         &self,
         path: &'static str,
         messages: impl Stream<Item = Bytes> + Send + 'static,
-    ) -> Result<(), Status> {
+    ) -> Result<Bytes, Status> {
         let mut client = tonic::client::Grpc::new(self.channel.clone());
         client.ready().await.map_err(|error| Status::unavailable(chain(&error)))?;
         let mut request = Request::new(messages.fuse());
         request.metadata_mut().insert(CLUSTER, MetadataValue::from(self.cluster));
-        client.client_streaming(request, PathAndQuery::from_static(path), Raw).await.map(|_| ())
+        request.metadata_mut().insert(SENDER, MetadataValue::from(self.own));
+        client
+            .client_streaming(request, PathAndQuery::from_static(path), Raw)
+            .await
+            .map(tonic::Response::into_inner)
     }
 }
 
