@@ -134,6 +134,9 @@ pub struct Config {
     /// Where /health and /metrics are answered besides the client URLs.
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_name = "URL,..", value_delimiter = ',')]
     pub listen_metrics_urls: Vec<Url>,
+    /// With extensive, the time of each call is measured as well.
+    #[arg(long, env = "ETCD_METRICS", value_parser = ["basic", "extensive"], default_value = "basic")]
+    pub metrics: String,
     /// Milliseconds between a leader's signs of life.
     #[arg(long, env = "ETCD_HEARTBEAT_INTERVAL", value_name = "MS", default_value_t = 100)]
     pub heartbeat_interval: u64,

@@ -99,6 +99,7 @@ impl Member {
             bcrypt_cost: config.bcrypt_cost,
             strict_reconfig_check: config.strict_reconfig_check,
             progress_interval: config.watch_progress_notify_interval.max(Duration::from_millis(100)),
+            times_calls: config.metrics == "extensive",
             drain: drain.clone(),
             forwards: true,
         };

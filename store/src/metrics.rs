@@ -19,6 +19,7 @@ pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
 pub(crate) struct Metrics {
     pub(crate) wal_write: Histogram,
     pub(crate) wal_sync: Histogram,
+    pub(crate) commit: Histogram,
     pub(crate) apply: Histogram,
     pub(crate) checkpoint: Histogram,
     pub(crate) leader_changes: IntCounter,
@@ -41,6 +42,9 @@ pub(crate) struct Metrics {
     pub(crate) peer_round_trip: HistogramVec,
     pub(crate) calls_started: IntCounterVec,
     pub(crate) calls_handled: IntCounterVec,
+    pub(crate) call_seconds: HistogramVec,
+    pub(crate) client_received: IntCounter,
+    pub(crate) client_sent: IntCounter,
 }
 
 /// Registration fails only for a name used twice, which the first test to touch it would show.
@@ -74,6 +78,7 @@ impl Metrics {
                 "Handing a batch of the log to the system.",
             ),
             wal_sync: seconds("etcd_disk_wal_fsync_duration_seconds", "Waiting until the log is on disk."),
+            commit: seconds("etcd_disk_backend_commit_duration_seconds", "Writing and syncing a batch."),
             apply: seconds("etcd_server_apply_duration_seconds", "Carrying out an entry of the log."),
             checkpoint: seconds("etcd_disk_backend_snapshot_duration_seconds", "Writing a checkpoint."),
             leader_changes: counter("etcd_server_leader_changes_seen_total", "New leaders seen."),
@@ -110,6 +115,9 @@ impl Metrics {
             ),
             peer_failures: counters("etcd_network_peer_sent_failures_total", "Failures to send.", &["To"]),
             peer_round_trip: seconds_by("etcd_network_peer_round_trip_time_seconds", "Probing.", &["To"]),
+            call_seconds: seconds_by("grpc_server_handling_seconds", "Answering a call.", &grpc),
+            client_received: counter("etcd_network_client_grpc_received_bytes_total", "Bytes of clients."),
+            client_sent: counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients."),
             calls_started: counters("grpc_server_started_total", "Calls that began.", &grpc),
             calls_handled: counters(
                 "grpc_server_handled_total",

@@ -276,7 +276,7 @@ impl Driver {
 
     fn persist(&mut self, work: &Work) -> Result<(), WalError> {
         if let Some(frame) = &work.persist {
-            self.wal.append(frame.index(), |buffer| frame.encode(buffer))?;
+            time(&METRICS.commit, || self.wal.append(frame.index(), |buffer| frame.encode(buffer)))?;
             if self.shared.disk_failure.lock().take().is_some() {
                 info!("the disk takes writes again");
             }

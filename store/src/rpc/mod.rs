@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::middleware::from_fn;
 use process::Drain;
 use proto::etcd::auth_server::AuthServer;
 use proto::etcd::cluster_server::ClusterServer;
@@ -32,6 +31,7 @@ use tonic::service::Routes;
 use crate::auth::Signed;
 use crate::engine::Engine;
 use crate::shared::Shared;
+use calls::Counted;
 
 pub(crate) use health::health_routes;
 pub(crate) use maintenance::ETCD_VERSION;
@@ -64,6 +64,8 @@ pub(crate) struct Api {
     pub(crate) strict_reconfig_check: bool,
     /// How often idle watchers hear that nothing has happened, if they ask for it.
     pub(crate) progress_interval: Duration,
+    /// Whether the time of each call is measured.
+    pub(crate) times_calls: bool,
     /// Begins when the member goes down.
     pub(crate) drain: Drain,
     /// Whether a request that only the leader can answer may be passed on to it.
@@ -72,15 +74,15 @@ pub(crate) struct Api {
 
 /// What clients may call.
 pub(crate) fn client_routes(api: &Api) -> Router {
-    Routes::new(KvServer::new(api.clone()).max_decoding_message_size(api.max_request + OVERHEAD))
-        .add_service(WatchServer::new(api.clone()))
-        .add_service(LeaseServer::new(api.clone()))
-        .add_service(ClusterServer::new(api.clone()))
-        .add_service(MaintenanceServer::new(api.clone()))
-        .add_service(AuthServer::new(api.clone()))
+    let kv = KvServer::new(api.clone()).max_decoding_message_size(api.max_request + OVERHEAD);
+    Routes::new(Counted::new(kv, api))
+        .add_service(Counted::new(WatchServer::new(api.clone()), api))
+        .add_service(Counted::new(LeaseServer::new(api.clone()), api))
+        .add_service(Counted::new(ClusterServer::new(api.clone()), api))
+        .add_service(Counted::new(MaintenanceServer::new(api.clone()), api))
+        .add_service(Counted::new(AuthServer::new(api.clone()), api))
         .add_service(health::service(api))
         .into_axum_router()
-        .layer(from_fn(calls::count))
 }
 
 /// What other members may call. Nothing is passed on from here, so a request cannot go round in circles.
