@@ -11,6 +11,10 @@ use crate::planted::{Mistake, planted};
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClock(Mutex<Option<HashMap<i64, Running>>>);
 
+/// This member does not lead, and so knows nothing about the time of any lease.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Idle;
+
 #[derive(Clone, Copy, Debug)]
 struct Running {
     ttl: i64,
@@ -55,21 +59,22 @@ impl LeaseClock {
         }
     }
 
-    /// Its owner is alive. Returns the seconds it has again; None if it is gone or past its time, or if
-    /// this member does not lead.
-    pub(crate) fn renew(&self, id: i64, now: Instant) -> Option<i64> {
+    /// Its owner is alive. Returns the seconds it has again; None if it is gone or past its time.
+    pub(crate) fn renew(&self, id: i64, now: Instant) -> Result<Option<i64>, Idle> {
         let mut clock = self.0.lock();
-        let lease = clock.as_mut()?.get_mut(&id).filter(|lease| lease.deadline > now)?;
-        *lease = Running::new(lease.ttl, now);
-        Some(lease.ttl)
+        let lease = clock.as_mut().ok_or(Idle)?.get_mut(&id).filter(|lease| lease.deadline > now);
+        Ok(lease.map(|lease| {
+            *lease = Running::new(lease.ttl, now);
+            lease.ttl
+        }))
     }
 
-    /// Whole seconds left; negative once it is past its time.
-    pub(crate) fn remaining(&self, id: i64, now: Instant) -> Option<i64> {
+    /// Whole seconds left; negative once it is past its time, None if it is gone.
+    pub(crate) fn remaining(&self, id: i64, now: Instant) -> Result<Option<i64>, Idle> {
         let clock = self.0.lock();
-        let lease = clock.as_ref()?.get(&id)?;
-        let left = lease.deadline.saturating_duration_since(now);
-        Some(if left.is_zero() { -1 } else { left.as_secs() as i64 })
+        let left =
+            clock.as_ref().ok_or(Idle)?.get(&id).map(|lease| lease.deadline.saturating_duration_since(now));
+        Ok(left.map(|left| if left.is_zero() { -1 } else { left.as_secs() as i64 }))
     }
 
     /// Leases past their time, at most `limit`.

@@ -84,14 +84,13 @@ impl Member {
         let housekeeping = spawn_housekeeping(inbox, shared.clone(), engine.clone())?;
         let driver = spawn_driver(driver, received, housekeeping, locks, drain.clone())?;
 
-        let election = config.election_timeout.max(1);
-        let patience = HANDOVER.min(Duration::from_millis(election));
-        drain.spawn("handover", hand_over(shared.clone(), patience, drain.clone()));
+        let election_timeout = Duration::from_millis(config.election_timeout.max(1));
+        drain.spawn("handover", hand_over(shared.clone(), HANDOVER.min(election_timeout), drain.clone()));
         let api = Api {
             shared: shared.clone(),
             peers,
             engine,
-            min_ttl: (election * 3 / 2).div_ceil(1_000) as i64,
+            election_timeout,
             max_request: config.max_request_bytes,
             max_operations: config.max_txn_ops,
             client_cert_auth: config.client_cert_auth,

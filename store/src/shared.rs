@@ -52,6 +52,8 @@ pub(crate) struct Shared {
     /// Whether callers must be known. Looked at with every request, and therefore not behind a lock.
     pub(crate) auth_enabled: AtomicBool,
     pub(crate) standing: watch::Sender<Standing>,
+    /// Whether changes reach this member: it leads or hears its leader, and its disk takes writes.
+    pub(crate) is_led: watch::Sender<bool>,
     pub(crate) housekeeping: Orders,
     /// Why the log cannot be written, as long as that is so.
     pub(crate) disk_failure: Mutex<Option<String>>,
@@ -87,6 +89,7 @@ impl Shared {
             tokens,
             auth_enabled: AtomicBool::new(state.auth.enabled),
             standing: watch::Sender::default(),
+            is_led: watch::Sender::default(),
             housekeeping,
             disk_failure: Mutex::default(),
             quota,

@@ -210,6 +210,7 @@ impl Driver {
         self.waiting.retain(|_, waiter| !waiter.is_closed());
         self.membership.retain(|(_, waiter)| !waiter.is_closed());
         self.node.forget(self.applied);
+        self.notice_leader();
         if self.node.wants_checkpoint() {
             self.shared.housekeeping.checkpoint();
         }
@@ -357,6 +358,13 @@ impl Driver {
             self.term = standing.term;
         }
         self.shared.standing.send_if_modified(|known| std::mem::replace(known, standing) != standing);
+        self.notice_leader();
+    }
+
+    /// A learner never wants to lead, and so raft would let it believe in a silent leader for ever.
+    fn notice_leader(&self) {
+        let is_led = self.stuck.is_none() && self.node.is_alive(self.node.standing().leader);
+        self.shared.is_led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
     }
 
     fn give_up_lost(&mut self) {

@@ -16,6 +16,8 @@ use tonic::server::NamedService;
 use tonic::{Code, Status};
 
 use super::Api;
+use super::availability::requires_leader;
+use super::errors::no_leader;
 use crate::metrics::METRICS;
 
 /// The calls that are counted: names made up by a caller must not become names of metrics.
@@ -32,7 +34,7 @@ const METHODS: [(&str, &str); 6] = [
     ),
 ];
 
-/// A service whose calls are counted.
+/// A service whose calls are counted, and refused if they require a leader that is not there.
 #[derive(Clone)]
 pub(super) struct Counted<S> {
     service: S,
@@ -73,6 +75,9 @@ where
             method.started.inc();
             Call { method, began: self.api.times_calls.then(Instant::now), code: Code::Cancelled }
         });
+        if requires_leader(request.headers()) && !*self.api.shared.is_led.borrow() {
+            return Answer { response: Box::pin(async { Ok(no_leader().into_http()) }), call };
+        }
         let request = request.map(|body| Metered { body, bytes: &METRICS.client_received, call: None });
         Answer { response: self.service.call(request), call }
     }

@@ -1,6 +1,6 @@
 //! `/health`, `/metrics` and `/version` as etcd answers them.
 
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -17,14 +17,13 @@ use super::maintenance::ETCD_VERSION;
 /// gRPC's own health service: serving while there is a leader to answer requests.
 pub(super) fn service(api: &Api) -> HealthServer<impl Health> {
     let (reporter, service) = health_reporter();
-    let mut standing = api.shared.standing.subscribe();
+    let mut is_led = api.shared.is_led.subscribe();
     api.drain.spawn_until_drain("health", async move {
         loop {
-            let serves = standing.borrow_and_update().leader != 0;
+            let serves = *is_led.borrow_and_update();
             let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
             reporter.set_service_status("", status).await;
-            let changed = standing.wait_for(|standing| (standing.leader != 0) != serves).await.is_ok();
-            if !changed {
+            if is_led.changed().await.is_err() {
                 return;
             }
         }
@@ -56,17 +55,22 @@ async fn metrics(State(api): State<Api>) -> Response {
     }
 }
 
-/// Healthy is a member that can answer a linearizable read and has no alarm.
-async fn health(State(api): State<Api>) -> Response {
-    let reason = match api.shared.barrier().await {
-        Err(refused) => refused.to_string(),
-        Ok(()) if api.shared.disk_failure.lock().is_some() => "the log cannot be written".to_owned(),
-        Ok(()) => {
-            let alarms = api.shared.state.read().alarms(0);
-            alarms
-                .first()
-                .map_or_else(String::new, |alarm| format!("ALARM {:?}", alarm.alarm()).to_uppercase())
-        }
+/// Healthy is a member that has no alarm but those in `exclude`, can write, and can answer a linearizable read. With
+/// `serializable=true` it need not do the last: restarting a member does not bring the others back.
+async fn health(State(api): State<Api>, Query(query): Query<Vec<(String, String)>>) -> Response {
+    let asks = |name: &str, value: &str| query.iter().any(|given| given.0 == name && given.1 == value);
+    let alarms = api.shared.state.read().alarms(0);
+    let alarm = alarms.iter().map(|alarm| alarm.alarm().as_str_name()).find(|name| !asks("exclude", name));
+    let reason = if let Some(alarm) = alarm {
+        format!("ALARM {alarm}")
+    } else if api.shared.disk_failure.lock().is_some() {
+        "the log cannot be written".to_owned()
+    } else if asks("serializable", "true") {
+        String::new()
+    } else if !*api.shared.is_led.borrow() {
+        "RAFT NO LEADER".to_owned()
+    } else {
+        api.shared.barrier().await.map_or_else(|refused| refused.to_string(), |()| String::new())
     };
     let healthy = reason.is_empty();
     let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -15,9 +15,11 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::Api;
+use super::availability::requires_leader;
 use super::errors::no_leader;
 use super::kv::mismatch;
 use crate::command::Command;
+use crate::leases::{Idle, LeaseClock};
 use crate::metrics::METRICS;
 use crate::raft::Role;
 use crate::state::Reply;
@@ -33,18 +35,27 @@ impl Api {
         self.peers.channel(leader).filter(|_| self.forwards).ok_or_else(no_leader)
     }
 
-    async fn renew(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    /// Asks the clock of leases, if this member leads. It may find out only on the way that it has been deposed.
+    async fn ask_clock<T>(
+        &self,
+        ask: impl FnOnce(&LeaseClock) -> Result<T, Idle>,
+    ) -> Result<Option<T>, Status> {
         if !self.leads() {
+            return Ok(None);
+        }
+        self.shared.barrier().await?;
+        Ok(ask(&self.shared.leases).ok())
+    }
+
+    async fn renew(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        let Some(ttl) = self.ask_clock(|clock| clock.renew(id, Instant::now())).await? else {
             let request = stream::iter([LeaseKeepAliveRequest { id }]);
             let mut answers = LeaseClient::new(self.leader()?).lease_keep_alive(request).await?.into_inner();
             return answers.message().await?.ok_or_else(no_leader);
-        }
-        // Whoever has been deposed without knowing must not keep a lease alive.
-        self.shared.barrier().await?;
-        let ttl = self.shared.leases.renew(id, Instant::now()).unwrap_or(0);
+        };
         METRICS.leases_renewed.inc();
         let header = self.shared.header(self.shared.state.read().kv.revision());
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.unwrap_or(0) })
     }
 }
 
@@ -61,7 +72,8 @@ impl Lease for Api {
         if request.id == 0 {
             request.id = rand::random_range(1..=i64::MAX);
         }
-        request.ttl = request.ttl.max(self.min_ttl);
+        // A lease must outlive an election.
+        request.ttl = request.ttl.max((self.election_timeout * 3 / 2).as_millis().div_ceil(1_000) as i64);
         let (Reply::LeaseGrant(mut response), revision) =
             self.propose(&caller, Command::LeaseGrant(request)).await?
         else {
@@ -84,12 +96,12 @@ impl Lease for Api {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let api = self.clone();
+        let (api, requires_leader) = (self.clone(), requires_leader(request.metadata().as_ref()));
         let answers = request.into_inner().then(move |request| {
             let api = api.clone();
             async move { api.renew(request?.id).await }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(self.while_available(requires_leader, answers))))
     }
 
     async fn lease_time_to_live(
@@ -103,13 +115,12 @@ impl Lease for Api {
             let keys = state.kv.lease(request.id).into_iter().flat_map(|lease| &lease.keys);
             state.auth.reads(&caller, keys)?;
         }
-        if !self.leads() {
+        let Some(remaining) = self.ask_clock(|clock| clock.remaining(request.id, Instant::now())).await?
+        else {
             return LeaseClient::new(self.leader()?).lease_time_to_live(request).await;
-        }
-        self.shared.barrier().await?;
+        };
         let state = self.shared.state.read();
         let header = self.shared.header(state.kv.revision());
-        let remaining = self.shared.leases.remaining(request.id, Instant::now());
         let (Some(lease), Some(ttl)) = (state.kv.lease(request.id), remaining) else {
             return Ok(Response::new(LeaseTimeToLiveResponse {
                 header,

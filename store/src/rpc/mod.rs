@@ -1,6 +1,7 @@
 //! The etcd v3 gRPC API over a member, and the members' own conversation.
 
 mod auth;
+mod availability;
 mod caller;
 mod calls;
 mod check;
@@ -48,8 +49,8 @@ pub(crate) struct Api {
     pub(crate) shared: Arc<Shared>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) engine: Arc<dyn Engine>,
-    /// Shortest lease, in seconds: one must outlive an election.
-    pub(crate) min_ttl: i64,
+    /// How long members wait for a leader before they elect another.
+    pub(crate) election_timeout: Duration,
     /// Bytes of the largest command.
     pub(crate) max_request: usize,
     /// Operations in a transaction.

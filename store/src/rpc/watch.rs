@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use proto::etcd::watch_request::RequestUnion;
 use proto::etcd::watch_server::Watch;
 use proto::etcd::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
+use super::availability::requires_leader;
 use super::caller::Credential;
 use super::{Api, calls};
 use crate::watch::Watches;
@@ -33,12 +34,17 @@ impl Watch for Api {
     ) -> Result<Response<Self::WatchStream>, Status> {
         // One batch waits for the client. More stay in the state until it reads on.
         let (responses, batches) = mpsc::channel(1);
+        let batches = self.while_available(
+            requires_leader(request.metadata().as_ref()),
+            ReceiverStream::new(batches).map(Ok),
+        );
         let watches = Watches::new(self.shared.clone());
         let session =
             Session { api: self.clone(), credential: self.credential(&request), watches, responses };
         let session = session.run(request.into_inner(), self.progress_interval);
-        self.drain.spawn_until_drain("watch", session);
-        let stream = ReceiverStream::new(batches).flat_map(|batch| stream::iter(batch).map(Ok));
+        // It ends after the stream: the other way round the client would be told that all went well.
+        self.drain.spawn("watch", Box::pin(session));
+        let stream = batches.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten();
         Ok(Response::new(Box::pin(stream)))
     }
 }

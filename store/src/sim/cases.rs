@@ -7,10 +7,12 @@ use std::time::Instant;
 use futures_util::FutureExt;
 use proto::etcd::PutRequest;
 
+use super::disk::Refusal;
 use super::machine::{Machine, TICK};
 use crate::command::Command;
 use crate::disk::Disk;
 use crate::engine::Engine;
+use crate::leases::Idle;
 use crate::raft::{Configuration, Input, Position};
 use crate::rpc::{seal, store_checkpoint};
 use crate::shared::Shared;
@@ -179,4 +181,27 @@ fn an_heir_that_missed_its_call_is_called_again() {
     scene.deaf.clear();
     scene.pass(1);
     assert_eq!(scene.shared(0).standing.borrow().leader, 2);
+}
+
+#[test]
+fn a_member_knows_when_changes_do_not_reach_it() {
+    let mut scene = Scene::new(3);
+    let led = |scene: &Scene| [0, 1, 2].map(|place| *scene.shared(place).is_led.borrow());
+    scene.machines[1].disk.refuse(Some(Refusal::Sync));
+    scene.put(10);
+    scene.pass(1);
+    assert_eq!(led(&scene), [true, false, true]);
+    scene.machines[1].disk.refuse(None);
+    scene.deaf = vec![2];
+    scene.pass(11);
+    assert_eq!(led(&scene), [true, true, false]);
+}
+
+#[test]
+fn a_deposed_leader_calls_no_lease_gone() {
+    let mut scene = Scene::new(3);
+    let (leases, now) = (&scene.shared(0).leases, Instant::now());
+    assert_eq!((leases.renew(7, now), leases.remaining(7, now)), (Ok(None), Ok(None)));
+    scene.give(0, Input::TransferLeadership(Some(2)));
+    assert_eq!((leases.renew(7, now), leases.remaining(7, now)), (Err(Idle), Err(Idle)));
 }

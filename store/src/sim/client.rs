@@ -176,8 +176,8 @@ impl Client {
                 None | Some(Ok(Ok(()))) => {
                     if let Awaited::Renewal(lease, _) = waiting.answer {
                         match member.shared.leases.renew(lease, now) {
-                            Some(ttl) => drop(promises.insert(lease, until(ttl))),
-                            None => self.lease = None,
+                            Ok(Some(ttl)) => drop(promises.insert(lease, until(ttl))),
+                            Ok(None) | Err(_) => self.lease = None,
                         }
                     }
                     let state = member.shared.state.read();

@@ -13,7 +13,7 @@ use tonic::Code;
 use super::server::{Running, alone, channel, directory, eventually, get, put, range};
 use super::watching::Watching;
 
-async fn start(extra: &[&str]) -> (Running, u16, tempfile::TempDir) {
+pub(crate) async fn start(extra: &[&str]) -> (Running, u16, tempfile::TempDir) {
     let directory = directory();
     let member = Running::start(alone(directory.path(), extra)).await;
     let port = member.member.client_addresses()[0].port();

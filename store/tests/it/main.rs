@@ -14,5 +14,6 @@ mod operations;
 mod server;
 mod starting;
 mod steady;
+mod streams;
 mod tls;
 mod watching;

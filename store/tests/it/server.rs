@@ -177,6 +177,13 @@ pub(crate) fn channel(port: u16) -> Channel {
         .connect_lazy()
 }
 
+/// What a member answers by plain HTTP.
+pub(crate) async fn fetch(port: u16, path: &str) -> String {
+    let url = format!("http://127.0.0.1:{port}{path}");
+    let done = tokio::process::Command::new("curl").args(["--noproxy", "*", &url]).output().await;
+    String::from_utf8(done.unwrap().stdout).unwrap()
+}
+
 /// Repeats something that may fail for a while; panics with its last error.
 pub(crate) async fn eventually<T, E: std::fmt::Display>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
