@@ -94,12 +94,7 @@ impl Session {
             }),
             Some(RequestUnion::CancelRequest(request)) => self.watches.cancel(request.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => {
-                let target = self.watches.revision();
-                while self.watches.known() < target {
-                    tokio::task::yield_now().await;
-                }
-                let revision = self.watches.known();
-                self.deliver_all().await?;
+                let revision = self.catch_up().await?;
                 self.watches.progress(revision)
             }
             None => None,
@@ -122,11 +117,15 @@ impl Session {
         self.responses.send(responses).await.map_err(|_| Gone)
     }
 
-    async fn deliver_all(&mut self) -> Result<(), Gone> {
-        while self.watches.gather() {
+    /// Tells all that has happened by now and nothing later, so it ends however fast others write. Returns the revision.
+    async fn catch_up(&mut self) -> Result<i64, Gone> {
+        let revision = self.watches.hold();
+        while !self.watches.release() {
             self.deliver().await?;
+            // The last changes may be in the state, and not announced yet.
+            tokio::task::yield_now().await;
         }
-        Ok(())
+        Ok(revision)
     }
 
     /// Gives each watch with news its turn.
@@ -147,8 +146,7 @@ impl Session {
 
     /// Tells watches that asked for it how far the store is.
     async fn report_progress(&mut self) -> Result<(), Gone> {
-        let revision = self.watches.known();
-        self.deliver_all().await?;
+        let revision = self.catch_up().await?;
         let responses = self.watches.regular_progress(revision);
         self.send(responses).await
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::FutureExt;
-use proto::etcd::PutRequest;
+use proto::etcd::{PutRequest, WatchCreateRequest};
 
 use super::disk::Refusal;
 use super::machine::{Machine, TICK};
@@ -17,6 +17,7 @@ use crate::raft::{Configuration, Input, Position};
 use crate::rpc::{seal, store_checkpoint};
 use crate::shared::Shared;
 use crate::state::State;
+use crate::watch::Watches;
 
 /// Members of which the first leads, on a network without delay.
 struct Scene {
@@ -204,4 +205,27 @@ fn a_deposed_leader_calls_no_lease_gone() {
     assert_eq!((leases.renew(7, now), leases.remaining(7, now)), (Ok(None), Ok(None)));
     scene.give(0, Input::TransferLeadership(Some(2)));
     assert_eq!((leases.renew(7, now), leases.remaining(7, now)), (Err(Idle), Err(Idle)));
+}
+
+#[test]
+fn progress_is_reported_though_writes_go_on() {
+    let mut scene = Scene::new(1);
+    let mut watches = Watches::new(scene.shared(0));
+    watches.create(WatchCreateRequest { key: "key".into(), ..Default::default() });
+    let turn = |watches: &mut Watches| {
+        let mut responses = Vec::new();
+        watches.gather();
+        while watches.next(&mut responses) {}
+        let events = responses.iter().flat_map(|response| response.decoded().unwrap());
+        events.map(|event| event.kv.unwrap().mod_revision).collect::<Vec<_>>()
+    };
+    scene.put(1);
+    let revision = watches.hold();
+    scene.put(1);
+    assert!(!watches.release());
+    assert_eq!(turn(&mut watches), [2]);
+    scene.put(1);
+    assert!(turn(&mut watches).is_empty() && watches.release());
+    assert_eq!(watches.progress(revision).unwrap().header.unwrap().revision, 2);
+    assert_eq!(turn(&mut watches), [3, 4]);
 }

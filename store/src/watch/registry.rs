@@ -113,6 +113,11 @@ impl Mailbox {
         !self.watchers.lock().is_empty()
     }
 
+    /// Whether any has news from this revision or an earlier one.
+    pub(crate) fn has_news_upto(&self, revision: i64) -> bool {
+        self.watchers.lock().iter().any(|watcher| watcher.news.load(Ordering::Acquire) <= revision)
+    }
+
     /// Takes the watchers that have news.
     pub(crate) fn take(&self) -> Vec<Arc<Watcher>> {
         std::mem::take(&mut *self.watchers.lock())

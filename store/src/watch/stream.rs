@@ -33,6 +33,8 @@ pub(crate) struct Watches {
     told: Option<Told>,
     watches: BTreeMap<i64, Watched>,
     next_id: i64,
+    /// Later changes are held back; see [`Watches::hold`].
+    ceiling: i64,
 }
 
 #[derive(Debug)]
@@ -70,7 +72,7 @@ impl Drop for Watches {
 impl Watches {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let (mailbox, pending, watches) = (Arc::default(), VecDeque::new(), BTreeMap::new());
-        Self { shared, mailbox, pending, told: None, watches, next_id: 0 }
+        Self { shared, mailbox, pending, told: None, watches, next_id: 0, ceiling: i64::MAX }
     }
 
     fn response(&self, response: WatchResponse, revision: i64) -> WatchResponse {
@@ -174,6 +176,10 @@ impl Watches {
         let known = self.watches.get(&watcher.id).filter(|known| Arc::ptr_eq(&known.watcher, &watcher));
         let Some(watched) = known else { return true };
         let (fragment, from) = (watched.fragment, watched.next.max(news));
+        if from > self.ceiling {
+            watcher.announce(from);
+            return true;
+        }
         let told = match self.read(&watcher.range, from, watched.wanted) {
             Ok(told) => told,
             Err(compact_revision) => {
@@ -222,8 +228,10 @@ impl Watches {
             return Ok(told);
         }
         let changes = state.kv.changes(range, from, CHUNK, &wanted);
-        let (events, upto) = changes.map_err(|_| state.kv.compacted())?;
+        let (mut events, upto) = changes.map_err(|_| state.kv.compacted())?;
         drop(state);
+        events.retain(|event| event.kv.as_ref().is_none_or(|kv| kv.mod_revision <= self.ceiling));
+        let upto = upto.min(self.ceiling);
         let events = events.into_iter().map(|event| event.encode_to_vec().into()).collect();
         Ok(Told { range: range.clone(), wanted, from, revision, events, upto })
     }
@@ -234,8 +242,24 @@ impl Watches {
         self.shared.watchers.announced()
     }
 
+    /// Holds back what is newer than the present revision, and returns that. Progress can only be reported with all
+    /// watches at one revision, where they would never be while writes go on. Call it between two turns.
+    pub(crate) fn hold(&mut self) -> i64 {
+        self.ceiling = self.revision();
+        self.ceiling
+    }
+
+    /// Ends the hold if all up to it has been told; false if another turn is needed.
+    pub(crate) fn release(&mut self) -> bool {
+        let is_through = self.known() >= self.ceiling && !self.mailbox.has_news_upto(self.ceiling);
+        if is_through {
+            self.ceiling = i64::MAX;
+        }
+        is_through
+    }
+
     /// Answers a request for progress: no watch of this stream will see a change at or before `revision`,
-    /// which is what [`Watches::known`] was before the last news was told.
+    /// up to which all news must have been told.
     pub(crate) fn progress(&self, revision: i64) -> Option<WatchResponse> {
         let revision = if planted(Mistake::ProgressAhead) { self.known() } else { revision };
         // A watch from a revision yet to come has no progress to speak of.
