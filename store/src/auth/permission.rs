@@ -32,12 +32,9 @@ impl Auth {
             return Ok(());
         }
         match command {
-            Command::Put(request) => {
-                self.put(caller, request)?;
-                self.lease(caller, request.lease, kv)
-            }
+            Command::Put(request) => self.put(caller, request, kv),
             Command::DeleteRange(request) => self.delete_range(caller, request),
-            Command::Txn(request) => self.txn(caller, request),
+            Command::Txn(request) => self.txn(caller, request, kv),
             Command::LeaseRevoke(request) => self.lease(caller, request.id, kv),
             Command::AuthEnable(_)
             | Command::AuthDisable(_)
@@ -92,8 +89,9 @@ impl Auth {
         keys.into_iter().try_for_each(|key| self.range(caller, key, &[], Type::Write))
     }
 
-    fn put(&self, caller: &Caller, request: &PutRequest) -> Result<(), Error> {
+    fn put(&self, caller: &Caller, request: &PutRequest, kv: &Store) -> Result<(), Error> {
         self.range(caller, &request.key, &[], Type::Write)?;
+        self.lease(caller, request.lease, kv)?;
         if request.prev_kv { self.read(caller, &request.key, &[]) } else { Ok(()) }
     }
 
@@ -103,16 +101,16 @@ impl Auth {
     }
 
     /// Whether the caller may do all that a transaction could do, whichever way it goes.
-    pub(crate) fn txn(&self, caller: &Caller, request: &TxnRequest) -> Result<(), Error> {
+    pub(crate) fn txn(&self, caller: &Caller, request: &TxnRequest, kv: &Store) -> Result<(), Error> {
         for compare in &request.compare {
             self.read(caller, &compare.key, &compare.range_end)?;
         }
         let operations = request.success.iter().chain(&request.failure);
         operations.filter_map(|operation| operation.request.as_ref()).try_for_each(|request| match request {
             Request::RequestRange(RangeRequest { key, range_end, .. }) => self.read(caller, key, range_end),
-            Request::RequestPut(request) => self.put(caller, request),
+            Request::RequestPut(request) => self.put(caller, request, kv),
             Request::RequestDeleteRange(request) => self.delete_range(caller, request),
-            Request::RequestTxn(request) => self.txn(caller, request),
+            Request::RequestTxn(request) => self.txn(caller, request, kv),
         })
     }
 

@@ -1,13 +1,15 @@
 //! What ranges permissions cover, taken together.
 
+use proto::etcd::request_op::Request;
 use proto::etcd::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest,
+    AuthUserGrantRoleRequest, PutRequest, RequestOp, TxnRequest,
 };
 use proto::etcd_auth::{Permission, permission::Type};
 
 use super::{Auth, Caller, Error};
 use crate::command::Command;
+use crate::mvcc::Store;
 
 fn role(name: &str, permissions: &[(&'static str, &'static str, Type)]) -> Vec<Command> {
     let name = name.to_owned();
@@ -27,8 +29,7 @@ fn user(name: &str, roles: &[&str]) -> Vec<Command> {
     std::iter::once(add).chain(roles.iter().map(grant)).collect()
 }
 
-#[test]
-fn permissions_add_up_to_ranges() {
+fn rules() -> Auth {
     let mut auth = Auth::default();
     let commands = [
         role("low", &[("a", "c", Type::Read), ("c", "", Type::Read), ("x", "", Type::Write)]),
@@ -41,6 +42,25 @@ fn permissions_add_up_to_ranges() {
     for command in commands.iter().flatten() {
         assert_eq!(auth.change(command), Ok(true), "{command:?}");
     }
+    auth
+}
+
+#[test]
+fn a_transaction_cannot_add_to_the_lease_of_others() {
+    let (auth, mut kv) = (rules(), Store::default());
+    let leased = |key: &'static str| PutRequest { key: key.into(), lease: 7, ..Default::default() };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(leased("x"))) }];
+    let txn = Command::Txn(TxnRequest { success, ..Default::default() });
+    let caller = Caller { name: "low".to_owned(), revision: auth.revision };
+    kv.grant(7, 10).unwrap();
+    assert_eq!(auth.permits(&caller, &txn, &kv), Ok(()));
+    kv.put(&leased("foreign")).unwrap();
+    assert_eq!(auth.permits(&caller, &txn, &kv), Err(Error::Denied));
+}
+
+#[test]
+fn permissions_add_up_to_ranges() {
+    let auth = rules();
     let (denied, fine) = (Err(Error::Denied), Ok(()));
     let table = [
         ("both", "a", "f", fine),

@@ -188,7 +188,7 @@ impl Kv for Api {
                 self.shared.barrier().await?;
             }
             let state = self.shared.state.read();
-            state.auth.txn(&caller, &request)?;
+            state.auth.txn(&caller, &request, &state.kv)?;
             let mut response = state.kv.txn_read(&request)?;
             response.header = self.shared.header(state.kv.revision());
             return Ok(Response::new(response));
