@@ -35,7 +35,9 @@ impl Compactor {
     pub(crate) fn new(mode: CompactionMode, retention: &str) -> Result<Self, String> {
         let number: Option<u64> = retention.parse().ok();
         match mode {
-            _ if number == Some(0) => Ok(Self::Off),
+            _ if number == Some(0) || process::flags::duration(retention) == Ok(Duration::ZERO) => {
+                Ok(Self::Off)
+            }
             CompactionMode::Revision => {
                 let keep = number
                     .and_then(|number| i64::try_from(number).ok())
@@ -45,7 +47,7 @@ impl Compactor {
             CompactionMode::Periodic => {
                 let period = match number {
                     Some(hours) => Duration::from_secs(hours * 3_600),
-                    None => crate::config::duration(retention)?,
+                    None => process::flags::duration(retention)?,
                 };
                 Ok(Self::Periodic { period, seen: VecDeque::new() })
             }
@@ -100,7 +102,10 @@ mod tests {
         let due = [500, 1_500, 1_500, 2_000].map(|revision| last_thousand.due(start, revision));
         assert_eq!(due, [None, Some(500), None, Some(1_000)]);
 
-        assert!(Compactor::new(CompactionMode::Periodic, "0").unwrap().interval().is_none());
+        for (retention, seconds) in [("0", None), ("0s", None), ("1h30m", Some(540))] {
+            let interval = Compactor::new(CompactionMode::Periodic, retention).unwrap().interval();
+            assert_eq!(interval, seconds.map(Duration::from_secs));
+        }
         assert!(Compactor::new(CompactionMode::Revision, "5m").is_err());
     }
 }

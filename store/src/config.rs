@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use process::flags::duration;
 use thiserror::Error;
 
 use crate::auth::TokenKind;
@@ -143,6 +144,10 @@ pub struct Config {
     /// Milliseconds without one until another member wants to lead.
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", value_name = "MS", default_value_t = 1000)]
     pub election_timeout: u64,
+    /// Let a leader answer reads without asking the others whether it still leads. They may then be stale after it was
+    /// paused or cut off.
+    #[arg(long, env = "WINDLASS_STORE_LEASE_READS")]
+    pub lease_reads: bool,
     /// How often idle watches hear that nothing has happened, if they ask for it.
     #[arg(long, alias = "experimental-watch-progress-notify-interval", env = "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", value_name = "DURATION", value_parser = duration, default_value = "10m")]
     pub watch_progress_notify_interval: Duration,
@@ -177,7 +182,11 @@ struct Needless {
     initial_corrupt_check: Option<String>,
     #[arg(long, hide = true)]
     feature_gates: Option<String>,
-    #[arg(long, hide = true, alias = "max-snapshots", alias = "max-wals")]
+    #[arg(long, hide = true)]
+    max_snapshots: Option<String>,
+    #[arg(long, hide = true)]
+    max_wals: Option<String>,
+    #[arg(long, hide = true)]
     snapshot_count: Option<String>,
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true")]
     pre_vote: Option<String>,
@@ -291,20 +300,6 @@ impl FromStr for NamedUrl {
     }
 }
 
-/// Durations as Go writes them, one unit at a time: `10m`, `5s`, `100ms`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|character: char| !character.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| "must be a number and a unit, such as 10m")?;
-    match unit {
-        "ms" => Ok(Duration::from_millis(number)),
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number * 60)),
-        "h" => Ok(Duration::from_secs(number * 3_600)),
-        _ => Err("the unit must be ms, s, m or h".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -317,7 +312,7 @@ mod tests {
         config: Config,
     }
 
-    /// What kubeadm writes into etcd's manifest.
+    /// What kubeadm writes into etcd's manifest, and what people add.
     #[test]
     fn takes_the_flags_of_upstream_manifests() {
         let flags = "etcd --advertise-client-urls=https://10.0.0.1:2379 --cert-file=/pki/server.crt \
@@ -327,7 +322,8 @@ mod tests {
             --listen-metrics-urls=http://127.0.0.1:2381 --listen-peer-urls=https://10.0.0.1:2380 --name=n \
             --peer-cert-file=/pki/peer.crt --peer-client-cert-auth=true --peer-key-file=/pki/peer.key \
             --peer-trusted-ca-file=/pki/ca.crt --snapshot-count=10000 --trusted-ca-file=/pki/ca.crt \
-            --watch-progress-notify-interval=5s --experimental-initial-corrupt-check=true";
+            --watch-progress-notify-interval=10m0s --experimental-initial-corrupt-check=true \
+            --max-wals=5 --max-snapshots=5";
         let config = Flags::parse_from(flags.split_whitespace()).config;
         assert!(config.client_cert_auth && config.peer_client_cert_auth);
         assert_eq!(config.listen_client_urls.len(), 2);

@@ -127,7 +127,14 @@ impl Member {
 
 fn settings(config: &Config, id: u64) -> Settings {
     let election_ticks = (config.election_timeout / config.heartbeat_interval.max(1)).max(2) as usize;
-    Settings { id, election_ticks, heartbeat_ticks: 1, keep: KEEP, keep_for_others: KEEP_FOR_OTHERS }
+    Settings {
+        id,
+        election_ticks,
+        heartbeat_ticks: 1,
+        keep: KEEP,
+        keep_for_others: KEEP_FOR_OTHERS,
+        lease_reads: config.lease_reads,
+    }
 }
 
 /// Its thread is the last of the member to end, and holds the directories until then.

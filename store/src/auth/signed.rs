@@ -7,11 +7,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, get_current_timestamp};
+use process::flags::duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error as ThisError;
 
 use super::{Caller, Error};
-use crate::config::duration;
 
 /// How long a token is good for unless told.
 const TTL: Duration = Duration::from_secs(300);

@@ -13,7 +13,7 @@ use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType, Message,
     MessageType, Snapshot,
 };
-use raft::{Config, Progress, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
+use raft::{Config, Progress, ProgressState, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use thiserror::Error;
@@ -50,6 +50,8 @@ pub(crate) struct Settings {
     pub(crate) keep: usize,
     /// The same while a live member still needs them; beyond that it gets a checkpoint.
     pub(crate) keep_for_others: usize,
+    /// Whether a leader takes its last check of the quorum for proof that it leads.
+    pub(crate) lease_reads: bool,
 }
 
 /// The proposal went nowhere and may be made again.
@@ -108,6 +110,8 @@ impl Node {
     /// `seed` must differ among members: it keeps them from wanting to lead at the same time.
     pub(crate) fn new(settings: Settings, recovered: Recovered, seed: u64) -> Result<Self, NodeError> {
         let log = recovered.0;
+        let read_only_option =
+            if settings.lease_reads { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe };
         let config = Config {
             id: settings.id,
             election_tick: settings.election_ticks,
@@ -118,6 +122,7 @@ impl Node {
             max_committed_size_per_ready: APPLY_SIZE,
             check_quorum: true,
             pre_vote: true,
+            read_only_option,
             ..Default::default()
         };
         config.validate()?;

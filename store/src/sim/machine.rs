@@ -116,6 +116,7 @@ impl Machine {
             heartbeat_ticks: 1,
             keep: KEEP,
             keep_for_others: 2 * KEEP,
+            lease_reads: false,
         };
         let seed = self.id << 32 | self.lives << 16;
         let node = Node::new(settings, log, seed)?;

@@ -125,3 +125,11 @@ async fn a_member_removed_while_it_was_down_ends_when_it_is_back() {
     steady.members[2].restart_if_ended();
     assert!(steady.members[2].ends_well().await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_lease_reads_a_leader_asks_nobody() {
+    let mut steady = Steady::with_flags(2, &["--lease-reads"]).await;
+    put(&mut steady.kv(1), "key", "value").await.unwrap();
+    steady.members[1].kill();
+    assert_eq!(get(&mut steady.kv(0), "key").await.unwrap().unwrap(), "value");
+}

@@ -15,12 +15,22 @@ pub(crate) struct Steady {
     pub(crate) ids: Vec<u64>,
     pub(crate) ports: [(u16, u16); 3],
     pub(crate) directory: tempfile::TempDir,
+    extra: &'static [&'static str],
 }
 
 impl Steady {
     pub(crate) async fn start(count: usize) -> Self {
-        let mut steady =
-            Self { members: Vec::new(), ids: Vec::new(), ports: three_pairs(), directory: directory() };
+        Self::with_flags(count, &[]).await
+    }
+
+    pub(crate) async fn with_flags(count: usize, extra: &'static [&'static str]) -> Self {
+        let mut steady = Self {
+            members: Vec::new(),
+            ids: Vec::new(),
+            ports: three_pairs(),
+            directory: directory(),
+            extra,
+        };
         steady.start_next().await;
         for _ in 1..count {
             steady.grow().await;
@@ -61,6 +71,7 @@ impl Steady {
     pub(crate) fn flags(&self, own: usize) -> Vec<String> {
         let mut flags = flags(own, &self.ports[..=own], self.directory.path());
         flags.push("--election-timeout=600000".to_owned());
+        flags.extend(self.extra.iter().map(ToString::to_string));
         flags.extend((own > 0).then(|| "--initial-cluster-state=existing".to_owned()));
         flags
     }
