@@ -116,6 +116,15 @@ impl Command {
         }
     }
 
+    /// Whether it is about keys or leases. Such commands are refused while a member is said to be corrupt.
+    pub(crate) fn touches_keys(&self) -> bool {
+        use Command::{Compact, DeleteRange, Expire, LeaseGrant, LeaseRevoke, Put, Txn};
+        matches!(
+            self,
+            Put(_) | DeleteRange(_) | Txn(_) | Compact(_) | LeaseGrant(_) | LeaseRevoke(_) | Expire(_)
+        )
+    }
+
     /// Whether it may leave more to be kept. Such commands are refused while there is no space.
     pub(crate) fn grows(&self) -> bool {
         match self {

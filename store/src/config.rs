@@ -167,6 +167,12 @@ pub struct Config {
     /// all until a client compacts, as API servers do.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION", value_name = "AMOUNT", default_value = "0")]
     pub auto_compaction_retention: String,
+    /// After the start, compare keys and values with the other members, and end if all of them disagree.
+    #[arg(long, alias = "experimental-initial-corrupt-check", env = "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", action = clap::ArgAction::Set, value_name = "BOOL")]
+    initial_corrupt_check: bool,
+    /// InitialCorruptCheck=true means the same; other gates change nothing.
+    #[arg(long, env = "ETCD_FEATURE_GATES", value_name = "GATE=BOOL,..", value_delimiter = ',')]
+    feature_gates: Vec<String>,
     /// What keeps checkpoints on disk.
     #[arg(long, env = "WINDLASS_STORE_ENGINE", value_enum, default_value = "files")]
     pub engine: EngineKind,
@@ -178,10 +184,6 @@ pub struct Config {
 /// for etcd work as they are.
 #[derive(Args, Clone, Debug)]
 struct Needless {
-    #[arg(long, hide = true, alias = "experimental-initial-corrupt-check", num_args = 0..=1, default_missing_value = "true")]
-    initial_corrupt_check: Option<String>,
-    #[arg(long, hide = true)]
-    feature_gates: Option<String>,
     #[arg(long, hide = true)]
     max_snapshots: Option<String>,
     #[arg(long, hide = true)]
@@ -200,6 +202,11 @@ impl Config {
     /// Where everything is kept.
     pub fn data_dir(&self) -> PathBuf {
         self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", self.name).into())
+    }
+
+    /// Whether hashes are compared after the start.
+    pub(crate) fn checks_for_corruption(&self) -> bool {
+        self.initial_corrupt_check || self.feature_gates.iter().any(|gate| gate == "InitialCorruptCheck=true")
     }
 
     /// Where the log is kept.

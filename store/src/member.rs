@@ -19,6 +19,7 @@ use crate::bootstrap::{self, Restored};
 use crate::command::Command;
 use crate::compaction::Compactor;
 use crate::config::{Config, texts};
+use crate::disk::REPLACE_MEMBER;
 use crate::engine::{self, Engine};
 use crate::housekeeping::{self, Inbox, Orders};
 use crate::metrics::{self, METRICS};
@@ -45,6 +46,7 @@ const HANDOVER: Duration = Duration::from_secs(5);
 pub struct Member {
     client_addresses: Vec<SocketAddr>,
     listeners: Vec<JoinHandle<()>>,
+    comparison: Option<JoinHandle<anyhow::Result<()>>>,
     driver: thread::JoinHandle<Result<(), DriverError>>,
 }
 
@@ -107,7 +109,8 @@ impl Member {
         drain.spawn_until_drain("leases", revoke_expired(shared.clone()));
         drain.spawn_until_drain("compaction", compact(shared.clone(), compactor));
         drain.spawn_until_drain("publish", publish(shared, config.clone()));
-        Ok(Self { client_addresses, listeners, driver })
+        let comparison = config.checks_for_corruption().then(|| drain.spawn("comparison", compare(api)));
+        Ok(Self { client_addresses, listeners, comparison, driver })
     }
 
     /// Where clients are served, in the order of the configuration.
@@ -121,6 +124,9 @@ impl Member {
         futures_util::future::join_all(self.listeners).await;
         let ended = tokio::task::spawn_blocking(|| self.driver.join()).await?;
         let ended = ended.map_err(|_| anyhow::anyhow!("the raft loop panicked"))?;
+        if let Some(comparison) = self.comparison {
+            comparison.await??;
+        }
         ended.context("this member cannot go on")
     }
 }
@@ -196,6 +202,15 @@ async fn listen(
         }
     }
     Ok((addresses, listeners))
+}
+
+/// Ends the member if its state is not that of the others.
+async fn compare(api: Api) -> anyhow::Result<()> {
+    tokio::select! {
+        true = api.differs_from_others() => api.drain.begin(),
+        () = api.drain.begun() => return Ok(()),
+    }
+    anyhow::bail!("keys or values differ from those of all other members. {REPLACE_MEMBER}")
 }
 
 /// The leader ends leases past their time, by the log like everything else.

@@ -67,7 +67,11 @@ impl State {
     }
 
     fn execute(&mut self, command: &Command, term: u64) -> Result<Reply, Refusal> {
-        if !self.alarms.is_empty() && command.grows() && !self.alarms(AlarmType::Nospace as i32).is_empty() {
+        let is_raised = |kind: AlarmType| self.alarms.iter().any(|(_, alarm)| *alarm == kind as i32);
+        if is_raised(AlarmType::Corrupt) && command.touches_keys() {
+            return Err(mvcc::Error::Corrupt.into());
+        }
+        if is_raised(AlarmType::Nospace) && command.grows() {
             return Err(mvcc::Error::NoSpace.into());
         }
         Ok(match command {

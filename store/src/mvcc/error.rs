@@ -19,4 +19,6 @@ pub(crate) enum Error {
     LeaseTtlTooLarge,
     #[error("database space exceeded")]
     NoSpace,
+    #[error("corrupt cluster")]
+    Corrupt,
 }

@@ -1,37 +1,49 @@
 //! The hash by which members, and etcd's own tools, compare their states.
 
+use std::sync::Arc;
+
 use prost::Message;
 use proto::kv::KeyValue;
 
 use super::{Error, Record, Store};
 
+/// What a hash covers. It shares the records with the store, which need not be locked while they are read.
+#[derive(Debug)]
+pub(crate) struct Hashable(Vec<Arc<Record>>);
+
 impl Store {
-    /// etcd's HashKV: CRC-32C over the stored revisions up to the given one, zero meaning the newest. It
+    /// For etcd's HashKV: the stored revisions up to the given one, zero meaning the newest. It
     /// counts what compaction must keep, so members agree however far their sweeping has come.
-    pub(crate) fn hash(&self, revision: i64) -> Result<u32, Error> {
+    pub(crate) fn hashable(&self, revision: i64) -> Result<Hashable, Error> {
         let upto = self.readable(revision, self.revision)?;
         // When no key is alive at all, etcd counts what was at the time of the compaction.
         let any_alive = self.keys.all(upto).next().is_some();
         let kept_at = if any_alive { upto } else { self.compacted };
-        let mut kept: Vec<&Record> = self
-            .keys
-            .all(kept_at)
-            .filter(|record| record.revision <= self.compacted)
-            .map(|record| &**record)
-            .collect();
-        kept.sort_unstable_by_key(|record| (record.revision, record.sub));
+        let kept = self.keys.all(kept_at).filter(|record| record.revision <= self.compacted);
         let start = self.log.partition_point(|record| record.revision <= self.compacted);
-        let changed =
-            self.log.range(start..).take_while(|record| record.revision <= upto).map(|record| &**record);
+        let changed = self.log.range(start..).take_while(|record| record.revision <= upto);
+        Ok(Hashable(kept.chain(changed).cloned().collect()))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn hash(&self, revision: i64) -> Result<u32, Error> {
+        self.hashable(revision).map(Hashable::hash)
+    }
+}
+
+impl Hashable {
+    /// CRC-32C over the records in the order of their revisions.
+    pub(crate) fn hash(mut self) -> u32 {
+        self.0.sort_unstable_by_key(|record| (record.revision, record.sub));
         let mut hash = Crc32c::new();
         hash.write(b"key");
         let mut bytes = Vec::new();
-        for record in kept.into_iter().chain(changed) {
+        for record in &self.0 {
             bytes.clear();
             encode(record, &mut bytes);
             hash.write(&bytes);
         }
-        Ok(hash.finish())
+        hash.finish()
     }
 }
 

@@ -18,6 +18,7 @@ impl From<mvcc::Error> for Status {
             Error::LeaseNotFound => Self::not_found("etcdserver: requested lease not found"),
             Error::LeaseExists => Self::failed_precondition("etcdserver: lease already exists"),
             Error::NoSpace => Self::resource_exhausted("etcdserver: mvcc: database space exceeded"),
+            Error::Corrupt => Self::data_loss("etcdserver: corrupt cluster"),
             Error::LeaseTtlTooLarge => Self::out_of_range("etcdserver: too large lease TTL"),
         }
     }

@@ -50,7 +50,7 @@ impl Maintenance for Api {
         let mut errors: Vec<_> = state
             .alarms(0)
             .iter()
-            .map(|alarm| format!("memberID:{} alarm:{:?} ", alarm.member_id, alarm.alarm()))
+            .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()))
             .collect();
         errors.extend(self.shared.disk_failure.lock().clone());
         errors.extend((standing.leader == 0).then(|| "etcdserver: no leader".to_owned()));
@@ -85,24 +85,13 @@ impl Maintenance for Api {
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         self.admin(&request).await?;
-        let state = self.shared.state.read();
-        let header = self.shared.header(state.kv.revision());
-        Ok(Response::new(HashResponse { header, hash: state.kv.hash(0)? }))
+        let HashKvResponse { header, hash, .. } = self.hash_at(0).await?;
+        Ok(Response::new(HashResponse { header, hash }))
     }
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         self.admin(&request).await?;
-        let revision = request.into_inner().revision;
-        let state = self.shared.state.read();
-        let hash = state.kv.hash(revision)?;
-        let hash_revision = if revision == 0 { state.kv.revision() } else { revision };
-        let header = self.shared.header(state.kv.revision());
-        Ok(Response::new(HashKvResponse {
-            header,
-            hash,
-            compact_revision: state.kv.compacted(),
-            hash_revision,
-        }))
+        self.hash_at(request.into_inner().revision).await.map(Response::new)
     }
 
     async fn snapshot(

@@ -7,6 +7,7 @@ mod calls;
 mod check;
 mod cluster;
 mod errors;
+mod hashes;
 mod health;
 mod kv;
 mod lease;
@@ -91,6 +92,7 @@ pub(crate) fn peer_routes(api: &Api) -> Router {
     let own = Api { forwards: false, ..api.clone() };
     Routes::new(PeerService::new(own.shared.clone(), own.engine.clone()))
         .add_service(LeaseServer::new(own.clone()))
-        .add_service(ClusterServer::new(own))
+        .add_service(ClusterServer::new(own.clone()))
         .into_axum_router()
+        .route_service("/etcdserverpb.Maintenance/HashKV", MaintenanceServer::new(own))
 }

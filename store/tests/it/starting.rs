@@ -46,3 +46,21 @@ async fn a_member_that_lost_its_data_cannot_come_back_as_itself() {
         assert_refused(&flags, "know this member as started").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_other_values_than_the_rest_ends() {
+    let mut steady = Steady::with_flags(1, &["--feature-gates=InitialCorruptCheck=true"]).await;
+    put(&mut steady.kv(0), "key", "genuine").await.unwrap();
+    steady.grow().await;
+    steady.members[1].kill();
+    let checkpoints = fs::read_dir(steady.directory.path().join("m1/checkpoints")).unwrap();
+    let newest = checkpoints.map(|file| file.unwrap().path()).max().unwrap();
+    let mut bytes = fs::read(&newest).unwrap();
+    let value = bytes.windows(7).position(|part| part == b"genuine").unwrap();
+    // The polynomial of CRC-32: damage that the checkpoint's own sums cannot see.
+    bytes[value..].iter_mut().zip([0x41, 0x06, 0x71, 0xdb, 0x01]).for_each(|(byte, bits)| *byte ^= bits);
+    fs::write(newest, bytes).unwrap();
+    steady.members[1].restart_if_ended();
+    assert!(!steady.members[1].ends_well().await);
+    assert!(fs::read_to_string(steady.directory.path().join("m1.log")).unwrap().contains("values differ"));
+}
