@@ -1,9 +1,13 @@
 //! Real processes and SIGKILL. What was acknowledged must be there afterwards.
+//!
+//! `WINDLASS_STORE_ENGINE=sled` does this, and what is in `faults.rs`, to the other engine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::etcd::kv_client::KvClient;
+use proto::etcd::maintenance_client::MaintenanceClient;
+use proto::etcd::{PutRequest, SnapshotRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -68,7 +72,11 @@ async fn crash(members: usize, rounds: usize) {
     let mut random = StdRng::seed_from_u64(0);
     for _ in 0..rounds {
         tokio::time::sleep(Duration::from_millis(random.random_range(200..900))).await;
-        processes[random.random_range(0..members)].crash_and_restart();
+        let victim = random.random_range(0..members);
+        // For a snapshot it writes a checkpoint, so the end comes before, during or after that.
+        let _ = MaintenanceClient::new(channel(clients[victim])).snapshot(SnapshotRequest {}).await;
+        tokio::time::sleep(Duration::from_millis(random.random_range(0..10))).await;
+        processes[victim].crash_and_restart();
     }
     stop.cancel();
     let written: Vec<_> = writers.join_all().await.into_iter().flatten().collect();
@@ -115,4 +123,28 @@ async fn a_member_that_ends_often_writes_checkpoints_all_the_same() {
         files.find(is_new).ok_or("there is none but the first")
     })
     .await;
+}
+
+/// SIGKILL cannot show this: the kernel keeps what was written, synced or not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_is_synced_before_it_is_acknowledged() {
+    let (directory, [client, peer]) = (directory(), free_ports());
+    let trace = directory.path().join("trace");
+    // Each sync is slow, so that an answer which does not wait for it comes first.
+    let calls = "-e trace=pwrite64,fdatasync,write,writev,sendto -e inject=fdatasync:delay_enter=100000";
+    let strace = format!("strace -D -f -s 1000 {calls} -o {}", trace.display());
+    let strace: Vec<_> = strace.split(' ').map(str::to_owned).collect();
+    let _member = Process::start_in(&strace, &flags(0, &[(client, peer)], directory.path()));
+    let mut kv = KvClient::new(channel(client));
+    eventually(async || put(&mut kv, "key", "in the answer").await).await;
+    let request =
+        PutRequest { key: "key".into(), value: "in the log".into(), prev_kv: true, ..Default::default() };
+    kv.put(request).await.unwrap();
+    let between = eventually(async || {
+        let trace = std::fs::read_to_string(&trace).unwrap();
+        let between = trace.split_once("in the log").and_then(|(_, after)| after.split_once("in the answer"));
+        between.map(|(between, _)| between.to_owned()).ok_or(trace.clone())
+    })
+    .await;
+    assert!(between.lines().any(|line| line.contains("fdatasync") && line.contains("= 0")), "{between}");
 }

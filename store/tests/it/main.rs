@@ -10,6 +10,7 @@ mod etcd;
 mod faults;
 mod hosts;
 mod limits;
+mod operating;
 mod operations;
 mod server;
 mod starting;
