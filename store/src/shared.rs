@@ -236,15 +236,11 @@ impl Shared {
     ) -> Vec<Member> {
         let mut state = self.state.write();
         if let Some(member) = concerned {
-            let is_learner = configuration.learners.contains(&member.id);
-            if is_learner || configuration.voters.contains(&member.id) {
-                let known = state.members.entry(member.id).or_insert_with(|| member.clone());
-                known.peer_ur_ls.clone_from(&member.peer_ur_ls);
-                known.is_learner = is_learner;
-            } else {
-                state.members.remove(&member.id);
-            }
+            let known = state.members.entry(member.id).or_insert_with(|| member.clone());
+            known.peer_ur_ls.clone_from(&member.peer_ur_ls);
+            known.is_learner = configuration.learners.contains(&member.id);
         }
+        state.members.retain(|id, _| configuration.includes(*id));
         state.configuration = configuration;
         state.applied = position;
         state.members.values().cloned().collect()

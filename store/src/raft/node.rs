@@ -2,6 +2,7 @@
 //! It knows no clock, no disk and no network.
 
 mod liveness;
+mod members;
 mod succession;
 
 use std::collections::BTreeMap;
@@ -9,10 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use raft::eraftpb::{
-    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType, Message,
-    MessageType, Snapshot,
-};
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{Config, Progress, ProgressState, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -21,9 +19,7 @@ use thiserror::Error;
 use super::frame::{Frame, Recovered};
 use super::logging;
 use super::memory::MemoryLog;
-use super::types::{
-    Change, Configuration, ConfigurationChange, Envelope, MemberChange, MemberId, Payload, Position, Role,
-};
+use super::types::{Change, Configuration, ConfigurationChange, Envelope, MemberId, Payload, Position, Role};
 use crate::planted::{Mistake, planted};
 
 /// Bytes of entries in one message, about.
@@ -152,29 +148,6 @@ impl Node {
         self.propose_entry(Entry { data: commands, ..Default::default() })
     }
 
-    /// Asks for a change of members.
-    pub(crate) fn propose_members(&mut self, change: MemberChange, context: Vec<u8>) -> Result<(), NoLeader> {
-        // A leader drops a change without a word before it knows how earlier ones ended.
-        if !self.raw.raft.apply_to_current_term() || self.raw.raft.has_pending_conf() {
-            return Err(NoLeader);
-        }
-        let (kind, id) = match change {
-            MemberChange::Add(id) | MemberChange::Promote(id) => (ConfChangeType::AddNode, id),
-            MemberChange::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
-            MemberChange::Remove(id) => (ConfChangeType::RemoveNode, id),
-        };
-        let single = ConfChangeSingle { change_type: kind, node_id: id, ..Default::default() };
-        let mut change = ConfChangeV2 { context: context.into(), ..Default::default() };
-        change.set_transition(ConfChangeTransition::Auto);
-        change.set_changes(vec![single].into());
-        let data = change.write_to_bytes().map_err(|_| NoLeader)?;
-        self.propose_entry(Entry {
-            entry_type: EntryType::EntryConfChangeV2,
-            data: data.into(),
-            ..Default::default()
-        })
-    }
-
     fn propose_entry(&mut self, entry: Entry) -> Result<(), NoLeader> {
         let mut message = Message { from: self.raw.raft.id, ..Default::default() };
         message.set_msg_type(MessageType::MsgPropose);
@@ -268,16 +241,6 @@ impl Node {
     /// Everything up to the index has been applied.
     pub(crate) fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);
-    }
-
-    /// Carries out a change of members that was committed.
-    pub(crate) fn apply_configuration(
-        &mut self,
-        change: &ConfigurationChange,
-    ) -> Result<Configuration, NodeError> {
-        let state = self.raw.apply_conf_change(&change.change)?;
-        self.raw.mut_store().configuration = state.clone();
-        Ok(state.into())
     }
 
     pub(crate) fn standing(&self) -> Standing {

@@ -27,6 +27,12 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
+    /// Who is about to gain or lose a vote.
+    pub(crate) fn in_transit(&self) -> Option<MemberId> {
+        let (new, old) = (&self.voters, &self.voters_outgoing);
+        new.iter().chain(old).copied().find(|id| !old.is_empty() && new.contains(id) != old.contains(id))
+    }
+
     /// Whether the member has any part in it.
     pub(crate) fn includes(&self, member: MemberId) -> bool {
         [&self.voters, &self.learners, &self.voters_outgoing].iter().any(|ids| ids.contains(&member))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::FutureExt;
-use proto::etcd::{PutRequest, WatchCreateRequest};
+use proto::etcd::{Member, PutRequest, WatchCreateRequest};
 
 use super::disk::Refusal;
 use super::machine::{Machine, TICK};
@@ -13,7 +13,7 @@ use crate::command::Command;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::leases::Idle;
-use crate::raft::{Configuration, Input, Position};
+use crate::raft::{Configuration, Input, MemberChange, Position};
 use crate::rpc::{seal, store_checkpoint};
 use crate::shared::Shared;
 use crate::state::State;
@@ -228,4 +228,20 @@ fn progress_is_reported_though_writes_go_on() {
     assert!(turn(&mut watches).is_empty() && watches.release());
     assert_eq!(watches.progress(revision).unwrap().header.unwrap().revision, 2);
     assert_eq!(turn(&mut watches), [3, 4]);
+}
+
+#[test]
+fn a_voter_is_out_only_when_those_that_stay_have_agreed_as_well() {
+    let mut scene = Scene::new(3);
+    scene.deaf = vec![1];
+    let ((reply, mut answer), member) =
+        (tokio::sync::oneshot::channel(), Member { id: 3, ..Default::default() });
+    scene.give(0, Input::Members { change: MemberChange::Remove(3), member, reply });
+    scene.pass(2);
+    assert_eq!(scene.shared(0).state.read().configuration.in_transit(), Some(3));
+    assert!(answer.try_recv().is_err() && scene.shared(0).state.read().members.contains_key(&3));
+    scene.deaf.clear();
+    scene.pass(2);
+    assert_eq!(answer.try_recv(), Ok(Ok(())));
+    assert!(!scene.shared(0).state.read().members.contains_key(&3));
 }

@@ -64,6 +64,9 @@ fn subject(change: MemberChange) -> MemberId {
 
 fn is_made(change: MemberChange, leader: &Running) -> bool {
     let state = leader.shared.state.read();
+    if state.configuration.in_transit().is_some() {
+        return false;
+    }
     let (votes, learns) = (
         state.configuration.voters.contains(&subject(change)),
         state.configuration.learners.contains(&subject(change)),

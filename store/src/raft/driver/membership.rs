@@ -47,11 +47,17 @@ impl Driver {
         change: &ConfigurationChange,
     ) -> Result<(), DriverError> {
         let configuration = self.node.apply_configuration(change)?;
-        let concerned = Member::decode(change.context.clone()).ok();
+        // The entry that ends a transition names nobody.
+        let concerned = Member::decode(change.context.clone()).ok().filter(|member| member.id != 0);
         let stays = configuration.includes(self.shared.identity.member);
+        let done = match &concerned {
+            // A second voter is needed to end the transition, and is only started after the answer.
+            Some(member) => (configuration.voters_outgoing.len() <= 1).then_some(member.id),
+            None => self.shared.state.read().configuration.in_transit(),
+        };
         self.network.update(self.shared.reconfigure(position, configuration, concerned.as_ref()));
-        if let Some(member) = concerned {
-            self.confirm(member.id);
+        if let Some(member) = done {
+            self.confirm(member);
         }
         if !stays {
             self.leave();

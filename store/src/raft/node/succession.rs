@@ -38,11 +38,9 @@ impl Node {
     /// The member that could lead soonest.
     pub(crate) fn heir(&self) -> Option<MemberId> {
         let raft = &self.raw.raft;
-        let voters = raft.prs().conf().voters();
-        let others = raft
-            .prs()
-            .iter()
-            .filter(|(id, _)| **id != raft.id && self.is_alive(**id) && voters.contains(**id));
+        let voters = &self.raw.store().configuration.voters;
+        let others =
+            raft.prs().iter().filter(|(id, _)| **id != raft.id && self.is_alive(**id) && voters.contains(id));
         others.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id)
     }
 }
