@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use prost::Message;
 use proto::etcd::compare::TargetUnion;
 use proto::etcd::kv_client::KvClient;
 use proto::etcd::maintenance_client::MaintenanceClient;
@@ -9,10 +10,12 @@ use proto::etcd::request_op::Request;
 use proto::etcd::response_op::Response;
 use proto::etcd::{
     CompactionRequest, Compare, DefragmentRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    TxnResponse,
 };
 use tokio::task::JoinSet;
-use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
+
+use super::connection::Connection;
 
 /// What clients do.
 #[derive(Clone, Copy, Debug)]
@@ -65,16 +68,19 @@ const CONNECTIONS: usize = 16;
 impl Load {
     /// Lets all clients work for some seconds. A request that fails ends it.
     pub(super) async fn run(&self, endpoints: &[String], seconds: u64) -> anyhow::Result<Done> {
-        let mut channels = Vec::new();
-        for place in 0..CONNECTIONS.min(self.clients.max(endpoints.len())) {
-            let endpoint = endpoints[place % endpoints.len()].clone();
-            channels.push(Endpoint::from_shared(endpoint)?.tcp_nodelay(true).connect().await?);
+        let method = match self.kind {
+            Kind::Put | Kind::Hot => "Put",
+            Kind::Fill | Kind::Guarded => "Txn",
+            Kind::Range => "Range",
+        };
+        let mut connections = Vec::new();
+        for endpoint in endpoints.iter().cycle().take(CONNECTIONS.min(self.clients.max(endpoints.len()))) {
+            connections.push(Connection::open(endpoint, method).await?);
         }
         let began = Instant::now();
         let mut clients = JoinSet::new();
         for place in 0..self.clients {
-            let client = KvClient::new(channels[place % channels.len()].clone());
-            let client = client.max_decoding_message_size(usize::MAX);
+            let client = connections[place % connections.len()].clone();
             clients.spawn(self.clone().client(client, place as u64, began, seconds));
         }
         let mut latencies = Vec::new();
@@ -90,11 +96,11 @@ impl Load {
 
     async fn client(
         self,
-        mut client: KvClient<Channel>,
+        mut client: Connection,
         place: u64,
         began: Instant,
         seconds: u64,
-    ) -> Result<Vec<Duration>, Status> {
+    ) -> anyhow::Result<Vec<Duration>> {
         let (mut latencies, mut seen, mut number) = (Vec::new(), 0, place);
         let more = |number: u64| match self.kind {
             Kind::Fill => number * 100 < self.keys,
@@ -115,24 +121,19 @@ impl Load {
         Ok(latencies)
     }
 
-    async fn request(
-        &self,
-        client: &mut KvClient<Channel>,
-        number: u64,
-        seen: &mut i64,
-    ) -> Result<(), Status> {
+    async fn request(&self, client: &mut Connection, number: u64, seen: &mut i64) -> anyhow::Result<()> {
         let place = number % self.keys;
         match self.kind {
             Kind::Fill => {
                 let puts =
                     (number * 100..(number + 1) * 100).map(|place| Request::RequestPut(self.put(key(place))));
                 let success = puts.map(|put| RequestOp { request: Some(put) }).collect();
-                client.txn(TxnRequest { success, ..Default::default() }).await?;
+                client.call(TxnRequest { success, ..Default::default() }).await?;
             }
-            Kind::Put => drop(client.put(self.put(key(place))).await?),
-            Kind::Hot => drop(client.put(self.put(format!("/hot/{}", number % 10).into_bytes())).await?),
+            Kind::Put => drop(client.call(self.put(key(place))).await?),
+            Kind::Hot => drop(client.call(self.put(format!("/hot/{}", number % 10).into_bytes())).await?),
             Kind::Guarded => {
-                let response = client.txn(self.guarded(key(place), *seen)).await?.into_inner();
+                let response = TxnResponse::decode(client.call(self.guarded(key(place), *seen)).await?)?;
                 let read = response.responses.into_iter().next().and_then(|response| response.response);
                 *seen = match read {
                     Some(Response::ResponseRange(read)) => read.kvs.first().map_or(0, |kv| kv.mod_revision),
@@ -149,7 +150,7 @@ impl Load {
                     limit: self.range,
                     ..Default::default()
                 };
-                client.range(request).await?;
+                client.call(request).await?;
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! The store beside etcd: throughput and latency of writes and reads, cost of watches, memory, start.
 
+mod connection;
 mod load;
 mod process;
 mod watch;
@@ -163,7 +164,8 @@ async fn measure(what: &What, cluster: &mut Cluster, seconds: u64) -> anyhow::Re
             cluster.stop().await?;
             let began = Instant::now();
             cluster.restart().await?;
-            Ok(vec![("s", began.elapsed().as_secs_f64())])
+            let start = began.elapsed().as_secs_f64();
+            Ok(vec![("s", start), ("s to read 1 GiB of its files into memory", cluster.read_files(1 << 30)?)])
         }
     }
 }

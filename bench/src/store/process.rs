@@ -1,5 +1,6 @@
 //! Members of a cluster as processes, and what they cost.
 
+use std::io::Read;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -114,6 +115,20 @@ impl Cluster {
     /// Resident memory of all members, mapped files included, in MiB.
     pub(super) fn memory(&self) -> anyhow::Result<f64> {
         self.sum(cost::memory)
+    }
+
+    /// Seconds that it takes to read so many bytes of the members' files, and to keep them.
+    pub(super) fn read_files(&self, bytes: u64) -> anyhow::Result<f64> {
+        let (began, mut read) = (Instant::now(), Vec::with_capacity(usize::try_from(bytes)?));
+        let mut paths = vec![self.directory.path().to_owned()];
+        while let Some(path) = paths.pop() {
+            if let Ok(entries) = path.read_dir() {
+                paths.extend(entries.flatten().map(|entry| entry.path()));
+            } else if let Ok(file) = std::fs::File::open(path) {
+                file.take(bytes - read.len() as u64).read_to_end(&mut read)?;
+            }
+        }
+        Ok(began.elapsed().as_secs_f64())
     }
 
     fn sum(&self, of: impl Fn(u32) -> anyhow::Result<f64>) -> anyhow::Result<f64> {

@@ -1,0 +1,58 @@
+//! gRPC calls on bare HTTP/2. The load shares its processors with the stores, and a whole client library takes as
+//! much of them as the faster store does.
+
+use anyhow::{Context, ensure};
+use bytes::{BufMut, Bytes, BytesMut};
+use h2::client::{Builder, SendRequest};
+use http::{Request, Uri};
+use prost::Message;
+use tokio::net::TcpStream;
+
+/// Bytes before a message: whether it is compressed, and its length.
+const HEAD: usize = 5;
+/// Bytes of answers that may be on their way.
+const WINDOW: u32 = 8 << 20;
+
+/// Clones share the connection, which ends with the last of them.
+#[derive(Clone)]
+pub(super) struct Connection {
+    sender: SendRequest<Bytes>,
+    uri: Uri,
+}
+
+impl Connection {
+    /// One for calls of a method of the service KV, as `Put`.
+    pub(super) async fn open(endpoint: &str, method: &str) -> anyhow::Result<Self> {
+        let stream = TcpStream::connect(endpoint.trim_start_matches("http://")).await?;
+        stream.set_nodelay(true)?;
+        let mut builder = Builder::new();
+        builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        let (sender, connection) = builder.handshake(stream).await?;
+        tokio::spawn(connection);
+        Ok(Self { sender, uri: format!("{endpoint}/etcdserverpb.KV/{method}").parse()? })
+    }
+
+    /// The encoded answer, if the call has gone well.
+    pub(super) async fn call(&mut self, message: impl Message) -> anyhow::Result<Bytes> {
+        let length = message.encoded_len();
+        let mut body = BytesMut::with_capacity(HEAD + length);
+        body.put_uint(length as u64, HEAD);
+        message.encode(&mut body)?;
+        let request = Request::post(self.uri.clone())
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        std::future::poll_fn(|context| self.sender.poll_ready(context)).await?;
+        let (response, mut stream) = self.sender.send_request(request.body(())?, false)?;
+        stream.send_data(body.freeze(), true)?;
+
+        let ((head, mut body), mut answer) = (response.await?.into_parts(), BytesMut::new());
+        while let Some(piece) = body.data().await.transpose()? {
+            body.flow_control().release_capacity(piece.len())?;
+            answer.put(piece);
+        }
+        let end = body.trailers().await?.unwrap_or(head.headers);
+        let status = end.get("grpc-status").context("the answer has no status")?;
+        ensure!(status == "0" && answer.len() >= HEAD, "the store refuses: {end:?}");
+        Ok(answer.freeze().slice(HEAD..))
+    }
+}
