@@ -209,7 +209,6 @@ impl Driver {
         }
         self.waiting.retain(|_, waiter| !waiter.is_closed());
         self.membership.retain(|(_, waiter)| !waiter.is_closed());
-        self.node.forget(self.applied);
         self.notice_leader();
         if self.node.wants_checkpoint() {
             self.shared.housekeeping.checkpoint();
@@ -265,6 +264,7 @@ impl Driver {
             self.send(after.send);
             self.apply(after.apply)?;
             self.node.applied(self.applied);
+            self.node.forget(self.applied);
             self.notice_standing();
             self.reads.applied(self.applied);
         }
