@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, OwnerReference, Preconditions};
 use serde_json::Value;
 
 use crate::static_pods;
@@ -93,7 +93,10 @@ impl Cluster for Client {
             let mut mirror = static_pods::mirror_of(pod);
             let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
             let owner = self.api::<Node>().get(&Key::new("", node)).await?;
-            mirror.metadata.owner_references = owner.map(|owner| vec![owner.controller_reference()]);
+            // A kubelet may not hold up the deletion of its node.
+            mirror.metadata.owner_references = owner.map(|owner| {
+                vec![OwnerReference { block_owner_deletion: None, ..owner.controller_reference() }]
+            });
             pods.create(&mirror).await
         })
     }
