@@ -133,7 +133,7 @@ impl Flows {
         };
         REJECTED.with_label_values(&[labels[0], labels[1], reason]).inc();
         let message = "Too many requests, please try again later.".to_owned();
-        Err(Error::TooManyRequests { message, retry_after: 1, causes: Vec::new() })
+        Err(Error::too_many(message))
     }
 }
 

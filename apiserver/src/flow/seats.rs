@@ -170,9 +170,11 @@ impl<W> Seats<W> {
             level.taken = level.taken.saturating_sub(count);
         }
         let mut turns = Vec::new();
-        // The level that gave the seats back comes first, then those that may borrow them.
-        let others = self.levels.keys().filter(|other| *other != name).cloned();
-        let names: Vec<Arc<str>> = std::iter::once(name.clone()).chain(others).collect();
+        // Who has least of its share comes first: so lent seats come back.
+        let mut names: Vec<_> = self.levels.keys().cloned().collect();
+        names.sort_by_cached_key(|name| {
+            u64::from(self.levels[name].taken) * 1_000 / u64::from(self.levels[name].own.max(1))
+        });
         for name in names {
             while let Some((at, count)) = self.next(&name, &is_alive) {
                 if !self.has_room(&name, count) {
@@ -264,8 +266,8 @@ mod tests {
         // a has the three that it never lends; then it must wait for its others to come back.
         let entries: Vec<_> = (0..4).map(|_| seats.enter(&a, 0, 1, "a", alive)).collect();
         assert_eq!(entries, [Entry::Seated(1), Entry::Seated(1), Entry::Seated(1), Entry::Queued]);
-        assert_eq!(seats.leave(&b, 1, alive), [(b.clone(), 1, "b")]);
         assert_eq!(seats.leave(&b, 1, alive), [(a, 1, "a")]);
+        assert_eq!(seats.leave(&b, 1, alive), [(b.clone(), 1, "b")]);
     }
 
     #[test]
