@@ -140,6 +140,7 @@ impl Query {
             (DeleteOptions::default(), is_dry)
         };
         Ok(Options {
+            goes_with_kind: false,
             dry_run: is_dry,
             field_manager: if manager.is_empty() {
                 crate::handle::manager_from_agent(agent)

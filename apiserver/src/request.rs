@@ -54,6 +54,8 @@ pub(crate) struct Options {
     pub(crate) force: Option<bool>,
     /// Of a delete; empty for other verbs.
     pub(crate) delete: DeleteOptions,
+    /// The delete follows from that of the definition: admission has no say, as its webhooks may be gone already.
+    pub(crate) goes_with_kind: bool,
 }
 
 /// A request on a resource, its caller known.

@@ -159,7 +159,7 @@ pub(crate) struct AuthenticationArgs {
     /// CA of front proxies, which name the user in headers.
     #[arg(long, value_name = "FILE")]
     pub(crate) requestheader_client_ca_file: Option<PathBuf>,
-    /// Common names that front proxies may have; any if empty.
+    /// Common names that front proxies may have; if empty any, unless the CA of clients vouches for it too.
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub(crate) requestheader_allowed_names: Vec<String>,
     /// Headers in which they name the user.

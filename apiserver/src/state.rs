@@ -19,7 +19,7 @@ use crate::admission::Chain;
 use crate::audit::Audit;
 use crate::auth::{Authenticator, Authorizer};
 use crate::flow::Flows;
-use crate::handle::Watches;
+use crate::handle::PerUser;
 use crate::rest::Documents;
 use crate::served::Served;
 use crate::settings::Settings;
@@ -43,7 +43,7 @@ pub(crate) struct State {
     /// `None` if nothing is to be recorded.
     pub(crate) audit: Option<Arc<Audit>>,
     pub(crate) flows: Flows,
-    pub(crate) watches: Arc<Watches>,
+    pub(crate) watches: Arc<PerUser>,
     /// Whether it has left the endpoints of the service `kubernetes`; held while they are written.
     pub(crate) is_withdrawn: tokio::sync::Mutex<bool>,
     pub(crate) health: Health,

@@ -116,6 +116,11 @@ impl ApiServer {
         Ok(self)
     }
 
+    /// An API server whose store never answers.
+    pub fn without_store() -> Result<Self> {
+        Self::new(format!("http://127.0.0.1:{}", free_port()?))?.serve(&[])
+    }
+
     /// Sends SIGTERM to the API server.
     pub fn terminate(&self) -> Result<()> {
         let server = self.children.last().context("it runs")?.id();

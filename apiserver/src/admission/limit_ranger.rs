@@ -90,7 +90,7 @@ fn is_going(old: Option<&Value>) -> bool {
 }
 
 async fn ranges(state: &State, attributes: &Attributes<'_>) -> Result<Vec<Arc<LimitRange>>, Error> {
-    let cache = state.caches.of("", "limitranges").await?;
+    let cache = state.caches.whole("", "limitranges").await?;
     Ok(cache.list(attributes.namespace).into_iter().filter_map(|object| object.typed()).collect())
 }
 

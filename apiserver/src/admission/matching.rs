@@ -92,7 +92,8 @@ impl Matches {
 
 /// The other served versions of a resource.
 fn alternatives(state: &State, resource: &Resource) -> Vec<Arc<Resource>> {
-    let groups: &[&str] = if resource.kind == "Event" { &["", "events.k8s.io"] } else { &[&resource.group] };
+    let groups: &[&str] =
+        if resource.builtin_kind() == "Event" { &["", "events.k8s.io"] } else { &[&resource.group] };
     let all = groups.iter().flat_map(|group| state.served.of_kind(group, &resource.kind));
     all.filter(|other| other.api_version() != resource.api_version()).collect()
 }

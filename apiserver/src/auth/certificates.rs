@@ -50,9 +50,11 @@ impl Certificates {
             authority.as_ref()?.current().holder(leaf, others, UnixTime::now())
         };
         let allowed = &self.flags.requestheader_allowed_names;
-        let is_proxy = || {
-            holder(&self.of_proxies).is_some_and(|proxy| allowed.is_empty() || allowed.contains(&proxy.name))
+        // Where one authority signs for both, only its name tells a proxy from any client.
+        let may = |proxy: User| {
+            allowed.contains(&proxy.name) || allowed.is_empty() && holder(&self.of_clients).is_none()
         };
+        let is_proxy = || holder(&self.of_proxies).is_some_and(may);
         self.named(headers).filter(|_| is_proxy()).or_else(|| holder(&self.of_clients))
     }
 

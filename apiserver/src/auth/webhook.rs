@@ -20,6 +20,8 @@ const REMEMBERED: usize = 10_000;
 /// How often a server is asked again, and how long after the first failure; each time twice as long.
 const RETRIES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
+/// For all tries together.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// One such server.
 pub(super) struct Webhook {
@@ -96,6 +98,16 @@ impl Webhook {
         })
     }
 
+    async fn post(&self, review: Bytes) -> Result<Bytes, String> {
+        let mut pauses = (0..RETRIES).map(|failures| PAUSE * 2u32.pow(failures));
+        loop {
+            match self.server.post(review.clone()).await {
+                Ok(answer) => return Ok(answer),
+                Err(why) => tokio::time::sleep(pauses.next().ok_or(why)?).await,
+            }
+        }
+    }
+
     /// The status of a review. Failures are not remembered.
     async fn ask(&self, kind: &str, spec: Value) -> Result<Value, String> {
         let review =
@@ -104,13 +116,8 @@ impl Webhook {
         if let Some((status, _)) = self.answers.lock().get(&digest).filter(|(_, end)| *end > Instant::now()) {
             return Ok(status.clone());
         }
-        let mut pauses = (0..RETRIES).map(|failures| PAUSE * 2u32.pow(failures));
-        let answer = loop {
-            match self.server.post(review.clone()).await {
-                Ok(answer) => break answer,
-                Err(why) => tokio::time::sleep(pauses.next().ok_or(why)?).await,
-            }
-        };
+        let answer =
+            tokio::time::timeout(PATIENCE, self.post(review)).await.map_err(|_| "no answer in time")??;
         let answer: Value = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
         let status = &answer["status"];
         let end = Instant::now() + self.lives[usize::from(status["allowed"] == true)];

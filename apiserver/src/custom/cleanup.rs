@@ -5,11 +5,12 @@ use std::sync::Arc;
 use api::Resource;
 use serde_json::{Value, json};
 
-use super::{names, resources, update};
+use super::{names, resources, update, wait};
 use crate::error::Error;
 use crate::handle;
 use crate::request::{Request, Verb};
 use crate::state::State;
+use crate::storage::{Cache, Object};
 
 /// Holds a definition until its objects are gone.
 const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -30,14 +31,31 @@ pub(crate) fn mark_deleted(definition: &mut Value, now: &str) {
     names::set(&mut definition["status"], "Terminating", condition, now);
 }
 
+/// Finishes deleted definitions for ever; apart from the others, as that may take long.
+pub(super) async fn run(state: &Arc<State>, definitions: &Cache) {
+    let mut changes = definitions.follow();
+    loop {
+        changes.borrow_and_update();
+        let mut result = Ok(());
+        for definition in definitions.list("").iter().filter(|one| is_going(one)) {
+            result = result.and(finish(state, &definition.value()).await);
+        }
+        wait(&mut changes, result).await;
+    }
+}
+
+fn is_going(definition: &Object) -> bool {
+    serde_json::from_slice::<Value>(&definition.metadata())
+        .is_ok_and(|metadata| !metadata["deletionTimestamp"].is_null())
+}
+
 /// Deletes the objects, then lets the definition go.
-pub(super) async fn finish(state: &Arc<State>, definition: &Value) -> Result<(), Error> {
+async fn finish(state: &Arc<State>, definition: &Value) -> Result<(), Error> {
     let finalizers = definition["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         return Ok(());
     }
-    let served = resources::of(definition).first().map(|custom| custom.resource.clone());
-    if let Some(resource) = served.or_else(|| resources::stored(definition)) {
+    if let Some(resource) = resources::stored(definition) {
         clear(state, &resource).await?;
     }
     let mut freed = definition.clone();
@@ -51,13 +69,15 @@ async fn clear(state: &Arc<State>, resource: &Arc<Resource>) -> Result<(), Error
     state.caches.fresh().await?;
     let objects = cache.list("");
     for object in &objects {
-        let request = Request::own(Verb::Delete, resource, &object.namespace, &object.name, &Value::Null);
+        let mut request = Request::own(Verb::Delete, resource, &object.namespace, &object.name, &Value::Null);
+        request.options.goes_with_kind = true;
         match handle::run(state, &request).await {
             Ok(_) | Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(error),
         }
     }
     state.caches.fresh().await?;
+    cache.check_readable("", "")?;
     let left = cache.list("").len();
     if left > 0 {
         Err(Error::Opaque(format!("{left} objects of {} wait for their finalizers", resource.plural)))

@@ -16,12 +16,14 @@ use std::time::Duration;
 
 use process::health::Check;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::error::Error;
 use crate::handle;
 use crate::request::{Request, Verb};
 use crate::state::State;
+use crate::storage::Cache;
 
 /// What could not be done is tried again after this long.
 const RETRY: Duration = Duration::from_secs(1);
@@ -38,20 +40,29 @@ pub(crate) async fn run(state: Arc<State>, known: Check) {
             }
         }
     };
+    tokio::join!(follow(&state, &cache, &known), cleanup::run(&state, &cache));
+}
+
+async fn follow(state: &Arc<State>, cache: &Cache, known: &Check) {
     let (mut changes, mut served) = (cache.follow(), Vec::new());
     loop {
         changes.borrow_and_update();
         let definitions: Vec<Value> = cache.list("").iter().map(|object| object.value()).collect();
-        serve(&state, &definitions, &mut served);
+        serve(state, &definitions, &mut served);
         known.pass();
-        let result = settle(&state, &definitions).await;
-        let published = services::publish(&state).await;
-        if let Err(why) = result.and(published) {
-            info!(%why, "a custom kind is not settled yet");
-            let _ = tokio::time::timeout(RETRY, changes.changed()).await;
-        } else if changes.changed().await.is_err() {
-            return;
-        }
+        let result = settle(state, &definitions).await;
+        let published = services::publish(state).await;
+        wait(&mut changes, result.and(published)).await;
+    }
+}
+
+/// Until the definitions change, or it is time for another try.
+async fn wait(changes: &mut watch::Receiver<u64>, result: Result<(), Error>) {
+    if let Err(why) = result {
+        info!(%why, "a custom kind is not settled yet");
+        let _ = tokio::time::timeout(RETRY, changes.changed()).await;
+    } else {
+        changes.changed().await.expect("the caller holds the cache");
     }
 }
 
@@ -63,20 +74,27 @@ fn serve(state: &State, definitions: &[Value], known: &mut Vec<Value>) {
     let shape = |definition: &&Value| {
         let metadata = &definition["metadata"];
         let names = &definition["status"]["acceptedNames"];
-        json!([metadata["uid"], metadata["generation"], metadata["deletionTimestamp"], names])
+        json!({"name": metadata["name"], "uid": metadata["uid"], "generation": metadata["generation"],
+            "deleted": metadata["deletionTimestamp"], "names": names})
     };
     let shapes: Vec<_> = established.iter().map(shape).collect();
     if shapes != *known {
         state.served.set_custom(established.into_iter().flat_map(resources::of).collect());
+        for old in known.iter() {
+            let new = shapes.iter().find(|new| new["uid"] == old["uid"]);
+            if new.is_none_or(|new| new["generation"] != old["generation"] && new["deleted"].is_null()) {
+                state.caches.redefine(old["name"].as_str().unwrap_or_default(), new.is_some());
+            }
+        }
         *known = shapes;
     }
 }
 
-/// Writes what the server decided into the definitions' status, and removes what is deleted.
+/// Writes what the server decided into the definitions' status.
 async fn settle(state: &Arc<State>, definitions: &[Value]) -> Result<(), Error> {
-    let (going, present): (Vec<_>, Vec<_>) =
-        definitions.iter().partition(|definition| !definition["metadata"]["deletionTimestamp"].is_null());
-    for definition in present {
+    for definition in
+        definitions.iter().filter(|definition| definition["metadata"]["deletionTimestamp"].is_null())
+    {
         if let Some(status) = names::decide(definition, definitions, &crate::handle::now()) {
             let mut changed = definition.clone();
             changed["status"] = status;
@@ -85,12 +103,7 @@ async fn settle(state: &Arc<State>, definitions: &[Value]) -> Result<(), Error> 
             return Err(Error::Opaque("names were decided".to_owned()));
         }
     }
-    // One that waits for its objects must not hold up the others.
-    let mut result = Ok(());
-    for definition in going {
-        result = result.and(cleanup::finish(state, definition).await);
-    }
-    result
+    Ok(())
 }
 
 async fn update(state: &Arc<State>, definition: &Value, subresource: &str) -> Result<(), Error> {

@@ -36,8 +36,12 @@ pub(super) fn of(definition: &Value) -> Vec<Custom> {
     served.map(custom).collect()
 }
 
-/// The version that the store holds, served or not.
+/// The version that the store holds, served or not. A definition with the name of a built-in resource has none.
 pub(super) fn stored(definition: &Value) -> Option<Arc<Resource>> {
+    let (group, plural) = (&definition["spec"]["group"], &definition["spec"]["names"]["plural"]);
+    if api::builtin().iter().any(|own| own.group == *group && own.plural == *plural) {
+        return None;
+    }
     let version =
         definition["spec"]["versions"].as_array()?.iter().find(|version| version["storage"] == true)?;
     Some(Arc::new(resource(definition, version)))

@@ -1,6 +1,6 @@
 //! Taking in the message of a call. What a caller wants stands in it, so it is read before any right is looked at.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::extract::Request;
 use axum::middleware::Next;
@@ -13,13 +13,14 @@ use tonic::Status;
 
 use crate::admission::Warnings;
 use crate::error::Error;
-use crate::handle::{BODY_MAX, BODY_TIMEOUT};
+use crate::handle::{BODY_MAX, BODY_TIMEOUT, PerUser, Place};
 use crate::state::State;
 
 /// Bytes that anybody may send.
 const SMALL: usize = 16 << 10;
-/// Larger messages that are on their way in at once.
-const LARGE_AT_ONCE: usize = 128;
+/// Larger messages that are on their way in at once, and those of one user.
+const LARGE_AT_ONCE: usize = 256;
+const LARGE_OF_ONE: usize = 64;
 
 /// Hands a call on once its message is whole.
 pub(super) async fn receive(state: Arc<State>, request: Request, next: Next) -> Response {
@@ -45,7 +46,8 @@ async fn whole(state: &State, request: Request) -> Result<Request, Error> {
     Ok(Request::from_parts(parts, message.into()))
 }
 
-async fn place_for(state: &State, parts: &Parts) -> Result<SemaphorePermit<'static>, Error> {
+async fn place_for(state: &State, parts: &Parts) -> Result<(Place, SemaphorePermit<'static>), Error> {
+    static SENDERS: LazyLock<Arc<PerUser>> = LazyLock::new(Arc::default);
     static PLACES: Semaphore = Semaphore::const_new(LARGE_AT_ONCE);
     let peer = parts.extensions.get::<Peer>().ok_or(Error::Unauthorized)?;
     let user = state
@@ -56,5 +58,7 @@ async fn place_for(state: &State, parts: &Parts) -> Result<SemaphorePermit<'stat
         return Err(Error::Unauthorized);
     }
     // Waiting would keep the window of the connection from those who have a place.
-    PLACES.try_acquire().map_err(|_| Error::too_many("too many large messages at once".to_owned()))
+    let place =
+        PLACES.try_acquire().map_err(|_| Error::too_many("too many large messages at once".to_owned()))?;
+    Ok((SENDERS.enter(&user.name, "large messages under way", LARGE_OF_ONE)?, place))
 }

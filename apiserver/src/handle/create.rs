@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::apply::Manager;
-use api::{apply, defaults, validation};
+use api::{Resource, apply, defaults, validation};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::registry::{self, Call};
 use crate::request::Request;
 use crate::state::State;
-use crate::storage::{Object, Write};
+use crate::storage::{Object, Write, is_custom};
 use crate::versions;
 
 /// How often another suffix is tried when a generated name is taken.
@@ -156,6 +156,13 @@ async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value)
     }
     if !matches!(meta::text(&object, "resourceVersion"), "" | "0") && request.name.is_empty() {
         return Err(Error::Opaque("resourceVersion should not be set on objects to be created".to_owned()));
+    }
+    // Its definition may have been deleted while webhooks were asked.
+    let creates = |now: Arc<Resource>| now.verbs.iter().any(|verb| verb == "create");
+    if is_custom(resource)
+        && !state.served.find(&resource.group, &resource.version, &resource.plural).is_some_and(creates)
+    {
+        return Err(Error::MethodNotAllowed);
     }
     match state.store.write(&stored, &object, 0).await? {
         Write::Done(object) => Ok(versions::serve(state, resource, Arc::new(object)).await?.json()),

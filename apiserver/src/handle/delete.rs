@@ -98,9 +98,10 @@ pub(super) async fn remove(
         let old = versions::read(state, resource, present.value()).await?;
         let verdict = judge(resource, &old, &options, Timestamp::now())?;
         let attributes = attributes(request, Operation::Delete, name);
-        let mut nothing = Value::Null;
-        state.admission.mutate(state, &attributes, &mut nothing, Some(&old)).await?;
-        state.admission.validate(state, &attributes, &Value::Null, Some(&old)).await?;
+        if !request.options.goes_with_kind {
+            state.admission.mutate(state, &attributes, &mut Value::Null, Some(&old)).await?;
+            state.admission.validate(state, &attributes, &Value::Null, Some(&old)).await?;
+        }
         let dry_run = request.options.dry_run;
         let outcome = match verdict {
             Verdict::Pending => return Ok((present, false)),
@@ -173,7 +174,7 @@ fn has_finalizers(resource: &Resource, object: &Value) -> bool {
 }
 
 fn is_namespace(resource: &Resource) -> bool {
-    resource.group.is_empty() && resource.builtin_kind() == "Namespace"
+    resource.builtin_kind() == "Namespace"
 }
 
 fn judge(
@@ -244,7 +245,7 @@ enum Grace {
 
 /// The grace period of a pod; other kinds have none, and a pod whose grace is over has none left.
 fn grace(resource: &Resource, old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<Grace> {
-    if !resource.group.is_empty() || resource.builtin_kind() != "Pod" {
+    if resource.builtin_kind() != "Pod" {
         return None;
     }
     let bounded = |seconds: i64| seconds.min(i32::MAX.into());

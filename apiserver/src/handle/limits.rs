@@ -62,23 +62,23 @@ async fn run(state: &Arc<State>, request: &Request) -> Result<Answer, Error> {
     poll_fn(|context| block_in_place(|| work.as_mut().poll(context))).await
 }
 
-/// How many watches each user has.
+/// How many of something each user has.
 #[derive(Default)]
-pub(crate) struct Watches(Mutex<HashMap<String, usize>>);
+pub(crate) struct PerUser(Mutex<HashMap<String, usize>>);
 
 /// One of them, until it is dropped.
-pub(super) struct Place {
-    watches: Arc<Watches>,
+pub(crate) struct Place {
+    among: Arc<PerUser>,
     user: String,
 }
 
-impl Watches {
+impl PerUser {
     /// Refuses a user who has `limit` already.
-    pub(super) fn enter(self: &Arc<Self>, user: &str, limit: usize) -> Result<Place, Error> {
+    pub(crate) fn enter(self: &Arc<Self>, user: &str, what: &str, limit: usize) -> Result<Place, Error> {
         let count = *self.0.lock().entry(user.to_owned()).and_modify(|count| *count += 1).or_insert(1);
-        let place = Place { watches: self.clone(), user: user.to_owned() };
+        let place = Place { among: self.clone(), user: user.to_owned() };
         if count > limit {
-            return Err(Error::too_many(format!("user {user:?} has {limit} watches already")));
+            return Err(Error::too_many(format!("user {user:?} has {limit} {what} already")));
         }
         Ok(place)
     }
@@ -86,7 +86,7 @@ impl Watches {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut counts = self.watches.0.lock();
+        let mut counts = self.among.0.lock();
         match counts.get_mut(&self.user) {
             Some(count @ 2..) => *count -= 1,
             _ => drop(counts.remove(&self.user)),

@@ -25,7 +25,7 @@ use api::Resource;
 use bytes::Bytes;
 use serde_json::Value;
 
-pub(crate) use limits::{BODY_MAX, BODY_TIMEOUT, Watches, run_limited};
+pub(crate) use limits::{BODY_MAX, BODY_TIMEOUT, PerUser, Place, run_limited};
 pub(crate) use meta::{generate_name, manager_from_agent, now};
 pub(crate) use read::List;
 pub(crate) use watch::{Stream, StreamEvent};

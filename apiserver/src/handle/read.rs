@@ -161,8 +161,8 @@ pub(super) fn selection(state: &State, request: &Request) -> Result<Selection, E
             _ => format!("field label not supported: {path}"),
         }));
     }
-    if !request.name.is_empty() {
-        if !fields.is_empty() && fields.exact("metadata.name") != Some(&request.name) {
+    if !request.name.is_empty() && fields.exact("metadata.name") != Some(&request.name) {
+        if !fields.is_empty() {
             return Err(Error::BadRequest(
                 "fieldSelector metadata.name doesn't match requested name".to_owned(),
             ));

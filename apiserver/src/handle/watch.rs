@@ -31,7 +31,9 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
     check_watch(request)?;
     let selection = selection(state, request)?;
     let cache = state.caches.cache(&state.served.stored(&request.resource)).await?;
-    let place = state.watches.enter(&request.user.name, state.settings.serving.max_watches_per_user)?;
+    let place =
+        state.watches.enter(&request.user.name, "watches", state.settings.serving.max_watches_per_user)?;
+    let mut redefined = cache.redefined.subscribe();
     let version = request.parameter("resourceVersion");
     let with_state = request.boolean("sendInitialEvents");
     let bookmarks = request.boolean("allowWatchBookmarks").unwrap_or_default();
@@ -64,7 +66,8 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
     let bookmark = bookmarks.then(|| next_bookmark(now, end));
     let (seldom, drain) = (FuturesUnordered::new(), state.drain.clone());
     seldom.push(alarm(bookmark.unwrap_or(end)));
-    seldom.push(Box::pin(async move { drain.begun().await }.map(|()| Seldom::Drain)) as Awaited);
+    seldom.push(Box::pin(async move { drain.begun().await }.map(|()| Seldom::End)) as Awaited);
+    seldom.push(Box::pin(async move { redefined.changed().await }.map(|_| Seldom::End)) as Awaited);
     Ok(Answer::Watch(Box::new(Stream {
         state: state.clone(),
         resource: request.resource.clone(),
@@ -107,8 +110,8 @@ pub(crate) struct Stream {
 enum Seldom {
     /// The next bookmark is due, or the end.
     Alarm,
-    /// The server goes down.
-    Drain,
+    /// The server goes down, or the kind is no longer the same.
+    End,
 }
 
 type Awaited = Pin<Box<dyn Future<Output = Seldom> + Send + Sync>>;
@@ -172,7 +175,7 @@ impl Stream {
             noticed = watcher.next() => noticed,
             seldom = self.seldom.select_next_some() => {
                 let now = Instant::now();
-                if matches!(seldom, Seldom::Drain) || now >= self.end {
+                if matches!(seldom, Seldom::End) || now >= self.end {
                     return None;
                 }
                 let next = if self.bookmarks { next_bookmark(now, self.end) } else { self.end };

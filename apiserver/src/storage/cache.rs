@@ -68,6 +68,8 @@ pub(crate) struct Cache {
     /// Wakes watchers of everything.
     pub(super) bell: Arc<Bell>,
     pub(super) ready: watch::Sender<bool>,
+    /// Tells that the definition of a custom kind has changed or gone.
+    pub(crate) redefined: watch::Sender<()>,
 }
 
 impl Cache {
@@ -81,6 +83,7 @@ impl Cache {
             next_event: watch::Sender::new(0),
             bell: Arc::default(),
             ready: watch::Sender::new(false),
+            redefined: watch::Sender::default(),
         }
     }
 
@@ -311,7 +314,7 @@ impl Cache {
     }
 
     fn open(&self, key: &str, record: &KeyValue) -> Result<Object, Error> {
-        let (namespace, name) = key.split_once('/').filter(|_| self.resource.namespaced).unwrap_or(("", key));
+        let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         store::open(&self.encryption, &self.resource, namespace, name, record)
     }
 }

@@ -22,7 +22,7 @@ use tracing::{debug, info, warn};
 
 use super::cache::Cache;
 use super::kv::{KvError, range_end, revision};
-use super::store::Store;
+use super::store::{Store, is_custom};
 use crate::error::Error;
 
 /// Objects read at once when a cache is filled.
@@ -75,6 +75,12 @@ impl Caches {
         self.cache(resource).await
     }
 
+    /// The same for rules, of which none may be overlooked: fails if an object cannot be read.
+    pub(crate) async fn whole(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
+        let cache = self.of(group, plural).await?;
+        cache.check_readable("", "").map(|()| cache)
+    }
+
     /// The cache of a resource, filled. The first call starts it.
     pub(crate) async fn cache(&self, resource: &Arc<Resource>) -> Result<Arc<Cache>, Error> {
         let prefix = self.store.keys_of(resource);
@@ -110,6 +116,19 @@ impl Caches {
             }
         });
         cache
+    }
+
+    /// The definition of that name has changed: the watches of its kind end, and so does its cache unless it `exists`.
+    pub(crate) fn redefine(&self, name: &str, exists: bool) {
+        self.by_prefix.write().retain(|_, cache| {
+            let resource = &cache.resource;
+            let is_it =
+                is_custom(resource) && name.split_once('.') == Some((&resource.plural, &resource.group));
+            if is_it {
+                cache.redefined.send_replace(());
+            }
+            exists || !is_it
+        });
     }
 
     /// How many objects of a resource there are, if its cache is in use.

@@ -135,6 +135,7 @@ fn a_key_service_fails_comes_back_and_changes_its_key() -> Result<()> {
         ensure!(rewrite(&around, &one)?.contains("key-2"));
         Ok(())
     })?;
-    assert_eq!(other.ask("admin", &format!("GET {SECRETS}/a"), NONE, 200)?["data"]["a"], DATA);
+    let secret = eventually("its seed", || other.ask("admin", &format!("GET {SECRETS}/a"), NONE, 200))?;
+    assert_eq!(secret["data"]["a"], DATA);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! API servers as operators set them up: with certificates, webhooks, keys, audit and limits, and several at once.
 
 mod audit;
+mod definitions;
 mod encryption;
 mod grpc;
 mod identity;

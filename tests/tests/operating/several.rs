@@ -57,20 +57,3 @@ fn one_that_goes_leaves_the_endpoints_and_serves_through_its_delay() -> Result<(
     );
     Ok(())
 }
-
-#[test]
-fn one_that_starts_never_denies_that_a_custom_object_exists() -> Result<()> {
-    let one = ApiServer::start(Store::Windlass)?;
-    let definition = json!({"metadata": {"name": "things.example.com"}, "spec": {
-        "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
-        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
-    one.ask("admin", "POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition, 201)?;
-    let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "a"}});
-    eventually("the kind", || one.ask("admin", "POST /apis/example.com/v1/things", &thing, 201))?;
-    let other = one.beside(&[])?;
-    let status =
-        || other.curl("/apis/example.com/v1/things/a", &["-H", "Authorization: Bearer admin-token"]).ok();
-    let first = (0..10_000).filter_map(|_| status()).map(|(status, _)| status).find(|status| *status != 429);
-    assert_eq!(first, Some(200));
-    Ok(())
-}

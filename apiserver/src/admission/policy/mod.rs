@@ -56,7 +56,7 @@ async fn concerned(
     old: Option<&Value>,
     kind: &str,
 ) -> Result<Vec<Result<Invocation, Misfit>>, Error> {
-    let bindings = state.caches.of(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
+    let bindings = state.caches.whole(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
     let mut bindings: Vec<_> = bindings.iter().filter_map(|object| object.typed::<Binding>()).collect();
     bindings.sort_by(|one, other| one.name().cmp(other.name()));
     let mut names: Vec<_> = bindings.iter().map(|binding| &binding.spec.policy_name).collect();
@@ -66,7 +66,7 @@ async fn concerned(
     if names.is_empty() {
         return Ok(all);
     }
-    let policies = state.caches.of(GROUP, &format!("{kind}admissionpolicies")).await?;
+    let policies = state.caches.whole(GROUP, &format!("{kind}admissionpolicies")).await?;
     for name in names {
         let Some(policy) = policies.get("", name).and_then(|policy| policy.typed::<Policy>()) else {
             continue;

@@ -55,6 +55,7 @@ impl Source {
         };
         let cache = state.caches.cache(&state.served.stored(resource)).await?;
         let name = reference.name.as_deref().filter(|name| !name.is_empty());
+        cache.check_readable(namespace, name.unwrap_or_default())?;
         let found = match (name, &reference.selector) {
             (Some(name), _) => cache.get(namespace, name).into_iter().collect(),
             (None, Some(selector)) => {

@@ -60,7 +60,7 @@ impl Default for Hook {
 
 /// The webhooks of a kind of configuration in the order of their calls, each with an identity of its own.
 pub(super) async fn all(state: &State, plural: &str) -> Result<Vec<(String, Arc<Hook>)>, Error> {
-    let mut configurations = state.caches.of(GROUP, plural).await?.list("");
+    let mut configurations = state.caches.whole(GROUP, plural).await?.list("");
     configurations.sort_by(|one, other| one.name.cmp(&other.name));
     let parse = |object: &Arc<Object>| object.typed::<Configuration>();
     let mut hooks = Vec::new();

@@ -24,6 +24,8 @@ use super::ciphers::{self, Cipher};
 const SIZE: usize = 32;
 /// A seed writes for so long after the service last said that its key is the present one.
 const TRUSTED: Duration = Duration::from_secs(180);
+/// Readers wait no longer for a seed: one of them feeds all caches.
+const PATIENCE: Duration = Duration::from_secs(1);
 /// Seeds kept, and seeds waited for. There is one for each start of a server and each change of the key.
 const SEEDS_MAX: usize = 100_000;
 
@@ -70,7 +72,7 @@ impl Kms {
         self.seeds.lock().writing = Some((writing, Instant::now()));
         let missed: Vec<_> = self.seeds.lock().missed.values().cloned().collect();
         for request in missed {
-            self.decrypt(request).await;
+            self.decrypt(request, Duration::MAX).await;
         }
         Ok(())
     }
@@ -82,7 +84,8 @@ impl Kms {
             |seeds: &Seeds| !seeds.known.contains_key(&*source) && !seeds.missed.contains_key(&*source);
         if is_new(&self.seeds.lock()) {
             let uid = Uuid::new_v4().to_string();
-            Box::pin(self.decrypt(DecryptRequest { ciphertext: source, uid, key_id, annotations })).await;
+            Box::pin(self.decrypt(DecryptRequest { ciphertext: source, uid, key_id, annotations }, PATIENCE))
+                .await;
         }
     }
 
@@ -124,10 +127,10 @@ impl Kms {
         Ok(Arc::new(Writing { seed, envelope }))
     }
 
-    async fn decrypt(&self, request: DecryptRequest) {
-        let answer = self.client.clone().decrypt(request.clone()).await;
+    async fn decrypt(&self, request: DecryptRequest, patience: Duration) {
+        let answer = tokio::time::timeout(patience, self.client.clone().decrypt(request.clone())).await;
         let mut seeds = self.seeds.lock();
-        match answer {
+        match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
             Ok(answer) => seeds.learn(&request.ciphertext, &answer.get_ref().plaintext),
             Err(status) => {
                 warn!(key = request.key_id, why = status.message(), "the key service does not open a seed");
