@@ -68,6 +68,8 @@ pub(crate) struct Driver {
     applied: u64,
     term: u64,
     stopping: bool,
+    /// The entry that removed this member, while it waits to hear that another one knows.
+    lingers_since: Option<u64>,
     removed: bool,
 }
 
@@ -103,6 +105,7 @@ impl Driver {
             applied,
             term: 0,
             stopping: false,
+            lingers_since: None,
             removed: false,
         }
     }
@@ -246,7 +249,7 @@ impl Driver {
             self.send(std::mem::take(&mut work.send));
             self.apply(std::mem::take(&mut work.apply))?;
             if self.removed {
-                // A node that is out of the cluster has nothing to persist, and raft-rs would not bear it.
+                // A node that is out of the cluster has nothing to persist.
                 return Ok(());
             }
             if let Err(refusal) = self.persist(&work) {

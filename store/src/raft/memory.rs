@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::types::Position;
@@ -36,6 +36,13 @@ impl MemoryLog {
             self.size += entry.data.len();
             self.entries.push_back(entry.clone());
         }
+    }
+
+    /// Moves the commit index. Returns whether it has passed a change of members.
+    pub(super) fn commit(&mut self, index: u64) -> bool {
+        let before = std::mem::replace(&mut self.hard_state.commit, index);
+        let mut newer = self.entries.iter().rev().take_while(|entry| entry.index > before);
+        newer.any(|entry| entry.index <= index && entry.entry_type != EntryType::EntryNormal)
     }
 
     /// Drops entries up to and including the index.

@@ -67,6 +67,8 @@ pub(crate) struct Node {
     random: StdRng,
     /// Ticks since the last message of each member, for those where that is less than an election timeout.
     silence: BTreeMap<MemberId, usize>,
+    /// What waits for the next frame, because the last one has committed a change of members.
+    held: Option<AfterPersist>,
 }
 
 /// What to do next, in the order of the fields; then tell [`Node::persisted`].
@@ -82,9 +84,11 @@ pub(crate) struct Work {
     /// Reads that are linearizable once the state has reached the index.
     pub(crate) reads: Vec<(Bytes, u64)>,
     ready: Ready,
+    held: AfterPersist,
 }
 
 /// What follows from it being on disk.
+#[derive(Default)]
 pub(crate) struct AfterPersist {
     pub(crate) send: Vec<Envelope>,
     pub(crate) apply: Vec<Payload>,
@@ -127,7 +131,7 @@ impl Node {
             // Nobody else could be leader: waiting for the election timeout would only cost time.
             raw.campaign()?;
         }
-        Ok(Self { raw, settings, random: StdRng::seed_from_u64(seed), silence: BTreeMap::new() })
+        Ok(Self { raw, settings, random: StdRng::seed_from_u64(seed), silence: BTreeMap::new(), held: None })
     }
 
     /// Time passes.
@@ -198,12 +202,12 @@ impl Node {
 
     /// What there is to do, if anything.
     pub(crate) fn next(&mut self) -> Option<Work> {
-        if !self.raw.has_ready() {
+        if !self.raw.has_ready() && self.held.is_none() {
             return None;
         }
         let mut ready = self.raw.ready();
-        let send = envelopes(ready.take_messages());
-        let apply = payloads(ready.take_committed_entries());
+        let mut send = envelopes(ready.take_messages());
+        let mut apply = payloads(ready.take_committed_entries());
         let reads =
             ready.take_read_states().into_iter().map(|read| (read.request_ctx.into(), read.index)).collect();
         let take_over = (!ready.snapshot().is_empty()).then(|| position(ready.snapshot()));
@@ -212,30 +216,39 @@ impl Node {
             log.restart(position, ready.snapshot().get_metadata().get_conf_state().clone());
         }
         log.append(ready.entries());
+        let mut commits_members = self.held.is_some();
         if let Some(hard_state) = ready.hs() {
+            commits_members |= log.commit(hard_state.commit);
             log.hard_state = hard_state.clone();
         }
-        // How far the log is committed comes out again by itself: that alone is worth no write.
+        let mut held = self.held.take().unwrap_or_default();
+        // raft-rs does not bear a leader's removal in the middle of a round, however long ago that was committed.
+        if commits_members || apply.iter().any(|payload| matches!(payload.change, Change::Configuration(_))) {
+            held.send.append(&mut send);
+            held.apply.append(&mut apply);
+        }
+        // How far the log is committed comes out again by itself and is worth no write, unless members change:
+        // those needed to find it out may be gone as soon as anyone hears of it.
         let forgets = planted(Mistake::VoteNotSynced) && ready.entries().is_empty() && take_over.is_none();
-        let persist = (ready.must_sync() && !forgets).then(|| Frame {
+        let persist = (commits_members || (ready.must_sync() && !forgets)).then(|| Frame {
             hard_state: log.hard_state.clone(),
             taken_over: take_over.unwrap_or_default(),
             entries: ready.entries().clone(),
         });
-        Some(Work { send, apply, take_over, persist, reads, ready })
+        Some(Work { send, apply, take_over, persist, reads, ready, held })
     }
 
     /// The work is done: what it asked to persist would survive a power cut.
     pub(crate) fn persisted(&mut self, mut work: Work) -> AfterPersist {
-        let mut send = envelopes(work.ready.take_persisted_messages());
+        let mut after = work.held;
+        after.send.extend(envelopes(work.ready.take_persisted_messages()));
         let mut light = self.raw.advance_append(work.ready);
-        if let Some(commit) = light.commit_index() {
-            // The next frame must name it: who knows of a committed change of members does not lead before
-            // having made it.
-            self.raw.mut_store().hard_state.commit = commit;
+        after.send.extend(envelopes(light.take_messages()));
+        after.apply.extend(payloads(light.take_committed_entries()));
+        if light.commit_index().is_some_and(|index| self.raw.mut_store().commit(index)) {
+            self.held = Some(std::mem::take(&mut after));
         }
-        send.extend(envelopes(light.take_messages()));
-        AfterPersist { send, apply: payloads(light.take_committed_entries()) }
+        after
     }
 
     /// Everything up to the index has been applied.

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use futures_util::FutureExt;
 use proto::etcd::{Member, PutRequest, WatchCreateRequest};
+use tokio::sync::oneshot;
 
 use super::disk::Refusal;
 use super::machine::{Machine, TICK};
@@ -13,7 +14,7 @@ use crate::command::Command;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::leases::Idle;
-use crate::raft::{Configuration, Input, MemberChange, Position};
+use crate::raft::{Configuration, Input, MemberChange, Position, Refused};
 use crate::rpc::{seal, store_checkpoint};
 use crate::shared::Shared;
 use crate::state::State;
@@ -51,13 +52,24 @@ impl Scene {
     /// Lets messages go to and fro while no time passes.
     fn talk(&mut self) {
         for place in (0..self.machines.len()).cycle().take(30) {
-            for envelope in self.machines[place].round(self.time).unwrap() {
-                let to = envelope.to as usize - 1;
-                if !self.deaf.contains(&to) {
-                    self.shared(to).receive(envelope.message).now_or_never();
-                }
+            self.round(place);
+        }
+    }
+
+    fn round(&mut self, place: usize) {
+        for envelope in self.machines[place].round(self.time).unwrap() {
+            let to = envelope.to as usize - 1;
+            if !self.deaf.contains(&to) && !self.machines[to].retired {
+                self.shared(to).receive(envelope.message).now_or_never();
             }
         }
+    }
+
+    /// The first member finds the request in its next round.
+    fn ask(&self, change: fn(u64) -> MemberChange, id: u64) -> oneshot::Receiver<Result<(), Refused>> {
+        let ((reply, answer), member) = (oneshot::channel(), Member { id, ..Default::default() });
+        self.shared(0).give(Input::Members { change: change(id), member, reply }).unwrap();
+        answer
     }
 
     fn pass(&mut self, ticks: u64) {
@@ -74,7 +86,7 @@ impl Scene {
 
     fn put(&mut self, bytes: usize) {
         let request = PutRequest { key: "key".into(), value: vec![1; bytes].into(), ..Default::default() };
-        let (reply, _answer) = tokio::sync::oneshot::channel();
+        let (reply, _answer) = oneshot::channel();
         self.give(0, Input::Propose { command: Command::Put(request).encode(), reply });
     }
 
@@ -234,9 +246,7 @@ fn progress_is_reported_though_writes_go_on() {
 fn a_voter_is_out_only_when_those_that_stay_have_agreed_as_well() {
     let mut scene = Scene::new(3);
     scene.deaf = vec![1];
-    let ((reply, mut answer), member) =
-        (tokio::sync::oneshot::channel(), Member { id: 3, ..Default::default() });
-    scene.give(0, Input::Members { change: MemberChange::Remove(3), member, reply });
+    let mut answer = scene.ask(MemberChange::Remove, 3);
     scene.pass(2);
     assert_eq!(scene.shared(0).state.read().configuration.in_transit(), Some(3));
     assert!(answer.try_recv().is_err() && scene.shared(0).state.read().members.contains_key(&3));
@@ -244,4 +254,71 @@ fn a_voter_is_out_only_when_those_that_stay_have_agreed_as_well() {
     scene.pass(2);
     assert_eq!(answer.try_recv(), Ok(Ok(())));
     assert!(!scene.shared(0).state.read().members.contains_key(&3));
+}
+
+#[test]
+fn the_last_of_two_leads_after_a_restart() {
+    let mut scene = Scene::new(2);
+    let mut answer = scene.ask(MemberChange::Remove, 2);
+    scene.pass(3);
+    assert_eq!((answer.try_recv(), scene.machines[1].retired), (Ok(Ok(())), true));
+    scene.machines[0].start(scene.time).unwrap();
+    scene.pass(50);
+    assert!(scene.shared(0).standing.borrow().alone);
+}
+
+/// Here the write of the entry is what commits it.
+#[test]
+fn a_single_member_remembers_that_a_change_was_committed() {
+    let mut scene = Scene::new(1);
+    scene.deaf = vec![1];
+    let mut answer = scene.ask(MemberChange::AddLearner, 2);
+    scene.talk();
+    assert_eq!(answer.try_recv(), Ok(Ok(())));
+    scene.machines[0].start(scene.time).unwrap();
+    // So that nothing can be committed anew.
+    scene.machines[0].disk.refuse(Some(Refusal::Sync));
+    scene.talk();
+    assert_eq!(scene.shared(0).state.read().configuration.learners, [2]);
+}
+
+#[test]
+fn a_leader_confirms_its_own_removal() {
+    for count in [2, 3] {
+        let mut scene = Scene::new(count);
+        let mut answer = scene.ask(MemberChange::Remove, 1);
+        scene.pass(5);
+        assert_eq!((answer.try_recv(), scene.machines[0].retired), (Ok(Ok(())), true));
+    }
+}
+
+#[test]
+fn a_member_that_commits_its_own_removal_stays_until_another_knows() {
+    for restarts in [false, true] {
+        let mut scene = Scene::new(2);
+        let _answer = scene.ask(MemberChange::Remove, 2);
+        scene.round(0);
+        scene.round(1);
+        // The second takes the lead in the middle of the change: the first restarts, and has no tick for a while.
+        scene.machines[0].start(scene.time + 40 * TICK.as_micros() as u64).unwrap();
+        let knows = |scene: &Scene, place| !scene.shared(place).state.read().configuration.includes(2);
+        for _ in 0..40 {
+            scene.time += TICK.as_micros() as u64;
+            scene.round(0);
+            for envelope in scene.machines[1].round(scene.time).unwrap() {
+                if !knows(&scene, 1) {
+                    scene.shared(0).receive(envelope.message).now_or_never();
+                }
+            }
+        }
+        assert!(knows(&scene, 1) && !knows(&scene, 0));
+        let removal = scene.shared(1).state.read().applied.index;
+        if restarts {
+            scene.machines[1].start(scene.time).unwrap();
+        }
+        scene.pass(50);
+        assert!(scene.shared(0).standing.borrow().alone);
+        scene.give(1, Input::UnknownAt(removal));
+        assert!(scene.machines[1].retired);
+    }
 }

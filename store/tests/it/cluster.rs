@@ -6,6 +6,7 @@ use proto::etcd::{
     HashKvRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberRemoveRequest,
     MemberUpdateRequest, PutRequest, StatusRequest,
 };
+use tonic::Code;
 
 use super::server::{channel, eventually, get, put, until};
 use super::steady::Steady;
@@ -84,11 +85,16 @@ async fn leaders_can_be_removed_until_one_is_left() {
             }
         });
         until("the leader is out", async || {
-            // The answer may be lost with the member that gives it.
             let mut asked = steady.cluster(if asks_leader { leader } else { left[0] });
-            let _ = asked.member_remove(MemberRemoveRequest { id }).await;
+            let answer = asked.member_remove(MemberRemoveRequest { id }).await;
+            // The answer may be lost with the member that gives it (`sim::cases` sees it given), but is no refusal.
+            let code = answer.as_ref().map_or_else(tonic::Status::code, |_| Code::Ok);
+            assert!(!matches!(code, Code::FailedPrecondition | Code::InvalidArgument), "{answer:?}");
             let list = steady.cluster(left[0]).member_list(MemberListRequest { linearizable: true }).await;
-            list.is_ok_and(|list| list.get_ref().members.len() == left.len())
+            let Ok(list) = list else { return false };
+            let is_out = list.get_ref().members.len() == left.len();
+            assert!(is_out || answer.is_err(), "confirmed, but still in {list:?}");
+            is_out
         })
         .await;
         writer.abort();

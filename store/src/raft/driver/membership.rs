@@ -10,9 +10,8 @@ use crate::raft::reads::Confirmation;
 use crate::raft::types::{ConfigurationChange, MemberChange, MemberId, Position, Role};
 
 impl Driver {
-    /// What cannot be proposed yet is tried again with the next tick. A leader that removed itself would be gone before
-    /// the others know that this was agreed, and without its vote the last of two could never lead: another one has to
-    /// see to it.
+    /// What cannot be proposed yet is tried again with the next tick. A leader that removed itself would leave the
+    /// others waiting for an election: another one has to see to it.
     pub(super) fn change_members(&mut self, change: MemberChange, member: Member, reply: Confirmation) {
         if reply.is_closed() {
             return;
@@ -59,7 +58,14 @@ impl Driver {
         if let Some(member) = done {
             self.confirm(member);
         }
-        if !stays {
+        if stays {
+            return Ok(());
+        }
+        if [raft::INVALID_ID, self.shared.identity.member].contains(&self.node.standing().leader) {
+            // Perhaps nobody else knows that this is committed, and the rest need this member's vote to find out.
+            self.node.step_down();
+            self.lingers_since.get_or_insert(position.index);
+        } else {
             self.leave();
         }
         Ok(())
@@ -68,9 +74,8 @@ impl Driver {
     /// Nobody sends the log to a member that was removed. But IDs are never used again, so one that belonged at some
     /// entry and does not at a later one is out for good.
     pub(super) fn unknown_at(&mut self, index: u64) {
-        if index > self.applied
-            && self.shared.state.read().configuration.includes(self.shared.identity.member)
-        {
+        let belongs = self.shared.state.read().configuration.includes(self.shared.identity.member);
+        if (belongs && index > self.applied) || self.lingers_since.is_some_and(|removal| index >= removal) {
             self.leave();
         }
     }

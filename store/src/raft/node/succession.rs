@@ -18,6 +18,12 @@ impl Node {
         }
     }
 
+    /// Neither leads nor stands for election any longer. raft-rs would let a member do so after its removal.
+    pub(crate) fn step_down(&mut self) {
+        let term = self.raw.raft.term;
+        self.raw.raft.become_follower(term, raft::INVALID_ID);
+    }
+
     /// raft-rs tells the heir once, who ignores it while a change of members waits to be applied. Nothing would be
     /// written for an election timeout then.
     pub(super) fn remind_heir(&mut self) {
