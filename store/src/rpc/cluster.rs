@@ -16,6 +16,12 @@ use super::{Api, quorum};
 use crate::config::Url;
 use crate::raft::{Input, MemberChange, Refused};
 
+/// Where a change of members is made.
+enum Turn<'a> {
+    Here(MutexGuard<'a, ()>),
+    At(ClusterClient<Channel>),
+}
+
 impl Api {
     fn members(&self) -> Vec<Member> {
         self.shared.state.read().members.values().cloned().collect()
@@ -27,11 +33,11 @@ impl Api {
     }
 
     /// Changes are checked and made at the leader, one after the other. Waits for the turn of this one; if by then
-    /// another member leads, returns the way there instead.
-    async fn turn(&self) -> Result<MutexGuard<'_, ()>, ClusterClient<Channel>> {
+    /// another member leads, returns the way there instead. Fails without a leader: nobody else knows who is alive,
+    /// or how far a learner is.
+    async fn turn(&self) -> Result<Turn<'_>, Status> {
         let turn = self.shared.membership.lock().await;
-        let leader = if self.leads() { None } else { self.leader().ok() };
-        leader.map(ClusterClient::new).map_or(Ok(turn), Err)
+        Ok(if self.leads() { Turn::Here(turn) } else { Turn::At(ClusterClient::new(self.leader()?)) })
     }
 
     async fn change(&self, change: MemberChange, member: Member) -> Result<Vec<Member>, Status> {
@@ -71,9 +77,9 @@ impl Cluster for Api {
     ) -> Result<Response<MemberAddResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        let _others_wait = match self.turn().await {
-            Ok(turn) => turn,
-            Err(mut leader) => return leader.member_add(request).await,
+        let _others_wait = match self.turn().await? {
+            Turn::Here(turn) => turn,
+            Turn::At(mut leader) => return leader.member_add(request).await,
         };
         self.check_urls(&request.peer_ur_ls, 0)?;
         let id = rand::random_range(1..=u64::MAX);
@@ -96,9 +102,9 @@ impl Cluster for Api {
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        let _others_wait = match self.turn().await {
-            Ok(turn) => turn,
-            Err(mut leader) => return leader.member_remove(request).await,
+        let _others_wait = match self.turn().await? {
+            Turn::Here(turn) => turn,
+            Turn::At(mut leader) => return leader.member_remove(request).await,
         };
         let member = self.member(request.id)?;
         if !member.is_learner {
@@ -115,9 +121,9 @@ impl Cluster for Api {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        let _others_wait = match self.turn().await {
-            Ok(turn) => turn,
-            Err(mut leader) => return leader.member_update(request).await,
+        let _others_wait = match self.turn().await? {
+            Turn::Here(turn) => turn,
+            Turn::At(mut leader) => return leader.member_update(request).await,
         };
         let mut member = self.member(request.id)?;
         self.check_urls(&request.peer_ur_ls, request.id)?;
@@ -150,11 +156,10 @@ impl Cluster for Api {
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         self.admin(&request).await?;
         let request = request.into_inner();
-        if !self.leads() {
-            // Only the leader knows how far the learner is.
-            return ClusterClient::new(self.leader()?).member_promote(request).await;
-        }
-        let _others_wait = self.shared.membership.lock().await;
+        let _others_wait = match self.turn().await? {
+            Turn::Here(turn) => turn,
+            Turn::At(mut leader) => return leader.member_promote(request).await,
+        };
         let member = self.member(request.id)?;
         if !member.is_learner {
             return Err(precondition("can only promote a learner member"));

@@ -44,16 +44,21 @@ async fn clients_are_told_when_the_leader_is_lost_and_when_the_member_stops() {
     let peer_ur_ls = free_ports::<1>().map(|port| format!("http://127.0.0.1:{port}")).to_vec();
     let request = MemberAddRequest { peer_ur_ls, is_learner: false };
     eventually(async || ClusterClient::new(channel(port)).member_add(request.clone()).await).await;
-    for refused in
-        [strict.message().await.unwrap_err(), watch(port, true, Default::default()).await.unwrap_err()]
-    {
+    for refused in [
+        strict.message().await.unwrap_err(),
+        watch(port, true, Default::default()).await.unwrap_err(),
+        ClusterClient::new(channel(port)).member_add(request).await.unwrap_err(),
+    ] {
         assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
     }
     until("it says so", async || is(port, ServingStatus::NotServing).await).await;
     assert!(fetch(port, "/health").await.contains("RAFT NO LEADER"));
     assert!(fetch(port, "/health?serializable=true").await.contains(r#""health":"true""#));
-    let ended = r#"grpc_code="Unavailable",grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 2"#;
-    assert!(fetch(port, "/metrics").await.contains(ended));
+    let ended = r#"grpc_code="Unavailable",grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} "#;
+    let metrics = fetch(port, "/metrics").await;
+    let (_, count) = metrics.lines().find_map(|line| line.split_once(ended)).unwrap();
+    // The members of other tests in this process count as well.
+    assert!(count.parse::<u64>().unwrap() >= 2, "{count}");
 
     member.stop().await;
     let stopped = patient.message().await.unwrap_err();
