@@ -88,8 +88,14 @@ impl Watcher {
     pub(crate) fn announce(self: &Arc<Self>, revision: i64) {
         // The oldest counts: a stream that has not read all yet says so while the loop tells of newer changes.
         let older = |known: i64| (known == 0 || revision < known).then_some(revision);
+        if older(self.news.load(Ordering::Acquire)).is_none() {
+            return;
+        }
+        // Both under one lock: whoever finds news set counts on the watcher being in the mailbox.
+        let mut watchers = self.mailbox.watchers.lock();
         if self.news.fetch_update(Ordering::AcqRel, Ordering::Relaxed, older) == Ok(0) {
-            self.mailbox.watchers.lock().push(self.clone());
+            watchers.push(self.clone());
+            drop(watchers);
             self.mailbox.notify.notify_one();
         }
     }
