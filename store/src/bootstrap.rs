@@ -36,8 +36,17 @@ pub(crate) struct Restored {
     pub(crate) log: Recovered,
 }
 
-/// Makes a directory this member's alone for as long as the file is open.
-pub(crate) fn lock(directory: &Path) -> anyhow::Result<File> {
+/// Makes the directories of data and log, which may be one, this member's alone for as long as the files are open.
+pub(crate) fn lock_directories(config: &Config) -> anyhow::Result<Vec<File>> {
+    let (data, log) = (config.data_dir(), config.wal_dir());
+    let mut locks = vec![lock(&data)?];
+    if log.canonicalize().ok() != Some(data.canonicalize()?) {
+        locks.push(lock(&log)?);
+    }
+    Ok(locks)
+}
+
+fn lock(directory: &Path) -> anyhow::Result<File> {
     let name = directory.display();
     let file = fs::create_dir_all(directory).and_then(|()| File::open(directory));
     let file = file.with_context(|| format!("cannot open {name}"))?;

@@ -26,7 +26,7 @@ use crate::metrics::{self, METRICS};
 use crate::raft::{self, Driver, DriverError, Input, Network, Node, Role, Settings};
 use crate::rpc::{self, Api, Peers};
 use crate::shared::Shared;
-use crate::tls::Security;
+use crate::tls::{Security, check_cipher_suites};
 
 /// How often the leader looks for expired leases.
 const LEASE_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,8 +60,9 @@ impl Member {
             TokenKind::Simple => None,
             TokenKind::Jwt(options) => Some(Arc::new(Signed::new(options).context("--auth-token")?)),
         };
+        check_cipher_suites(config)?;
         let directory = config.data_dir();
-        let locks = [bootstrap::lock(&directory)?, bootstrap::lock(&config.wal_dir())?];
+        let locks = bootstrap::lock_directories(config)?;
         let engine: Arc<dyn Engine> = engine::open(config.engine, &directory.join("checkpoints"))?.into();
         let peer_tls = Security::of_peers(config).client()?;
         let restored = bootstrap::restore(config, &*engine, peer_tls.as_ref()).await?;
@@ -148,7 +149,7 @@ fn spawn_driver(
     driver: Driver,
     inputs: Receiver<Input>,
     housekeeping: thread::JoinHandle<()>,
-    locks: [File; 2],
+    locks: Vec<File>,
     drain: Drain,
 ) -> anyhow::Result<thread::JoinHandle<Result<(), DriverError>>> {
     let run = move || {

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use process::{Reloading, tls};
 use rustls::crypto::CryptoProvider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use crate::config::Config;
 
@@ -111,15 +111,30 @@ impl Security {
     }
 }
 
-/// With the suites that the flags allow. As in Go, those of TLS 1.3 are not a matter of choice, and the hash at the
-/// end of a name may be left out.
+/// Refuses a list without any known suite, which would silently turn TLS 1.2 off.
+pub(crate) fn check_cipher_suites(config: &Config) -> anyhow::Result<()> {
+    let known: Vec<_> = tls::provider().cipher_suites.iter().copied().map(iana_name).collect();
+    ensure!(known.iter().any(|name| is_wanted(config, name)), "--cipher-suites names none of {known:?}");
+    Ok(())
+}
+
+/// With the suites that the flags allow. As in Go, those of TLS 1.3 are not a matter of choice.
 fn provider(config: &Config) -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(tls::provider());
     provider.cipher_suites.retain(|suite| {
-        let name = format!("{:?}", suite.suite());
-        let names = |given: &String| *given == name || name.strip_suffix("_SHA256") == Some(given);
-        let is_wanted = config.cipher_suites.is_empty() || config.cipher_suites.iter().any(names);
-        suite.tls13().is_some() || (is_wanted && config.tls_min_version == TlsVersion::V1_2)
+        suite.tls13().is_some()
+            || (is_wanted(config, &iana_name(*suite)) && config.tls_min_version == TlsVersion::V1_2)
     });
     Arc::new(provider)
+}
+
+/// As in Go, the hash at the end of a name may be left out.
+fn is_wanted(config: &Config, name: &str) -> bool {
+    let names = |given: &String| *given == name || name.strip_suffix("_SHA256") == Some(given);
+    config.cipher_suites.iter().all(String::is_empty) || config.cipher_suites.iter().any(names)
+}
+
+/// rustls puts the version into the names of some.
+fn iana_name(suite: SupportedCipherSuite) -> String {
+    format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }

@@ -34,6 +34,22 @@ async fn directories_must_be_free_and_whole() {
     member.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn log_and_data_may_share_a_directory() {
+    let directory = directory();
+    let flags =
+        alone(directory.path(), &[&format!("--wal-dir={}/alone/../alone", directory.path().display())]);
+    let member = Running::start(flags.clone()).await;
+    assert_refused(&flags, "is in use").await;
+    member.stop().await;
+    Running::start(flags).await.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn some_cipher_suite_must_be_known() {
+    assert_refused(&alone(directory().path(), &["--cipher-suites=TLS_ROT13"]), "names none of").await;
+}
+
 /// Whether it founded the cluster or joined it: it has forgotten its votes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_cannot_come_back_as_itself() {
