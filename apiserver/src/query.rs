@@ -139,18 +139,9 @@ impl Query {
         } else {
             (DeleteOptions::default(), is_dry)
         };
-        Ok(Options {
-            goes_with_kind: false,
-            dry_run: is_dry,
-            field_manager: if manager.is_empty() {
-                crate::handle::manager_from_agent(agent)
-            } else {
-                manager.to_owned()
-            },
-            field_validation,
-            force,
-            delete,
-        })
+        let field_manager =
+            if manager.is_empty() { crate::handle::manager_from_agent(agent) } else { manager.to_owned() };
+        Ok(Options { dry_run: is_dry, field_manager, field_validation, force, delete, goes_with_kind: false })
     }
 
     /// From the body if there is one, else from the query.
