@@ -21,3 +21,4 @@ pub use health::Health;
 pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, version};
 pub use panics::{Panicked, contain, contained};
 pub use reloading::Reloading;
+pub use streams::after_others;

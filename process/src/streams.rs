@@ -79,7 +79,7 @@ impl Streams {
         C: Future,
         S: AsyncWrite + Unpin,
     {
-        let Self::Together(together) = self else { return connection.await };
+        let Self::Together(together) = self else { return after_others(connection).await };
         let (mut connection, mut open) = (pin!(connection), FuturesUnordered::new());
         let task = Arc::new(AtomicWaker::new());
         let [for_connection, for_streams] =
@@ -125,6 +125,23 @@ impl Streams {
         })
         .await
     }
+}
+
+/// Runs a connection, each time after the tasks that are ready when it is woken.
+///
+/// tokio runs a woken task right after the one that woke it, so each of many streams would get a system call and a
+/// packet of its own.
+pub async fn after_others<C: Future>(connection: C) -> C::Output {
+    let (mut connection, mut has_waited) = (pin!(connection), true);
+    poll_fn(|context| {
+        if std::mem::take(&mut has_waited) {
+            return connection.as_mut().poll(context);
+        }
+        has_waited = true;
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
 }
 
 /// Whether something wants to be polled, and the task that does it.
