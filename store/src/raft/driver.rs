@@ -166,7 +166,7 @@ impl Driver {
             Input::Release(upto) => self.wal.release(upto),
             Input::RoomMade => self.is_making_room = false,
             Input::WhoIsAlive(reply) => drop(reply.send(self.node.alive().collect())),
-            Input::UnknownAt(index) => self.unknown_at(index),
+            Input::UnknownAt { by, index } => self.unknown_at(by, index),
             input if self.stuck.is_some() => self.refuse(input),
             Input::Propose { command, reply } => {
                 self.next_id = self.next_id.wrapping_add(1);

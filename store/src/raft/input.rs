@@ -67,7 +67,10 @@ pub(crate) enum Input {
     /// Asks who has been heard of lately, this member included.
     WhoIsAlive(oneshot::Sender<Vec<MemberId>>),
     /// Another member has applied the log up to this index, and does not count this one among the members.
-    UnknownAt(u64),
+    UnknownAt {
+        by: MemberId,
+        index: u64,
+    },
     CheckpointSent {
         member: MemberId,
         arrived: bool,

@@ -181,7 +181,7 @@ fn a_member_that_lags_cannot_tell_another_that_it_is_out() {
     let mut scene = Scene::new(3);
     let applied = scene.shared(1).state.read().applied.index;
     for (index, is_out) in [(applied - 1, false), (applied + 1, true)] {
-        scene.give(1, Input::UnknownAt(index));
+        scene.give(1, Input::UnknownAt { by: scene.shared(0).identity.member, index });
         assert_eq!(scene.machines[1].retired, is_out);
     }
 }
@@ -318,7 +318,10 @@ fn a_member_that_commits_its_own_removal_stays_until_another_knows() {
         }
         scene.pass(50);
         assert!(scene.shared(0).standing.borrow().alone);
-        scene.give(1, Input::UnknownAt(removal));
+        scene.shared(1).state.write().configuration.learners.push(3);
+        scene.give(1, Input::UnknownAt { by: 3, index: removal });
+        assert!(!scene.machines[1].retired, "what a learner knows helps no voter");
+        scene.give(1, Input::UnknownAt { by: scene.shared(0).identity.member, index: removal });
         assert!(scene.machines[1].retired);
     }
 }

@@ -73,9 +73,12 @@ impl Driver {
 
     /// Nobody sends the log to a member that was removed. But IDs are never used again, so one that belonged at some
     /// entry and does not at a later one is out for good.
-    pub(super) fn unknown_at(&mut self, index: u64) {
-        let belongs = self.shared.state.read().configuration.includes(self.shared.identity.member);
-        if (belongs && index > self.applied) || self.lingers_since.is_some_and(|removal| index >= removal) {
+    pub(super) fn unknown_at(&mut self, by: MemberId, index: u64) {
+        let configuration = self.shared.state.read().configuration.clone();
+        let is_out = configuration.includes(self.shared.identity.member) && index > self.applied
+            || self.lingers_since.is_some_and(|removal| index >= removal);
+        // A learner that knows is of no help: voters do not ask it, and may need this member's vote to find out.
+        if is_out && !configuration.learners.contains(&by) {
             self.leave();
         }
     }

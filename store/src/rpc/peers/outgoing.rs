@@ -201,7 +201,7 @@ impl Line {
             if let Ok(mut answer) = self.call(PROBE, stream::empty()).await {
                 round_trip.observe(began.elapsed().as_secs_f64());
                 if let Ok(index) = answer.try_get_u64_le() {
-                    let _ = self.inputs.send(Input::UnknownAt(index));
+                    let _ = self.inputs.send(Input::UnknownAt { by: self.member, index });
                 }
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
