@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use tracing::{error, info};
@@ -17,7 +18,9 @@ use crate::state::StateDump;
 /// A checkpoint is written after this many bytes of log, or once there is as much log as state.
 pub(crate) const LOG_BETWEEN_CHECKPOINTS: u64 = 128 << 20;
 /// Changes freed before others get a turn at the state.
-const SWEEP: usize = 500;
+const SWEEP: usize = 100;
+/// The longest such turn.
+const PAUSE: Duration = Duration::from_micros(300);
 /// Bytes of a checkpoint's frame, about; the state is locked while one is gathered.
 const FRAME: usize = 256 << 10;
 
@@ -167,9 +170,12 @@ fn carry_out(order: Order, shared: &Arc<Shared>, engine: &dyn Engine) {
 }
 
 fn sweep(shared: &Shared) {
+    let mut began = Instant::now();
     while shared.sweep(SWEEP) {
         METRICS.freed.inc_by(SWEEP as u64);
-        std::thread::yield_now();
+        // Half of the time is left to writers, who would otherwise find the lock taken again.
+        std::thread::sleep(began.elapsed().min(PAUSE));
+        began = Instant::now();
     }
 }
 

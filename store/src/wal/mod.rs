@@ -94,12 +94,12 @@ impl Wal {
                 return Err(WalError::Missing(segment_path(directory, pair[0] + 1)).into());
             }
         }
-        let (mut position, mut current) = (0, None);
+        let (mut position, mut current, mut before) = (0, None, None);
         for (place, number) in numbers.iter().enumerate() {
             let path = segment_path(directory, *number);
             let is_last = place + 1 == numbers.len();
             position = 0;
-            let mut frames = Frames::open(&*disk, &path, *number)?;
+            let mut frames = Frames::open(&*disk, &path, *number, before.take())?;
             while let Some((at, payload)) = frames.next() {
                 position = position.max(at);
                 replay(at, payload)?;
@@ -109,6 +109,7 @@ impl Wal {
                 current = Some(Segment::reopen(&*disk, frames, torn)?);
             } else {
                 finished.push_back((path, position));
+                before = Some(frames);
             }
         }
         let current = match current {

@@ -122,8 +122,15 @@ struct Header {
 }
 
 impl Frames {
-    pub(super) fn open(disk: &dyn Disk, path: &Path, number: u64) -> Result<Self, WalError> {
-        let mut bytes = Vec::new();
+    /// Takes over the memory of the file `before`: fresh pages cost more than reading does.
+    pub(super) fn open(
+        disk: &dyn Disk,
+        path: &Path,
+        number: u64,
+        before: Option<Self>,
+    ) -> Result<Self, WalError> {
+        let mut bytes = before.map(|before| before.bytes).unwrap_or_default();
+        bytes.clear();
         let read = disk.read(path).and_then(|mut file| file.read_to_end(&mut bytes));
         read.map_err(WalError::io("read", path))?;
         Ok(Self { path: path.to_owned(), number, bytes, offset: 0, last: 0 })

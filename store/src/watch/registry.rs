@@ -95,8 +95,11 @@ impl Watcher {
         let mut watchers = self.mailbox.watchers.lock();
         if self.news.fetch_update(Ordering::AcqRel, Ordering::Relaxed, older) == Ok(0) {
             watchers.push(self.clone());
+            let is_first = watchers.len() == 1;
             drop(watchers);
-            self.mailbox.notify.notify_one();
+            if is_first {
+                self.mailbox.notify.notify_one();
+            }
         }
     }
 

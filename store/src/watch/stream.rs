@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use proto::etcd::watch_create_request::FilterType;
-use proto::etcd::{WatchCreateRequest, WatchResponse};
+use proto::etcd::{ResponseHeader, WatchCreateRequest, WatchResponse};
 
 use super::registry::{Mailbox, Watcher};
 use crate::metrics::METRICS;
@@ -61,6 +61,7 @@ struct Told {
     /// Encoded.
     events: Vec<Bytes>,
     upto: i64,
+    header: Option<ResponseHeader>,
 }
 
 impl Drop for Watches {
@@ -191,7 +192,7 @@ impl Watches {
         if told.upto < told.revision {
             watcher.announce(told.upto + 1);
         }
-        let (upto, events) = (told.upto, told.events.clone());
+        let (upto, header, events) = (told.upto, told.header, told.events.clone());
         self.told = Some(told);
         if let Some(watched) = self.watches.get_mut(&watcher.id) {
             watched.next = watched.next.max(upto + 1);
@@ -201,9 +202,12 @@ impl Watches {
             return true;
         }
         METRICS.events.inc_by(events.len() as u64);
-        let respond = |events, fragment| {
-            let response = WatchResponse { watch_id: watcher.id, events, fragment, ..Default::default() };
-            self.response(response, upto)
+        let respond = |events, fragment| WatchResponse {
+            header,
+            watch_id: watcher.id,
+            events,
+            fragment,
+            ..Default::default()
         };
         if fragment {
             let mut pieces = fragments(events);
@@ -233,7 +237,15 @@ impl Watches {
         events.retain(|event| event.kv.as_ref().is_none_or(|kv| kv.mod_revision <= self.ceiling));
         let upto = upto.min(self.ceiling);
         let events = events.into_iter().map(|event| event.encode_to_vec().into()).collect();
-        Ok(Told { range: range.clone(), wanted, from, revision, events, upto })
+        Ok(Told {
+            range: range.clone(),
+            wanted,
+            from,
+            revision,
+            events,
+            upto,
+            header: self.shared.header(upto),
+        })
     }
 
     /// The revision up to which every change is known to the watches concerned. Once they have been told
