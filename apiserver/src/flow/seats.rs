@@ -46,6 +46,8 @@ pub(super) enum Entry {
 /// The levels; `W` is what waits.
 pub(super) struct Seats<W> {
     total: u32,
+    /// Whether a level waits for seats of its own: then nobody borrows.
+    is_owed: bool,
     levels: BTreeMap<Arc<str>, Level<W>>,
 }
 
@@ -72,7 +74,7 @@ type Turn<W> = (Arc<str>, u32, W);
 
 impl<W> Seats<W> {
     pub(super) fn new(total: u32) -> Self {
-        Self { total, levels: BTreeMap::new() }
+        Self { total, is_owed: false, levels: BTreeMap::new() }
     }
 
     /// Changes the levels. One that is gone is kept until its last request is done.
@@ -171,13 +173,20 @@ impl<W> Seats<W> {
         }
         let mut turns = Vec::new();
         // Who has least of its share comes first: so lent seats come back.
-        let mut names: Vec<_> = self.levels.keys().cloned().collect();
+        let waiting = self
+            .levels
+            .iter()
+            .filter(|(_, level)| level.queues.iter().any(|queue| !queue.waiting.is_empty()));
+        let mut names: Vec<_> = waiting.map(|(name, _)| name.clone()).collect();
         names.sort_by_cached_key(|name| {
             u64::from(self.levels[name].taken) * 1_000 / u64::from(self.levels[name].own.max(1))
         });
+        // Seats that come back one by one are saved up for a lender's request that needs several.
+        self.is_owed = false;
         for name in names {
             while let Some((at, count)) = self.next(&name, &is_alive) {
                 if !self.has_room(&name, count) {
+                    self.is_owed |= self.levels[&name].taken + count <= self.levels[&name].own;
                     break;
                 }
                 let level = self.level(&name);
@@ -219,7 +228,8 @@ impl<W> Seats<W> {
         let others =
             self.levels.iter().filter(|(other, level)| *other != name && level.shape.limits.is_some());
         let others: u32 = others.map(|(_, level)| level.taken.max(level.least)).sum();
-        wanted <= level.most && others.saturating_add(wanted) <= self.total
+        let most = if self.is_owed { level.own } else { level.most };
+        wanted <= most && others.saturating_add(wanted) <= self.total
     }
 }
 
@@ -268,6 +278,17 @@ mod tests {
         assert_eq!(entries, [Entry::Seated(1), Entry::Seated(1), Entry::Seated(1), Entry::Queued]);
         assert_eq!(seats.leave(&b, 1, alive), [(a, 1, "a")]);
         assert_eq!(seats.leave(&b, 1, alive), [(b.clone(), 1, "b")]);
+    }
+
+    #[test]
+    fn lent_seats_are_saved_up_for_a_heavy_request() {
+        let (a, b) = (Arc::from("a"), Arc::from("b"));
+        let mut seats = seats(36, &[("a", limits(1, 100, 1)), ("b", limits(1, 0, 1))]);
+        seats.enter(&a, 0, 1, "a", alive);
+        while seats.enter(&b, 0, 1, "b", alive) != Entry::Full {}
+        assert_eq!(seats.enter(&a, 0, 3, "list", alive), Entry::Queued);
+        let turns: Vec<_> = (0..4).flat_map(|_| seats.leave(&b, 1, alive)).collect();
+        assert_eq!(turns, [(a, 3, "list"), (b, 1, "b")]);
     }
 
     #[test]
