@@ -90,7 +90,8 @@ fn is_going(old: Option<&Value>) -> bool {
 }
 
 async fn ranges(state: &State, attributes: &Attributes<'_>) -> Result<Vec<Arc<LimitRange>>, Error> {
-    let cache = state.caches.whole("", "limitranges").await?;
+    let cache = state.caches.of("", "limitranges").await?;
+    cache.check_readable(attributes.namespace, "")?;
     Ok(cache.list(attributes.namespace).into_iter().filter_map(|object| object.typed()).collect())
 }
 

@@ -47,7 +47,8 @@ impl Plugin for ResourceQuota {
         old: Option<&'a Value>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         async move {
-            let cache = state.caches.whole("", "resourcequotas").await?;
+            let cache = state.caches.of("", "resourcequotas").await?;
+            cache.check_readable(attributes.namespace, "")?;
             let quotas = cache.list(attributes.namespace);
             if quotas.is_empty() || !has_new_usage(attributes, object, old) {
                 return Ok(());
