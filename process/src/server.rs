@@ -9,7 +9,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::response::IntoResponse;
-use futures_util::FutureExt;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use http::{Request, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -62,13 +63,13 @@ pub struct Peer {
 pub struct Server {
     listener: TcpListener,
     tls: Option<Reloading<Arc<ServerConfig>>>,
-    streams_together: bool,
+    is_public: bool,
 }
 
 impl Server {
     /// Binds; port 0 picks a free one.
     pub async fn bind(address: SocketAddr) -> std::io::Result<Self> {
-        Ok(Self { listener: TcpListener::bind(address).await?, tls: None, streams_together: false })
+        Ok(Self { listener: TcpListener::bind(address).await?, tls: None, is_public: false })
     }
 
     /// Speaks TLS alone from now on, each connection with the configuration of its time.
@@ -77,9 +78,10 @@ impl Server {
         self
     }
 
-    /// Runs all streams of a connection in one task: for many that have little to say, but the same at the same time.
-    pub fn with_streams_together(mut self) -> Self {
-        self.streams_together = true;
+    /// For callers who may ask much or nothing at all: each request is worked on in a task of its own instead of that
+    /// of its connection, and idle connections are closed.
+    pub fn public(mut self) -> Self {
+        self.is_public = true;
         self
     }
 
@@ -106,15 +108,13 @@ impl Server {
                     }
                 },
             };
-            let streams = match self.streams_together {
-                true => Streams::Together(Arc::default()),
-                false => Streams::Apart(drain.clone()),
-            };
             let acceptor = self.tls.as_ref().map(|config| TlsAcceptor::from(config.current()));
             let (router, connection) = (router.clone(), drain.clone());
             drain.track(async move {
                 let _place = place;
-                let _ = contained(serve_stream(stream, address, acceptor, router, streams, connection)).await;
+                let _ =
+                    contained(serve_stream(stream, address, acceptor, router, self.is_public, connection))
+                        .await;
             });
         }
     }
@@ -125,7 +125,7 @@ async fn serve_stream(
     address: SocketAddr,
     acceptor: Option<TlsAcceptor>,
     router: Router,
-    streams: Streams,
+    is_public: bool,
     drain: Drain,
 ) {
     let _ = stream.set_nodelay(true);
@@ -134,13 +134,13 @@ async fn serve_stream(
     }
     let Some(acceptor) = acceptor else {
         let peer = Peer { address, certificates: Arc::from([]) };
-        return serve_connection(stream, peer, router, streams, drain).await;
+        return serve_connection(stream, peer, router, is_public, drain).await;
     };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => {
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = chain.iter().map(|one| one.clone().into_owned()).collect();
-            serve_connection(stream, Peer { address, certificates }, router, streams, drain).await;
+            serve_connection(stream, Peer { address, certificates }, router, is_public, drain).await;
         }
         Ok(Err(error)) => debug!(%address, %error, "TLS handshake failed"),
         Err(_) => debug!(%address, "TLS handshake timed out"),
@@ -154,19 +154,19 @@ fn keep_alive(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)
 }
 
-async fn serve_connection<S>(stream: S, peer: Peer, router: Router, streams: Streams, drain: Drain)
+async fn serve_connection<S>(stream: S, peer: Peer, router: Router, is_public: bool, drain: Drain)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let are_apart = matches!(streams, Streams::Apart(_));
+    let streams = Streams::default();
     let used = streams.clone();
     let service = TowerToHyperService::new(tower::service_fn(move |mut request: Request<Incoming>| {
         used.note_use();
         request.extensions_mut().insert(peer.clone());
-        let is_alone = are_apart || request.version() < Version::HTTP_2;
+        let is_in_place = !is_public || request.version() < Version::HTTP_2;
         let answer = contained(router.clone().oneshot(request.map(Body::new)));
         // In a box, which is gone when the answer begins: a stream may then last for hours.
-        let answer = match is_alone {
+        let answer = match is_in_place {
             true => answer.map(Result::ok).boxed(),
             // Requests that share a connection are worked on at the same time.
             false => {
@@ -186,14 +186,25 @@ where
         .max_send_buf_size(UNREAD)
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(15));
+    if !is_public {
+        // A client that gives up all its calls at once is no attacker.
+        builder.http2().max_pending_accept_reset_streams(STREAMS as usize);
+    }
     let stream = Gather::new(stream);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
     let connection = async {
         let mut connection = pin!(connection);
+        // Looked at only when it wakes: all connections share the lock of the drain.
+        let mut closing = FuturesUnordered::from_iter([async {
+            tokio::select! {
+                () = drain.begun() => {}
+                () = streams.idle(IDLE_TIMEOUT), if is_public => {}
+            }
+        }]);
         tokio::select! {
+            biased;
+            _ = closing.next() => {}
             ended = connection.as_mut() => return ended,
-            () = drain.begun() => {}
-            () = streams.idle(IDLE_TIMEOUT) => {}
         }
         connection.as_mut().graceful_shutdown();
         connection.await
@@ -237,7 +248,7 @@ mod tests {
     async fn requests_that_share_a_connection_do_not_disturb_each_other() {
         let server = async || Server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         share_a_connection(server().await).await;
-        share_a_connection(server().await.with_streams_together()).await;
+        share_a_connection(server().await.public()).await;
     }
 
     async fn share_a_connection(server: Server) {
@@ -294,8 +305,7 @@ mod tests {
             let (ours, theirs) = tokio::io::duplex(1 << 16);
             let peer = Peer { address: "127.0.0.1:1".parse().unwrap(), certificates: Arc::from([]) };
             let router = Router::new().route("/", get(|| tokio::time::sleep(IDLE_TIMEOUT * 5)));
-            let streams = Streams::Together(Arc::default());
-            (ours, tokio::spawn(serve_connection(theirs, peer, router, streams, Drain::new())))
+            (ours, tokio::spawn(serve_connection(theirs, peer, router, true, Drain::new())))
         };
         for said in ["", "GET / HTTP/1.1\r\nhost: x\r\nand-so-"] {
             let (mut stream, serving) = connect();

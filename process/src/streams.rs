@@ -1,7 +1,7 @@
-//! The streams of an HTTP/2 connection: each in a task of its own, or all in that of the connection.
+//! The streams of an HTTP/2 connection, all in the task of the connection.
 //!
-//! Together, what several have to say at once, such as an event to every watch of a client, is written at once, and only
-//! what has something to do is polled. Apart, they use all processors.
+//! What several have to say at once, such as an event to every watch of a client, is written at once, and only what has
+//! something to do is polled.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,22 +19,18 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 use tokio::task::unconstrained;
 
+use crate::contained;
 use crate::gather::Gather;
-use crate::{Drain, contained};
 
 /// Streams and the connection may wake each other this often before others have their turn.
 const ROUNDS: usize = 16;
 
 /// Runs the streams that a connection opens.
-#[derive(Clone)]
-pub(crate) enum Streams {
-    Apart(Drain),
-    Together(Arc<Together>),
-}
+#[derive(Clone, Default)]
+pub(crate) struct Streams(Arc<Shared>);
 
-/// The streams of one connection.
 #[derive(Default)]
-pub(crate) struct Together {
+struct Shared {
     /// Those that do not run yet.
     opened: Mutex<Vec<BoxFuture<'static, ()>>>,
     /// Whether anything was asked or under way since the last look.
@@ -46,28 +42,21 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, stream: F) {
-        match self {
-            Self::Apart(drain) => drop(drain.track(contained(stream))),
-            Self::Together(together) => together.opened.lock().push(contained(stream).map(drop).boxed()),
-        }
+        self.0.opened.lock().push(contained(stream).map(drop).boxed());
     }
 }
 
 impl Streams {
     /// A request has come.
     pub(crate) fn note_use(&self) {
-        if let Self::Together(together) = self {
-            together.was_used.store(true, Ordering::Relaxed);
-        }
+        self.0.was_used.store(true, Ordering::Relaxed);
     }
 
-    /// Completes after a `period` in which there was no stream, if polled as part of the connection. Streams that run
-    /// apart are not known here: then it never does.
+    /// Completes after a `period` in which there was no stream, if polled as part of the connection.
     pub(crate) async fn idle(&self, period: Duration) {
-        let Self::Together(together) = self else { return std::future::pending().await };
         loop {
             tokio::time::sleep(period).await;
-            if !together.was_used.swap(false, Ordering::Relaxed) {
+            if !self.0.was_used.swap(false, Ordering::Relaxed) {
                 return;
             }
         }
@@ -79,7 +68,6 @@ impl Streams {
         C: Future,
         S: AsyncWrite + Unpin,
     {
-        let Self::Together(together) = self else { return after_others(connection).await };
         let (mut connection, mut open) = (pin!(connection), FuturesUnordered::new());
         let task = Arc::new(AtomicWaker::new());
         let [for_connection, for_streams] =
@@ -90,13 +78,14 @@ impl Streams {
             // What is woken meanwhile is polled in the same turn.
             task.take();
             // HTTP/1 writes each answer at once by itself, and may hand the socket over after it.
-            let gathers = !open.is_empty();
-            if gathers {
-                self.note_use();
-                socket.hold();
-            }
+            let mut gathers = false;
             let mut ended = Poll::Pending;
             for _ in 0..ROUNDS {
+                if !gathers && !open.is_empty() {
+                    gathers = true;
+                    self.note_use();
+                    socket.hold();
+                }
                 let (streams, itself) = (for_streams.take(), for_connection.take());
                 if streams {
                     // What they send is bounded; their number must not keep the connection from its turn.
@@ -105,7 +94,7 @@ impl Streams {
                 }
                 if itself {
                     ended = connection.as_mut().poll(&mut by_connection);
-                    for stream in together.opened.lock().drain(..) {
+                    for stream in self.0.opened.lock().drain(..) {
                         open.push(stream);
                         for_streams.set();
                     }
@@ -127,14 +116,14 @@ impl Streams {
     }
 }
 
-/// Runs a connection, each time after the tasks that are ready when it is woken.
+/// Runs a client's connection; while it `is_shared`, each time after the tasks that are ready when it is woken.
 ///
 /// tokio runs a woken task right after the one that woke it, so each of many streams would get a system call and a
 /// packet of its own.
-pub async fn after_others<C: Future>(connection: C) -> C::Output {
+pub async fn after_others<C: Future>(connection: C, is_shared: impl Fn() -> bool) -> C::Output {
     let (mut connection, mut has_waited) = (pin!(connection), true);
     poll_fn(|context| {
-        if std::mem::take(&mut has_waited) {
+        if std::mem::take(&mut has_waited) || !is_shared() {
             return connection.as_mut().poll(context);
         }
         has_waited = true;

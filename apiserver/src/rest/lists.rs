@@ -229,6 +229,7 @@ fn write_metadata(text: &mut BytesMut, version: &str, metadata: &[u8]) {
 /// The objects as JSON, only as fast as the client reads.
 fn stream(head: &Head, shown: Shown, custom: bool, objects: Vec<Arc<Object>>) -> Response {
     let mut text = BytesMut::from(head.text().as_bytes());
+    text.reserve(objects.iter().take(PIECE >> 10).map(|object| object.size()).sum::<usize>().min(PIECE));
     let mut objects = objects.into_iter().enumerate();
     let mut next = move || {
         while text.len() < PIECE {

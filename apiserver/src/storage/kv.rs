@@ -19,15 +19,12 @@ use thiserror::Error as ThisError;
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status, Streaming};
 
+use super::channel::Channel;
 use crate::settings::StoreArgs;
 use crate::tls;
 
-/// How long one call may take before the store counts as unavailable.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a read is tried when its member does not answer; the next try goes to another.
 const READ_TRIES: u32 = 4;
 /// A page of a large range.
@@ -86,7 +83,7 @@ impl Kv {
         let (files, flags) =
             (tls::paths([&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile]), flags.clone());
         Ok(Self {
-            channel: Reloading::new(files, move || connect(&flags))?,
+            channel: Reloading::new(files, move || Channel::new(&flags))?,
             shared_lease: Default::default(),
         })
     }
@@ -102,10 +99,8 @@ impl Kv {
     ) -> Result<Streaming<WatchResponse>, KvError> {
         let mut request = tonic::Request::new(requests);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        limited(
-            WatchClient::new(self.channel.current()).max_decoding_message_size(MESSAGE_BYTES).watch(request),
-        )
-        .await
+        let mut client = WatchClient::new(self.channel.current()).max_decoding_message_size(MESSAGE_BYTES);
+        Ok(client.watch(request).await?.into_inner())
     }
 
     /// Reads a range of keys. `end` empty reads one key; `revision` 0 reads the newest state.
@@ -158,12 +153,12 @@ impl Kv {
         let mut tries = 0;
         loop {
             tries += 1;
-            match limited(self.kv().range(request.clone())).await {
+            match self.kv().range(request.clone()).await.map_err(KvError::from) {
                 Err(KvError::Unavailable(why)) if tries < READ_TRIES => {
                     tracing::debug!(why, "the store did not answer; trying again");
                     tokio::time::sleep(Duration::from_millis(50) * tries).await;
                 }
-                answer => return answer,
+                answer => return Ok(answer?.into_inner()),
             }
         }
     }
@@ -201,7 +196,7 @@ impl Kv {
             success: vec![RequestOp { request: Some(action) }],
             failure: vec![RequestOp { request: Some(Op::RequestRange(read)) }],
         };
-        let mut answer = limited(self.kv().txn(request)).await?;
+        let mut answer = self.kv().txn(request).await?.into_inner();
         if answer.succeeded {
             return Ok(Outcome::Written(revision(answer.header)));
         }
@@ -222,52 +217,14 @@ impl Kv {
         }
         let seconds = (ttl + LEASE_SHARING.min(ttl / 10)).as_secs().max(1);
         let request = LeaseGrantRequest { ttl: i64::try_from(seconds).unwrap_or(i64::MAX), id: 0 };
-        let id = limited(LeaseClient::new(self.channel.current()).lease_grant(request)).await?.id;
+        let id = LeaseClient::new(self.channel.current()).lease_grant(request).await?.get_ref().id;
         *shared = Some((id, ttl, Instant::now()));
         Ok(id)
     }
 
     /// Lets the store forget what was before `revision`.
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), KvError> {
-        limited(self.kv().compact(CompactionRequest { revision, physical: false })).await.map(drop)
-    }
-}
-
-fn connect(flags: &StoreArgs) -> anyhow::Result<Channel> {
-    let ca = flags.etcd_cafile.as_deref().map(process::tls::read).transpose()?;
-    let identity = tls::identity(&flags.etcd_certfile, &flags.etcd_keyfile)?;
-    let endpoint = |server: &String| {
-        let mut endpoint = Endpoint::from_shared(server.clone())?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(5))
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(16 << 20)
-            .tcp_nodelay(true);
-        if server.starts_with("https:") {
-            let mut tls = ClientTlsConfig::new();
-            if let Some(ca) = &ca {
-                tls = tls.ca_certificate(Certificate::from_pem(ca));
-            }
-            if let Some((certificate, key)) = &identity {
-                tls = tls.identity(Identity::from_pem(certificate, key));
-            }
-            endpoint = endpoint.tls_config(tls)?;
-        }
-        Ok::<_, tonic::transport::Error>(endpoint)
-    };
-    let endpoints = flags.etcd_servers.iter().map(endpoint).collect::<Result<Vec<_>, _>>()?;
-    Ok(match &endpoints[..] {
-        [one] => one.connect_lazy(),
-        _ => Channel::balance_list(endpoints.into_iter()),
-    })
-}
-
-async fn limited<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, KvError> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(answer) => Ok(answer?.into_inner()),
-        Err(_) => Err(KvError::Unavailable("no answer in time".to_owned())),
+        Ok(self.kv().compact(CompactionRequest { revision, physical: false }).await.map(drop)?)
     }
 }
 

@@ -5,6 +5,8 @@
 
 mod bell;
 mod cache;
+mod channel;
+mod connection;
 mod contents;
 mod encryption;
 mod feed;

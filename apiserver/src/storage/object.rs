@@ -216,7 +216,11 @@ impl Object {
         // Kept for whoever asks first: nearly always all ask for the same.
         let kept =
             self.fields.get_or_init(|| Box::new(Fields { object: pick(), selectable: selectable.clone() }));
-        if kept.selectable == *selectable { Cow::Borrowed(&kept.object) } else { Cow::Owned(pick()) }
+        if Arc::ptr_eq(&kept.selectable, selectable) || kept.selectable == *selectable {
+            Cow::Borrowed(&kept.object)
+        } else {
+            Cow::Owned(pick())
+        }
     }
 }
 

@@ -22,8 +22,8 @@ use servers::{Peer, Servers};
 /// What to compare, and how thoroughly.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Flags {
-    /// Folder of our programs, release builds.
-    #[arg(long, default_value = "target/release")]
+    /// Folder of our programs, builds of the profile `production`.
+    #[arg(long, default_value = "target/production")]
     ours: PathBuf,
     /// The other API server.
     #[arg(long, default_value = "kube-apiserver")]
@@ -50,8 +50,8 @@ enum What {
     Load(Kind, Of, u64),
     /// Lists of so many pods, again and again: query and media type.
     List(u64, &'static str, &'static str),
-    /// Events to 1000 watchers of one namespace, so many on each connection.
-    Watchers(u64),
+    /// Events to 1000 watchers of one namespace, so many on each connection, with a pause after each change.
+    Watchers(u64, Duration),
     /// Memory a while after the start, and how long that took.
     Idle,
 }
@@ -80,7 +80,11 @@ fn cases() -> Vec<(String, What)> {
         }
     }
     for each in [1, 10, 100] {
-        cases.push((format!("1000 watchers, {each} to a connection"), What::Watchers(each)));
+        // After a pause each event travels alone; without one, servers may send several at once.
+        for (pace, pause) in [("rare", 50), ("constant", 0)] {
+            let name = format!("1000 watchers, {each} to a connection, {pace} changes");
+            cases.push((name, What::Watchers(each, Duration::from_millis(pause))));
+        }
     }
     cases
 }
@@ -146,7 +150,7 @@ async fn measure(what: &What, servers: &Arc<Servers>, seconds: u64) -> anyhow::R
                 .await?;
             lists(servers, &format!("/api/v1/namespaces/{NAMESPACE}/pods{query}"), media, seconds).await
         }
-        What::Watchers(each) => watchers(servers, each, seconds).await,
+        What::Watchers(each, pause) => watchers(servers, each, pause, seconds).await,
     }
 }
 
@@ -181,7 +185,12 @@ async fn lists(servers: &Arc<Servers>, path: &str, media: &str, seconds: u64) ->
 }
 
 /// Watchers of a namespace in which config maps change.
-async fn watchers(servers: &Arc<Servers>, each: u64, seconds: u64) -> anyhow::Result<Figures> {
+async fn watchers(
+    servers: &Arc<Servers>,
+    each: u64,
+    pause: Duration,
+    seconds: u64,
+) -> anyhow::Result<Figures> {
     let seen = Arc::new(AtomicU64::new(0));
     let (mut opening, mut watching) = (JoinSet::new(), JoinSet::new());
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
@@ -210,13 +219,13 @@ async fn watchers(servers: &Arc<Servers>, each: u64, seconds: u64) -> anyhow::Re
         let patch = format!(r#"{{"data":{{"turn":"{turn}"}}}}"#);
         drain(writer.ask(Method::PATCH, &object, "application/merge-patch+json", patch.into()).await?)
             .await?;
-        // So few writes that both peers keep up: the events are what costs.
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(pause).await;
         if began.elapsed().as_secs() >= seconds {
             break;
         }
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let events = seen.load(Ordering::Relaxed) as f64;
-    Ok(vec![("events per CPU second", events / (servers.cpu_seconds()? - before))])
+    let cpu = servers.cpu_seconds()? - before;
+    Ok(vec![("events per CPU second", events / cpu), ("events/s", events / seconds as f64)])
 }

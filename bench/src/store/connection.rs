@@ -28,7 +28,7 @@ impl Connection {
         let mut builder = Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
         let (sender, connection) = builder.handshake(stream).await?;
-        tokio::spawn(process::after_others(connection));
+        tokio::spawn(process::after_others(connection, || true));
         Ok(Self { sender, uri: format!("{endpoint}/etcdserverpb.KV/{method}").parse()? })
     }
 

@@ -17,8 +17,8 @@ use process::{Cluster, Peer};
 /// What to compare, and how thoroughly.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Flags {
-    /// Our store, a release build.
-    #[arg(long, default_value = "target/release/windlass-store")]
+    /// Our store, a build of the profile `production`.
+    #[arg(long, default_value = "target/production/windlass-store")]
     ours: PathBuf,
     /// The other one.
     #[arg(long, default_value = "etcd")]

@@ -107,11 +107,19 @@ impl Kv for Api {
             self.shared.barrier().await?;
         }
         METRICS.ranges.inc();
-        let state = self.shared.state.read();
-        state.auth.read(&caller, &request.key, &request.range_end)?;
-        let mut response = state.kv.range(&request)?;
-        response.header = self.shared.header(state.kv.revision());
-        Ok(Response::new(response))
+        let (shared, is_single) = (self.shared.clone(), request.range_end.is_empty());
+        let read = async move {
+            let state = shared.state.read();
+            state.auth.read(&caller, &request.key, &request.range_end)?;
+            let header = shared.header(state.kv.revision());
+            Ok(Response::new(RangeResponse { header, ..state.kv.range(&request)? }))
+        };
+        if is_single {
+            return read.await;
+        }
+        // It may take long, and the other calls of the connection share this task.
+        let read = tokio::spawn(process::contained(read)).await.map_err(|_| Refused::Stopped)?;
+        read.map_err(|panicked| Status::internal(panicked.to_string()))?
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;

@@ -1,0 +1,249 @@
+//! An HTTP/2 connection to one member of the store, and whether that member is still of use.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use h2::client::{Builder, SendRequest};
+use h2::{Ping, PingPong, RecvStream, SendStream};
+use http::{HeaderMap, Request, Response, Uri};
+use http_body_util::BodyExt;
+use hyper::body::Frame;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::body::Body;
+use tonic::{Code, Status};
+use tracing::warn;
+
+use crate::settings::StoreArgs;
+use crate::tls;
+
+/// How long a member may take to answer, and how long the search for one may last.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// etcd sends away who asks more often than every five seconds.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of one answer that may be on their way, and of all.
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Holders of a connection that carries a single call: its task, the channel, the watch and that call.
+const QUIET: usize = 4;
+
+/// Where a member listens.
+pub(super) struct Member {
+    uri: Uri,
+    /// The path of a `unix://` address.
+    socket: Option<String>,
+    tls: Option<TlsConnector>,
+    has_others: bool,
+}
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+impl Member {
+    pub(super) fn new(url: &str, flags: &StoreArgs) -> anyhow::Result<Self> {
+        let socket = url.strip_prefix("unix://").map(str::to_owned);
+        let uri: Uri = if socket.is_some() { "http://localhost" } else { url }.parse()?;
+        let tls = match uri.scheme_str() {
+            Some("http") => None,
+            Some("https") => {
+                let ca = flags.etcd_cafile.as_deref().map(process::tls::read).transpose()?;
+                ensure!(ca.as_ref().is_none_or(|ca| !ca.is_empty()), "--etcd-cafile is empty");
+                let identity = tls::identity(&flags.etcd_certfile, &flags.etcd_keyfile)?;
+                let identity = identity.as_ref().map(|(certificate, key)| (&certificate[..], &key[..]));
+                let mut config = tls::client(&ca.unwrap_or_default(), identity)?;
+                config.alpn_protocols = vec![b"h2".to_vec()];
+                Some(Arc::new(config).into())
+            }
+            _ => bail!("an address begins with http://, https:// or unix://"),
+        };
+        Ok(Self { uri, socket, tls, has_others: flags.etcd_servers.len() > 1 })
+    }
+
+    /// Returns once the member itself has answered: the kernel accepts connections for a frozen process, too.
+    pub(super) async fn connect(&self) -> anyhow::Result<Connection> {
+        let connect = async {
+            let mut builder = Builder::new();
+            builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+            let (sender, mut wire) = builder.enable_push(false).handshake(self.open().await?).await?;
+            let pings = wire.ping_pong().expect("nobody has taken it before");
+            let standing = Arc::new(Standing {
+                uri: self.uri.clone(),
+                has_others: self.has_others,
+                failure: CancellationToken::new(),
+            });
+            let (holders, (answered, alive)) = (standing.clone(), oneshot::channel());
+            // Ends with the last call of the last holder, or when the member falls silent.
+            tokio::spawn(async move {
+                let ended = tokio::select! {
+                    biased;
+                    ended = process::after_others(wire, || Arc::strong_count(&holders) > QUIET) => {
+                        ended.map_err(|error| error.to_string())
+                    }
+                    () = keep_alive(pings, answered) => Err("it does not answer".to_owned()),
+                };
+                if let Err(why) = ended {
+                    warn!(why, member = %holders.uri, "lost the connection to the store");
+                }
+            });
+            alive.await.ok().context("it closed the connection; does it take our certificate?")?;
+            Ok(Connection { sender, standing })
+        };
+        timeout(CONNECT_TIMEOUT, connect)
+            .await
+            .context("no answer in time")
+            .flatten()
+            .context(self.uri.clone())
+    }
+
+    async fn open(&self) -> anyhow::Result<Box<dyn Socket>> {
+        if let Some(path) = &self.socket {
+            return Ok(Box::new(UnixStream::connect(path).await?));
+        }
+        let host = self.uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = self.uri.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
+        let stream = TcpStream::connect((host, port)).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        Ok(Box::new(tls.connect(ServerName::try_from(host.to_owned())?, stream).await?))
+    }
+}
+
+/// Tells of the first answer, and ends with the first that does not come.
+async fn keep_alive(mut pings: PingPong, answered: oneshot::Sender<()>) {
+    let mut answered = Some(answered);
+    while let Ok(Ok(_)) = timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {
+        answered.take().map(|first| first.send(()));
+        tokio::time::sleep(PING_INTERVAL).await;
+    }
+}
+
+/// Calls under way go on when it is dropped.
+#[derive(Clone)]
+pub(super) struct Connection {
+    sender: SendRequest<Bytes>,
+    standing: Arc<Standing>,
+}
+
+struct Standing {
+    uri: Uri,
+    has_others: bool,
+    failure: CancellationToken,
+}
+
+impl Connection {
+    /// Whether it takes calls, and none has shown that another member may do better.
+    pub(super) fn is_usable(&mut self) -> bool {
+        let is_closed =
+            matches!(self.sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Err(_)));
+        !is_closed && !self.standing.failure.is_cancelled()
+    }
+
+    /// Dropping the future or the answer cancels the call.
+    pub(super) async fn call(self, request: Request<Body>) -> Result<Response<Answer>, Status> {
+        let (Self { mut sender, standing }, (mut head, body)) = (self, request.into_parts());
+        let mut uri = standing.uri.clone().into_parts();
+        uri.path_and_query = head.uri.path_and_query().cloned();
+        head.uri = Uri::from_parts(uri).expect("a member has scheme and host, a call has a path");
+        let sent = sender.send_request(Request::from_parts(head, ()), false);
+        let (response, stream) = sent.map_err(|error| standing.fail(error))?;
+        // A single message is there at once, and needs no task.
+        let mut sending = Box::pin(send(body, stream));
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let (_sending, patience) = match sending.as_mut().now_or_never() {
+            Some(_) => (None, sleep_until(deadline).boxed()),
+            // A watch has no deadline, but goes where the other calls go: a member whose disk hangs just falls silent.
+            None => (
+                Some(AbortOnDropHandle::new(tokio::spawn(sending))),
+                standing.failure.clone().cancelled_owned().boxed(),
+            ),
+        };
+        let response =
+            timeout_at(deadline, response).await.map_err(|_| standing.fail("no answer in time"))?;
+        let response = response.map_err(|error| standing.fail(error))?;
+        standing.judge(response.headers());
+        Ok(response.map(|stream| Answer { stream, standing, patience, _sending }))
+    }
+}
+
+/// Does not wait for the member to read: messages are in memory anyway, and those of a watch are few.
+async fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Option<()> {
+    let mut next = body.frame().await;
+    while let Some(frame) = next {
+        let ahead = body.frame().now_or_never();
+        let is_last = matches!(ahead, Some(None));
+        stream.send_data(frame.ok()?.into_data().ok()?, is_last).ok()?;
+        next = match ahead {
+            Some(frame) => Some(frame?),
+            None => body.frame().await,
+        };
+    }
+    stream.send_data(Bytes::new(), true).ok()
+}
+
+impl Standing {
+    fn fail(&self, why: impl std::fmt::Display) -> Status {
+        self.failure.cancel();
+        Status::unavailable(format!("{}: {why}", self.uri))
+    }
+
+    /// So answer members that are cut off from the others, go down, or only learn.
+    fn judge(&self, headers: &HeaderMap) {
+        let code = headers
+            .get(Status::GRPC_STATUS)
+            .filter(|_| self.has_others)
+            .map(|code| Code::from_bytes(code.as_bytes()));
+        if let Some(Code::Unavailable | Code::DeadlineExceeded | Code::FailedPrecondition | Code::Unknown) =
+            code
+        {
+            self.failure.cancel();
+        }
+    }
+}
+
+/// The messages that a member answers, and its verdict.
+pub(super) struct Answer {
+    stream: RecvStream,
+    standing: Arc<Standing>,
+    /// Ends when the rest is no longer waited for.
+    patience: BoxFuture<'static, ()>,
+    _sending: Option<AbortOnDropHandle<Option<()>>>,
+}
+
+impl hyper::body::Body for Answer {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self { stream, standing, patience, .. } = self.get_mut();
+        let frame = match stream.poll_data(context) {
+            Poll::Ready(Some(data)) => Poll::Ready(data.and_then(|data| {
+                stream.flow_control().release_capacity(data.len())?;
+                Ok(Some(Frame::data(data)))
+            })),
+            Poll::Ready(None) => stream.poll_trailers(context).map_ok(|trailers| {
+                trailers.inspect(|trailers| standing.judge(trailers)).map(Frame::trailers)
+            }),
+            Poll::Pending => {
+                return patience.poll_unpin(context).map(|()| Some(Err(standing.fail("it was given up"))));
+            }
+        };
+        frame.map_err(|error| standing.fail(error)).map(Result::transpose)
+    }
+}
