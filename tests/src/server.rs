@@ -201,6 +201,8 @@ impl ApiServer {
 
     fn run(&mut self, command: &mut Command, name: &str) -> Result<()> {
         let log = fs::File::create(self.folder.path().join(format!("{name}.log")))?;
+        // It would push the reason of a failure out of the last lines.
+        command.env("RUST_LIB_BACKTRACE", "0");
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
         self.children
             .push(child.with_context(|| format!("{} does not start", command.get_program().display()))?);

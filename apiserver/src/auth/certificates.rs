@@ -32,7 +32,17 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    pub(super) fn new(flags: &AuthenticationArgs) -> Result<Self, TlsError> {
+    pub(super) fn new(flags: &AuthenticationArgs) -> anyhow::Result<Self> {
+        if let (Some(clients), Some(proxies)) = (&flags.client_ca_file, &flags.requestheader_client_ca_file)
+            && flags.requestheader_allowed_names.is_empty()
+        {
+            let clients = tls::certificates(&tls::read(clients)?)?;
+            anyhow::ensure!(
+                !tls::certificates(&tls::read(proxies)?)?.iter().any(|one| clients.contains(one)),
+                "--client-ca-file and --requestheader-client-ca-file share an authority, so any client could pass \
+                 for a front proxy: give --requestheader-allowed-names, or use another authority"
+            );
+        }
         let follow = |path: PathBuf| {
             Reloading::new([path.clone()], move || Authority::new(&tls::read(&path)?).map(Arc::new))
         };
@@ -50,7 +60,7 @@ impl Certificates {
             authority.as_ref()?.current().holder(leaf, others, UnixTime::now())
         };
         let allowed = &self.flags.requestheader_allowed_names;
-        // Where one authority signs for both, only its name tells a proxy from any client.
+        // Where one authority has come to sign for both, only its name tells a proxy from any client.
         let may = |proxy: User| {
             allowed.contains(&proxy.name) || allowed.is_empty() && holder(&self.of_clients).is_none()
         };

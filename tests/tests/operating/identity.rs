@@ -3,12 +3,13 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::{Value, json};
 use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
 
-use crate::surroundings::{MAPS, NONE, Surroundings};
+use crate::surroundings::{MAPS, NONE, Surroundings, named};
 
 /// Makes a new authority for a flag, and for each user a file of that name with certificate and key.
 fn authority(around: &Surroundings, flag: &str, users: &[&str]) -> Result<String> {
@@ -72,6 +73,16 @@ fn only_a_front_proxy_says_who_calls() -> Result<()> {
 }
 
 #[test]
+fn no_server_starts_whose_clients_could_all_pass_for_proxies() -> Result<()> {
+    let around = Surroundings::new()?;
+    let clients = authority(&around, "client-ca-file", &[])?;
+    let proxies = clients.replacen("--", "--requestheader-", 1);
+    let refusal = ApiServer::start_with(Store::Windlass, &[&clients, &proxies]).unwrap_err();
+    assert!(refusal.to_string().contains("share an authority"), "{refusal}");
+    Ok(())
+}
+
+#[test]
 fn webhooks_know_tokens_and_rights() -> Result<()> {
     let around = Surroundings::new()?;
     let (tokens, token_reviews) = around.webhook("authentication-token-webhook-config-file", |spec| {
@@ -103,4 +114,44 @@ fn webhooks_know_tokens_and_rights() -> Result<()> {
     server.ask("alice", "GET /api", NONE, 200)?;
     server.ask("alice", &format!("GET {MAPS}"), NONE, 500)?;
     Ok(())
+}
+
+#[test]
+fn an_old_token_counts_only_while_its_secret_holds_it() -> Result<()> {
+    let (around, key) = (Surroundings::new()?, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?);
+    let public = around.flag("service-account-key-file", key.public_key_pem())?;
+    let private = around.flag("service-account-signing-key-file", key.serialize_pem())?;
+    let server = ApiServer::start_with(Store::Windlass, &[&public, &private])?;
+    let account = server.ask("admin", "POST /api/v1/namespaces/default/serviceaccounts", &named("a"), 201)?;
+    let claims = json!({"iss": "kubernetes/serviceaccount", "sub": "system:serviceaccount:default:a",
+        "kubernetes.io/serviceaccount/namespace": "default", "kubernetes.io/serviceaccount/secret.name": "s",
+        "kubernetes.io/serviceaccount/service-account.name": "a",
+        "kubernetes.io/serviceaccount/service-account.uid": account["metadata"]["uid"]});
+    let key = EncodingKey::from_ec_der(&key.serialize_der());
+    let token = jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key)?;
+    let status = || server.curl("/api", &["--oauth2-bearer", &token]).map(|(status, _)| status);
+    let secret = |token| json!({"metadata": {"name": "s"}, "stringData": {"token": token}});
+    server.ask("admin", "POST /api/v1/namespaces/default/secrets", &secret(token.as_str()), 201)?;
+    assert_eq!(status()?, 200);
+    server.ask("admin", "PUT /api/v1/namespaces/default/secrets/s", &secret("another"), 200)?;
+    eventually("a refusal", || {
+        ensure!(status()? == 401);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_mirror_pod_belongs_to_its_node() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    let uid = server.ask("admin", "POST /api/v1/nodes", &named("n1"), 201)?["metadata"]["uid"].take();
+    let create = |owners: Value, status| {
+        let pod = json!({"spec": {"nodeName": "n1", "containers": [{"name": "a", "image": "a"}]},
+            "metadata": {"name": "a", "annotations": {"kubernetes.io/config.mirror": "a"}, "ownerReferences": owners}});
+        server.ask("node", "POST /api/v1/namespaces/default/pods?dryRun=All", &pod, status).map(drop)
+    };
+    let owner = |name, uid| json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid, "controller": true}]);
+    eventually("the node", || create(owner("n1", uid.clone()), 201))?;
+    [json!([]), owner("n2", uid), owner("n1", "another".into())]
+        .into_iter()
+        .try_for_each(|owners| create(owners, 403))
 }
