@@ -11,15 +11,14 @@ use arc_swap::ArcSwap;
 use crate::aggregate::Delegate;
 use crate::versions::{self, Conversion};
 
-/// Group, version, plural name.
-type Name = (String, String, String);
-
 /// A version of a custom kind.
 #[derive(Clone, Debug)]
 pub(crate) struct Custom {
     pub(crate) resource: Arc<Resource>,
     /// The version that the store holds.
     pub(crate) stored: Arc<Resource>,
+    /// Its objects are being cleared away, and it gets no new ones.
+    pub(crate) is_terminating: bool,
     /// As `WidgetList`.
     pub(crate) list_kind: String,
     /// What users of a deprecated version are told.
@@ -30,8 +29,9 @@ pub(crate) struct Custom {
 
 /// Every served resource by its name.
 pub(crate) struct Served {
-    builtin: HashMap<Name, Arc<Resource>>,
-    custom: ArcSwap<HashMap<Name, Custom>>,
+    /// Both by their plural names.
+    builtin: HashMap<String, Vec<Arc<Resource>>>,
+    custom: ArcSwap<HashMap<String, Vec<Custom>>>,
     delegates: ArcSwap<Vec<Arc<Delegate>>>,
     generation: AtomicU64,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Served {
 impl Served {
     /// The built-in kinds.
     pub(crate) fn new() -> Self {
-        let builtin = api::builtin().iter().map(|resource| (name(resource), resource.clone())).collect();
+        let builtin = by_plural(api::builtin().to_vec(), |resource| resource);
         Self {
             builtin,
             custom: ArcSwap::default(),
@@ -50,53 +50,72 @@ impl Served {
 
     /// The resource with that group, version and plural name.
     pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Resource>> {
-        let name = (group.to_owned(), version.to_owned(), plural.to_owned());
-        let custom = || self.custom.load().get(&name).map(|custom| custom.resource.clone());
-        self.builtin.get(&name).cloned().or_else(custom)
+        let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.version == version;
+        let custom =
+            || self.custom.load().get(plural)?.iter().map(|custom| &custom.resource).find(is_it).cloned();
+        self.builtin.get(plural).and_then(|namesakes| namesakes.iter().find(is_it)).cloned().or_else(custom)
+    }
+
+    /// Something about a custom resource that is served.
+    fn about<T>(&self, resource: &Resource, pick: impl FnOnce(&Custom) -> T) -> Option<T> {
+        // Built-in kinds need no look.
+        resource.schema.source.as_ref()?;
+        let is_it =
+            |it: &&Custom| it.resource.group == resource.group && it.resource.version == resource.version;
+        self.custom.load().get(&resource.plural)?.iter().find(is_it).map(pick)
     }
 
     /// The resources of a kind, in any version; `kind` as `Deployment`.
     pub(crate) fn of_kind(&self, group: &str, kind: &str) -> Vec<Arc<Resource>> {
         let custom = self.custom();
         let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.kind == kind;
-        self.builtin.values().chain(&custom).filter(is_it).cloned().collect()
+        api::builtin().iter().chain(&custom).filter(is_it).cloned().collect()
     }
 
     /// The resource in the version that the store holds.
     pub(crate) fn stored(&self, resource: &Arc<Resource>) -> Arc<Resource> {
-        match self.custom.load().get(&name(resource)) {
-            Some(custom) => custom.stored.clone(),
-            None => versions::stored(resource),
-        }
+        self.about(resource, |custom| custom.stored.clone()).unwrap_or_else(|| versions::stored(resource))
+    }
+
+    /// Whether the definition of a custom resource has changed or gone since it was found.
+    pub(crate) fn is_outdated(&self, resource: &Resource) -> bool {
+        let source = &resource.schema.source;
+        source.is_some() && self.about(resource, |now| now.resource.schema.source == *source) != Some(true)
+    }
+
+    /// Whether the definition of a custom resource is deleted.
+    pub(crate) fn is_terminating(&self, resource: &Resource) -> bool {
+        resource.schema.source.is_some() && self.about(resource, |now| now.is_terminating) != Some(false)
     }
 
     /// The kind of a list of the resource.
     pub(crate) fn list_kind(&self, resource: &Resource) -> String {
-        let custom = self.custom.load().get(&name(resource)).map(|custom| custom.list_kind.clone());
+        let custom = self.about(resource, |custom| custom.list_kind.clone());
         custom.unwrap_or_else(|| format!("{}List", resource.kind))
     }
 
     /// Whether the group has built-in kinds.
     pub(crate) fn is_builtin(&self, group: &str) -> bool {
-        self.builtin.keys().any(|(own, ..)| own == group)
+        api::builtin().iter().any(|own| own.group == group)
     }
 
     /// The webhook that converts the objects of a resource.
     pub(crate) fn conversion(&self, resource: &Resource) -> Option<Arc<Conversion>> {
-        // Built-in kinds need no look.
         resource.schema.source.as_ref()?;
-        self.custom.load().get(&name(resource))?.conversion.clone()
+        // Any version knows it: the stored one need not be served.
+        let is_kin = |it: &&Custom| it.resource.group == resource.group;
+        self.custom.load().get(&resource.plural)?.iter().find(is_kin)?.conversion.clone()
     }
 
     /// What users of a resource are told if it is deprecated.
     pub(crate) fn deprecation(&self, resource: &Resource) -> Option<String> {
         let built_in = resource.strategy.deprecated.map(str::to_owned);
-        built_in.or_else(|| self.custom.load().get(&name(resource))?.warning.clone())
+        built_in.or_else(|| self.about(resource, |custom| custom.warning.clone())?)
     }
 
     /// The custom resources, in no order.
     pub(crate) fn custom(&self) -> Vec<Arc<Resource>> {
-        self.custom.load().values().map(|custom| custom.resource.clone()).collect()
+        self.custom.load().values().flatten().map(|custom| custom.resource.clone()).collect()
     }
 
     /// The group versions that other servers serve.
@@ -120,11 +139,13 @@ impl Served {
 
     /// Replaces the custom resources.
     pub(crate) fn set_custom(&self, all: Vec<Custom>) {
-        self.custom.store(Arc::new(all.into_iter().map(|custom| (name(&custom.resource), custom)).collect()));
+        self.custom.store(Arc::new(by_plural(all, |custom| &custom.resource)));
         self.generation.fetch_add(1, Ordering::Release);
     }
 }
 
-fn name(resource: &Resource) -> Name {
-    (resource.group.clone(), resource.version.clone(), resource.plural.clone())
+fn by_plural<T>(all: Vec<T>, resource: fn(&T) -> &Resource) -> HashMap<String, Vec<T>> {
+    let mut found = HashMap::<_, Vec<_>>::new();
+    all.into_iter().for_each(|one| found.entry(resource(&one).plural.clone()).or_default().push(one));
+    found
 }

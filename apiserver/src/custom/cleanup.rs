@@ -38,7 +38,7 @@ pub(super) async fn run(state: &Arc<State>, definitions: &Cache) {
         changes.borrow_and_update();
         let mut result = Ok(());
         for definition in definitions.list("").iter().filter(|one| is_going(one)) {
-            result = result.and(finish(state, &definition.value()).await);
+            result = result.and(finish(state, definitions, &definition.value()).await);
         }
         wait(&mut changes, result).await;
     }
@@ -50,13 +50,20 @@ fn is_going(definition: &Object) -> bool {
 }
 
 /// Deletes the objects, then lets the definition go.
-async fn finish(state: &Arc<State>, definition: &Value) -> Result<(), Error> {
+async fn finish(state: &Arc<State>, definitions: &Cache, definition: &Value) -> Result<(), Error> {
     let finalizers = definition["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         return Ok(());
     }
-    if let Some(resource) = resources::stored(definition) {
-        clear(state, &resource).await?;
+    if names::is_established(definition)
+        && let Some(resource) = resources::stored(definition)
+    {
+        let metadata = &definition["metadata"];
+        let present = || definitions.get("", metadata["name"].as_str().unwrap_or_default());
+        clear(state, &resource, || {
+            present().is_some_and(|it| it.value()["metadata"]["uid"] == metadata["uid"])
+        })
+        .await?;
     }
     let mut freed = definition.clone();
     let rest: Vec<_> = finalizers.into_iter().filter(|finalizer| finalizer != FINALIZER).collect();
@@ -64,15 +71,26 @@ async fn finish(state: &Arc<State>, definition: &Value) -> Result<(), Error> {
     update(state, &freed, "").await
 }
 
-async fn clear(state: &Arc<State>, resource: &Arc<Resource>) -> Result<(), Error> {
+/// Another server may finish first, and the kind may come anew: objects go only if they were seen while it `is_same`.
+async fn clear(
+    state: &Arc<State>,
+    resource: &Arc<Resource>,
+    is_same: impl Fn() -> bool,
+) -> Result<(), Error> {
     let cache = state.caches.cache(&state.served.stored(resource)).await?;
     state.caches.fresh().await?;
     let objects = cache.list("");
+    state.caches.fresh().await?;
+    if !is_same() {
+        return Ok(());
+    }
     for object in &objects {
         let mut request = Request::own(Verb::Delete, resource, &object.namespace, &object.name, &Value::Null);
         request.options.goes_with_kind = true;
+        request.options.delete.preconditions.get_or_insert_default().uid =
+            object.value()["metadata"]["uid"].as_str().map(str::to_owned);
         match handle::run(state, &request).await {
-            Ok(_) | Err(Error::NotFound { .. }) => {}
+            Ok(_) | Err(Error::NotFound { .. } | Error::Conflict { .. }) => {}
             Err(error) => return Err(error),
         }
     }

@@ -28,6 +28,7 @@ pub(super) fn of(definition: &Value) -> Vec<Custom> {
         Custom {
             resource,
             stored: stored.clone(),
+            is_terminating: !definition["metadata"]["deletionTimestamp"].is_null(),
             list_kind: list_kind.clone(),
             warning: warning(definition, version),
             conversion: conversion.clone(),
@@ -103,9 +104,6 @@ fn resource(definition: &Value, version: &Value) -> Resource {
         schema.revision =
             metadata["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
     }
-    // What is being cleared away gets nothing new.
-    let is_going = !metadata["deletionTimestamp"].is_null();
-    let verbs = VERBS.iter().filter(|verb| !is_going || **verb != "create");
     Resource {
         group,
         version: name,
@@ -115,7 +113,7 @@ fn resource(definition: &Value, version: &Value) -> Resource {
         short_names: list(&names["shortNames"]),
         categories: list(&names["categories"]),
         namespaced: spec["scope"] == "Namespaced",
-        verbs: verbs.map(|&verb| verb.to_owned()).collect(),
+        verbs: VERBS.iter().map(|&verb| verb.to_owned()).collect(),
         subresources,
         schema: Arc::new(schema),
         columns: columns.into(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::apply::Manager;
-use api::{Resource, apply, defaults, validation};
+use api::{apply, defaults, validation};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::registry::{self, Call};
 use crate::request::Request;
 use crate::state::State;
-use crate::storage::{Object, Write, is_custom};
+use crate::storage::{Object, Write};
 use crate::versions;
 
 /// How often another suffix is tried when a generated name is taken.
@@ -48,6 +48,7 @@ pub(super) async fn store_new(
 ) -> Result<Bytes, Error> {
     let name = meta::text(&object, "name").to_owned();
     let attributes = attributes(request, Operation::Create, &name);
+    check_defined(state, request, &name)?;
     state.admission.mutate(state, &attributes, &mut object, None).await?;
     meta::dedup_owners(request, &mut object, true);
     let has_prefix = !meta::text(&object, "generateName").is_empty();
@@ -144,6 +145,8 @@ async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value)
         let taken = Error::AlreadyExists { on: (&**resource).into(), name: name.clone() };
         if is_going { taken.being_deleted() } else { taken }
     };
+    // Once more: the definition may have been deleted while webhooks were asked.
+    check_defined(state, request, &name)?;
     if request.options.dry_run {
         return match state.store.get(&stored, meta::text(&object, "namespace"), &name).await? {
             Some(old) => Err(exists(&old)),
@@ -157,13 +160,6 @@ async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value)
     if !matches!(meta::text(&object, "resourceVersion"), "" | "0") && request.name.is_empty() {
         return Err(Error::Opaque("resourceVersion should not be set on objects to be created".to_owned()));
     }
-    // Its definition may have been deleted while webhooks were asked.
-    let creates = |now: Arc<Resource>| now.verbs.iter().any(|verb| verb == "create");
-    if is_custom(resource)
-        && !state.served.find(&resource.group, &resource.version, &resource.plural).is_some_and(creates)
-    {
-        return Err(Error::MethodNotAllowed);
-    }
     match state.store.write(&stored, &object, 0).await? {
         Write::Done(object) => Ok(versions::serve(state, resource, Arc::new(object)).await?.json()),
         Write::Stale(Some(old)) => Err(exists(&old)),
@@ -171,6 +167,14 @@ async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value)
             Err(Error::Unavailable("the store refused to create an object that it does not have".to_owned()))
         }
     }
+}
+
+fn check_defined(state: &State, request: &Request, name: &str) -> Result<(), Error> {
+    if state.served.is_terminating(&request.resource) {
+        let why = "create not allowed while custom resource definition is terminating";
+        return Err(Error::forbidden(&*request.resource, name, why));
+    }
+    Ok(())
 }
 
 /// A write as admission sees it.

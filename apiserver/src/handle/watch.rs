@@ -34,6 +34,9 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
     let place =
         state.watches.enter(&request.user.name, "watches", state.settings.serving.max_watches_per_user)?;
     let mut redefined = cache.redefined.subscribe();
+    if *redefined.borrow() || state.served.is_outdated(&request.resource) {
+        redefined.mark_changed();
+    }
     let version = request.parameter("resourceVersion");
     let with_state = request.boolean("sendInitialEvents");
     let bookmarks = request.boolean("allowWatchBookmarks").unwrap_or_default();
@@ -176,7 +179,10 @@ impl Stream {
             seldom = self.seldom.select_next_some() => {
                 let now = Instant::now();
                 if matches!(seldom, Seldom::End) || now >= self.end {
-                    return None;
+                    // The last changes may not have been announced yet, and a kind that is gone cannot be asked again.
+                    self.pending = watcher.next().now_or_never()??;
+                    self.seldom.push(Box::pin(std::future::ready(Seldom::End)));
+                    return Some(Vec::new());
                 }
                 let next = if self.bookmarks { next_bookmark(now, self.end) } else { self.end };
                 self.seldom.push(alarm(next));

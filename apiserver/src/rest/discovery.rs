@@ -113,7 +113,7 @@ pub(super) fn resources(served: &Served, group: &str, version: &str) -> Option<V
     let mut entries: Vec<Value> = Vec::new();
     for resource in &all {
         let mut entry = json!({"name": resource.plural, "singularName": resource.singular, "namespaced": resource.namespaced,
-            "kind": resource.kind, "verbs": resource.verbs});
+            "kind": resource.kind, "verbs": verbs(served, resource)});
         add_names(&mut entry, resource);
         if resource.verbs.iter().any(|verb| verb == "watch") {
             entry["storageVersionHash"] = storage_hash(served, resource).into();
@@ -139,6 +139,12 @@ pub(super) fn resources(served: &Served, group: &str, version: &str) -> Option<V
         list["apiVersion"] = "v1".into();
     }
     Some(list)
+}
+
+/// A kind that is going offers no writes, though it still takes those that remove finalizers.
+fn verbs<'a>(served: &Served, resource: &'a Resource) -> Vec<&'a String> {
+    let hidden: &[&str] = if served.is_terminating(resource) { &["create", "update", "patch"] } else { &[] };
+    resource.verbs.iter().filter(|verb| !hidden.contains(&verb.as_str())).collect()
 }
 
 /// Tells clients when the stored version of a kind changes.
@@ -180,7 +186,7 @@ fn aggregated_group(served: &Served, name: &str, versions: &[String]) -> Value {
         };
         let scope = if resource.namespaced { "Namespaced" } else { "Cluster" };
         let mut entry = json!({"resource": resource.plural, "responseKind": kind(own.0, own.1, &resource.kind), "scope": scope,
-            "singularResource": resource.singular, "verbs": resource.verbs});
+            "singularResource": resource.singular, "verbs": verbs(served, resource)});
         add_names(&mut entry, resource);
         if !resource.subresources.is_empty() {
             entry["subresources"] = resource.subresources.iter().map(part_value).collect();

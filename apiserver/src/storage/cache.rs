@@ -68,8 +68,8 @@ pub(crate) struct Cache {
     /// Wakes watchers of everything.
     pub(super) bell: Arc<Bell>,
     pub(super) ready: watch::Sender<bool>,
-    /// Tells that the definition of a custom kind has changed or gone.
-    pub(crate) redefined: watch::Sender<()>,
+    /// Tells that the definition of a custom kind has changed, and whether it has gone.
+    pub(crate) redefined: watch::Sender<bool>,
 }
 
 impl Cache {

@@ -31,6 +31,8 @@ const PAGE: i64 = 5_000;
 const PATIENCE: Duration = Duration::from_millis(20);
 /// A read that would have to wait longer for the caches fails.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// All caches wait meanwhile, so a key service has less time for the key of a change than that.
+const KEY_WAIT: Duration = Duration::from_secs(2);
 /// How often records that could not be read are tried again.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// Reads waiting for the store's revision at once.
@@ -110,7 +112,7 @@ impl Caches {
         let (store, filling) = (self.store.clone(), cache.clone());
         // Ends with the first answer of the store; the process ends without waiting for it.
         tokio::spawn(async move {
-            while let Err(why) = fill(&store, &filling).await {
+            while let Err(why) = fill(&store, &filling, Duration::MAX).await {
                 warn!(%why, prefix = filling.prefix, "cannot fill a cache; trying again");
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
@@ -125,7 +127,7 @@ impl Caches {
             let is_it =
                 is_custom(resource) && name.split_once('.') == Some((&resource.plural, &resource.group));
             if is_it {
-                cache.redefined.send_replace(());
+                cache.redefined.send_replace(!exists);
             }
             exists || !is_it
         });
@@ -259,7 +261,7 @@ impl Caches {
         for record in events.into_iter().filter_map(|event| event.kv) {
             reached = record.mod_revision;
             if let Some(cache) = self.holder(&record.key) {
-                self.store.encryption.fetch_key(&cache.resource, &record.value).await;
+                self.store.encryption.fetch_key(&cache.resource, &record.value, KEY_WAIT).await;
                 cache.change(record);
             }
         }
@@ -283,7 +285,7 @@ impl Caches {
         let caches: Vec<_> = self.by_prefix.read().values().cloned().collect();
         for cache in caches {
             if cache.can_read_more() {
-                fill(&self.store, &cache).await?;
+                fill(&self.store, &cache, KEY_WAIT).await?;
             }
         }
         Ok(())
@@ -293,14 +295,14 @@ impl Caches {
         let now = self.store.kv.revision().await?;
         let caches: Vec<_> = self.by_prefix.read().values().cloned().collect();
         for cache in caches {
-            fill(&self.store, &cache).await?;
+            fill(&self.store, &cache, KEY_WAIT).await?;
         }
         self.applied.send_replace(now);
         Ok(())
     }
 }
 
-async fn fill(store: &Store, cache: &Cache) -> Result<(), KvError> {
+async fn fill(store: &Store, cache: &Cache, key_wait: Duration) -> Result<(), KvError> {
     let end = range_end(&cache.prefix);
     let (mut objects, mut from, mut at) = (Default::default(), cache.prefix.clone().into_bytes(), 0);
     loop {
@@ -309,7 +311,7 @@ async fn fill(store: &Store, cache: &Cache) -> Result<(), KvError> {
             at = revision(page.header);
         }
         for record in &page.kvs {
-            store.encryption.fetch_key(&cache.resource, &record.value).await;
+            store.encryption.fetch_key(&cache.resource, &record.value, key_wait).await;
             cache.sort(record, &mut objects);
         }
         match page.kvs.last() {

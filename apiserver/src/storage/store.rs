@@ -52,7 +52,7 @@ impl Store {
             (group, plural) if is_custom(resource) => return format!("{}/{group}/{plural}/", self.prefix),
             (_, plural) => plural,
         };
-        format!("{}/{folder}/", self.prefix)
+        [&self.prefix, "/", folder, "/"].concat()
     }
 
     /// The key of an object; `namespace` is empty for cluster-scoped ones.
@@ -160,7 +160,7 @@ impl Store {
         found: Option<KeyValue>,
     ) -> Result<Option<Object>, Error> {
         let Some(record) = found else { return Ok(None) };
-        self.encryption.fetch_key(resource, &record.value).await;
+        self.encryption.fetch_key(resource, &record.value, Duration::MAX).await;
         open(&self.encryption, resource, namespace, name, &record).map(Some)
     }
 

@@ -49,6 +49,17 @@ fn one_goes_despite_a_dead_webhook_and_ends_its_watches() -> Result<()> {
     define(&server, "things", "example.com")?;
     let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "a"}});
     eventually("the kind", || server.ask("admin", &format!("POST {THINGS}"), &thing, 201))?;
+    eventually("a version before the stored one", || {
+        let mut definition =
+            server.ask("admin", &format!("GET {DEFINITIONS}/things.example.com"), NONE, 200)?;
+        let spec = &mut definition["spec"];
+        let stored = spec["versions"][0].take();
+        spec["versions"] = json!([{"name": "v1alpha1", "served": true, "storage": false, "schema": stored["schema"]}, stored]);
+        spec["conversion"] = json!({"strategy": "Webhook",
+            "webhook": {"clientConfig": {"url": "https://127.0.0.1:1"}, "conversionReviewVersions": ["v1"]}});
+        server.ask("admin", &format!("PUT {DEFINITIONS}/things.example.com"), &definition, 200)
+    })?;
+    eventually("it is served", || server.ask("admin", "GET /apis/example.com/v1alpha1", NONE, 200))?;
     let hook = json!({"metadata": {"name": "dead"}, "webhooks": [{
         "name": "dead.example.com", "clientConfig": {"url": "https://127.0.0.1:1"},
         "rules": [{"operations": ["*"], "apiGroups": ["example.com"], "apiVersions": ["*"], "resources": ["*"]}],
@@ -69,4 +80,23 @@ fn one_goes_despite_a_dead_webhook_and_ends_its_watches() -> Result<()> {
         server.ask("admin", "GET /api/v1/nodes?watch=1&timeoutSeconds=1", NONE, 200)
     })
     .map(drop)
+}
+
+#[test]
+fn one_that_waits_for_a_finalizer_takes_updates_but_nothing_new() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    define(&server, "things", "example.com")?;
+    let thing = |name| json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": name, "finalizers": ["example.com/a"]}});
+    eventually("the kind", || server.ask("admin", &format!("POST {THINGS}"), &thing("a"), 201))?;
+    let definition = format!("{DEFINITIONS}/things.example.com");
+    server.ask("admin", &format!("DELETE {definition}"), NONE, 200)?;
+    eventually("a refusal", || server.ask("admin", &format!("POST {THINGS}?dryRun=All"), &thing("b"), 403))?;
+    let found = server.ask("admin", "GET /apis/example.com/v1", NONE, 200)?;
+    assert_eq!(found["resources"][0]["verbs"], json!(["delete", "deletecollection", "get", "list", "watch"]));
+    eventually("the last finalizer", || {
+        let mut held = server.ask("admin", &format!("GET {THINGS}/a"), NONE, 200)?;
+        held["metadata"]["finalizers"].take();
+        server.ask("admin", &format!("PUT {THINGS}/a"), &held, 200)
+    })?;
+    eventually("it is gone", || server.ask("admin", &format!("GET {definition}"), NONE, 404)).map(drop)
 }

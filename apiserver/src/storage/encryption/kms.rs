@@ -24,8 +24,6 @@ use super::ciphers::{self, Cipher};
 const SIZE: usize = 32;
 /// A seed writes for so long after the service last said that its key is the present one.
 const TRUSTED: Duration = Duration::from_secs(180);
-/// Readers wait no longer for a seed: one of them feeds all caches.
-const PATIENCE: Duration = Duration::from_secs(1);
 /// Seeds kept, and seeds waited for. There is one for each start of a server and each change of the key.
 const SEEDS_MAX: usize = 100_000;
 
@@ -78,13 +76,13 @@ impl Kms {
     }
 
     /// Gets the seed of a value, unless it is known, or known to be missed.
-    pub(super) async fn fetch(&self, sealed: &[u8]) {
+    pub(super) async fn fetch(&self, sealed: &[u8], patience: Duration) {
         let Ok(EncryptedObject { key_id, source, annotations, .. }) = Message::decode(sealed) else { return };
         let is_new =
             |seeds: &Seeds| !seeds.known.contains_key(&*source) && !seeds.missed.contains_key(&*source);
         if is_new(&self.seeds.lock()) {
             let uid = Uuid::new_v4().to_string();
-            Box::pin(self.decrypt(DecryptRequest { ciphertext: source, uid, key_id, annotations }, PATIENCE))
+            Box::pin(self.decrypt(DecryptRequest { ciphertext: source, uid, key_id, annotations }, patience))
                 .await;
         }
     }

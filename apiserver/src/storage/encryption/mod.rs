@@ -101,12 +101,12 @@ impl Encryption {
         });
     }
 
-    /// Has at hand what [`Encryption::open`] needs for a value, if a key service must give that and does.
-    pub(super) async fn fetch_key(&self, resource: &Resource, value: &[u8]) {
+    /// Has at hand what [`Encryption::open`] needs for a value, if a key service must give that and does so in time.
+    pub(super) async fn fetch_key(&self, resource: &Resource, value: &[u8], patience: Duration) {
         for key in self.keys(resource) {
             if let (Means::Service(service), Some(sealed)) = (&key.means, value.strip_prefix(&key.prefix[..]))
             {
-                service.fetch(sealed).await;
+                service.fetch(sealed, patience).await;
             }
         }
     }
