@@ -2,20 +2,57 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::task;
 
+/// Tasks from which on a bell rests after it has rung: so long for each, which is what it costs to tell one, but not longer.
+const CROWD: usize = 100;
+const REST_EACH: Duration = Duration::from_micros(30);
+const REST_MAX: Duration = Duration::from_millis(100);
+
 /// Wakes all who listen, task by task: the watches of a client are answered in one task, which then finds all of them
 /// ready and writes their events at once.
+///
+/// A crowd hears of the first change at once, and of those that follow closely together. A packet to each for every change
+/// would leave no time for anything else.
 #[derive(Default)]
-pub(super) struct Bell(Mutex<HashMap<Option<task::Id>, Arc<Notify>>>);
+pub(super) struct Bell(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    tasks: HashMap<Option<task::Id>, Arc<Notify>>,
+    is_resting: bool,
+    /// Whether it rings after its rest.
+    is_due: bool,
+}
 
 impl Bell {
-    pub(super) fn ring(&self) {
-        self.0.lock().values().for_each(|task| task.notify_waiters());
+    pub(super) fn ring(self: &Arc<Self>) {
+        let mut state = self.0.lock();
+        state.is_due = state.is_resting;
+        if state.is_resting {
+            return;
+        }
+        state.tasks.values().for_each(|task| task.notify_waiters());
+        if state.tasks.len() >= CROWD {
+            state.is_resting = true;
+            // One for each bell at most, and soon over.
+            tokio::spawn(self.clone().rest(REST_MAX.min(REST_EACH * state.tasks.len() as u32)));
+        }
+    }
+
+    async fn rest(self: Arc<Self>, time: Duration) {
+        tokio::time::sleep(time).await;
+        let mut state = self.0.lock();
+        state.is_resting = false;
+        if state.is_due {
+            drop(state);
+            self.ring();
+        }
     }
 }
 
@@ -34,7 +71,7 @@ impl Listener {
     pub(super) fn rung(&mut self) -> Notified<'_> {
         let (_, task) = self.place.get_or_insert_with(|| {
             let id = task::try_id();
-            (id, self.bell.0.lock().entry(id).or_default().clone())
+            (id, self.bell.0.lock().tasks.entry(id).or_default().clone())
         });
         task.notified()
     }
@@ -43,7 +80,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         let Some((id, task)) = self.place.take() else { return };
-        let mut tasks = self.bell.0.lock();
+        let tasks = &mut self.bell.0.lock().tasks;
         drop(task);
         if tasks.get(&id).is_some_and(|task| Arc::strong_count(task) == 1) {
             tasks.remove(&id);
@@ -66,7 +103,7 @@ mod tests {
         drop(one.rung());
         let rung = other.rung();
         drop(one);
-        while bell.0.lock().len() < 2 {
+        while bell.0.lock().tasks.len() < 2 {
             tokio::task::yield_now().await;
         }
         bell.ring();
@@ -74,6 +111,27 @@ mod tests {
         elsewhere.await.unwrap();
         assert!(other.rung().now_or_never().is_none(), "it rang before");
         drop(other);
-        assert!(bell.0.lock().is_empty());
+        assert!(bell.0.lock().tasks.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_hears_the_first_change_at_once_and_the_next_ones_together() {
+        let bell = Arc::new(Bell::default());
+        let listen = |mut listener: Listener| async move {
+            drop(listener.rung());
+            listener
+        };
+        let mut crowd = task::JoinSet::from_iter((0..CROWD).map(|_| listen(Listener::new(bell.clone()))))
+            .join_all()
+            .await;
+        let mut is_heard_at_once = || {
+            let rung = crowd[0].rung();
+            bell.ring();
+            rung.now_or_never().is_some()
+        };
+        assert_eq!([(); 3].map(|()| is_heard_at_once()), [true, false, false]);
+        assert!(tokio::time::timeout(REST_MAX, crowd[1].rung()).await.is_ok());
+        assert!(tokio::time::timeout(REST_MAX, crowd[1].rung()).await.is_err());
+        assert!(!bell.0.lock().is_resting);
     }
 }
