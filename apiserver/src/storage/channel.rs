@@ -172,7 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn an_address_needs_a_known_scheme() {
+    fn an_address_needs_a_known_scheme_and_tls_an_authority() {
+        assert!(channel(&["https://127.0.0.1:2379".to_owned()]).is_err());
         assert!(channel(&["127.0.0.1:2379".to_owned()]).is_err());
         assert!(channel(&["unix:///run/store.sock".to_owned()]).is_ok());
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -60,11 +60,11 @@ impl Member {
         let tls = match uri.scheme_str() {
             Some("http") => None,
             Some("https") => {
-                let ca = flags.etcd_cafile.as_deref().map(process::tls::read).transpose()?;
-                ensure!(ca.as_ref().is_none_or(|ca| !ca.is_empty()), "--etcd-cafile is empty");
+                let ca =
+                    process::tls::read(flags.etcd_cafile.as_deref().context("--etcd-cafile is missing")?)?;
                 let identity = tls::identity(&flags.etcd_certfile, &flags.etcd_keyfile)?;
                 let identity = identity.as_ref().map(|(certificate, key)| (&certificate[..], &key[..]));
-                let mut config = tls::client(&ca.unwrap_or_default(), identity)?;
+                let mut config = process::tls::client_config(&ca, identity)?;
                 config.alpn_protocols = vec![b"h2".to_vec()];
                 Some(Arc::new(config).into())
             }
