@@ -9,13 +9,17 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use tokio::sync::Mutex;
+use tokio::time::{Duration, Instant, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 use tracing::debug;
 
-use super::connection::{Answer, CALL_TIMEOUT, Connection, Member};
+use super::connection::{Answer, Connection, Member};
 use crate::settings::StoreArgs;
+
+/// How long one call may take, the search for a member included.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Carries the calls of tonic's clients; none is ever sent twice. Clones share the connection.
 #[derive(Clone)]
@@ -68,10 +72,13 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let channel = self.clone();
+        let (channel, deadline) = (self.clone(), Instant::now() + CALL_TIMEOUT);
         Box::pin(async move {
-            let found = tokio::time::timeout(CALL_TIMEOUT, channel.connection()).await;
-            found.map_err(|_| Status::unavailable("no member was reached in time"))??.call(request).await
+            let found = timeout_at(deadline, channel.connection()).await;
+            found
+                .map_err(|_| Status::unavailable("no member was reached in time"))??
+                .call(request, deadline)
+                .await
         })
     }
 }

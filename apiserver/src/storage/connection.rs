@@ -29,8 +29,6 @@ use tracing::warn;
 use crate::settings::StoreArgs;
 use crate::tls;
 
-/// How long a member may take to answer, and how long the search for one may last.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// etcd sends away who asks more often than every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -153,7 +151,11 @@ impl Connection {
     }
 
     /// Dropping the future or the answer cancels the call.
-    pub(super) async fn call(self, request: Request<Body>) -> Result<Response<Answer>, Status> {
+    pub(super) async fn call(
+        self,
+        request: Request<Body>,
+        deadline: Instant,
+    ) -> Result<Response<Answer>, Status> {
         let (Self { mut sender, standing }, (mut head, body)) = (self, request.into_parts());
         let mut uri = standing.uri.clone().into_parts();
         uri.path_and_query = head.uri.path_and_query().cloned();
@@ -162,7 +164,6 @@ impl Connection {
         let (response, stream) = sent.map_err(|error| standing.fail(error))?;
         // A single message is there at once, and needs no task.
         let mut sending = Box::pin(send(body, stream));
-        let deadline = Instant::now() + CALL_TIMEOUT;
         let (_sending, patience) = match sending.as_mut().now_or_never() {
             Some(_) => (None, sleep_until(deadline).boxed()),
             // A watch has no deadline, but goes where the other calls go: a member whose disk hangs just falls silent.
