@@ -31,6 +31,13 @@ struct Members {
     connection: Option<Connection>,
 }
 
+/// New certificates make a new channel. No call would notice if the member of a watch that stayed here fell silent.
+impl Drop for Members {
+    fn drop(&mut self) {
+        self.connection.iter().for_each(Connection::abandon);
+    }
+}
+
 impl Channel {
     /// Checks addresses and certificates; connects with the first call.
     pub(super) fn new(flags: &StoreArgs) -> anyhow::Result<Self> {
@@ -176,6 +183,15 @@ mod tests {
             assert!(ended.unwrap_err().message().ends_with("given up"));
         }
         assert_ne!(ask(&mut channel, "0").await.unwrap(), first);
+    }
+
+    #[tokio::test]
+    async fn a_watch_ends_with_its_channel() {
+        let mut channel = channel(&[member("0", &Drain::new()).await]).unwrap();
+        let watch = channel.call(Request::post("/silent").body(endless()).unwrap()).await.unwrap();
+        drop(channel);
+        let ended = tokio::time::timeout(CALL_TIMEOUT, watch.into_body().collect()).await.unwrap();
+        assert!(ended.unwrap_err().message().ends_with("given up"));
     }
 
     #[test]

@@ -150,6 +150,11 @@ impl Connection {
         !is_closed && !self.standing.failure.is_cancelled()
     }
 
+    /// Ends its watch; single calls are still answered.
+    pub(super) fn abandon(&self) {
+        self.standing.failure.cancel();
+    }
+
     /// Dropping the future or the answer cancels the call.
     pub(super) async fn call(
         self,
