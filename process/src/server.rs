@@ -186,10 +186,6 @@ where
         .max_send_buf_size(UNREAD)
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(15));
-    if !is_public {
-        // A client that gives up all its calls at once is no attacker.
-        builder.http2().max_pending_accept_reset_streams(STREAMS as usize);
-    }
     let stream = Gather::new(stream);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
     let connection = async {
