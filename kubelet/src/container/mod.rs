@@ -2,11 +2,11 @@
 
 pub(crate) mod downward;
 pub(crate) mod environment;
+pub(crate) mod expansion;
 pub(crate) mod resources;
 pub(crate) mod security;
 
 mod config;
-mod expansion;
 mod mounts;
 mod services;
 
