@@ -1,10 +1,13 @@
 //! One client over two protocols. Objects are JSON bytes here; [`crate::Api`] gives them types.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
 use crate::grpc::Grpc;
 use crate::rest::Rest;
+use crate::transport::{Transport, Write};
 use crate::{Error, ListOptions, PatchKind, Target, WriteOptions};
 
 /// How to prove who we are.
@@ -94,6 +97,15 @@ pub struct Client {
     /// Without it objects go over REST as well.
     grpc: Option<Grpc>,
     rest: Rest,
+    /// Takes the place of both.
+    transport: Option<Arc<dyn Transport>>,
+}
+
+/// The way that one call takes.
+enum Route<'a> {
+    Grpc(&'a Grpc),
+    Rest,
+    Transport(&'a dyn Transport),
 }
 
 impl Client {
@@ -101,7 +113,12 @@ impl Client {
     pub fn new(config: &Config) -> Result<Self, Error> {
         let rest = Rest::new(config)?;
         let grpc = if config.protocol == Protocol::Grpc { Some(Grpc::new(config)?) } else { None };
-        Ok(Self { grpc, rest })
+        Ok(Self { grpc, rest, transport: None })
+    }
+
+    /// A client whose calls go to `transport`. It has no server, so requests through [`Client::rest`] fail.
+    pub fn over(transport: Arc<dyn Transport>) -> Result<Self, Error> {
+        Ok(Self { grpc: None, rest: Rest::new(&Config::default())?, transport: Some(transport) })
     }
 
     /// Plain HTTP to the same server with the same credentials: for paths that are no objects
@@ -111,24 +128,37 @@ impl Client {
     }
 
     /// Groups that another server may stand behind are reached by REST alone.
-    fn grpc(&self, Target { group, .. }: &Target) -> Option<&Grpc> {
+    fn route(&self, Target { group, .. }: &Target) -> Route<'_> {
+        if let Some(transport) = &self.transport {
+            return Route::Transport(&**transport);
+        }
         let is_own = !group.contains('.') || group.ends_with(".k8s.io") && !group.ends_with("metrics.k8s.io");
-        self.grpc.as_ref().filter(|_| is_own)
+        self.grpc.as_ref().filter(|_| is_own).map_or(Route::Rest, Route::Grpc)
+    }
+
+    /// Reads a document that is no object, as `/version` or a discovery document.
+    pub async fn document(&self, path: &str, accept: &str) -> Result<Raw, Error> {
+        match &self.transport {
+            Some(transport) => transport.document(path, accept).await,
+            None => self.rest.document(path, accept).await,
+        }
     }
 
     /// Reads one object, at least as new as the newest acknowledged write.
     pub async fn get(&self, target: &Target) -> Result<Raw, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.get(target).await,
-            None => self.rest.get(target).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.get(target).await,
+            Route::Rest => self.rest.get(target).await,
+            Route::Transport(wire) => wire.get(target).await,
         }
     }
 
     /// Reads a collection, or a page of it.
     pub async fn list(&self, target: &Target, options: &ListOptions) -> Result<Page, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.list(target, options).await,
-            None => self.rest.list(target, options).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.list(target, options).await,
+            Route::Rest => self.rest.list(target, options).await,
+            Route::Transport(wire) => wire.list(target, options).await,
         }
     }
 
@@ -139,9 +169,10 @@ impl Client {
         target: &Target,
         options: &ListOptions,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.watch(target, options).await,
-            None => self.rest.watch(target, options).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.watch(target, options).await,
+            Route::Rest => self.rest.watch(target, options).await,
+            Route::Transport(wire) => wire.watch(target, options).await,
         }
     }
 
@@ -152,9 +183,10 @@ impl Client {
         object: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.create(target, object, options).await,
-            None => self.rest.create(target, object, options).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.create(target, object, options).await,
+            Route::Rest => self.rest.create(target, object, options).await,
+            Route::Transport(wire) => wire.write(target, Write::Create(object), options).await,
         }
     }
 
@@ -165,9 +197,10 @@ impl Client {
         object: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.update(target, object, options).await,
-            None => self.rest.update(target, object, options).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.update(target, object, options).await,
+            Route::Rest => self.rest.update(target, object, options).await,
+            Route::Transport(wire) => wire.write(target, Write::Update(object), options).await,
         }
     }
 
@@ -179,17 +212,21 @@ impl Client {
         patch: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.patch(target, kind, patch, options).await,
-            None => self.rest.patch(target, kind, patch, options).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.patch(target, kind, patch, options).await,
+            Route::Rest => self.rest.patch(target, kind, patch, options).await,
+            Route::Transport(wire) => wire.write(target, Write::Patch(kind, patch), options).await,
         }
     }
 
     /// Deletes an object. Answers the object if it lives on for a while, else a `Status`.
     pub async fn delete(&self, target: &Target, request: &DeleteRequest) -> Result<Raw, Error> {
-        match self.grpc(target) {
-            Some(wire) => wire.delete(target, request).await,
-            None => self.rest.delete(target, request).await,
+        match self.route(target) {
+            Route::Grpc(wire) => wire.delete(target, request).await,
+            Route::Rest => self.rest.delete(target, request).await,
+            Route::Transport(wire) => {
+                wire.write(target, Write::Delete(request.clone()), &WriteOptions::default()).await
+            }
         }
     }
 }

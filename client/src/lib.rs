@@ -4,6 +4,7 @@
 pub mod kubeconfig;
 pub mod leader;
 pub mod rest;
+pub mod transport;
 
 mod cache;
 mod connection;
