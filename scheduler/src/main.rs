@@ -1,18 +1,4 @@
-//! `windlass-scheduler` gives every pod a node.
-
-mod cache;
-mod framework;
-mod metrics;
-mod node;
-mod plugins;
-mod preemption;
-mod queue;
-mod run;
-mod terms;
-#[cfg(test)]
-mod tests;
-
-use std::time::Duration;
+//! The `windlass-scheduler` process: flags, logs, the operators' port and signals.
 
 use clap::{ArgAction, Parser};
 use client::kubeconfig::KubeconfigArgs;
@@ -42,13 +28,7 @@ async fn main() -> anyhow::Result<()> {
     let (drain, health) = (Drain::new(), Health::new());
     args.ops.serve(([127, 0, 0, 1], 10259).into(), health.clone(), &drain).await?;
     let client = args.api.client("windlass-scheduler")?;
-    let (scheduling, elected) = (drain.clone(), args.leader_elect);
-    drain.spawn_until_drain("scheduler", async move {
-        if elected {
-            client::leader::lead(&client, "kube-scheduler", &scheduling).await;
-        }
-        run::run(client, &health, &scheduling).await;
-    });
-    drain.until_signal(Duration::from_secs(5)).await?;
+    windlass_scheduler::start(client, args.leader_elect, health, &drain);
+    drain.until_signal(windlass_scheduler::DRAIN_LIMIT).await?;
     Ok(())
 }

@@ -1,0 +1,69 @@
+//! All reconciliation controllers of a cluster in one process; of several such processes one leads.
+
+mod batch;
+mod claim;
+mod controllers;
+mod discovery;
+mod flags;
+mod history;
+mod pod_control;
+mod pods;
+mod portion;
+#[cfg(test)]
+mod recording;
+mod setup;
+mod taints;
+mod template_hash;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Parser;
+use client::Client;
+use client::kubeconfig::KubeconfigArgs;
+use process::logging::LogArgs;
+use process::{Drain, Health, OpsArgs};
+
+use flags::Flags;
+use setup::Setup;
+
+/// How long work in hand may take after the drain has begun.
+pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+
+/// A controller manager that is configured and has not started.
+pub struct ControllerManager {
+    flags: Flags,
+    selected: Vec<&'static controllers::Controller>,
+}
+
+impl ControllerManager {
+    /// Reads a command line, the binary's name first. Exits the process on `--help` or a malformed flag.
+    pub fn from_args(args: impl IntoIterator<Item = OsString>) -> anyhow::Result<Self> {
+        let flags = Flags::parse_from(args);
+        Ok(Self { selected: controllers::select(&flags.controllers)?, flags })
+    }
+
+    /// The flags that the process acts on, not the controllers.
+    pub fn process_args(&self) -> (&KubeconfigArgs, &OpsArgs, &LogArgs) {
+        (&self.flags.api, &self.flags.ops, &self.flags.log)
+    }
+
+    /// Runs the controllers, once elected, until the drain begins.
+    pub fn start(self, client: Client, health: Health, drain: &Drain) {
+        drain.spawn_until_drain("controllers", self.lead_and_run(client, health, drain.clone()));
+    }
+
+    /// A standby keeps no caches: it costs the API server one lease read every two seconds.
+    async fn lead_and_run(self, client: Client, health: Health, drain: Drain) {
+        if self.flags.leader_elect {
+            client::leader::lead(&client, "kube-controller-manager", &drain).await;
+        }
+        let synced = health.check("caches");
+        let mut setup = Setup::new(client, self.flags, drain);
+        for controller in self.selected {
+            (controller.add)(&mut setup);
+        }
+        setup.start().await;
+        synced.pass();
+    }
+}
