@@ -27,7 +27,7 @@ impl ApiResource {
 pub(crate) async fn resources(client: &Client) -> Result<Vec<ApiResource>, Error> {
     let mut found = Vec::new();
     for path in ["/api", "/apis"] {
-        let document = client.rest().document(path, AGGREGATED).await?;
+        let document = client.document(path, AGGREGATED).await?;
         found.extend(
             parse(&document).map_err(|error| Error::Protocol(format!("discovery at {path}: {error}")))?,
         );
