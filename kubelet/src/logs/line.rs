@@ -38,6 +38,13 @@ impl<'a> Line<'a> {
         Some(Self { time, stream, partial, text: parts.next().unwrap_or_default() })
     }
 
+    /// The time with all nine decimals, so that lines align and sort. Runtimes drop trailing zeros.
+    pub(crate) fn padded_time(&self) -> String {
+        let (time, zone) = self.time.split_at(self.time.rfind(['Z', '+', '-']).unwrap_or(self.time.len()));
+        let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
+        format!("{seconds}.{fraction:0<9}{zone}")
+    }
+
     /// When it was written.
     pub(crate) fn timestamp(&self) -> Option<Timestamp> {
         self.time.parse().ok()
@@ -56,5 +63,11 @@ mod tests {
         let empty = Line::parse(b"2016-10-06T00:17:09.669794202Z stderr F ").unwrap();
         assert_eq!((empty.stream, empty.partial, empty.text), (Stream::Err, false, &b""[..]));
         assert_eq!(Line::parse(b"no log line at all"), None);
+    }
+
+    #[test]
+    fn times_are_padded_in_their_own_zone() {
+        let line = Line::parse(b"2026-01-02T03:04:05.67-08:00 stdout F x").unwrap();
+        assert_eq!(line.padded_time(), "2026-01-02T03:04:05.670000000-08:00");
     }
 }

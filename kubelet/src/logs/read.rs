@@ -2,8 +2,9 @@
 //! and on.
 
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
-use std::path::PathBuf;
+use std::io::{self, Read, Seek, SeekFrom, Take};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use jiff::Timestamp;
 use tokio::sync::mpsc;
 
 use super::line::{Line, Stream};
+use super::rotate;
 
 /// How much is read at once, forwards and backwards.
 const CHUNK: usize = 64 << 10;
@@ -34,135 +36,131 @@ pub(crate) struct Wanted {
     pub(crate) stream: Option<Stream>,
 }
 
-impl Wanted {
-    /// The line as shown; `None` if it is not wanted.
-    fn show(&self, line: &[u8]) -> Option<Vec<u8>> {
-        let line = Line::parse(line)?;
-        if self.stream.is_some_and(|stream| stream != line.stream) {
-            return None;
+/// Sends the wanted part of a log as it is now or, when following, until `ended` says that the container
+/// has ended and everything was read. Holds no thread while it waits for the container or the client.
+pub(crate) async fn send(
+    path: PathBuf,
+    wanted: &Wanted,
+    out: &mpsc::Sender<Bytes>,
+    ended: impl Fn() -> bool,
+) -> io::Result<()> {
+    let options = wanted.clone();
+    let mut reader = tokio::task::spawn_blocking(move || Reader::open(&path, options)).await??;
+    let mut left = wanted.limit.unwrap_or(u64::MAX);
+    while left > 0 && !out.is_closed() {
+        // Asked before the read, so that the read sees all that the container wrote.
+        let is_last = !wanted.follow || ended();
+        let part;
+        (part, reader) = tokio::task::spawn_blocking(move || (reader.read(), reader)).await?;
+        match part? {
+            Some(mut shown) => {
+                shown.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+                left -= shown.len() as u64;
+                if !shown.is_empty() && out.send(shown.into()).await.is_err() {
+                    break;
+                }
+            }
+            None if is_last && reader.newer.is_none() => break,
+            None => tokio::time::sleep(LOOK_AGAIN).await,
         }
-        if self.since.is_some_and(|since| line.timestamp().is_some_and(|time| time < since)) {
-            return None;
+    }
+    Ok(())
+}
+
+/// The text of a log's last lines, for the status of a container that left no message.
+pub(crate) fn last_lines(path: &str, lines: usize, bytes: usize) -> String {
+    let wanted = Wanted { tail: Some(lines as u64), ..Wanted::default() };
+    let Ok(mut reader) = Reader::open(Path::new(path), wanted) else { return String::new() };
+    let text: Vec<u8> = std::iter::from_fn(|| reader.read().ok()?).flatten().collect();
+    String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
+}
+
+/// A position in a log. Its methods block.
+struct Reader {
+    path: PathBuf,
+    wanted: Wanted,
+    /// Unless following, it ends where the log ended when it was opened.
+    file: Take<File>,
+    /// The file that has replaced it. The runtime creates that before it has flushed the old one.
+    newer: Option<File>,
+    /// The start of a record whose end was not read yet.
+    rest: Vec<u8>,
+    /// The last record shown was partial, so the next one continues its line.
+    mid_line: bool,
+}
+
+impl Reader {
+    fn open(path: &Path, wanted: Wanted) -> io::Result<Self> {
+        // In the middle of a rotation the log exists only under its new name.
+        let mut file =
+            File::open(path).or_else(|error| File::open(rotate::newest_rotated(path).ok_or(error)?))?;
+        let end = file.metadata()?.len();
+        let start = wanted.tail.map_or(Ok(0), |lines| tail_start(&file, end, lines))?;
+        file.seek(SeekFrom::Start(start))?;
+        let file = file.take(if wanted.follow { u64::MAX } else { end - start });
+        Ok(Self { path: path.to_owned(), wanted, file, newer: None, rest: Vec::new(), mid_line: false })
+    }
+
+    /// What the next chunk shows, which may be nothing; `None` at the present end.
+    fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let mut shown = Vec::new();
+        if self.file.by_ref().take(CHUNK as u64).read_to_end(&mut self.rest)? > 0 {
+            let complete = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            let records: Vec<u8> = self.rest.drain(..complete).collect();
+            for line in records.split(|byte| *byte == b'\n').filter_map(Line::parse) {
+                self.show(line, &mut shown);
+            }
+        } else if let Some(newer) = self.newer.take() {
+            self.file = newer.take(u64::MAX);
+            self.rest.clear();
+        } else {
+            self.newer = self.wanted.follow.then(|| self.replacement()).flatten();
+            return Ok(None);
         }
-        let mut shown = Vec::with_capacity(line.time.len() + line.text.len() + 2);
-        if self.timestamps {
-            shown.extend_from_slice(line.time.as_bytes());
+        Ok(Some(shown))
+    }
+
+    fn show(&mut self, line: Line<'_>, shown: &mut Vec<u8>) {
+        if self.wanted.stream.is_some_and(|stream| stream != line.stream)
+            || self.wanted.since.is_some_and(|since| line.timestamp().is_some_and(|time| time < since))
+        {
+            return;
+        }
+        if self.wanted.timestamps && !self.mid_line {
+            shown.extend_from_slice(line.padded_time().as_bytes());
             shown.push(b' ');
         }
         shown.extend_from_slice(line.text);
         if !line.partial {
             shown.push(b'\n');
         }
-        Some(shown)
+        self.mid_line = line.partial;
+    }
+
+    /// The file that has taken the log's place, if it was rotated.
+    fn replacement(&self) -> Option<File> {
+        let newer = File::open(&self.path).ok()?;
+        (newer.metadata().ok()?.ino() != self.file.get_ref().metadata().ok()?.ino()).then_some(newer)
     }
 }
 
-/// Sends the wanted part of a log until its end or, when following, until `ended` says that the
-/// container has ended and everything was read. Blocking: run it on a thread of its own.
-pub(crate) fn send(
-    path: PathBuf,
-    wanted: &Wanted,
-    out: &mpsc::Sender<Bytes>,
-    ended: impl Fn() -> bool,
-) -> std::io::Result<()> {
-    let mut file = File::open(&path)?;
-    let start = wanted.tail.map(|lines| tail_start(&mut file, lines)).transpose()?.unwrap_or(0);
-    file.seek(SeekFrom::Start(start))?;
-    let mut left = wanted.limit.unwrap_or(u64::MAX);
-    let mut rest = Vec::new();
-    let (mut last_look, mut newer) = (false, None);
-    loop {
-        let mut chunk = vec![0; CHUNK];
-        let count = file.read(&mut chunk)?;
-        if count > 0 {
-            rest.extend_from_slice(&chunk[..count]);
-            let mut shown = take_lines(&mut rest, wanted);
-            shown.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            left -= shown.len() as u64;
-            let refused = !shown.is_empty() && out.blocking_send(shown.into()).is_err();
-            if refused || left == 0 {
-                return Ok(());
-            }
-            continue;
-        }
-        if let Some(newer) = newer.take() {
-            file = newer;
-            continue;
-        }
-        if !wanted.follow || last_look || out.is_closed() {
-            return Ok(());
-        }
-        newer = rotated(&file, &path);
-        if newer.is_some() {
-            // Before it was there, more may have been written to the old one.
-            continue;
-        }
-        // What was written between the last read and the container's end is still to come.
-        last_look = ended();
-        if !last_look {
-            std::thread::sleep(LOOK_AGAIN);
-        }
-    }
-}
-
-/// Takes the complete lines off the front.
-fn take_lines(rest: &mut Vec<u8>, wanted: &Wanted) -> Vec<u8> {
-    let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else { return Vec::new() };
-    let shown =
-        rest[..end].split(|byte| *byte == b'\n').filter_map(|line| wanted.show(line)).flatten().collect();
-    rest.drain(..=end);
-    shown
-}
-
-/// The file that has taken the log's place, if it was rotated.
-fn rotated(file: &File, path: &PathBuf) -> Option<File> {
-    use std::os::unix::fs::MetadataExt;
-    let newer = File::open(path).ok()?;
-    (newer.metadata().ok()?.ino() != file.metadata().ok()?.ino()).then_some(newer)
-}
-
-/// Where the last `lines` lines begin. Looks from the end, so that a long log costs nothing.
-fn tail_start(file: &mut File, lines: u64) -> std::io::Result<u64> {
-    let mut position = file.metadata()?.len();
-    let mut found = 0;
-    if lines == 0 {
-        return Ok(position);
-    }
+/// Where the last `lines` complete records before `end` begin. Looks from the end, so that a long log costs nothing.
+fn tail_start(file: &File, end: u64, lines: u64) -> io::Result<u64> {
+    let (mut position, mut found) = (end, 0);
     let mut buffer = vec![0; CHUNK];
-    let end = position;
     while position > 0 {
         let step = position.min(CHUNK as u64);
         position -= step;
         let part = &mut buffer[..usize::try_from(step).unwrap_or(CHUNK)];
-        file.seek(SeekFrom::Start(position))?;
-        file.read_exact(part)?;
+        file.read_exact_at(part, position)?;
         for (index, _) in part.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            let after = position + index as u64 + 1;
-            // The end of the last line does not begin another.
-            if after == end {
-                continue;
+            if found == lines {
+                return Ok(position + index as u64 + 1);
             }
             found += 1;
-            if found == lines {
-                return Ok(after);
-            }
         }
     }
     Ok(0)
-}
-
-/// The text of a log's last lines, for the status of a container that left no message.
-pub(crate) fn last_lines(path: &str, lines: usize, bytes: usize) -> String {
-    let read = || -> std::io::Result<Vec<u8>> {
-        let mut file = File::open(path)?;
-        let start = tail_start(&mut file, lines as u64)?;
-        file.seek(SeekFrom::Start(start))?;
-        let mut text = Vec::new();
-        file.read_to_end(&mut text)?;
-        Ok(take_lines(&mut text, &Wanted::default()))
-    };
-    let text = read().unwrap_or_default();
-    String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
 }
 
 #[cfg(test)]
@@ -180,7 +178,8 @@ mod tests {
 
     fn shown(file: &tempfile::NamedTempFile, wanted: &Wanted) -> String {
         let (sender, mut receiver) = mpsc::channel(16);
-        send(file.path().to_owned(), wanted, &sender, || true).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(send(file.path().to_owned(), wanted, &sender, || true)).unwrap();
         drop(sender);
         let mut text = Vec::new();
         while let Ok(part) = receiver.try_recv() {
@@ -195,12 +194,55 @@ mod tests {
         assert_eq!(shown(&file, &Wanted::default()), "a\nbc\nd\n");
         assert_eq!(
             shown(&file, &Wanted { tail: Some(1), timestamps: true, ..Wanted::default() }),
-            "2026-01-01T00:00:03Z d\n"
+            "2026-01-01T00:00:03.000000000Z d\n"
         );
         let since = "2026-01-01T00:00:02Z".parse().unwrap();
         assert_eq!(shown(&file, &Wanted { since: Some(since), follow: true, ..Wanted::default() }), "c\nd\n");
         assert_eq!(shown(&file, &Wanted { limit: Some(3), ..Wanted::default() }), "a\nb");
         assert_eq!(shown(&file, &Wanted { tail: Some(0), ..Wanted::default() }), "");
         assert_eq!(last_lines(file.path().to_str().unwrap(), 2, 100), "c\nd\n");
+    }
+
+    #[test]
+    fn a_long_line_has_one_timestamp() {
+        let wanted = Wanted { timestamps: true, ..Wanted::default() };
+        assert_eq!(shown(&log(&["P a", "P b", "F c"]), &wanted), "2026-01-01T00:00:00.000000000Z abc\n");
+    }
+
+    #[test]
+    fn the_tail_of_a_growing_log_has_the_wanted_length() {
+        let mut file = log(&["F a", "F b", "F c"]);
+        write!(file, "2026-01-01T00:00:03Z std").unwrap();
+        let mut reader = Reader::open(file.path(), Wanted { tail: Some(2), ..Wanted::default() }).unwrap();
+        writeln!(file, "out F d\n2026-01-01T00:00:04Z stdout F e").unwrap();
+        assert_eq!(reader.read().unwrap().unwrap(), b"b\nc\n");
+        assert_eq!(reader.read().unwrap(), None);
+    }
+
+    #[test]
+    fn a_follower_that_arrives_during_a_rotation_loses_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
+        let mut old = File::create(directory.path().join("0.log.20260101-000000")).unwrap();
+        writeln!(old, "2026-01-01T00:00:00Z stdout F a").unwrap();
+        let mut reader = Reader::open(&path, Wanted { follow: true, ..Wanted::default() }).unwrap();
+        let mut available = || std::iter::from_fn(|| reader.read().unwrap()).flatten().collect::<Vec<u8>>();
+        std::fs::write(&path, "2026-01-01T00:00:02Z stdout F c\n").unwrap();
+        assert_eq!(available(), b"a\n");
+        writeln!(old, "2026-01-01T00:00:01Z stdout F b").unwrap();
+        assert_eq!(available(), b"b\nc\n");
+    }
+
+    #[test]
+    fn followers_outnumber_the_blocking_threads() {
+        let file = log(&["F a"]);
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_time().max_blocking_threads(1).build().unwrap().block_on(async {
+            let (sender, mut receiver) = mpsc::channel(1);
+            let wanted = Wanted { follow: true, ..Wanted::default() };
+            let follow = || send(file.path().to_owned(), &wanted, &sender, || false);
+            let client = async move { Ok([receiver.recv().await.unwrap(), receiver.recv().await.unwrap()]) };
+            assert_eq!(tokio::try_join!(client, follow(), follow()).unwrap().0, ["a\n", "a\n"]);
+        });
     }
 }

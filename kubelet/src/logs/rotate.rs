@@ -50,6 +50,11 @@ async fn reopen(runtime: &dyn Runtime, container: &str) -> bool {
     answer.inspect_err(|error| warn!(container, %error, "the runtime did not reopen the log")).is_ok()
 }
 
+/// The file that the log was last moved to.
+pub(super) fn newest_rotated(log: &Path) -> Option<PathBuf> {
+    superfluous(log, 1).pop()
+}
+
 /// Removes a log with all its rotated files.
 pub(crate) fn remove(log: &Path) {
     for file in superfluous(log, 1).iter().map(PathBuf::as_path).chain([log]) {

@@ -24,7 +24,7 @@ use crate::cri::message::{ContainerState, ContainerStatusRequest};
 use crate::logs::line::Stream;
 use crate::logs::read::{Wanted, send};
 use crate::pods::observed::{Instance, Life, Observer};
-use crate::pods::spec;
+use crate::pods::spec::{self, Role};
 
 /// Parts of a log that wait for a slow reader.
 const PARTS: usize = 16;
@@ -90,8 +90,11 @@ fn chosen(pod: &Pod, all: Vec<Instance>, container: &str, previous: bool) -> Opt
     let mut instances =
         all.into_iter().filter(|one| one.name == container && one.life != Life::Created).peekable();
     let pod_spec = spec::of(pod);
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    let may_restart = pod.metadata.deletion_timestamp.is_none() && !crate::status::is_final(phase);
     let is_replaced = |newest: &Instance| {
-        let found = spec::find(pod_spec, container).filter(|_| newest.life == Life::Exited);
+        let found = spec::find(pod_spec, container)
+            .filter(|(role, _)| may_restart && *role != Role::Ephemeral && newest.life == Life::Exited);
         found.is_some_and(|(role, found)| spec::is_replaced(role, &found, pod_spec, newest.exit_code))
     };
     let present = previous && !instances.peek().is_some_and(is_replaced);
@@ -105,7 +108,9 @@ fn nothing_yet(pod: &Pod, container: &str, previous: bool) -> String {
         return format!("previous terminated container {container:?} in pod {name:?} not found");
     }
     let status = pod.status.clone().unwrap_or_default();
-    let statuses = status.container_statuses.into_iter().chain(status.init_container_statuses).flatten();
+    let statuses =
+        [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
+    let statuses = statuses.into_iter().flatten().flatten();
     let waiting =
         statuses.filter(|status| status.name == container).find_map(|status| status.state?.waiting?.reason);
     let why = match waiting.as_deref() {
@@ -122,14 +127,14 @@ fn stream(runtime: Arc<dyn Runtime>, instance: Instance, wanted: Wanted) -> Resp
     let ended = Arc::new(AtomicBool::new(!wanted.follow || instance.life == Life::Exited));
     let watcher = AbortOnDropHandle::new(tokio::spawn(until_ended(runtime, instance.id, ended.clone())));
     let path = PathBuf::from(&instance.log_path);
-    tokio::task::spawn_blocking(move || {
-        if let Err(error) = send(path, &wanted, &sender, || ended.load(Ordering::Relaxed)) {
-            let _ = sender.blocking_send(format!("unable to read the log: {error}\n").into());
+    let reader = AbortOnDropHandle::new(tokio::spawn(async move {
+        if let Err(error) = send(path, &wanted, &sender, || ended.load(Ordering::Relaxed)).await {
+            let _ = sender.send(format!("unable to read the log: {error}\n").into()).await;
         }
-    });
-    // The watcher lives as long as the body is read.
+    }));
+    // Both tasks live as long as the body is read.
     let parts = ReceiverStream::new(receiver).map(move |part| {
-        let _ = &watcher;
+        let _ = (&watcher, &reader);
         Ok::<_, std::io::Error>(part)
     });
     ([(header::CONTENT_TYPE, "text/plain")], Body::from_stream(parts)).into_response()
@@ -174,5 +179,24 @@ mod tests {
         let options = |seconds| Options { since_seconds: Some(seconds), ..Options::default() };
         assert!(options(60).wanted().since.is_some());
         assert!(options(i64::MAX).wanted().since.is_none());
+    }
+
+    #[test]
+    fn what_never_restarts_is_not_its_own_previous_instance() {
+        for (name, phase) in [("debug", "Running"), ("c", "Failed")] {
+            let spec = json!({"containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}]});
+            let pod =
+                serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": {"phase": phase}}));
+            let only = Instance { life: Life::Exited, ..Instance::just_started("1", name, "s") };
+            assert_eq!(chosen(&pod.unwrap(), vec![only], name, true), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_waiting_ephemeral_container_says_why() {
+        let statuses = json!([{"name": "debug", "state": {"waiting": {"reason": "ErrImagePull"}}}]);
+        let pod = json!({"metadata": {"name": "p"}, "status": {"ephemeralContainerStatuses": statuses}});
+        let message = nothing_yet(&serde_json::from_value(pod).unwrap(), "debug", false);
+        assert!(message.ends_with("waiting to start: image can't be pulled"), "{message}");
     }
 }
