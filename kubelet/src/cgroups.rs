@@ -96,7 +96,8 @@ impl Cgroups {
     pub(crate) fn balance<'a>(&self, burstable: impl Iterator<Item = &'a PodSpec>) -> io::Result<()> {
         let cpu =
             |spec| api::pod::total(spec, api::pod::Side::Requests).get("cpu").map_or(0, |cpu| cpu.milli());
-        self.set_shares(&format!("{}/burstable", self.base), resources::shares(burstable.map(cpu).sum()))
+        let milli = burstable.map(cpu).fold(0, i64::saturating_add);
+        self.set_shares(&format!("{}/burstable", self.base), resources::shares(milli))
     }
 
     fn make(&self, group: &str) -> io::Result<()> {

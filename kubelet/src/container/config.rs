@@ -15,8 +15,9 @@ use crate::cgroups::Cgroups;
 use crate::cluster::Cluster;
 use crate::cri::message::{
     ContainerConfig, ContainerMetadata, ImageSpec, KeyValue, LinuxContainerConfig, LinuxContainerResources,
-    Signal,
+    NamespaceMode, Signal,
 };
+use crate::pods::observed::{Life, Observed};
 use crate::pods::spec;
 use crate::volumes::{Mounted, hosts};
 use crate::{identity, settings::Settings};
@@ -53,8 +54,11 @@ pub(crate) async fn config(
     pod: &Pod,
     container: &Container,
 ) -> Result<ContainerConfig, String> {
-    let variables =
-        environment::variables(place.cluster, place.services, pod, container, place.around).await?;
+    // A container that an older kubelet ran without its devices may still restart.
+    if place.restarts == 0 {
+        check_devices(container)?;
+    }
+    let variables = environment::variables(place, pod, container).await?;
     let (hostname, domain) = hosts::names(pod, &place.settings.cluster_domain);
     let names =
         hosts::Names { addresses: &place.around.addresses, hostname: &hostname, domain: domain.as_deref() };
@@ -95,6 +99,40 @@ pub(crate) async fn config(
         stop_signal: stop_signal(container),
         ..ContainerConfig::default()
     })
+}
+
+/// Puts an ephemeral container into the PID namespace of its `targetContainerName`, which must be running.
+pub(crate) fn with_target(
+    mut config: ContainerConfig,
+    pod: &Pod,
+    container: &Container,
+    observed: &Observed,
+) -> Result<ContainerConfig, String> {
+    let ephemeral =
+        spec::of(pod).ephemeral_containers.iter().flatten().find(|one| one.name == container.name);
+    let name = ephemeral.and_then(|one| one.target_container_name.as_deref()).filter(|name| !name.is_empty());
+    let namespaces =
+        config.linux.as_mut().and_then(|linux| linux.security_context.as_mut()?.namespace_options.as_mut());
+    // With hostPID or shareProcessNamespace it is in that namespace already.
+    let namespaces = namespaces.filter(|namespaces| namespaces.pid == NamespaceMode::Container as i32);
+    if let Some((name, namespaces)) = name.zip(namespaces) {
+        let target = observed.latest(name).filter(|target| target.life == Life::Running);
+        let target = target.ok_or_else(|| format!("target container {name:?} is not running"))?;
+        namespaces.pid = NamespaceMode::Target as i32;
+        namespaces.target_id.clone_from(&target.id);
+    }
+    Ok(config)
+}
+
+/// Without its block device a container would write to a file at that path, and lose the data when it ends.
+fn check_devices(container: &Container) -> Result<(), String> {
+    if let Some(device) = container.volume_devices.iter().flatten().next() {
+        return Err(format!("cannot attach {:?}: volumeDevices is not supported", device.name));
+    }
+    match container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()).next() {
+        Some(claim) => Err(format!("cannot prepare {:?}: resources.claims is not supported", claim.name)),
+        None => Ok(()),
+    }
 }
 
 fn expanded(words: Option<&[String]>, variables: &Variables) -> Vec<String> {

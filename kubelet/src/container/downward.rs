@@ -38,7 +38,7 @@ pub(crate) fn field(pod: &Pod, path: &str, around: &Surroundings) -> Result<Stri
         "metadata.uid" => pod.uid().to_owned(),
         "metadata.annotations" => listed(meta.annotations.as_ref()),
         "metadata.labels" => listed(meta.labels.as_ref()),
-        "spec.nodeName" => pod_spec.node_name.clone().unwrap_or_default(),
+        "spec.nodeName" | "spec.host" => pod_spec.node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => pod_spec.service_account_name.clone().unwrap_or_default(),
         "status.hostIP" => around.node_addresses.first().cloned().unwrap_or_default(),
         "status.hostIPs" => around.node_addresses.join(","),
@@ -50,8 +50,28 @@ pub(crate) fn field(pod: &Pod, path: &str, around: &Surroundings) -> Result<Stri
 
 /// `key="value"` lines in the order of the keys.
 fn listed(map: Option<&BTreeMap<String, String>>) -> String {
-    let lines = map.into_iter().flatten().map(|(key, value)| format!("{key}={value:?}"));
+    let lines = map.into_iter().flatten().map(|(key, value)| format!("{key}={}", quoted(value)));
     lines.collect::<Vec<_>>().join("\n")
+}
+
+/// A Go string literal: readers of these files unquote by Go's rules, which have no `\u{1b}`.
+fn quoted(value: &str) -> String {
+    // Rust escapes what is not printable, and combining marks only at the start of a string.
+    let is_printable = |character: char| format!(" {character}").escape_debug().count() == 2;
+    let mut text = String::from('"');
+    for character in value.chars() {
+        let code = u32::from(character);
+        match character {
+            '"' | '\\' => text.extend(['\\', character]),
+            '\x07'..='\r' => text.extend(['\\', char::from(b"abtnvfr"[code as usize - 7])]),
+            ' '..='~' => text.push(character),
+            _ if character.is_ascii() => text.push_str(&format!("\\x{code:02x}")),
+            _ if is_printable(character) => text.push(character),
+            _ if code <= 0xffff => text.push_str(&format!("\\u{code:04x}")),
+            _ => text.push_str(&format!("\\U{code:08x}")),
+        }
+    }
+    text + "\""
 }
 
 /// The value of a container's request or limit, in units of the divisor, rounded up.
@@ -79,8 +99,11 @@ pub(crate) fn resource(
     };
     let parse = |text: &Text| Quantity::parse(&text.0).unwrap_or_default();
     let mut amount = list.and_then(|list| list.get(name)).map(parse).unwrap_or_default();
-    if side == "limits" && amount == Quantity::default() {
-        amount = around.allocatable.get(name).map(parse).unwrap_or_default();
+    if side == "limits" && amount.is_zero() && !name.starts_with("hugepages-") {
+        let of_pod =
+            spec::of(pod).resources.as_ref().and_then(|resources| resources.limits.as_ref()?.get(name));
+        let mut bounds = of_pod.into_iter().chain(around.allocatable.get(name)).map(parse);
+        amount = bounds.find(|bound| !bound.is_zero()).unwrap_or_default();
     }
     let divisor = selector.divisor.as_ref().map(parse).filter(|divisor| *divisor != Quantity::default());
     let value = if name == "cpu" {
@@ -114,11 +137,35 @@ mod tests {
         assert_eq!(get("metadata.labels['b']").unwrap(), "2");
         assert_eq!(get("metadata.annotations['none']").unwrap(), "");
         assert_eq!(get("status.podIPs").unwrap(), "10.0.0.1,fd00::1");
+        assert_eq!(get("spec.host").unwrap(), "n1");
         assert!(get("status.phase").unwrap_err().contains("unsupported fieldPath"));
     }
 
     #[test]
     fn amounts_are_rounded_up_to_the_divisor() {
         assert_eq!([divided(250, 1000), divided(2000, 1000), divided(1, 0), divided(0, 5)], [1, 2, 1, 0]);
+    }
+
+    #[test]
+    fn values_are_quoted_as_go_strings() {
+        assert_eq!(
+            quoted("it's\n\t\x07\x1b\0\\\u{a0}\u{e0001}"),
+            r#""it's\n\t\a\x1b\x00\\\u00a0\U000e0001""#
+        );
+        assert_eq!(quoted("ä e\u{301}"), "\"ä e\u{301}\"");
+    }
+
+    #[test]
+    fn a_missing_limit_is_the_pods_or_else_the_nodes() {
+        let spec = json!({"resources": {"limits": {"memory": "1Ki"}}, "containers": [{"name": "c"}]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let allocatable =
+            serde_json::from_value(json!({"cpu": "4", "memory": "8Gi", "hugepages-2Mi": "1Gi"}));
+        let around = Surroundings { allocatable: allocatable.unwrap(), ..Surroundings::default() };
+        let found = ["limits.memory", "limits.cpu", "limits.hugepages-2Mi", "requests.cpu"].map(|name| {
+            let selector = serde_json::from_value(json!({"containerName": "c", "resource": name})).unwrap();
+            resource(&pod, None, &selector, &around).unwrap()
+        });
+        assert_eq!(found, ["1024", "4", "0", "0"]);
     }
 }

@@ -1,12 +1,10 @@
 //! A container's environment, from all the places it may come from.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Secret};
 
-use super::downward::{self, Surroundings};
-use super::{expansion::expand, services};
+use super::{Place, downward, env_file, expansion::expand, services};
 use crate::cluster::{Cluster, beside};
 use crate::pods::spec;
 
@@ -51,31 +49,33 @@ impl Fetched {
 /// All variables of a container: those of services, then of `envFrom`, then of `env`, each
 /// replacing what came before. The error is what the user reads in the container's status.
 pub(crate) async fn variables(
-    cluster: &dyn Cluster,
-    service_list: &[Arc<Service>],
+    place: &Place<'_>,
     pod: &Pod,
     container: &Container,
-    around: &Surroundings,
 ) -> Result<Variables, String> {
     let links = spec::of(pod).enable_service_links != Some(false);
-    let of_services = services::variables(service_list, client::Object::namespace(pod), links);
+    let of_services = services::variables(place.services, client::Object::namespace(pod), links);
     let mut fetched = Fetched::default();
-    let mut variables = from_whole_objects(cluster, pod, container, &mut fetched).await?;
-    for variable in container.env.iter().flatten() {
-        let value = match (&variable.value, &variable.value_from) {
+    let mut variables = from_whole_objects(place.cluster, pod, container, &mut fetched).await?;
+    for EnvVar { name, value, value_from } in container.env.iter().flatten() {
+        let value = match (value, value_from) {
             (Some(text), _) if !text.is_empty() => {
                 let known = |name: &str| variables.get(name).or_else(|| of_services.get(name)).cloned();
                 Some(expand(text, known))
             }
-            (_, Some(source)) => from_source(cluster, pod, container, source, around, &mut fetched).await?,
+            (_, Some(source)) => from_source(place, pod, container, source, &mut fetched).await?,
             _ => Some(String::new()),
         };
         if let Some(value) = value {
-            variables.insert(variable.name.clone(), value);
+            variables.insert(name.clone(), value);
         }
     }
     for (name, value) in of_services {
         variables.entry(name).or_insert(value);
+    }
+    // runc would fail too, with the value, often a Secret's, in an error that becomes an event.
+    if let Some((name, _)) = variables.iter().find(|(_, value)| value.contains('\0')) {
+        return Err(format!("environment variable {name:?} contains a NUL byte"));
     }
     Ok(variables)
 }
@@ -87,9 +87,9 @@ async fn from_whole_objects(
     fetched: &mut Fetched,
 ) -> Result<Variables, String> {
     let mut variables = Variables::new();
-    for source in container.env_from.iter().flatten() {
-        let prefix = source.prefix.as_deref().unwrap_or_default();
-        if let Some(wanted) = &source.config_map_ref {
+    for EnvFromSource { prefix, config_map_ref, secret_ref } in container.env_from.iter().flatten() {
+        let prefix = prefix.as_deref().unwrap_or_default();
+        if let Some(wanted) = config_map_ref {
             match fetched.map(cluster, pod, &wanted.name).await? {
                 Some(map) => {
                     let data = map.data.iter().flatten();
@@ -99,7 +99,7 @@ async fn from_whole_objects(
                 None => return Err(no_config_map(&wanted.name)),
             }
         }
-        if let Some(wanted) = &source.secret_ref {
+        if let Some(wanted) = secret_ref {
             match fetched.secret(cluster, pod, &wanted.name).await? {
                 Some(secret) => {
                     let data = secret.data.iter().flatten();
@@ -115,21 +115,26 @@ async fn from_whole_objects(
 
 /// The value that a source gives; `None` for an optional one that is not there.
 async fn from_source(
-    cluster: &dyn Cluster,
+    place: &Place<'_>,
     pod: &Pod,
     container: &Container,
     source: &EnvVarSource,
-    around: &Surroundings,
     fetched: &mut Fetched,
 ) -> Result<Option<String>, String> {
-    if let Some(field) = &source.field_ref {
+    let EnvVarSource { config_map_key_ref, field_ref, file_key_ref, resource_field_ref, secret_key_ref } =
+        source;
+    let (cluster, around) = (place.cluster, place.around);
+    if let Some(selector) = file_key_ref {
+        return env_file::value(selector, place.volumes);
+    }
+    if let Some(field) = field_ref {
         return downward::field(pod, &field.field_path, around).map(Some);
     }
-    if let Some(resource) = &source.resource_field_ref {
+    if let Some(resource) = resource_field_ref {
         return downward::resource(pod, Some(container), resource, around).map(Some);
     }
     let namespace = client::Object::namespace(pod);
-    if let Some(wanted) = &source.config_map_key_ref {
+    if let Some(wanted) = config_map_key_ref {
         let map = fetched.map(cluster, pod, &wanted.name).await?;
         let optional = wanted.optional == Some(true);
         return match map.map(|map| map.data.as_ref().and_then(|data| data.get(&wanted.key))) {
@@ -141,7 +146,7 @@ async fn from_source(
             None => Err(no_config_map(&wanted.name)),
         };
     }
-    if let Some(wanted) = &source.secret_key_ref {
+    if let Some(wanted) = secret_key_ref {
         let secret = fetched.secret(cluster, pod, &wanted.name).await?;
         let optional = wanted.optional == Some(true);
         return match secret.map(|secret| secret.data.as_ref().and_then(|data| data.get(&wanted.key))) {

@@ -7,7 +7,8 @@ pub(crate) mod resources;
 pub(crate) mod security;
 
 mod config;
+mod env_file;
 mod mounts;
 mod services;
 
-pub(crate) use config::{Place, config};
+pub(crate) use config::{Place, config, with_target};

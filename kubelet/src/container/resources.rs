@@ -2,7 +2,7 @@
 
 use api::pod::{Amounts, Side, total};
 use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 
 use crate::cri::message::LinuxContainerResources;
 use crate::pods::spec;
@@ -48,30 +48,43 @@ pub(crate) fn of_container(
 ) -> LinuxContainerResources {
     let own = container.resources.as_ref();
     let requests = api::pod::parsed(own.and_then(|resources| resources.requests.as_ref()));
-    let mut limits = api::pod::parsed(own.and_then(|resources| resources.limits.as_ref()));
     // A container without a limit of its own is bound by its pod's.
-    let of_pod =
-        api::pod::parsed(pod_spec.resources.as_ref().and_then(|resources| resources.limits.as_ref()));
-    for (name, limit) in of_pod {
-        limits.entry(name).or_insert(limit);
-    }
+    let mut limits = declared_limits(pod_spec.resources.as_ref());
+    limits.extend(declared_limits(own));
     LinuxContainerResources { oom_score_adj, ..linux(&requests, &limits) }
 }
 
-/// The kernel's settings for the whole pod: what its cgroup gets. A limit holds for the pod only if
-/// it declares one itself or each of its containers does.
+/// The kernel's settings for the whole pod: what its cgroup gets.
 pub(crate) fn of_pod(pod_spec: &PodSpec) -> LinuxContainerResources {
+    linux(&total(pod_spec, Side::Requests), &pod_limits(pod_spec))
+}
+
+/// A limit holds for the pod only if it declares one itself or each of its containers does.
+pub(crate) fn pod_limits(pod_spec: &PodSpec) -> Amounts {
     let mut limits = total(pod_spec, Side::Limits);
-    let of_pod = pod_spec.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+    let of_pod = declared_limits(pod_spec.resources.as_ref());
     limits.retain(|name, _| {
-        let declares = |container: &Container| {
-            let own = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
-            own.is_some_and(|limits| limits.contains_key(name))
-        };
-        let all = spec::init(pod_spec).iter().chain(&pod_spec.containers).all(declares);
-        all || of_pod.is_some_and(|limits| limits.contains_key(name))
+        let declares =
+            |container: &Container| declared_limits(container.resources.as_ref()).contains_key(name);
+        of_pod.contains_key(name) || spec::init(pod_spec).iter().chain(&pod_spec.containers).all(declares)
     });
-    linux(&total(pod_spec, Side::Requests), &limits)
+    limits
+}
+
+/// A limit of zero is no limit.
+fn declared_limits(resources: Option<&ResourceRequirements>) -> Amounts {
+    let mut limits = api::pod::parsed(resources.and_then(|resources| resources.limits.as_ref()));
+    limits.retain(|_, limit| !limit.is_zero());
+    limits
+}
+
+/// Each container's equal part of the memory that the pod requests beyond its containers' requests.
+fn shared_memory_request(pod_spec: &PodSpec) -> i64 {
+    let memory =
+        |pod_spec: &PodSpec| amount(&total(pod_spec, Side::Requests), "memory").unwrap_or_default().value();
+    let surplus = memory(pod_spec) - memory(&PodSpec { resources: None, ..pod_spec.clone() });
+    let containers = spec::init(pod_spec).len() + pod_spec.containers.len();
+    surplus.max(0) / i64::try_from(containers.max(1)).unwrap_or(i64::MAX)
 }
 
 /// How readily the kernel kills a container's processes when memory runs out, from -997 for the
@@ -90,7 +103,9 @@ pub(crate) fn oom_score_adj(pod_spec: &PodSpec, qos: &str, container: &Container
         let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
         amount(&api::pod::parsed(requests), "memory").unwrap_or_default().value()
     };
-    let score = |request: i64| BEST_EFFORT - request.saturating_mul(1000) / node_memory.max(1);
+    let shared = shared_memory_request(pod_spec);
+    let score =
+        |request: i64| BEST_EFFORT - request.saturating_add(shared).saturating_mul(1000) / node_memory.max(1);
     let mut own = score(memory(container));
     if spec::is_sidecar(container) && spec::init(pod_spec).iter().any(|one| one.name == container.name) {
         // A sidecar is killed no sooner than what it serves.
@@ -102,6 +117,7 @@ pub(crate) fn oom_score_adj(pod_spec: &PodSpec, qos: &str, container: &Container
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn millicores_become_weights_and_quotas_as_upstream() {
@@ -117,5 +133,24 @@ mod tests {
         assert_eq!(oom_score_adj(&spec, "Guaranteed", &plain, 1 << 30), -997);
         assert_eq!(oom_score_adj(&spec, "BestEffort", &plain, 1 << 30), 1000);
         assert_eq!(oom_score_adj(&spec, "Burstable", &plain, 1 << 30), 999);
+    }
+
+    #[test]
+    fn a_pod_level_request_protects_all_containers() {
+        let spec = json!({"resources": {"requests": {"memory": "500"}},
+            "containers": [{"name": "a", "resources": {"requests": {"memory": "100"}}}, {"name": "b"}]});
+        let spec: PodSpec = serde_json::from_value(spec).unwrap();
+        assert_eq!(
+            [0, 1].map(|index| oom_score_adj(&spec, "Burstable", &spec.containers[index], 1000)),
+            [700, 800]
+        );
+    }
+
+    #[test]
+    fn a_container_with_a_limit_of_zero_is_not_bound_by_its_neighbours() {
+        let containers =
+            ["0", "64Mi"].map(|limit| json!({"name": "c", "resources": {"limits": {"memory": limit}}}));
+        let spec = serde_json::from_value(json!({"containers": containers})).unwrap();
+        assert_eq!(of_pod(&spec).memory_limit_in_bytes, 0);
     }
 }

@@ -93,6 +93,10 @@ pub(crate) fn check_non_root(pod: &Pod, container: &Container, image: &ImageUser
         (Some(0), _) => Err(format!("container's runAsUser breaks non-root policy {place}")),
         (Some(_), _) => Ok(()),
         (None, Some(0)) => Err(format!("container has runAsNonRoot and image will run as root {place}")),
+        // A runtime truncates the ID to 32 bits, which can make it 0.
+        (None, Some(uid)) if !(1..=i64::from(i32::MAX)).contains(&uid) => {
+            Err(format!("container has runAsNonRoot and image has an invalid user id ({uid}) {place}"))
+        }
         (None, None) if !image.name.is_empty() => Err(format!(
             "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root {place}",
             image.name
@@ -111,8 +115,10 @@ pub(crate) fn linux(
     let context = effective(pod, container);
     let of_pod = spec::of(pod).security_context.as_ref();
     let unmasked = context.proc_mount.as_deref() == Some("Unmasked");
-    let paths = |paths: &[&str]| {
-        if unmasked { Vec::new() } else { paths.iter().map(|&path| path.to_owned()).collect() }
+    let (masked_paths, readonly_paths) = if unmasked {
+        (Vec::new(), Vec::new())
+    } else {
+        (masked(Path::new("/sys/devices/system/cpu")), READ_ONLY.map(str::to_owned).into())
     };
     let capabilities = context.capabilities.map(|capabilities| Capability {
         add_capabilities: capabilities.add.unwrap_or_default(),
@@ -132,13 +138,20 @@ pub(crate) fn linux(
         supplemental_groups: groups(of_pod),
         supplemental_groups_policy: groups_policy(of_pod),
         no_new_privs: context.allow_privilege_escalation == Some(false),
-        masked_paths: paths(&MASKED),
-        readonly_paths: paths(&READ_ONLY),
+        masked_paths,
+        readonly_paths,
         seccomp: Some(seccomp(context.seccomp_profile.as_ref(), profiles)?),
         apparmor: context.app_armor_profile.as_ref().map(apparmor),
         apparmor_profile: context.app_armor_profile.as_ref().map(apparmor_name).unwrap_or_default(),
         ..LinuxContainerSecurityContext::default()
     })
+}
+
+/// [`MASKED`], and each CPU's throttling counters: they are a side channel between containers.
+fn masked(cpus: &Path) -> Vec<String> {
+    let cpus = std::fs::read_dir(cpus).into_iter().flatten().flatten();
+    let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED.into_iter().map(str::to_owned).chain(counters.map(|path| path.display().to_string())).collect()
 }
 
 fn profile(kind: ProfileType, localhost_ref: String) -> SecurityProfile {
@@ -211,6 +224,9 @@ mod tests {
             "container has runAsNonRoot and image will run as root (pod: \"p_n(u)\", container: c)"
         );
         assert!(check(None, "web").unwrap_err().contains("non-numeric user (web)"));
+        for uid in [-1, 1 << 32] {
+            assert!(check(Some(uid), "").unwrap_err().contains("invalid user id"));
+        }
         assert!(check(Some(7), "").is_ok());
     }
 
@@ -225,5 +241,14 @@ mod tests {
         assert_eq!(linux.run_as_group.unwrap().value, 2);
         assert_eq!(linux.supplemental_groups, [3]);
         assert!(linux.no_new_privs && !linux.privileged);
+    }
+
+    #[test]
+    fn throttling_counters_are_masked_where_they_exist() {
+        let cpus = tempfile::tempdir().unwrap();
+        let counters = cpus.path().join("cpu0/thermal_throttle");
+        std::fs::create_dir_all(&counters).unwrap();
+        std::fs::create_dir(cpus.path().join("cpu1")).unwrap();
+        assert_eq!(masked(cpus.path())[MASKED.len()..], [counters.display().to_string()]);
     }
 }

@@ -6,15 +6,13 @@ use api::pod::{Amounts, Side, total};
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::container::resources::pod_limits;
+
 type Texts = BTreeMap<String, Quantity>;
 
 /// Requests and limits of the whole pod.
 pub(crate) fn of_pod(spec: &PodSpec) -> ResourceRequirements {
-    ResourceRequirements {
-        limits: texts(spec, &total(spec, Side::Limits)),
-        requests: allocated(spec),
-        claims: None,
-    }
+    ResourceRequirements { limits: texts(spec, &pod_limits(spec)), requests: allocated(spec), claims: None }
 }
 
 /// What is set aside for the pod.
@@ -76,5 +74,14 @@ mod tests {
             ["16Mi", "1536Mi", "100"]
         );
         assert_eq!([bytes(200_000_000, false), bytes(0, false)], ["200M", "0"]);
+    }
+
+    #[test]
+    fn a_limit_that_the_pods_cgroup_lacks_is_not_reported() {
+        let spec = serde_json::json!({"containers": [
+            {"name": "a", "resources": {"limits": {"cpu": "1", "memory": "64Mi"}}},
+            {"name": "b", "resources": {"limits": {"cpu": "2"}}}]});
+        let limits = of_pod(&serde_json::from_value(spec).unwrap()).limits;
+        assert_eq!(limits, Some([("cpu".to_owned(), Quantity("3".to_owned()))].into()));
     }
 }
