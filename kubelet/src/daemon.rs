@@ -30,6 +30,13 @@ const RUNTIME_RETRY: Duration = Duration::from_millis(250);
 /// Starts everything; it runs until the drain.
 pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Result<()> {
     settings.may_lower_oom_score = oom::may_lower_score();
+    for problem in settings.ineffective() {
+        warn!("{problem}");
+    }
+    // The runtime would resolve relative paths against its own working directory.
+    for directory in [&mut settings.root_dir, &mut settings.pod_logs_dir] {
+        *directory = std::path::absolute(&*directory).context("cannot find the working directory")?;
+    }
     std::fs::create_dir_all(&settings.root_dir)
         .with_context(|| format!("cannot create {}", settings.root_dir.display()))?;
     let health = Health::new();
@@ -37,7 +44,9 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     let client = settings.api.client("kubelet")?;
     let runtime: Arc<dyn Runtime> = Arc::new(Remote::new(settings.runtime_socket()));
     let facts = facts(&settings, &*runtime).await?;
-    let shared = shared(settings.clone(), client.clone(), runtime.clone(), facts.clone(), drain)?;
+    let own = Informer::<Pod>::new(&client).fields(&format!("spec.nodeName={}", facts.name));
+    let ledger = Ledger::new(client.clone(), own.cache());
+    let shared = shared(settings.clone(), client.clone(), runtime.clone(), facts.clone(), ledger, drain)?;
     let pods = Pods::new(shared, drain);
     let news = Arc::new(Notify::new());
 
@@ -45,7 +54,6 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
         static_pods::start(&pods, folder.clone(), drain);
     }
     let watched = pods.clone();
-    let own = Informer::<Pod>::new(&client).fields(&format!("spec.nodeName={}", facts.name));
     let cache = own.on_change(move |change| watched.changed(change)).start(drain);
     drain.spawn_until_drain("relist", relist(pods.clone(), cache.clone(), drain.clone()));
     let check = health.check("pods");
@@ -78,6 +86,7 @@ fn shared(
     client: Client,
     runtime: Arc<dyn Runtime>,
     node: Facts,
+    ledger: Ledger,
     drain: &Drain,
 ) -> anyhow::Result<Arc<Shared>> {
     metrics::NODE_NAME.with_label_values(&[&node.name]).set(1);
@@ -95,7 +104,7 @@ fn shared(
         cluster,
         cgroups,
         node,
-        ledger: Ledger::default(),
+        ledger,
     }))
 }
 

@@ -1,5 +1,6 @@
 //! The node agent: makes the pods of its node real through a container runtime, and reports how they are.
 
+mod admission;
 mod cgroups;
 mod cluster;
 mod container;

@@ -12,6 +12,7 @@ use process::OpsArgs;
 use process::flags::duration;
 use process::logging::LogArgs;
 
+use crate::admission::sysctls;
 use crate::node::pressure::Thresholds;
 
 /// Makes the pods of its node real through a CRI runtime, and reports how they are.
@@ -77,8 +78,11 @@ pub(crate) struct Settings {
     /// Pods that may run here at once.
     #[arg(long, default_value_t = 110)]
     pub(crate) max_pods: u32,
-    /// Size at which a container's log is rotated, in bytes.
-    #[arg(long, value_name = "BYTES", default_value_t = 10 << 20)]
+    /// Sysctls that pods may set beside the safe ones: names, or prefixes that end in `*`.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) allowed_unsafe_sysctls: Vec<sysctls::Pattern>,
+    /// Size at which a container's log is rotated, in bytes or as a quantity.
+    #[arg(long, value_name = "BYTES", default_value = "10Mi", value_parser = bytes)]
     pub(crate) container_log_max_size: u64,
     /// Log files kept for each container.
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
@@ -90,6 +94,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "PERCENT", default_value_t = 80)]
     pub(crate) image_gc_low_threshold: u8,
     /// What is left of memory, disk or process ids when the node reports pressure and takes no more pods.
+    /// Running pods are not evicted.
     #[arg(
         long,
         value_name = "SIGNAL<LEAST,..",
@@ -128,10 +133,42 @@ impl Settings {
         self.node_labels.iter().cloned().collect()
     }
 
+    /// One message for each flag whose value cannot have the effect it asks for.
+    pub(crate) fn ineffective(&self) -> Vec<&'static str> {
+        let checks = [
+            (
+                self.tls_private_key_file.is_some() && self.tls_cert_file.is_none(),
+                "--tls-private-key-file is unused without --tls-cert-file: serving a self-signed certificate",
+            ),
+            (
+                std::fs::File::open(&self.resolv_conf).is_err(),
+                "--resolv-conf cannot be read: pods inherit no name servers or search domains from it",
+            ),
+            (
+                self.container_log_max_files < 2,
+                "--container-log-max-files is below 2: a log is discarded when it is rotated",
+            ),
+            (
+                self.image_gc_high_threshold > 100,
+                "--image-gc-high-threshold is above 100: unused images are never removed",
+            ),
+            (
+                self.image_gc_low_threshold > self.image_gc_high_threshold,
+                "--image-gc-low-threshold is above --image-gc-high-threshold, which then has no effect",
+            ),
+        ];
+        checks.into_iter().filter_map(|(applies, message)| applies.then_some(message)).collect()
+    }
+
     /// The wanted score, or the best that we may give: without the capability nobody may go below 0.
     pub(crate) fn allowed_oom_score(&self, wanted: i64) -> i64 {
         if self.may_lower_oom_score { wanted } else { wanted.max(0) }
     }
+}
+
+fn bytes(text: &str) -> Result<u64, String> {
+    let quantity = api::quantity::Quantity::parse(text).map_err(|error| error.to_string())?;
+    u64::try_from(quantity.value()).map_err(|_| "it must not be negative".to_owned())
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -166,5 +203,29 @@ mod tests {
         assert_eq!(settings.node_status_update_frequency, Duration::from_secs(90));
         assert_eq!(settings.node_name(), "n1");
         assert!(taint("x:Never").is_err());
+    }
+
+    #[test]
+    fn sizes_are_bytes_or_quantities() {
+        assert_eq!([bytes("4096"), bytes("10Mi")], [Ok(4096), Ok(10 << 20)]);
+        assert!(bytes("-1").is_err() && bytes("10MB").is_err());
+    }
+
+    #[test]
+    fn a_flag_without_effect_is_named() {
+        let named = |flag: &str| {
+            let flags = ["kubelet", "--kubeconfig=k", "--resolv-conf=/dev/null", flag];
+            let messages = Settings::try_parse_from(flags).unwrap().ineffective();
+            messages.into_iter().filter_map(|message| message.split(' ').next()).collect::<Vec<_>>()
+        };
+        assert_eq!(named("--allowed-unsafe-sysctls=kernel.msg*,net.core.somaxconn"), [""; 0]);
+        for (flag, value) in [
+            ("--tls-private-key-file", "k"),
+            ("--container-log-max-files", "0"),
+            ("--image-gc-high-threshold", "101"),
+            ("--image-gc-low-threshold", "90"),
+        ] {
+            assert_eq!(named(&format!("{flag}={value}")), [flag]);
+        }
     }
 }

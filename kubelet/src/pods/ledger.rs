@@ -3,29 +3,69 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::pod::{Side, parsed, total};
-use client::Object;
-use k8s_openapi::api::core::v1::{ContainerPort, Pod};
+use client::{Cache, Client, Key, Object};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
-use super::spec;
+use super::{sandbox, spec};
+pub(crate) use crate::admission::Rejection;
+use crate::static_pods::is_mirror;
+use crate::status::is_final;
 
-/// Why a pod has no place here, in upstream's words.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rejection {
-    /// As `OutOfcpu`.
-    pub(crate) reason: String,
-    /// The details.
-    pub(crate) message: String,
-}
+/// The priority of `system-cluster-critical`.
+const CRITICAL: i32 = 2_000_000_000;
+/// How long new pods wait for a running pod that the runtime cannot describe.
+const RESTORE_LIMIT: Duration = Duration::from_secs(30);
+const RESTORE_POLL: Duration = Duration::from_millis(20);
 
 /// The pods that have a place, by uid.
 #[derive(Default)]
-pub(crate) struct Ledger(Mutex<HashMap<String, Arc<Pod>>>);
+pub(crate) struct Ledger {
+    pods: Mutex<HashMap<String, Arc<Pod>>>,
+    client: Option<Client>,
+    /// The pods bound to this node, as the API server has them.
+    bound: Option<Cache<Pod>>,
+    restored: OnceCell<()>,
+}
 
 impl Ledger {
+    /// An empty ledger of a node that is registered with this API server.
+    pub(crate) fn new(client: Client, bound: Cache<Pod>) -> Self {
+        Self { client: Some(client), bound: Some(bound), ..Self::default() }
+    }
+
+    /// Waits until the pods that an earlier kubelet admitted are counted again, so that no new pod takes their place.
+    pub(crate) async fn restored(&self) {
+        let Some(bound) = &self.bound else { return };
+        let is_missing = |pod: &Arc<Pod>| {
+            let is_active = pod
+                .status
+                .as_ref()
+                .is_some_and(|status| status.start_time.is_some() && !is_final(status.phase.as_deref()));
+            is_active && !pod.is_terminating() && !is_mirror(pod) && !self.pods.lock().contains_key(pod.uid())
+        };
+        let wait = async {
+            bound.synced().await;
+            let begun = tokio::time::Instant::now();
+            while bound.list().iter().any(is_missing) && begun.elapsed() < RESTORE_LIMIT {
+                tokio::time::sleep(RESTORE_POLL).await;
+            }
+        };
+        self.restored.get_or_init(|| wait).await;
+    }
+
+    /// The Node that pods are admitted to; `None` without an API server.
+    pub(crate) async fn node(&self, name: &str) -> Result<Option<Node>, String> {
+        let Some(client) = &self.client else { return Ok(None) };
+        let node = client.api::<Node>().get(&Key::new("", name)).await.map_err(|error| error.to_string())?;
+        node.map(Some).ok_or_else(|| format!("node {name:?} is not registered"))
+    }
+
     /// Gives the pod a place if there is one; a pod that runs here already keeps its own.
     pub(crate) fn admit(
         &self,
@@ -33,7 +73,7 @@ impl Ledger {
         runs: bool,
         allocatable: &std::collections::BTreeMap<String, Quantity>,
     ) -> Result<(), Rejection> {
-        let mut pods = self.0.lock();
+        let mut pods = self.pods.lock();
         if !runs && !pods.contains_key(pod.uid()) {
             fits(pod, pods.values(), allocatable)?;
         }
@@ -41,9 +81,21 @@ impl Ledger {
         Ok(())
     }
 
+    /// Counts the pod with its new requests, if they fit beside the other pods'.
+    pub(crate) fn resize(
+        &self,
+        pod: &Arc<Pod>,
+        allocatable: &std::collections::BTreeMap<String, Quantity>,
+    ) -> Result<(), Rejection> {
+        let mut pods = self.pods.lock();
+        fits(pod, pods.values().filter(|other| other.uid() != pod.uid()), allocatable)?;
+        pods.entry(pod.uid().to_owned()).and_modify(|counted| *counted = pod.clone());
+        Ok(())
+    }
+
     /// Gives the pod's place back.
     pub(crate) fn release(&self, uid: &str) {
-        self.0.lock().remove(uid);
+        self.pods.lock().remove(uid);
     }
 }
 
@@ -53,7 +105,12 @@ fn fits<'a>(
     allocatable: &std::collections::BTreeMap<String, Quantity>,
 ) -> Result<(), Rejection> {
     let wanted = total(spec::of(pod), Side::Requests);
-    for (name, capacity) in parsed(Some(allocatable)) {
+    let mut capacities = parsed(Some(allocatable));
+    // Unlike an extended resource, a page size that the node does not list cannot come from elsewhere.
+    for name in wanted.keys().filter(|name| name.starts_with("hugepages-")) {
+        capacities.entry(name.clone()).or_default();
+    }
+    for (name, capacity) in capacities {
         let amount = |quantity: api::quantity::Quantity| {
             if name == "cpu" { quantity.milli() } else { quantity.value() }
         };
@@ -71,9 +128,12 @@ fn fits<'a>(
         let capacity = amount(capacity);
         if requested > 0 && used.saturating_add(requested) > capacity {
             let reason = format!("OutOf{name}");
-            let message = format!(
+            let mut message = format!(
                 "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
             );
+            if spec::of(pod).priority >= Some(CRITICAL) {
+                message.push_str("; the kubelet does not preempt other pods for a critical pod");
+            }
             return Err(Rejection { reason, message });
         }
     }
@@ -87,8 +147,7 @@ fn fits<'a>(
 }
 
 fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let ports = spec::of(pod).containers.iter().flat_map(|container| container.ports.iter().flatten());
-    ports.filter(|port| port.host_port.unwrap_or_default() > 0)
+    sandbox::container_ports(pod).filter(|port| port.host_port.unwrap_or_default() > 0)
 }
 
 fn clash(one: &ContainerPort, other: &ContainerPort) -> bool {
@@ -135,5 +194,41 @@ mod tests {
         assert_eq!(admit(&pod("f", "0", 83), false).unwrap_err().reason, "OutOfpods");
         ledger.release("a");
         admit(&pod("f", "0", 80), false).unwrap();
+    }
+
+    #[test]
+    fn a_resize_replaces_the_pods_own_requests() {
+        let (ledger, allocatable) =
+            (Ledger::default(), [("cpu".to_owned(), Quantity("1".to_owned()))].into());
+        ledger.admit(&pod("a", "600m", 80), false, &allocatable).unwrap();
+        ledger.resize(&pod("a", "900m", 80), &allocatable).unwrap();
+        assert_eq!(ledger.resize(&pod("a", "2", 80), &allocatable).unwrap_err().reason, "OutOfcpu");
+        let rejection = ledger.admit(&pod("b", "200m", 81), false, &allocatable).unwrap_err();
+        assert!(rejection.message.contains("used: 900"), "{rejection:?}");
+    }
+
+    #[test]
+    fn sidecars_host_ports_and_unknown_page_sizes_count() {
+        let ledger = Ledger::default();
+        ledger.admit(&pod("a", "0", 80), false, &[].into()).unwrap();
+        for (init, reason) in [
+            (json!({"name": "s", "restartPolicy": "Always", "ports": [{"hostPort": 80}]}), "NodePorts"),
+            (json!({"name": "i", "resources": {"requests": {"hugepages-4Mi": "4Mi"}}}), "OutOfhugepages-4Mi"),
+        ] {
+            let pod = json!({"metadata": {"uid": "b"}, "spec": {"containers": [], "initContainers": [init]}});
+            let pod = Arc::new(serde_json::from_value(pod).unwrap());
+            assert_eq!(ledger.admit(&pod, false, &[].into()).unwrap_err().reason, reason);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_pods_wait_until_running_ones_are_counted() {
+        let status = serde_json::from_value(json!({"phase": "Running", "startTime": "2026-01-01T00:00:00Z"}));
+        let running = Pod { status: status.unwrap(), ..Pod::clone(&pod("a", "1", 80)) };
+        let ledger = Ledger { bound: Some(Cache::of([running.clone()])), ..Ledger::default() };
+        let restored = || tokio::time::timeout(Duration::from_secs(1), ledger.restored());
+        assert!(restored().await.is_err());
+        ledger.admit(&Arc::new(running), true, &[].into()).unwrap();
+        assert!(restored().await.is_ok());
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use client::Object;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
 use tonic::Code;
 
 use super::{Shared, spec};
+use crate::admission::sysctls::dotted;
 use crate::container::{resources, security};
 use crate::cri::RuntimeError;
 use crate::cri::message::security_profile::ProfileType;
@@ -16,6 +17,9 @@ use crate::cri::message::{
 };
 use crate::volumes::{dns, hosts};
 use crate::{identity, logs, metrics};
+
+/// The kernel's limit.
+const HOST_NAME_MAX: usize = 64;
 
 /// The configuration of the pod's sandbox.
 pub(crate) fn config(shared: &Shared, pod: &Pod, attempt: u32) -> PodSandboxConfig {
@@ -67,7 +71,8 @@ fn linux(shared: &Shared, pod: &Pod) -> LinuxPodSandboxConfig {
         namespace_options: Some(security::namespaces(pod)),
         selinux_options: context.and_then(|context| context.se_linux_options.clone()).map(security::selinux),
         run_as_user: number(context.and_then(|context| context.run_as_user)),
-        run_as_group: number(context.and_then(|context| context.run_as_group)),
+        // CRI forbids a group without a user. Containers get theirs with the image's user.
+        run_as_group: number(context.and_then(|context| context.run_as_user.and(context.run_as_group))),
         supplemental_groups: security::groups(context),
         supplemental_groups_policy: security::groups_policy(context),
         privileged,
@@ -79,19 +84,25 @@ fn linux(shared: &Shared, pod: &Pod) -> LinuxPodSandboxConfig {
     };
     let sysctls = context.and_then(|context| context.sysctls.clone()).unwrap_or_default();
     let sysctls: HashMap<_, _> =
-        sysctls.into_iter().map(|sysctl| (sysctl.name.replace('/', "."), sysctl.value)).collect();
+        sysctls.into_iter().map(|sysctl| (dotted(&sysctl.name), sysctl.value)).collect();
+    let overhead = pod_spec.overhead.as_ref().map(|overhead| api::pod::parsed(Some(overhead)));
     LinuxPodSandboxConfig {
         cgroup_parent: shared.cgroups.parent(pod),
         security_context: Some(security),
         sysctls,
-        overhead: None,
-        resources: Some(resources::of_pod(pod_spec)),
+        overhead: overhead.map(|overhead| resources::linux(&overhead, &overhead)),
+        resources: Some(resources::of_pod(&PodSpec { overhead: None, ..pod_spec.clone() })),
     }
 }
 
+/// The ports of the containers that run for the pod's whole life, sidecars included.
+pub(super) fn container_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let sidecars = spec::init(spec::of(pod)).iter().filter(|container| spec::is_sidecar(container));
+    sidecars.chain(&spec::of(pod).containers).flat_map(|container| container.ports.iter().flatten())
+}
+
 fn ports(pod: &Pod) -> Vec<PortMapping> {
-    let ports = spec::of(pod).containers.iter().flat_map(|container| container.ports.iter().flatten());
-    let mapped = ports.map(|port| PortMapping {
+    let mapped = container_ports(pod).map(|port| PortMapping {
         protocol: match port.protocol.as_deref() {
             Some("UDP") => Protocol::Udp,
             Some("SCTP") => Protocol::Sctp,
@@ -129,6 +140,13 @@ pub(crate) async fn create(
         let message =
             "can't set `spec.hostUsers: false`, runtime does not support user namespaces".to_owned();
         return Err(RuntimeError { code: Code::Unimplemented, message });
+    }
+    if config.hostname.len() > HOST_NAME_MAX {
+        let message = format!(
+            "setHostnameAsFQDN: FQDN {} is too long ({HOST_NAME_MAX} characters at most)",
+            config.hostname
+        );
+        return Err(RuntimeError { code: Code::InvalidArgument, message });
     }
     let runtime_handler = handler(shared, pod).await?;
     std::fs::create_dir_all(&config.log_directory).map_err(|error| RuntimeError {

@@ -1,0 +1,90 @@
+//! Whether a pod suits this node. A pod that names its node has passed no scheduler.
+
+use client::Object;
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+
+use super::Rejection;
+use crate::container::security::groups_policy;
+use crate::cri::message::{StatusResponse, SupplementalGroupsPolicy};
+use crate::pods::spec;
+
+/// Rejects a pod that is not for Linux, by its label or its `os` field.
+pub(super) fn operating_system(pod: &Pod) -> Result<(), Rejection> {
+    let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os"));
+    if let Some(os) = label.filter(|os| *os != "linux") {
+        let message = format!("the pod's kubernetes.io/os label is {os:?}, but the node runs linux");
+        return Err(Rejection::new("PodOSSelectorNodeLabelDoesNotMatch", message));
+    }
+    if let Some(os) = spec::of(pod).os.as_ref().filter(|os| os.name != "linux") {
+        let message = format!("spec.os.name is {:?}, but the node runs linux", os.name);
+        return Err(Rejection::new("PodOSNotSupported", message));
+    }
+    Ok(())
+}
+
+/// Checks the node selector, required node affinity and `NoExecute` taints.
+pub(super) fn placement(pod: &Pod, node: &Node) -> Result<(), Rejection> {
+    let failed = |name: &str, why: &str| Err(Rejection::new(name, format!("Predicate {name} failed: {why}")));
+    let pod_spec = spec::of(pod);
+    if !api::node::admits(pod_spec, node.name(), &node.metadata.labels.clone().unwrap_or_default()) {
+        return failed("NodeAffinity", "node(s) didn't match Pod's node affinity/selector");
+    }
+    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    for taint in taints.filter(|taint| taint.effect == "NoExecute") {
+        if !pod_spec.tolerations.iter().flatten().any(|toleration| api::node::tolerates(toleration, taint)) {
+            return failed("TaintToleration", &format!("the pod does not tolerate {}:NoExecute", taint.key));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the pod relies on not getting the groups that its image lists.
+pub(super) fn needs_strict_groups(pod_spec: &PodSpec) -> bool {
+    groups_policy(pod_spec.security_context.as_ref()) == SupplementalGroupsPolicy::Strict as i32
+}
+
+/// Rejects such a pod unless the runtime declares the feature: an older one drops the field without an error.
+pub(super) fn strict_groups(runtime: &StatusResponse) -> Result<(), Rejection> {
+    if runtime.features.as_ref().is_some_and(|features| features.supplemental_groups_policy) {
+        return Ok(());
+    }
+    let message = "the node's container runtime does not support supplementalGroupsPolicy: Strict";
+    Err(Rejection::new("SupplementalGroupsPolicyNotSupported", message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cri::message::RuntimeFeatures;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn a_pod_must_suit_the_node() {
+        let taints = json!([{"key": "a", "effect": "NoSchedule"}, {"key": "b", "effect": "NoExecute"}]);
+        let node = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}, "spec": {"taints": taints}});
+        let node: Node = from_value(node).unwrap();
+        for (os_label, field, value, expected) in [
+            ("linux", "os", json!({"name": "linux"}), None),
+            ("linux", "os", json!({"name": "windows"}), Some("PodOSNotSupported")),
+            ("windows", "os", json!(null), Some("PodOSSelectorNodeLabelDoesNotMatch")),
+            ("linux", "nodeSelector", json!({"disk": "ssd"}), None),
+            ("linux", "nodeSelector", json!({"disk": "hdd"}), Some("NodeAffinity")),
+            ("linux", "tolerations", json!([]), Some("TaintToleration")),
+        ] {
+            let mut pod = json!({"metadata": {"labels": {"kubernetes.io/os": os_label}},
+                "spec": {"containers": [], "tolerations": [{"key": "b", "operator": "Exists"}]}});
+            pod["spec"][field] = value;
+            let pod: Pod = from_value(pod).unwrap();
+            let rejection = operating_system(&pod).and_then(|()| placement(&pod, &node)).err();
+            assert_eq!(rejection.map(|rejection| rejection.reason).as_deref(), expected, "{field}");
+        }
+    }
+
+    #[test]
+    fn strict_groups_need_a_runtime_that_declares_them() {
+        let old = StatusResponse::default();
+        assert_eq!(strict_groups(&old).unwrap_err().reason, "SupplementalGroupsPolicyNotSupported");
+        let features = Some(RuntimeFeatures { supplemental_groups_policy: true, ..Default::default() });
+        assert_eq!(strict_groups(&StatusResponse { features, ..old }), Ok(()));
+    }
+}
