@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use http::header::{CONTENT_TYPE, TE};
-use http_body_util::{BodyExt, Full};
+use http::header::{CONTENT_TYPE, TE, USER_AGENT};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
@@ -13,12 +13,15 @@ use super::http::joined;
 
 /// `HealthCheckResponse.ServingStatus`.
 const STATES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
+/// A health response has seven bytes; a container must not fill our memory with more.
+const RESPONSE_BYTES: usize = 10 << 10;
 
 /// Asks whether a service is serving; the error is upstream's text.
 pub(super) async fn check(host: &str, port: u16, service: &str, limit: Duration) -> Result<(), String> {
     let address = joined(host, port);
     let seconds = limit.as_secs();
-    let Ok(connected) = tokio::time::timeout(limit, TcpStream::connect((host, port))).await else {
+    let deadline = tokio::time::Instant::now() + limit;
+    let Ok(connected) = tokio::time::timeout_at(deadline, TcpStream::connect((host, port))).await else {
         return Err(format!(
             "timeout: failed to connect service {address:?} within {seconds}s: context deadline exceeded"
         ));
@@ -28,7 +31,7 @@ pub(super) async fn check(host: &str, port: u16, service: &str, limit: Duration)
         format!("timeout: failed to connect service {address:?} within {seconds}s: context deadline exceeded")
     };
     let stream = connected.map_err(refused)?;
-    let answer = tokio::time::timeout(limit, call(stream, &address, service)).await;
+    let answer = tokio::time::timeout_at(deadline, call(stream, &address, service)).await;
     let answer = answer.map_err(|_| format!("timeout: health rpc did not complete within {seconds}s"))?;
     let state = answer.map_err(|error| format!("error: health rpc probe failed: {error}"))?;
     match STATES.get(state) {
@@ -44,12 +47,16 @@ async fn call(stream: TcpStream, address: &str, service: &str) -> Result<usize, 
     let request = http::Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")
+        .header(USER_AGENT, "kube-probe/1.36")
         .body(Full::new(message(service)))
         .map_err(|error| error.to_string())?;
     let exchange = async {
         let response = sender.send_request(request).await.map_err(text)?;
         let headers = response.headers().clone();
-        let body = response.into_body().collect().await.map_err(text)?;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES)
+            .collect()
+            .await
+            .map_err(|error| error.to_string())?;
         let trailers = body.trailers().cloned().unwrap_or_default();
         let status = headers.get("grpc-status").or_else(|| trailers.get("grpc-status"));
         let code = status.and_then(|status| status.to_str().ok()).unwrap_or("2").to_owned();
@@ -58,7 +65,8 @@ async fn call(stream: TcpStream, address: &str, service: &str) -> Result<usize, 
         if code == "0" {
             Ok(state(&body.to_bytes()))
         } else {
-            Err(format!("rpc error: code = {code} desc = {words}"))
+            let code = tonic::Code::from_bytes(code.as_bytes());
+            Err(format!("rpc error: code = {code:?} desc = {words}"))
         }
     };
     tokio::pin!(exchange);

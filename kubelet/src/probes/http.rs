@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
-use http::header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
-use http::{HeaderMap, Uri};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
+use http::HeaderMap;
+use http::header::{
+    ACCEPT, CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, LOCATION, TRANSFER_ENCODING,
+    USER_AGENT,
+};
+use http::uri::Authority;
+use http_body_util::{BodyExt, Empty};
+use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::probe::resolve_port;
+use super::target::Reference;
 use super::trust;
 
 /// Redirects followed within the same host.
@@ -37,6 +42,8 @@ pub(crate) struct Answer {
     pub(crate) status: u16,
     /// The beginning of the body.
     pub(crate) body: String,
+    /// Why the body broke off, if it did.
+    pub(crate) body_error: Option<String>,
     location: Option<String>,
 }
 
@@ -63,12 +70,18 @@ impl Request {
         let agent = HeaderValue::try_from(agent).map_err(|error| error.to_string())?;
         headers.entry(USER_AGENT).or_insert(agent);
         headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+        // An empty value is the way to remove a default header.
+        for name in [USER_AGENT, ACCEPT, HOST] {
+            if headers.get(&name).is_some_and(HeaderValue::is_empty) {
+                headers.remove(name);
+            }
+        }
         let path = get.path.as_deref().unwrap_or_default();
         Ok(Self {
             https: get.scheme.as_deref() == Some("HTTPS"),
             host: get.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| address.to_owned()),
             port: resolve_port(&get.port, container)?,
-            path: if path.starts_with('/') { path.to_owned() } else { format!("/{path}") },
+            path: Reference::parse(path).target(),
             headers,
         })
     }
@@ -81,7 +94,7 @@ impl Request {
             for _ in 0..REDIRECTS {
                 let answer = request.once().await?;
                 match answer.location.as_deref().and_then(|location| request.redirected(location)) {
-                    Some(next) if (300..400).contains(&answer.status) => request = next,
+                    Some(next) if matches!(answer.status, 301..=303 | 307 | 308) => request = next,
                     _ => return Ok(answer),
                 }
             }
@@ -102,16 +115,14 @@ impl Request {
 
     /// The request that a redirect asks for, unless it leads to another host.
     fn redirected(&self, location: &str) -> Option<Self> {
-        let uri: Uri = location.parse().ok()?;
-        let path = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        let host = uri.host().map(|host| host.trim_matches(['[', ']']));
-        if host.is_some_and(|host| host != self.host) {
-            return None;
-        }
-        let https = uri.scheme_str().map_or(self.https, |scheme| scheme == "https");
-        let default = if https { 443 } else { 80 };
-        let port = if host.is_some() { uri.port_u16().unwrap_or(default) } else { self.port };
-        Some(Self { https, port, path, ..self.clone() })
+        let reference = Reference::parse(location);
+        let mut next = Self { path: reference.resolve(&self.path), ..self.clone() };
+        let Some(authority) = reference.authority else { return Some(next) };
+        let authority: Authority = authority.parse().ok()?;
+        next.https = reference.scheme.map_or(self.https, |scheme| scheme.eq_ignore_ascii_case("https"));
+        next.port = authority.port_u16().unwrap_or(if next.https { 443 } else { 80 });
+        next.headers.remove(HOST);
+        (authority.host().trim_matches(['[', ']']) == self.host).then_some(next)
     }
 
     async fn once(&self) -> Result<Answer, String> {
@@ -131,8 +142,12 @@ impl Request {
         let text = |error: hyper::Error| {
             if error.is_incomplete_message() { "EOF".to_owned() } else { error.to_string() }
         };
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
+        // Small servers compare header names by case.
+        let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+            .title_case_headers(true)
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(text)?;
         let mut request =
             http::Request::get(&self.path).body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
         *request.headers_mut() = self.headers.clone();
@@ -144,12 +159,14 @@ impl Request {
             let status = response.status().as_u16();
             let location =
                 response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
-            let body = Limited::new(response.into_body(), BODY).collect().await.map(|body| body.to_bytes());
-            Ok(Answer {
-                status,
-                location,
-                body: String::from_utf8_lossy(&body.unwrap_or_default()).into_owned(),
-            })
+            // Any other body ends with the connection, which many servers close without TLS's close_notify.
+            let is_framed =
+                [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| response.headers().contains_key(name));
+            let (body, body_error) = match beginning(response.into_body()).await {
+                Ok(body) => (body, None),
+                Err(error) => (String::new(), Some(text(error)).filter(|_| is_framed)),
+            };
+            Ok(Answer { status, body, body_error, location })
         };
         // The connection does the work; it lives as long as the exchange.
         tokio::pin!(answer);
@@ -159,6 +176,18 @@ impl Request {
             _ = &mut connection => answer.await,
         }
     }
+}
+
+/// The first [`BODY`] bytes of a body.
+async fn beginning(mut body: Incoming) -> Result<String, hyper::Error> {
+    let mut bytes = Vec::new();
+    while bytes.len() < BODY
+        && let Some(frame) = body.frame().await
+    {
+        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    bytes.truncate(BODY);
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// `host:port`, with brackets around an IPv6 address.
@@ -210,9 +239,39 @@ mod tests {
         let answer = answer.unwrap();
         assert_eq!((answer.status, answer.body.as_str()), (503, "no\n"));
         assert!(
-            request.starts_with("GET /ok HTTP/1.1\r\n") && request.contains("host: web\r\n"),
+            request.starts_with("GET /ok HTTP/1.1\r\n") && request.contains("Host: web\r\n"),
             "{request}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_truncated_body_is_noticed() {
+        let (answer, _) = answer("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\nhalf").await;
+        assert!(answer.unwrap().body_error.is_some());
+    }
+
+    fn request(get: serde_json::Value) -> Request {
+        Request::new(&serde_json::from_value(get).unwrap(), &Container::default(), "127.0.0.1", "x").unwrap()
+    }
+
+    #[test]
+    fn an_empty_value_removes_a_default_header() {
+        let empty = json!([{"name": "Accept", "value": ""}, {"name": "User-Agent", "value": ""}]);
+        assert_eq!(request(json!({"port": 80})).headers.len(), 2);
+        assert!(request(json!({"port": 80, "httpHeaders": empty})).headers.is_empty());
+    }
+
+    #[test]
+    fn redirects_are_followed_on_the_same_host_only() {
+        let request = request(json!({"port": 81, "path": "/app/health"}));
+        for (location, url) in [
+            ("login", Some("http://127.0.0.1:81/app/login")),
+            ("https://127.0.0.1/up", Some("https://127.0.0.1:443/up")),
+            ("//other.invalid/up", None),
+            ("http://other.invalid/up", None),
+        ] {
+            assert_eq!(request.redirected(location).map(|next| next.url()).as_deref(), url, "{location}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub(crate) mod http;
 
 mod grpc;
 mod probe;
+mod target;
 mod trust;
 
 use std::collections::HashMap;

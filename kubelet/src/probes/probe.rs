@@ -9,9 +9,11 @@ use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::{Kind, Results, age, grpc, http};
+use crate::container::expansion::expand;
 use crate::cri::Runtime;
 use crate::cri::message::ExecSyncRequest;
 use crate::events::Events;
@@ -75,10 +77,15 @@ impl Prober {
         let mut early = is_quick.then_some(EARLY);
         let (mut last, mut row) = (None, 0);
         let mut told = false;
+        // A failure at the instant of the start does not count towards a kill: the container has
+        // `failureThreshold` whole periods to come up.
+        let is_lenient = self.kind != Kind::Readiness && delay.is_zero();
         loop {
+            let began = Instant::now();
             let found = self.attempt().await;
-            let quiet = told && early.is_some();
-            let good = self.tell(found, quiet);
+            let excused = is_lenient && !told;
+            let quiet = excused || (told && early.is_some());
+            let good = self.tell(found, quiet).filter(|good| *good || !excused);
             told = true;
             if let Some(good) = good {
                 row = if last == Some(good) { row + 1 } else { 1 };
@@ -100,7 +107,7 @@ impl Prober {
                     period
                 }
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep_until(began + pause).await;
         }
     }
 
@@ -167,7 +174,9 @@ impl Prober {
     async fn attempt(&self) -> Outcome {
         let limit = seconds(self.probe.timeout_seconds, 1).max(Duration::from_secs(1));
         if let Some(exec) = &self.probe.exec {
-            return self.exec(exec.command.clone().unwrap_or_default(), limit).await;
+            return self
+                .exec(expanded(exec.command.as_deref().unwrap_or_default(), &self.container), limit)
+                .await;
         }
         let address = &self.address;
         if let Some(get) = &self.probe.http_get {
@@ -200,7 +209,7 @@ impl Prober {
 
     async fn exec(&self, command: Vec<String>, limit: Duration) -> Outcome {
         let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
-        let request = ExecSyncRequest { container_id: self.id.clone(), cmd: command, timeout };
+        let request = ExecSyncRequest { container_id: self.id.clone(), cmd: command.clone(), timeout };
         match self.runtime.exec_sync(request).await {
             Ok(answer) => {
                 let mut output = [answer.stdout, answer.stderr].concat();
@@ -210,7 +219,7 @@ impl Prober {
             }
             Err(error) if error.code == tonic::Code::DeadlineExceeded => Outcome::Failure(format!(
                 "command timed out: {:?} timed out after {}s",
-                error.message,
+                command.join(" "),
                 limit.as_secs()
             )),
             Err(error) => Outcome::Unknown(error.with_code()),
@@ -218,9 +227,19 @@ impl Prober {
     }
 }
 
+/// A command with `$(NAME)` replaced by the literal values of the container's `env`.
+fn expanded(command: &[String], container: &Container) -> Vec<String> {
+    let value = |name: &str| {
+        let variable = container.env.iter().flatten().rfind(|variable| variable.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    };
+    command.iter().map(|word| expand(word, value)).collect()
+}
+
 fn http_outcome(answer: Result<http::Answer, String>) -> Outcome {
     match answer {
         Err(error) => Outcome::Failure(error),
+        Ok(http::Answer { body_error: Some(error), status: 200..400, .. }) => Outcome::Unknown(error),
         Ok(answer) if (200..300).contains(&answer.status) => Outcome::Success,
         Ok(answer) if (300..400).contains(&answer.status) => {
             Outcome::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
