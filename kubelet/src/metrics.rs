@@ -49,6 +49,9 @@ metrics! {
     /// Containers that could not be.
     STARTED_ERRORS: IntCounterVec = register_int_counter_vec!(
         "kubelet_started_containers_errors_total", "Containers that could not be started.", &["container_type", "code"]);
+    /// Containers that ended.
+    TERMINATED: IntCounterVec = register_int_counter_vec!(
+        "kubelet_terminated_containers_total", "Containers that terminated.", &["container_type", "exit_code", "reason"]);
     /// From the first sight of a pod to its running.
     POD_START_SECONDS: Histogram = register_histogram!(histogram_opts!(
         "kubelet_pod_start_duration_seconds", "Time from the first sight of a pod to its running.", buckets()));

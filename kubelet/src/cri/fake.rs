@@ -11,6 +11,7 @@ use super::{Answer, Runtime, RuntimeError};
 #[derive(Default)]
 pub(crate) struct Fake {
     state: Mutex<State>,
+    held: tokio::sync::watch::Sender<HashSet<String>>,
 }
 
 #[derive(Default)]
@@ -20,6 +21,7 @@ struct State {
     containers: BTreeMap<String, (String, ContainerStatus)>,
     images: HashSet<String>,
     calls: Vec<String>,
+    failing: HashSet<String>,
 }
 
 impl State {
@@ -52,6 +54,39 @@ impl Fake {
         self.state.lock().calls.clone()
     }
 
+    /// Makes calls that begin with this text hang, or lets them go on: `start a`, `stop a`, `exec true`.
+    pub(crate) fn hold(&self, call: &str, hold: bool) {
+        self.held.send_modify(|held| set(held, call, hold));
+    }
+
+    /// Makes `exec COMMAND` exit with 1 or `stop sandbox` return an error, or heals it.
+    pub(crate) fn fail(&self, call: &str, fail: bool) {
+        set(&mut self.state.lock().failing, call, fail);
+    }
+
+    /// Removes the containers of a name behind the kubelet's back.
+    pub(crate) fn forget(&self, name: &str) {
+        self.state.lock().containers.retain(|_, (_, one)| one.metadata.as_ref().unwrap().name != name);
+    }
+
+    /// Records a call and waits while it is held.
+    async fn call(&self, call: String) {
+        self.state.lock().calls.push(call.clone());
+        let is_free = |held: &HashSet<String>| !held.iter().any(|prefix| call.starts_with(prefix));
+        self.held.subscribe().wait_for(is_free).await.unwrap();
+    }
+
+    /// Gives a container and the time to `change`.
+    fn update<T>(
+        &self,
+        id: &str,
+        change: impl FnOnce(&mut ContainerStatus, i64) -> T,
+    ) -> Result<T, RuntimeError> {
+        let mut state = self.state.lock();
+        let now = state.now();
+        state.containers.get_mut(id).map_or_else(not_found, |(_, container)| Ok(change(container, now)))
+    }
+
     /// Has the running containers of a name end with this code.
     pub(crate) fn exit(&self, name: &str, code: i32) {
         let mut state = self.state.lock();
@@ -62,6 +97,14 @@ impl Fake {
                 end(container, code, now);
             }
         }
+    }
+}
+
+fn set(calls: &mut HashSet<String>, call: &str, present: bool) {
+    if present {
+        calls.insert(call.to_owned());
+    } else {
+        calls.remove(call);
     }
 }
 
@@ -100,6 +143,9 @@ impl Runtime for Fake {
     }
 
     fn stop_pod_sandbox(&self, request: StopPodSandboxRequest) -> Answer<'_, StopPodSandboxResponse> {
+        if self.state.lock().failing.contains("stop sandbox") {
+            return ready(Err(tonic::Status::internal("the network plugin failed").into()));
+        }
         if let Some(sandbox) = self.state.lock().sandboxes.get_mut(&request.pod_sandbox_id) {
             sandbox.state = PodSandboxState::SandboxNotready as i32;
         }
@@ -157,30 +203,36 @@ impl Runtime for Fake {
     }
 
     fn start_container(&self, request: StartContainerRequest) -> Answer<'_, StartContainerResponse> {
-        let mut state = self.state.lock();
-        let now = state.now();
-        let Some((_, container)) = state.containers.get_mut(&request.container_id) else {
-            return ready(not_found());
-        };
-        container.state = ContainerState::ContainerRunning as i32;
-        container.started_at = now;
-        let name = container.metadata.clone().unwrap().name;
-        state.calls.push(format!("start {name}"));
-        ready(Ok(StartContainerResponse {}))
+        Box::pin(async move {
+            let name = self.update(&request.container_id, |one, _| one.metadata.clone().unwrap().name)?;
+            self.call(format!("start {name}")).await;
+            self.update(&request.container_id, |container, now| {
+                container.state = ContainerState::ContainerRunning as i32;
+                container.started_at = now;
+                StartContainerResponse {}
+            })
+        })
     }
 
     fn stop_container(&self, request: StopContainerRequest) -> Answer<'_, StopContainerResponse> {
-        let mut state = self.state.lock();
-        let now = state.now();
-        let Some((_, container)) = state.containers.get_mut(&request.container_id) else {
-            return ready(not_found());
-        };
-        if container.state == ContainerState::ContainerRunning as i32 {
-            end(container, 0, now);
-            let name = container.metadata.clone().unwrap().name;
-            state.calls.push(format!("stop {name} within {} s", request.timeout));
-        }
-        ready(Ok(StopContainerResponse {}))
+        Box::pin(async move {
+            let container = self.update(&request.container_id, |one, _| one.clone())?;
+            if container.state == ContainerState::ContainerRunning as i32 {
+                self.call(format!("stop {} within {} s", container.metadata.unwrap().name, request.timeout))
+                    .await;
+                self.update(&request.container_id, |container, now| end(container, 0, now))?;
+            }
+            Ok(StopContainerResponse {})
+        })
+    }
+
+    fn exec_sync(&self, request: ExecSyncRequest) -> Answer<'_, ExecSyncResponse> {
+        Box::pin(async move {
+            let call = format!("exec {}", request.cmd.join(" "));
+            self.call(call.clone()).await;
+            let exit_code = self.state.lock().failing.contains(&call).into();
+            Ok(ExecSyncResponse { exit_code, ..Default::default() })
+        })
     }
 
     fn remove_container(&self, request: RemoveContainerRequest) -> Answer<'_, RemoveContainerResponse> {

@@ -97,9 +97,9 @@ runtime! {
     runtime.container_status(ContainerStatusRequest) -> ContainerStatusResponse within |_| LOOK;
     /// Tells the runtime that a log file was moved away.
     runtime.reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse within |_| LOOK;
-    /// Runs a command in a container and waits for it; without a timeout, for up to an hour.
+    /// Runs a command in a container and waits for it; without a timeout, until the caller gives up.
     runtime.exec_sync(ExecSyncRequest) -> ExecSyncResponse within |request| match request.timeout {
-        0 => PULL,
+        0 => Duration::MAX,
         limit => seconds(limit) + LOOK,
     };
     /// Gives the URL at which a command's streams can be had.

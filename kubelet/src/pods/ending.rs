@@ -1,15 +1,16 @@
 //! The last part of a pod's life: ending it, and removing what is left.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::Object;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::Code;
 use tracing::{info, warn};
 
 use super::observed::Observed;
+use super::reporting::InFlight;
 use super::stop::{self, Manner};
 use super::worker::{Next, Worker};
 use super::{Wish, leftovers};
@@ -21,14 +22,15 @@ use crate::cri::{RuntimeError, gone_is_fine};
 /// Seconds that a container gets whose pod nobody remembers.
 const ORPHAN_GRACE: i64 = 10;
 
-/// Waits until the pod is to end sooner than with this grace.
-async fn hurried(wishes: &mut watch::Receiver<Wish>, grace: Duration) -> Arc<Pod> {
+/// Waits until the pod is to end sooner than at `kill_at`.
+async fn hurried(wishes: &mut watch::Receiver<Wish>, kill_at: Instant) -> Instant {
     loop {
         if let Wish::Run(pod) | Wish::Remove(Some(pod)) = &*wishes.borrow_and_update()
             && pod.is_terminating()
-            && stop::grace(pod) < grace
+            && let sooner = Instant::now() + stop::grace(pod)
+            && sooner < kill_at
         {
-            return pod.clone();
+            return sooner;
         }
         if wishes.changed().await.is_err() {
             // Without a sender there is nobody to hurry us.
@@ -41,30 +43,17 @@ impl Worker {
     /// Ends all containers, with the grace that the pod's deletion gives; a later deletion may cut
     /// it short. Then writes the final status.
     pub(super) async fn end(&mut self, pod: &Arc<Pod>, observed: Observed) -> Result<Next, RuntimeError> {
-        self.probes.only_readiness();
-        let mut pod = pod.clone();
-        let mut wishes = self.wishes();
-        let mut first = true;
-        loop {
-            let manner = Manner { grace: stop::grace(&pod), first };
-            let shared = self.shared.clone();
-            tokio::select! {
-                stopped = stop::pod(&shared, &pod, &observed, manner) => {
-                    stopped?;
-                    break;
-                }
-                newer = hurried(&mut wishes, manner.grace) => {
-                    pod = newer;
-                    first = false;
-                }
-            }
-        }
-        let observed = self.observer.look().await?;
+        self.terminate(pod, &observed).await?;
+        let observed = self.look().await?;
         if observed.is_running() {
             let message = "containers still run after they were stopped".to_owned();
             return Err(RuntimeError { code: Code::Internal, message });
         }
-        let status = self.generate(&pod, &observed, true);
+        let pod = match &*self.wishes().borrow() {
+            Wish::Run(newest) => newest.clone(),
+            Wish::Remove(_) => pod.clone(),
+        };
+        let status = self.observe(&pod, &observed);
         self.probes.clear();
         if let Err(error) = self.shared.volumes.release(&self.uid) {
             warn!(pod = %pod.key(), %error, "cannot take away the pod's volumes");
@@ -76,15 +65,29 @@ impl Worker {
         Ok(Next::Wait(None))
     }
 
+    /// Stops containers and sandboxes. Hooks run once and the grace period only shrinks, however often
+    /// the pod is deleted or the runtime fails.
+    async fn terminate(&mut self, pod: &Pod, observed: &Observed) -> Result<(), RuntimeError> {
+        self.probes.only_readiness();
+        let (shared, mut wishes) = (self.shared.clone(), self.wishes());
+        let in_flight = InFlight { names: Vec::new(), before: observed };
+        loop {
+            let (now, first) = (Instant::now(), self.kill_at.is_none());
+            let kill_at = *self.kill_at.get_or_insert(now + stop::grace(pod));
+            let manner = Manner { grace: kill_at.saturating_duration_since(now), first };
+            tokio::select! {
+                stopped = self.while_reporting(&in_flight, stop::pod(&shared, pod, observed, manner)) => return stopped,
+                sooner = hurried(&mut wishes, kill_at) => self.kill_at = Some(sooner),
+            }
+        }
+    }
+
     /// Leaves nothing of the pod: containers, sandboxes, volumes, cgroup, logs.
     pub(super) async fn remove(&mut self, pod: Option<&Pod>) -> Result<Next, RuntimeError> {
         self.probes.clear();
         let observed = self.observer.look().await?;
         match pod {
-            Some(pod) => {
-                let manner = Manner { grace: stop::grace(pod), first: true };
-                stop::pod(&self.shared, pod, &observed, manner).await?;
-            }
+            Some(pod) => self.terminate(pod, &observed).await?,
             None => self.stop_orphan(&observed).await?,
         }
         let runtime = &self.shared.runtime;

@@ -9,50 +9,51 @@ use tracing::debug;
 
 use super::observed::{Life, Observed};
 use super::plan::{Plan, Start};
+use super::reporting::InFlight;
 use super::spec::{self, Role};
 use super::start::Home;
 use super::worker::Worker;
 use super::{sandbox, stop};
-use crate::cri::message::RemoveContainerRequest;
+use crate::cri::message::{PodSandboxConfig, RemoveContainerRequest};
 use crate::cri::{RuntimeError, gone_is_fine};
 use crate::identity::{container_hash, described};
-use crate::status::{Failure, conditions};
+use crate::status::Failure;
 
 impl Worker {
-    /// Does what is planned; answers whether all of it succeeded.
+    /// Does what is planned. Containers that could not be started are noted in `failures`.
     pub(super) async fn carry_out(
         &mut self,
         pod: &Arc<Pod>,
         observed: &Observed,
         plan: Plan,
-    ) -> Result<bool, RuntimeError> {
-        let shared = self.shared.clone();
+    ) -> Result<(), RuntimeError> {
+        let (shared, uninterruptible) = (self.shared.clone(), self.uninterruptible.clone());
+        let in_flight = InFlight { names: affected(pod, &plan), before: observed };
         if plan.stop_pod {
+            shared.events.normal(
+                pod,
+                "SandboxChanged",
+                "Pod sandbox changed, it will be killed and re-created.",
+            );
             let manner = stop::Manner { grace: stop::grace(pod), first: true };
-            stop::pod(&shared, pod, observed, manner).await?;
+            self.while_reporting(&in_flight, stop::pod(&shared, pod, observed, manner)).await?;
         }
         for kill in &plan.kill {
-            stop::one(&shared, pod, observed, kill).await?;
+            self.while_reporting(&in_flight, stop::one(&shared, pod, observed, kill)).await?;
         }
         let newest = observed.sandboxes.first();
         let attempt = plan.create_sandbox.or(newest.map(|sandbox| sandbox.attempt)).unwrap_or_default();
         let config = sandbox::config(&shared, pod, attempt);
-        let mut addresses = observed.addresses().to_vec();
-        let id = if plan.create_sandbox.is_some() {
+        let (id, observed) = if plan.create_sandbox.is_some() {
             self.forget_init(pod, observed).await?;
-            let made = sandbox::create(&shared, pod, config.clone()).await;
-            let id = made.inspect_err(|error| {
-                let message = format!("Failed to create pod sandbox: {}", error.with_code());
-                shared.events.warning(pod, "FailedCreatePodSandBox", message);
-            })?;
-            addresses = self.observer.look().await?.addresses().to_vec();
-            let before = self.status.clone().unwrap_or_default();
-            self.report(conditions::with_sandbox(pod, &before, Timestamp::now()), true);
-            id
+            let id = self.create_sandbox(pod, config.clone()).await?;
+            let observed = in_flight.mask(self.look().await?);
+            self.report_observed(pod, &observed);
+            (id, observed)
         } else {
-            newest.map(|sandbox| sandbox.id.clone()).unwrap_or_default()
+            (newest.map(|sandbox| sandbox.id.clone()).unwrap_or_default(), observed.clone())
         };
-        let around = self.around(&addresses);
+        let around = self.around(observed.addresses());
         let mounted = self.storage.mounted();
         let home = Home {
             shared: &shared,
@@ -61,32 +62,40 @@ impl Worker {
             sandbox_config: &config,
             volumes: &mounted,
             around: &around,
-            observed,
+            observed: &observed,
+            status: &self.status.clone().unwrap_or_default(),
+            uninterruptible: &uninterruptible,
         };
-        Ok(self.start_all(&home, &plan.start).await)
+        self.start_all(&home, &plan.start, &in_flight).await;
+        Ok(())
     }
 
-    async fn start_all(&mut self, home: &Home<'_>, starts: &[Start]) -> bool {
-        let mut all_well = true;
+    async fn create_sandbox(&self, pod: &Pod, config: PodSandboxConfig) -> Result<String, RuntimeError> {
+        let _guard = self.uninterruptible.lock().await;
+        sandbox::create(&self.shared, pod, config).await.inspect_err(|error| {
+            let message = format!("Failed to create pod sandbox: {}", error.with_code());
+            self.shared.events.warning(pod, "FailedCreatePodSandBox", message);
+        })
+    }
+
+    async fn start_all(&mut self, home: &Home<'_>, starts: &[Start], in_flight: &InFlight<'_>) {
         for start in starts {
             let Some(container) = container(home.pod, *start) else { continue };
             let result = match self.crash_looping(home, start.role, &container) {
                 Some(failure) => Err(failure),
-                None => home.start(start.role, &container).await,
+                None => self.while_reporting(in_flight, home.start(start.role, &container)).await,
             };
             match result {
                 Ok(()) => _ = self.failures.remove(&container.name),
                 Err(failure) => {
                     debug!(container = container.name, reason = failure.reason, "container not started");
                     self.failures.insert(container.name.clone(), failure);
-                    all_well = false;
                     if start.role == Role::Init && !spec::is_sidecar(&container) {
-                        return false;
+                        return;
                     }
                 }
             }
         }
-        all_well
     }
 
     /// The failure to show if the container ended too recently and too often to be started now.
@@ -121,6 +130,15 @@ impl Worker {
         }
         Ok(())
     }
+}
+
+/// Names of the containers that a plan kills or starts.
+fn affected(pod: &Pod, plan: &Plan) -> Vec<String> {
+    if plan.stop_pod {
+        return spec::all(spec::of(pod)).map(|(_, container)| container.name.clone()).collect();
+    }
+    let started = plan.start.iter().filter_map(|start| Some(container(pod, *start)?.name));
+    started.chain(plan.kill.iter().map(|kill| kill.name.clone())).collect()
 }
 
 /// The container that a plan wants started.

@@ -9,16 +9,14 @@ use crate::cri::message::ExecSyncRequest;
 use crate::identity::described;
 use crate::probes::http;
 
-/// For HTTP hooks, which have no limit of their own.
-const HTTP_LIMIT: Duration = Duration::from_secs(30);
-
-/// Runs a hook; the error is upstream's text.
+/// Runs a hook; the error is upstream's text. A hook has no timeout: the caller abandons it when the
+/// grace period is over or the pod must end.
 pub(crate) async fn run(
     runtime: &dyn Runtime,
     pod: &Pod,
     container: &Container,
     id: &str,
-    address: &str,
+    address: Option<&str>,
     hook: &LifecycleHandler,
 ) -> Result<(), String> {
     let place = format!("for Container {:?} in Pod {:?} failed - error", container.name, described(pod));
@@ -41,9 +39,11 @@ pub(crate) async fn run(
         let failed = |error| {
             format!("HTTP lifecycle hook ({}) {place}: {error}", get.path.as_deref().unwrap_or_default())
         };
+        let host = get.host.as_deref().filter(|host| !host.is_empty());
+        let address = host.or(address).ok_or_else(|| failed("the pod has no IP address".to_owned()))?;
         let request = http::Request::new(get, container, address, "kube-lifecycle/1.36").map_err(failed)?;
         // Any answer will do.
-        return request.send(HTTP_LIMIT).await.map(|_| ()).map_err(failed);
+        return request.send(Duration::MAX).await.map(|_| ()).map_err(failed);
     }
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or_default())).await;

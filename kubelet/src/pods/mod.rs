@@ -10,10 +10,13 @@ mod ending;
 mod execute;
 mod exits;
 mod hooks;
+mod interrupt;
 mod ledger;
 mod leftovers;
 mod process_end;
 mod relist;
+mod reporting;
+mod restart_all;
 mod sandbox;
 mod start;
 mod stop;
@@ -37,6 +40,7 @@ use crate::images::Images;
 use crate::node::Facts;
 use crate::settings::Settings;
 use crate::static_pods;
+use crate::status::has_final_phase;
 use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;
 
@@ -81,6 +85,9 @@ pub(crate) struct Shared {
 struct Handle {
     wish: watch::Sender<Wish>,
     wake: Arc<Notify>,
+    stored_changed: Arc<Notify>,
+    /// The pod came back during its removal, as after a restore. It gets a new worker afterwards.
+    returned: Option<Arc<Pod>>,
 }
 
 /// All workers, by the uid of their pods. Cheap to clone.
@@ -122,6 +129,8 @@ impl Pods {
         if let Some(handle) = workers.values().find(|handle| shows(&handle.wish.borrow())) {
             if change.new.as_ref().is_none_or(|new| new.is_terminating()) {
                 handle.wish.send_modify(|_| {});
+            } else {
+                handle.stored_changed.notify_one();
             }
         } else if change.new.is_some() {
             let cluster = self.shared.cluster.clone();
@@ -139,23 +148,40 @@ impl Pods {
             self.shared.ledger.release(uid);
         }
         let mut workers = self.workers.lock();
-        if let Some(handle) = workers.get(uid) {
-            handle.wish.send_if_modified(|current| {
-                let matters = matters(current, &wish);
-                *current = wish;
-                matters
-            });
+        let Some(handle) = workers.get_mut(uid) else {
+            workers.insert(uid.to_owned(), self.spawn(uid, wish));
+            return;
+        };
+        handle.returned = None;
+        let is_removing = matches!(*handle.wish.borrow(), Wish::Remove(_));
+        if is_removing && let Wish::Run(pod) = wish {
+            handle.returned = Some(pod);
             return;
         }
-        let wake = Arc::new(Notify::new());
-        let sender = watch::Sender::new(wish);
-        let worker = worker::Worker::new(self.shared.clone(), uid, sender.subscribe(), wake.clone());
-        workers.insert(uid.to_owned(), Handle { wish: sender, wake });
-        let (pods, uid, drain) = (self.clone(), uid.to_owned(), self.drain.clone());
-        self.drain.spawn_until_drain("pod", async move {
-            worker.run(&drain).await;
-            pods.workers.lock().remove(&uid);
+        let woken = handle.wish.send_if_modified(|current| {
+            let matters = matters(current, &wish);
+            *current = wish;
+            matters
         });
+        if !woken {
+            handle.stored_changed.notify_one();
+        }
+    }
+
+    fn spawn(&self, uid: &str, wish: Wish) -> Handle {
+        let wish = watch::Sender::new(wish);
+        let handle = Handle { wish, wake: Arc::default(), stored_changed: Arc::default(), returned: None };
+        let worker =
+            worker::Worker::new(self.shared.clone(), uid, handle.wish.subscribe(), handle.wake.clone());
+        let (pods, uid, stored_changed) = (self.clone(), uid.to_owned(), handle.stored_changed.clone());
+        self.drain.spawn_until_drain("pod", async move {
+            worker.run(stored_changed, &pods.drain).await;
+            let mut workers = pods.workers.lock();
+            if let Some(pod) = workers.remove(&uid).and_then(|handle| handle.returned) {
+                workers.insert(uid.clone(), pods.spawn(&uid, Wish::Run(pod)));
+            }
+        });
+        handle
     }
 
     /// Whether a pod of this name is being cleared away.
@@ -214,7 +240,9 @@ fn matters(old: &Wish, new: &Wish) -> bool {
         || before.deletion_grace_period_seconds != after.deletion_grace_period_seconds
         || before.labels != after.labels
         || before.annotations != after.annotations
+        || before.generation != after.generation
         || old.spec != new.spec
+        || has_final_phase(old) != has_final_phase(new)
         || (has_gates && conditions(old) != conditions(new))
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use crate::cri::message::{
     ContainerFilter, ContainerState, ContainerStatus, ContainerStatusRequest, ListContainersRequest,
@@ -12,7 +13,7 @@ use crate::cri::message::{
 };
 use crate::cri::{Runtime, RuntimeError};
 use crate::identity;
-use crate::pods::termination_message;
+use crate::pods::{spec, termination_message};
 
 /// A sandbox of the pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,9 +74,16 @@ pub(crate) struct Instance {
     pub(crate) restarts: u32,
     /// Where the runtime writes its output.
     pub(crate) log_path: String,
+    /// Paths in the container that the runtime mounted recursively read-only.
+    pub(crate) recursive_read_only: Vec<String>,
 }
 
 impl Instance {
+    /// Whether it exited with a code for which its container's rules restart the whole pod.
+    pub(crate) fn restarts_all(&self, container: &Container) -> bool {
+        self.life == Life::Exited && spec::matching_rule(container, self.exit_code) == Some(spec::RESTART_ALL)
+    }
+
     /// A container that was started a moment ago and not looked at since.
     pub(crate) fn just_started(id: &str, name: &str, sandbox: &str) -> Self {
         Self {
@@ -93,6 +101,7 @@ impl Instance {
             hash: 0,
             restarts: 0,
             log_path: String::new(),
+            recursive_read_only: Vec::new(),
         }
     }
 }
@@ -115,6 +124,18 @@ impl Observed {
     /// Whether anything of the pod may still run.
     pub(crate) fn is_running(&self) -> bool {
         self.containers.iter().any(|one| matches!(one.life, Life::Running | Life::Unknown))
+    }
+
+    /// Whether a main container was created in the newest sandbox, so that initialization is over.
+    pub(crate) fn is_initialized(&self, pod_spec: &PodSpec) -> bool {
+        let Some(sandbox) = self.sandboxes.first() else { return false };
+        let mut latest = pod_spec.containers.iter().filter_map(|container| self.latest(&container.name));
+        latest.any(|one| one.sandbox == sandbox.id)
+    }
+
+    /// Where probes and hooks reach the pod. The node's address stands in only on the host's network.
+    pub(crate) fn address<'a>(&'a self, pod_spec: &PodSpec, node: Option<&'a String>) -> Option<&'a str> {
+        if spec::on_host_network(pod_spec) { node } else { self.addresses().first() }.map(String::as_str)
     }
 
     /// Addresses of the pod.
@@ -220,7 +241,9 @@ fn instance(status: ContainerStatus, sandbox: &str) -> Instance {
     let message = if life == Life::Exited { termination_message::of(&status) } else { String::new() };
     let note = |key: &str| status.annotations.get(key).map(String::as_str).unwrap_or_default();
     let metadata = status.metadata.clone().unwrap_or_default();
+    let recursive = status.mounts.iter().filter(|mount| mount.recursive_read_only);
     Instance {
+        recursive_read_only: recursive.map(|mount| mount.container_path.clone()).collect(),
         life,
         message,
         hash: u32::from_str_radix(note(identity::HASH), 16).unwrap_or(0),

@@ -1,10 +1,11 @@
 //! What to do next for a pod, from what it should be and what the runtime has. No I/O in here.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 
 use super::observed::{Instance, Life, Observed};
 use super::spec::{self, Role};
 use crate::identity::container_hash;
+use crate::status;
 
 /// What the probes of one running container have found; `None` while they have no verdict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +54,8 @@ pub(crate) struct Start {
 /// The next steps, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
+    /// Remove all init and main containers, so that the pod starts over in its sandbox.
+    pub(crate) restart_all: bool,
     /// End all containers and sandboxes there are.
     pub(crate) stop_pod: bool,
     /// Then make a sandbox with this attempt number.
@@ -69,6 +72,8 @@ pub(crate) struct Situation<'a> {
     pub(crate) pod: &'a Pod,
     /// What is there.
     pub(crate) observed: &'a Observed,
+    /// The status made from it, which remembers containers that the runtime has forgotten.
+    pub(crate) status: &'a PodStatus,
     /// What probes say of a container, by runtime id.
     pub(crate) verdicts: &'a dyn Fn(&str) -> Verdicts,
 }
@@ -85,12 +90,16 @@ pub(crate) fn sandbox_needed(spec: &PodSpec, observed: &Observed) -> Option<u32>
 /// The next steps for a pod that is to run.
 pub(crate) fn plan(situation: &Situation<'_>) -> Plan {
     let pod_spec = spec::of(situation.pod);
+    if status::restart_all::is_under_way(situation.status) {
+        return Plan { restart_all: true, ..Plan::default() };
+    }
     if let Some(attempt) = sandbox_needed(pod_spec, situation.observed) {
-        return from_scratch(pod_spec, situation.observed, attempt);
+        return from_scratch(situation, attempt);
     }
     let mut plan = Plan::default();
     for (index, ephemeral) in pod_spec.ephemeral_containers.iter().flatten().enumerate() {
-        if situation.observed.latest(&ephemeral.name).is_none() {
+        let is_new = situation.observed.latest(&ephemeral.name).is_none_or(|one| one.life == Life::Created);
+        if is_new && status::last_exit(situation.status, &ephemeral.name).is_none() {
             plan.start.push(Start { role: Role::Ephemeral, index });
         }
     }
@@ -101,37 +110,42 @@ pub(crate) fn plan(situation: &Situation<'_>) -> Plan {
 }
 
 /// A pod without a usable sandbox begins anew, unless it is done for good.
-fn from_scratch(pod_spec: &PodSpec, observed: &Observed, attempt: u32) -> Plan {
+fn from_scratch(situation: &Situation<'_>, attempt: u32) -> Plan {
+    let (pod_spec, observed) = (spec::of(situation.pod), situation.observed);
     let stop_only = Plan { stop_pod: true, ..Plan::default() };
     let never = pod_spec.restart_policy.as_deref() == Some("Never");
     if never && attempt != 0 && !observed.containers.is_empty() {
         return stop_only;
     }
-    let succeeded = |container: &Container| {
-        observed.latest(&container.name).is_some_and(|one| one.life == Life::Exited && one.exit_code == 0)
-    };
-    let once = |container: &Container| {
-        container.restart_policy.as_deref().or(pod_spec.restart_policy.as_deref()) == Some("OnFailure")
+    let runs_again = |container: &Container| match observed.latest(&container.name) {
+        None => !situation.has_finished(container),
+        Some(one) if one.life == Life::Exited => spec::restarts(container, pod_spec, one.exit_code),
+        Some(one) => one.life == Life::Created || spec::restarts_when_killed(container, pod_spec),
     };
     let main = pod_spec.containers.iter().enumerate();
     let start: Vec<_> = main
-        .filter(|(_, container)| !(once(container) && succeeded(container)))
+        .filter(|(_, container)| runs_again(container))
         .map(|(index, _)| Start { role: Role::Main, index })
         .collect();
-    let began = pod_spec.containers.iter().any(|container| observed.latest(&container.name).is_some());
-    if start.is_empty() && began {
+    if start.is_empty() {
         return stop_only;
     }
     let first_init = || vec![Start { role: Role::Init, index: 0 }];
     Plan {
         stop_pod: !observed.sandboxes.is_empty() || !observed.containers.is_empty(),
         create_sandbox: Some(attempt),
-        kill: Vec::new(),
         start: if spec::init(pod_spec).is_empty() { start } else { first_init() },
+        ..Plan::default()
     }
 }
 
 impl Situation<'_> {
+    /// Whether a main container that the runtime does not have has run, and must not run again.
+    fn has_finished(&self, container: &Container) -> bool {
+        status::last_exit(self.status, &container.name)
+            .is_some_and(|exit| !status::restarts(container, spec::of(self.pod), exit))
+    }
+
     /// Plans the init containers; answers whether the main ones may run.
     ///
     /// Goes from the last to the first: the latest one with any trace tells how far the pod has come,
@@ -141,10 +155,7 @@ impl Situation<'_> {
         if containers.is_empty() {
             return true;
         }
-        let main_began =
-            pod_spec.containers.iter().filter_map(|container| self.observed.latest(&container.name));
-        let mut initialized =
-            main_began.into_iter().any(|one| matches!(one.life, Life::Created | Life::Running));
+        let mut initialized = self.observed.is_initialized(pod_spec);
         let mut passed = initialized;
         let mut start = Vec::new();
         for (index, container) in containers.iter().enumerate().rev() {
@@ -163,6 +174,10 @@ impl Situation<'_> {
                 Life::Running => false,
                 Life::Exited if !sidecar && instance.exit_code == 0 => true,
                 Life::Exited if !sidecar && !spec::restarts(container, pod_spec, instance.exit_code) => {
+                    plan.stop_pod = true;
+                    return false;
+                }
+                Life::Unknown if !spec::restarts_when_killed(container, pod_spec) => {
                     plan.stop_pod = true;
                     return false;
                 }
@@ -205,8 +220,6 @@ impl Situation<'_> {
         let started = container.startup_probe.is_none() || verdicts.started == Some(true);
         let fault = if container.startup_probe.is_some() && verdicts.started == Some(false) {
             Some(("failed startup probe", Cause::Startup))
-        } else if !started {
-            None
         } else if changed(container, instance) {
             Some(("definition changed", Cause::Other))
         } else if container.liveness_probe.is_some() && verdicts.alive == Some(false) {
@@ -219,7 +232,7 @@ impl Situation<'_> {
             plan.kill.push(Kill { id: instance.id.clone(), name: container.name.clone(), message, cause });
             start.push(index);
         }
-        started
+        started && fault.is_none()
     }
 
     fn main_containers(&self, pod_spec: &PodSpec, plan: &mut Plan) {
@@ -227,13 +240,14 @@ impl Situation<'_> {
         for (index, container) in pod_spec.containers.iter().enumerate() {
             let start = Start { role: Role::Main, index };
             let Some(instance) = self.observed.latest(&container.name) else {
-                plan.start.push(start);
+                plan.start.extend((!self.has_finished(container)).then_some(start));
                 continue;
             };
             match instance.life {
                 Life::Running => {
+                    // Also one that is killed: its probe sets the grace, and its exit code may match a rule.
+                    kept = true;
                     let Some((what, cause, restart)) = self.fault(pod_spec, container, instance) else {
-                        kept = true;
                         continue;
                     };
                     let mut message = format!("Container {} {what}", container.name);
@@ -298,4 +312,4 @@ fn unknown(instance: &Instance, what: &str) -> Kill {
 
 #[cfg(test)]
 #[path = "plan_tests.rs"]
-mod tests;
+pub(crate) mod tests;

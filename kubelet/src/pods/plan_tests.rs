@@ -7,19 +7,19 @@ use serde_json::{Value, json};
 use super::*;
 use crate::pods::observed::Sandbox;
 
-fn pod(spec: Value) -> Pod {
+pub(crate) fn pod(spec: Value) -> Pod {
     let mut pod =
         json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": {"restartPolicy": "Always"}});
     pod["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
     serde_json::from_value(pod).unwrap()
 }
 
-fn sandbox(ready: bool) -> Sandbox {
+pub(crate) fn sandbox(ready: bool) -> Sandbox {
     Sandbox { id: "s".into(), attempt: 0, ready, addresses: vec!["10.0.0.1".into()], host_network: false }
 }
 
 /// A container as `name:state`, newest first; a state is `running`, `created`, `unknown` or an exit code.
-fn instance(pod: &Pod, text: &str) -> Instance {
+pub(crate) fn instance(pod: &Pod, text: &str) -> Instance {
     let (name, state) = text.split_once(':').unwrap();
     let mut instance = Instance::just_started(&format!("id-{name}"), name, "s");
     let (_, container) = spec::find(spec::of(pod), name).unwrap();
@@ -41,7 +41,8 @@ fn planned(pod: &Pod, sandboxes: Vec<Sandbox>, containers: &[&str], verdicts: &[
     let verdicts: HashMap<_, _> =
         verdicts.iter().map(|(name, verdicts)| (format!("id-{name}"), *verdicts)).collect();
     let lookup = |id: &str| verdicts.get(id).copied().unwrap_or_default();
-    let plan = plan(&Situation { pod, observed: &observed, verdicts: &lookup });
+    let plan =
+        plan(&Situation { pod, observed: &observed, status: &PodStatus::default(), verdicts: &lookup });
     let mut words = Vec::new();
     words.extend(plan.stop_pod.then(|| "stop".to_owned()));
     words.extend(plan.create_sandbox.map(|attempt| format!("sandbox{attempt}")));
@@ -161,8 +162,12 @@ fn a_faulty_container_is_killed_and_started_again() {
         containers: vec![instance(&changed, "a:running"), instance(&changed, "b:running")],
     };
     changed.spec.as_mut().unwrap().containers[0].image = Some("newer".into());
-    let plan =
-        super::plan(&Situation { pod: &changed, observed: &observed, verdicts: &|_| Verdicts::default() });
+    let plan = super::plan(&Situation {
+        pod: &changed,
+        observed: &observed,
+        status: &PodStatus::default(),
+        verdicts: &|_| Verdicts::default(),
+    });
     assert_eq!(plan.kill[0].message, "Container a definition changed, will be restarted");
     assert_eq!(plan.start, [Start { role: Role::Main, index: 0 }]);
 }
@@ -172,4 +177,25 @@ fn an_ephemeral_container_runs_once() {
     let pod = pod(json!({"containers": [{"name": "a"}], "ephemeralContainers": [{"name": "d"}]}));
     assert_eq!(planned(&pod, vec![sandbox(true)], &["a:running"], &[]), "debug0");
     assert_eq!(planned(&pod, vec![sandbox(true)], &["d:1", "a:running"], &[]), "");
+}
+
+#[test]
+fn a_new_sandbox_respects_each_containers_own_policy() {
+    let pod = pod(json!({"containers": [{"name": "a", "restartPolicy": "Never"}, {"name": "b"}]}));
+    assert_eq!(planned(&pod, vec![sandbox(false)], &["a:1", "b:1"], &[]), "stop sandbox1 main1");
+}
+
+#[test]
+fn initialization_belongs_to_a_sandbox() {
+    let pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
+    assert_eq!(planned(&pod, vec![sandbox(true)], &["a:1"], &[]), "main0");
+    let newer = Sandbox { id: "t".into(), ..sandbox(true) };
+    assert_eq!(planned(&pod, vec![newer, sandbox(false)], &["a:created"], &[]), "init0");
+}
+
+#[test]
+fn a_crashing_sidecar_does_not_keep_a_finished_pod_alive() {
+    let init = ["s", "t"].map(|name| json!({"name": name, "restartPolicy": "Always"}));
+    let pod = pod(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "a"}]}));
+    assert_eq!(planned(&pod, vec![sandbox(true)], &["a:0", "t:1", "s:running"], &[]), "stop");
 }

@@ -31,17 +31,13 @@ type States = HashMap<String, (String, i32)>;
 /// any more, as soon as `bound` tells which are. Runs until the drain.
 pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
     drain.spawn_until_drain("runtime events", follow(pods.clone()));
-    let (mut known, mut was_told) = (States::new(), false);
+    let mut known = States::new();
     let mut round = 0_u32;
     let mut timer = tokio::time::interval(INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         timer.tick().await;
         let told = bound.synced().now_or_never().is_some();
-        if told && !std::mem::replace(&mut was_told, true) {
-            // Look at all of them again: some may be strangers.
-            known.clear();
-        }
         // The worker of a pod that we have just heard of may be a moment away.
         let is_ours = |uid: &str| pods.knows(uid) || bound.list().iter().any(|pod| pod.uid() == uid);
         let began = Instant::now();
@@ -49,16 +45,16 @@ pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
         metrics::RELIST_SECONDS.observe(began.elapsed().as_secs_f64());
         match found {
             Ok(now) => {
-                let changed = changed(&known, &now);
+                for uid in changed(&known, &now) {
+                    pods.wake(uid);
+                }
+                let running: HashSet<_> = now.values().map(|(uid, _)| uid).collect();
                 // A stranger has no place here; it may have been deleted while we were away.
-                for uid in changed.into_iter().filter(|uid| !pods.wake(uid) && told) {
-                    if !is_ours(uid) && now.values().any(|(owner, _)| owner == uid) {
-                        info!(uid, "found a pod that is not to run here");
-                        pods.wish(uid, Wish::Remove(None));
-                    }
+                for uid in running.iter().filter(|uid| told && !is_ours(uid)) {
+                    info!(uid, "found a pod that is not to run here");
+                    pods.wish(uid, Wish::Remove(None));
                 }
                 if told && round.is_multiple_of(SWEEP) {
-                    let running: HashSet<_> = now.values().map(|(uid, _)| uid).collect();
                     let gone = leftovers::find(&pods.shared);
                     for uid in gone.iter().filter(|uid| !running.contains(uid) && !is_ours(uid)) {
                         leftovers::remove(&pods.shared, uid);

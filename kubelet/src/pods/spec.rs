@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
 
+/// The action of a restart rule that restarts the whole pod in place.
+pub(crate) const RESTART_ALL: &str = "RestartAllContainers";
+
 /// The part a container plays in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
@@ -17,6 +20,15 @@ pub(crate) enum Role {
 }
 
 impl Role {
+    /// The `container_type` label of metrics.
+    pub(crate) fn metric_label(self) -> &'static str {
+        match self {
+            Self::Init => "init_container",
+            Self::Main => "container",
+            Self::Ephemeral => "ephemeral_container",
+        }
+    }
+
     /// The path that events about such a container carry.
     pub(crate) fn field_path(self, name: &str) -> String {
         let list = match self {
@@ -87,14 +99,14 @@ pub(crate) fn restarts(container: &Container, spec: &PodSpec, exit_code: i32) ->
 }
 
 /// Whether another instance takes the place of one that ended with this code: an init container is
-/// done once it has succeeded.
+/// done once it has succeeded, and an ephemeral one runs once.
 pub(crate) fn is_replaced(role: Role, container: &Container, spec: &PodSpec, exit_code: i32) -> bool {
     let is_done = role == Role::Init && !is_sidecar(container) && exit_code == 0;
-    !is_done && restarts(container, spec, exit_code)
+    role != Role::Ephemeral && !is_done && restarts(container, spec, exit_code)
 }
 
 /// The action of the first rule that speaks of this exit code; all actions there are restart something.
-fn matching_rule(container: &Container, exit_code: i32) -> Option<&str> {
+pub(crate) fn matching_rule(container: &Container, exit_code: i32) -> Option<&str> {
     let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
     let matching = rules.iter().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {

@@ -1,13 +1,15 @@
 //! Starts one container: image, configuration, creation, start, hook.
 
 use std::path::Path;
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
+use super::interrupt::Uninterruptible;
 use super::observed::Observed;
 use super::plan::{Cause, Kill};
-use super::spec::Role;
+use super::spec::{self, Role};
 use super::{Shared, hooks, stop};
 use crate::container::downward::Surroundings;
 use crate::container::{Place, config};
@@ -15,12 +17,14 @@ use crate::cri::message::{CreateContainerRequest, PodSandboxConfig, StartContain
 use crate::events::OfContainer;
 use crate::status::Failure;
 use crate::volumes::Mounted;
-use crate::{cri, logs, metrics};
+use crate::{cri, logs, metrics, static_pods, status};
 
 /// How soon to try again what a user must mend, or the runtime refused.
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
 /// How soon the runtime is trusted to show that a container that did not start has ended.
 const SHOWN: SignedDuration = SignedDuration::from_secs(1);
+/// How long a start waits for the first list of Services before the status says so.
+const SERVICES_WAIT: Duration = Duration::from_secs(5);
 
 /// Where the container goes.
 pub(crate) struct Home<'a> {
@@ -36,8 +40,12 @@ pub(crate) struct Home<'a> {
     pub(crate) volumes: &'a Mounted,
     /// What it learns about itself.
     pub(crate) around: &'a Surroundings,
-    /// What the runtime had before.
+    /// What the runtime has of sandboxes, and had of containers before.
     pub(crate) observed: &'a Observed,
+    /// The status reported last.
+    pub(crate) status: &'a PodStatus,
+    /// Locked from a container's creation to its start.
+    pub(crate) uninterruptible: &'a Uninterruptible,
 }
 
 fn failure(reason: &'static str, message: String) -> Failure {
@@ -47,11 +55,7 @@ fn failure(reason: &'static str, message: String) -> Failure {
 impl Home<'_> {
     /// Starts the container, or says why it could not, in events and in the answer.
     pub(crate) async fn start(&self, role: Role, container: &Container) -> Result<(), Failure> {
-        let kind = match role {
-            Role::Init => "init_container",
-            Role::Main => "container",
-            Role::Ephemeral => "ephemeral_container",
-        };
+        let kind = role.metric_label();
         metrics::STARTED.with_label_values(&[kind]).inc();
         let count =
             |failure: &Failure| metrics::STARTED_ERRORS.with_label_values(&[kind, failure.reason]).inc();
@@ -68,8 +72,17 @@ impl Home<'_> {
             )?;
         let folder = self.shared.settings.pod_folder(client::Object::uid(self.pod));
         let log_folder = Path::new(&self.sandbox_config.log_directory).join(&container.name);
-        let before = self.observed.latest(&container.name);
-        let restarts = before.map_or_else(|| logs::next_attempt(&log_folder), |before| before.restarts + 1);
+        let restarts = match self.observed.latest(&container.name) {
+            Some(before) => before.restarts + 1,
+            None => {
+                logs::next_attempt(&log_folder).max(status::next_restart_count(self.status, &container.name))
+            }
+        };
+        let misconfigured = |message: String| {
+            events.warning("Failed", format!("Error: {message}"));
+            failure("CreateContainerConfigError", message)
+        };
+        self.services_synced().await.map_err(misconfigured)?;
         let services = self.shared.services.list();
         let place = Place {
             settings: &self.shared.settings,
@@ -88,12 +101,23 @@ impl Home<'_> {
         let made = made.and_then(|config| {
             std::fs::create_dir_all(&log_folder).map(|()| config).map_err(|error| error.to_string())
         });
-        let config = made.map_err(|message| {
-            events.warning("Failed", format!("Error: {message}"));
-            failure("CreateContainerConfigError", message)
-        })?;
+        let config = made.map_err(misconfigured)?;
+        let guard = self.uninterruptible.lock().await;
         let id = self.create(config, events).await?;
-        self.run(container, &id, restarts, events).await
+        self.run(container, &id, restarts, events).await?;
+        drop(guard);
+        self.post_start(container, &id, events).await
+    }
+
+    /// A container started earlier would lack `KUBERNETES_SERVICE_HOST` for life. A static pod does
+    /// not wait: it may be the API server.
+    async fn services_synced(&self) -> Result<(), String> {
+        if static_pods::is_static(self.pod) {
+            return Ok(());
+        }
+        let synced = tokio::time::timeout(SERVICES_WAIT, self.shared.services.synced()).await;
+        synced
+            .map_err(|_| "services have not yet been read at least once, cannot construct envvars".to_owned())
     }
 
     async fn create(
@@ -133,12 +157,21 @@ impl Home<'_> {
             .join(&container.name)
             .join(format!("{restarts}.log"));
         logs::link(&self.shared.settings.pod_logs_dir, self.pod, &container.name, id, &log);
+        Ok(())
+    }
+
+    async fn post_start(
+        &self,
+        container: &Container,
+        id: &str,
+        events: OfContainer<'_>,
+    ) -> Result<(), Failure> {
         let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref())
         else {
             return Ok(());
         };
-        let address = self.around.addresses.first().cloned().unwrap_or_default();
-        let Err(message) = hooks::run(&*self.shared.runtime, self.pod, container, id, &address, hook).await
+        let address = self.observed.address(spec::of(self.pod), self.shared.node.addresses.first());
+        let Err(message) = hooks::run(&*self.shared.runtime, self.pod, container, id, address, hook).await
         else {
             return Ok(());
         };

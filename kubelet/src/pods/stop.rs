@@ -49,6 +49,21 @@ pub(crate) async fn pod(
     observed: &Observed,
     manner: Manner,
 ) -> Result<(), RuntimeError> {
+    containers(shared, pod, observed, manner).await?;
+    for sandbox in &observed.sandboxes {
+        let request = StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
+        gone_is_fine(shared.runtime.stop_pod_sandbox(request).await)?;
+    }
+    Ok(())
+}
+
+/// Ends the containers that run, and leaves the sandbox.
+pub(crate) async fn containers(
+    shared: &Shared,
+    pod: &Pod,
+    observed: &Observed,
+    manner: Manner,
+) -> Result<(), RuntimeError> {
     let running: Vec<_> =
         observed.containers.iter().filter(|one| matches!(one.life, Life::Running | Life::Unknown)).collect();
     let ended = watch::Sender::new(BTreeSet::new());
@@ -59,12 +74,7 @@ pub(crate) async fn pod(
         ended.send_modify(|names| _ = names.insert(instance.name.clone()));
         result
     });
-    join_all(all).await.into_iter().collect::<Result<(), _>>()?;
-    for sandbox in &observed.sandboxes {
-        let request = StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
-        gone_is_fine(shared.runtime.stop_pod_sandbox(request).await)?;
-    }
-    Ok(())
+    join_all(all).await.into_iter().collect()
 }
 
 /// Ends a container that the plan wants gone.
@@ -122,9 +132,8 @@ async fn end(
     if let (Some(hook), Some((role, container)), true) =
         (&hook, &found, manner.first && !manner.grace.is_zero())
     {
-        let address =
-            observed.addresses().first().or(shared.node.addresses.first()).cloned().unwrap_or_default();
-        let run = hooks::run(&*shared.runtime, pod, container, &instance.id, &address, hook);
+        let address = observed.address(spec::of(pod), shared.node.addresses.first());
+        let run = hooks::run(&*shared.runtime, pod, container, &instance.id, address, hook);
         if let Ok(Err(error)) = tokio::time::timeout_at(deadline, run).await {
             warn!(%error, "preStop hook failed");
             // The details could hold a secret.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use client::Object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use process::Drain;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -14,14 +15,15 @@ use tracing::{info, warn};
 
 use super::back_off::BackOff;
 use super::exits::Exits;
+use super::interrupt::{self, Uninterruptible};
 use super::ledger::Rejection;
 use super::observed::{Observed, Observer};
-use super::plan::{Plan, Situation, Verdicts, plan};
+use super::plan::{Cause, Plan, Situation, plan};
 use super::storage::Storage;
 use super::{Shared, Wish, execute, spec};
 use crate::container::downward::Surroundings;
 use crate::cri::RuntimeError;
-use crate::metrics;
+use crate::identity::container_hash;
 use crate::probes::Probes;
 use crate::status::publisher::{Publisher, Report};
 use crate::status::{self, Failure, is_final};
@@ -46,20 +48,26 @@ pub(super) struct Worker {
     pub(super) shared: Arc<Shared>,
     pub(super) uid: String,
     wish: watch::Receiver<Wish>,
-    wake: Arc<Notify>,
-    reports: watch::Sender<Report>,
+    pub(super) wake: Arc<Notify>,
+    pub(super) reports: watch::Sender<Report>,
     pub(super) observer: Observer,
     pub(super) probes: Probes,
-    exits: Exits,
+    pub(super) exits: Exits,
     /// The status made last.
     pub(super) status: Option<PodStatus>,
     pub(super) failures: HashMap<String, Failure>,
     pub(super) crashes: BackOff<(String, u32)>,
     pub(super) storage: Storage,
     /// Nothing runs and nothing will; the last status is out.
-    ended: bool,
-    deadline_told: bool,
-    seen_at: Instant,
+    pub(super) ended: bool,
+    /// When the grace period ends, once termination has begun. Nothing starts after that.
+    pub(super) kill_at: Option<Instant>,
+    /// The earliest time for the next restart of all containers.
+    pub(super) restart_all_at: Instant,
+    pub(super) uninterruptible: Arc<Uninterruptible>,
+    /// The hash of each container's definition when it was last planned, by name.
+    definitions: HashMap<String, u32>,
+    pub(super) seen_at: Instant,
 }
 
 impl Worker {
@@ -81,7 +89,10 @@ impl Worker {
             crashes: BackOff::default(),
             storage: Storage::new(wake.clone()),
             ended: false,
-            deadline_told: false,
+            kill_at: None,
+            restart_all_at: Instant::now(),
+            uninterruptible: Arc::default(),
+            definitions: HashMap::new(),
             seen_at: Instant::now(),
             shared,
             wish,
@@ -90,24 +101,19 @@ impl Worker {
     }
 
     /// Works until nothing is left of the pod.
-    pub(super) async fn run(mut self, drain: &Drain) {
+    pub(super) async fn run(mut self, stored_changed: Arc<Notify>, drain: &Drain) {
         let publisher = Publisher {
             cluster: self.shared.cluster.clone(),
             reports: self.reports.subscribe(),
             wish: self.wish.clone(),
+            stored_changed,
         };
         drain.spawn_until_drain("pod status", publisher.run());
         let mut pause = RUNTIME_RETRY;
         loop {
             let wish = self.wish.borrow_and_update().clone();
-            let mut wishes = self.wish.clone();
             let next = match &wish {
-                Wish::Run(pod) if pod.is_terminating() => self.keep(pod).await,
-                // A pod that is deleted waits for no image and no hook.
-                Wish::Run(pod) => tokio::select! {
-                    next = self.keep(pod) => next,
-                    () = unwanted(&mut wishes) => Ok(Next::Now),
-                },
+                Wish::Run(pod) => self.keep(pod).await,
                 Wish::Remove(pod) => self.remove(pod.as_deref()).await,
             };
             let next = match next {
@@ -131,56 +137,77 @@ impl Worker {
     }
 
     async fn wait(&mut self, until: Option<Timestamp>) {
-        let pause =
-            until.map(|until| Duration::try_from(until.duration_since(Timestamp::now())).unwrap_or_default());
         tokio::select! {
             // The sender lives until this worker ends.
             _ = self.wish.changed() => {}
             () = self.wake.notified() => {}
-            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            () = interrupt::sleep_until(until) => {}
         }
     }
 
     /// Brings the pod closer to what it should be.
     async fn keep(&mut self, pod: &Arc<Pod>) -> Result<Next, RuntimeError> {
-        let observed = self.observer.look().await?;
-        let shown = pod.status.clone().unwrap_or_default();
-        let at_rest = !observed.is_running() && !observed.sandboxes.iter().any(|sandbox| sandbox.ready);
-        if self.status.is_none() && is_final(shown.phase.as_deref()) && at_rest {
-            // It ended before we started. There is nothing to add to what the API shows.
-            self.ended = true;
-            self.report(shown.clone(), false);
-        }
         if self.ended {
             return Ok(Next::Wait(None));
         }
-        if self.status.is_none() && !pod.is_terminating() {
+        let observed = self.look().await?;
+        let shown = pod.status.clone().unwrap_or_default();
+        let at_rest = !observed.is_running() && !observed.sandboxes.iter().any(|sandbox| sandbox.ready);
+        let is_over = is_final(shown.phase.as_deref());
+        if self.status.is_none() && is_over && at_rest && !status::shows_running(&shown) {
+            // It ended before we started. There is nothing to add to what the API shows.
+            self.ended = true;
+            self.report(shown, false);
+            return Ok(Next::Wait(None));
+        }
+        if self.status.is_none() && !pod.is_terminating() && !is_over {
             let runs = !observed.sandboxes.is_empty();
             if let Err(rejection) = self.shared.ledger.admit(pod, runs, &self.shared.node.allocatable) {
                 self.reject(pod, shown, rejection);
                 return Ok(Next::Wait(None));
             }
         }
-        self.exits.follow(&observed);
-        self.probes.keep(pod, &observed, self.status.as_ref().unwrap_or(&shown));
-        let mut status = self.generate(pod, &observed, false);
-        let deadline = deadline(pod, &status);
-        if deadline.is_some_and(|deadline| deadline <= Timestamp::now()) {
-            if !std::mem::replace(&mut self.deadline_told, true) {
-                self.shared.events.normal(pod, "DeadlineExceeded", status::DEADLINE);
-            }
+        self.forget_outdated_failures(pod);
+        let mut status = self.observe(pod, &observed);
+        let start_time = status.start_time.as_ref().map_or_else(Timestamp::now, |time| time.0);
+        let deadline = interrupt::active_deadline(pod, start_time);
+        let is_active = self.kill_at.is_none() && !is_final(status.phase.as_deref());
+        if is_active && deadline.is_some_and(|deadline| deadline <= Timestamp::now()) {
+            self.shared.events.normal(pod, "DeadlineExceeded", status::DEADLINE);
             status::exceed_deadline(pod, &mut status, Timestamp::now());
         }
-        if pod.is_terminating() || is_final(status.phase.as_deref()) {
-            self.report(status, true);
+        let verdicts = &|id: &str| self.probes.verdicts(id);
+        let plan = plan(&Situation { pod, observed: &observed, status: &status, verdicts });
+        let is_done = is_final(status.phase.as_deref()) || (plan.stop_pod && plan.create_sandbox.is_none());
+        self.report(status, true);
+        if is_done || self.is_ending(pod) {
             return self.end(pod, observed).await;
         }
-        self.report(status, true);
-        let next = self.work(pod, &observed).await?;
+        let (wishes, calls) = (self.wishes(), self.uninterruptible.clone());
+        let next = tokio::select! {
+            biased;
+            () = interrupt::wait(wishes, start_time, &calls) => Next::Now,
+            next = self.work(pod, &observed, plan) => next?,
+        };
         Ok(match next {
             Next::Wait(until) => Next::Wait(until.into_iter().chain(deadline).min()),
             other => other,
         })
+    }
+
+    /// Whether no container will be started any more.
+    pub(super) fn is_ending(&self, pod: &Pod) -> bool {
+        self.kill_at.is_some() || pod.is_terminating()
+    }
+
+    /// A container with a new image does not sit out the back-off of the old one.
+    fn forget_outdated_failures(&mut self, pod: &Pod) {
+        for (_, container) in spec::all(spec::of(pod)) {
+            let hash = container_hash(&container);
+            if self.definitions.insert(container.name.clone(), hash) != Some(hash) {
+                self.failures.remove(&container.name);
+            }
+        }
     }
 
     /// Fails a pod that has no place here.
@@ -188,6 +215,8 @@ impl Worker {
         info!(pod = %pod.key(), reason = rejection.reason, "pod has no place on this node");
         self.shared.events.warning(pod, &rejection.reason, rejection.message.clone());
         status.phase = Some("Failed".to_owned());
+        status.observed_generation = pod.metadata.generation;
+        status.start_time.get_or_insert(Time(Timestamp::now()));
         status.reason = Some(rejection.reason);
         status.message = Some(format!("Pod was rejected: {}", rejection.message));
         self.ended = true;
@@ -195,13 +224,18 @@ impl Worker {
     }
 
     /// Takes the next steps for a pod that is to run.
-    async fn work(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<Next, RuntimeError> {
-        let mut plan = plan(&Situation { pod, observed, verdicts: &|id| self.probes.verdicts(id) });
-        let now = Timestamp::now();
-        let mut wake_at = self.put_off(pod, &mut plan, now);
-        if plan.stop_pod && plan.create_sandbox.is_none() {
-            return self.end(pod, observed.clone()).await;
+    async fn work(
+        &mut self,
+        pod: &Arc<Pod>,
+        observed: &Observed,
+        mut plan: Plan,
+    ) -> Result<Next, RuntimeError> {
+        if plan.restart_all {
+            self.restart_all(pod, observed).await?;
+            return Ok(Next::Now);
         }
+        let now = Timestamp::now();
+        let wake_at = self.put_off(pod, &mut plan, now);
         if plan == Plan::default() {
             let around = self.around(observed.addresses());
             let renew_at = self.storage.refresh(&self.shared, pod, &around).await;
@@ -216,14 +250,7 @@ impl Worker {
         if let Err(retry_at) = self.prepare(pod, observed).await {
             return Ok(Next::Wait(Some(retry_at)));
         }
-        if !self.carry_out(pod, observed, plan).await? {
-            wake_at = self.failures.values().map(|failure| failure.retry_at).chain(wake_at).min();
-            // What failed may have left traces that belong in the status.
-            let fresh = self.observer.look().await?;
-            let status = self.generate(pod, &fresh, false);
-            self.report(status, true);
-            return Ok(Next::Wait(wake_at));
-        }
+        self.carry_out(pod, observed, plan).await?;
         Ok(Next::Now)
     }
 
@@ -237,6 +264,9 @@ impl Worker {
             earliest = Some(earliest.map_or(failure.retry_at, |earliest| earliest.min(failure.retry_at)));
             false
         });
+        // A container in an unknown state is killed along with its restart, not in a loop before it.
+        let waits = |name: &str| self.failures.get(name).is_some_and(|failure| failure.retry_at > now);
+        plan.kill.retain(|kill| kill.cause != Cause::Other || !waits(&kill.name));
         earliest
     }
 
@@ -261,36 +291,6 @@ impl Worker {
         }
     }
 
-    /// The status of this moment. `ended`: nothing will be started any more.
-    pub(super) fn generate(&self, pod: &Pod, observed: &Observed, ended: bool) -> PodStatus {
-        let shown = pod.status.clone().unwrap_or_default();
-        let verdicts: &dyn Fn(&str) -> Verdicts = &|id| self.probes.verdicts(id);
-        status::generate(&status::Facts {
-            pod,
-            old: self.status.as_ref().unwrap_or(&shown),
-            observed,
-            failures: &self.failures,
-            verdicts,
-            node_addresses: &self.shared.node.addresses,
-            runtime: &self.shared.node.runtime,
-            ended,
-            now: Timestamp::now(),
-        })
-    }
-
-    /// Gives the status to the publisher.
-    pub(super) fn report(&mut self, status: PodStatus, may_run: bool) {
-        let runs = |status: Option<&PodStatus>| {
-            status.is_some_and(|status| status.phase.as_deref() == Some("Running"))
-        };
-        if self.status.is_some() && runs(Some(&status)) && !runs(self.status.as_ref()) {
-            metrics::POD_START_SECONDS.observe(self.seen_at.elapsed().as_secs_f64());
-        }
-        self.status = Some(status.clone());
-        let finished = self.ended;
-        self.reports.send_replace(Report { status: Some(status), may_run, finished });
-    }
-
     /// Notes that nothing runs and nothing will.
     pub(super) fn finish(&mut self, pod: &Pod, mut status: PodStatus) {
         info!(pod = %pod.key(), phase = status.phase, "pod has ended");
@@ -305,22 +305,4 @@ impl Worker {
     pub(super) fn wishes(&self) -> watch::Receiver<Wish> {
         self.wish.clone()
     }
-}
-
-/// Waits until the pod is not to run any more.
-async fn unwanted(wish: &mut watch::Receiver<Wish>) {
-    let ends = |wish: &Wish| match wish {
-        Wish::Run(pod) => pod.is_terminating(),
-        Wish::Remove(_) => true,
-    };
-    // Without a sender nobody will say so.
-    if wish.wait_for(ends).await.is_err() {
-        std::future::pending::<()>().await;
-    }
-}
-
-/// When the pod has been active for as long as it may.
-fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
-    let seconds = spec::of(pod).active_deadline_seconds?;
-    status.start_time.as_ref()?.0.checked_add(SignedDuration::from_secs(seconds)).ok()
 }

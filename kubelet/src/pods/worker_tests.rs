@@ -1,5 +1,8 @@
 //! Whole lives of pods, on a runtime and an API server in memory.
 
+#[path = "lifecycle_tests.rs"]
+mod lifecycle;
+
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use clap::Parser;
 use client::{Cache, Error, Key};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestStatus};
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 use process::Drain;
@@ -32,6 +35,8 @@ use crate::volumes::watches::Watches;
 struct Server {
     phases: Mutex<Vec<String>>,
     deleted: Mutex<Vec<String>>,
+    /// The pod of a test that needs patches applied and watched.
+    stored: Mutex<Option<lifecycle::Stored>>,
 }
 
 impl Cluster for Server {
@@ -62,6 +67,9 @@ impl Cluster for Server {
     fn patch_pod_status<'a>(&'a self, _: &'a Key, patch: Value) -> Answer<'a, Pod> {
         let phase = patch["status"]["phase"].as_str().map(str::to_owned);
         self.phases.lock().extend(phase.clone());
+        if let Some(stored) = &mut *self.stored.lock() {
+            return Box::pin(std::future::ready(stored.patch(&patch)));
+        }
         let status = json!({"phase": phase});
         let pod =
             json!({"metadata": {"uid": patch["metadata"]["uid"], "resourceVersion": "1"}, "status": status});
@@ -88,7 +96,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         Self {
-            runtime: Arc::new(Fake::with_images(&["web:1"])),
+            runtime: Arc::new(Fake::with_images(&["web:1", "web:2"])),
             server: Arc::default(),
             events: Arc::default(),
             folder: tempfile::tempdir().unwrap(),
@@ -97,6 +105,10 @@ impl Node {
 
     /// A kubelet that has just been started on this node.
     fn kubelet(&self) -> Pods {
+        self.kubelet_with(Cache::of([]))
+    }
+
+    fn kubelet_with(&self, services: Cache<Service>) -> Pods {
         let folder = self.folder.path().to_str().unwrap();
         let logs = format!("{folder}/pods-logs");
         let flags = ["kubelet", "--kubeconfig", "none", "--root-dir", folder, "--pod-logs-dir", &logs];
@@ -113,7 +125,7 @@ impl Node {
             volumes: Volumes::new(cluster, self.folder.path()),
             watches: Watches::new(None, &Drain::new()),
             cgroups: Cgroups::none(),
-            services: Cache::of([]),
+            services,
             node: Facts::well("n1", "10.0.0.9"),
             ledger: Ledger::default(),
         };

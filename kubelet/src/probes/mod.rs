@@ -22,6 +22,7 @@ use crate::events::Events;
 use crate::pods::observed::{Instance, Life, Observed};
 use crate::pods::plan::Verdicts;
 use crate::pods::spec::{self, Role};
+use crate::status::condition;
 
 use probe::Prober;
 
@@ -57,6 +58,7 @@ pub(crate) struct Probes {
     wake: Arc<Notify>,
     results: Results,
     tasks: HashMap<(String, Kind), AbortOnDropHandle<()>>,
+    only_readiness: bool,
 }
 
 impl Probes {
@@ -68,7 +70,15 @@ impl Probes {
         node_address: String,
         wake: Arc<Notify>,
     ) -> Self {
-        Self { runtime, events, node_address, wake, results: Results::default(), tasks: HashMap::new() }
+        Self {
+            runtime,
+            events,
+            node_address,
+            wake,
+            results: Results::default(),
+            tasks: HashMap::new(),
+            only_readiness: false,
+        }
     }
 
     /// What is known of a container.
@@ -80,7 +90,7 @@ impl Probes {
     /// that we did not start ourselves stays ready until a probe says otherwise.
     pub(crate) fn keep(&mut self, pod: &Arc<Pod>, observed: &Observed, shown: &PodStatus) {
         let mut wanted = Vec::new();
-        let address = observed.addresses().first().unwrap_or(&self.node_address).clone();
+        let address = observed.address(spec::of(pod), Some(&self.node_address));
         for (role, container) in spec::all(spec::of(pod)).filter(|(role, _)| *role != Role::Ephemeral) {
             let running = observed.latest(&container.name).filter(|one| one.life == Life::Running);
             let Some(instance) = running else { continue };
@@ -90,13 +100,17 @@ impl Probes {
             for kind in [Kind::Startup, Kind::Liveness, Kind::Readiness] {
                 let Some(probe) = kind.of(&container) else { continue };
                 let due = match kind {
+                    Kind::Startup | Kind::Liveness if self.only_readiness => false,
                     Kind::Startup => known.started.is_none(),
                     Kind::Liveness => started && known.alive != Some(false),
                     Kind::Readiness => started,
                 };
                 let key = (instance.id.clone(), kind);
-                if due && !self.tasks.contains_key(&key) {
-                    let task = self.prober(pod, (role, &container), (kind, probe), instance, &address);
+                if due
+                    && !self.tasks.contains_key(&key)
+                    && let Some(address) = address
+                {
+                    let task = self.prober(pod, (role, &container), (kind, probe), instance, address);
                     self.tasks.insert(key.clone(), task);
                 }
                 if due {
@@ -112,6 +126,7 @@ impl Probes {
 
     /// Ends the probes that could have a container restarted: its pod is ending.
     pub(crate) fn only_readiness(&mut self) {
+        self.only_readiness = true;
         self.tasks.retain(|(_, kind), _| *kind == Kind::Readiness);
     }
 
@@ -148,15 +163,17 @@ impl Probes {
     }
 }
 
-/// What the API last showed of this very container.
+/// What the API last showed of this very container. In a pod that is not ready, as after its node was
+/// lost, readiness must be proven again.
 fn adopted(instance: &Instance, shown: &PodStatus) -> Verdicts {
     let statuses = shown.container_statuses.iter().chain(&shown.init_container_statuses).flatten();
     let same = |id: &Option<String>| id.as_deref().is_some_and(|id| id.ends_with(&instance.id));
     let Some(status) = statuses.into_iter().find(|status| same(&status.container_id)) else {
         return Verdicts::default();
     };
+    let is_ready = condition(shown, "Ready").is_some_and(|ready| ready.status == "True");
     let yes = |yes: bool| yes.then_some(true);
-    Verdicts { started: yes(status.started == Some(true)), ready: yes(status.ready), alive: None }
+    Verdicts { started: yes(status.started == Some(true)), ready: yes(status.ready && is_ready), alive: None }
 }
 
 /// Seconds since a container was started.

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::{Facts, condition, of_container};
+use super::{Facts, condition, of_container, restart_all};
 use crate::pods::spec;
 
 /// There is a sandbox with an address, so containers can be started.
@@ -16,7 +16,7 @@ const SCHEDULED: &str = "PodScheduled";
 
 /// Whether the kubelet alone writes conditions of this type.
 pub(crate) fn is_ours(kind: &str) -> bool {
-    [READY_TO_START, INITIALIZED, READY, CONTAINERS_READY, SCHEDULED].contains(&kind)
+    [READY_TO_START, INITIALIZED, READY, CONTAINERS_READY, SCHEDULED, restart_all::CONDITION].contains(&kind)
 }
 
 /// A condition before it gets its times.
@@ -47,19 +47,16 @@ pub(crate) fn all(facts: &Facts<'_>, status: &PodStatus, has_sandbox: bool) -> V
         (SCHEDULED, TRUE),
     ];
     conditions.extend(ours.map(|(kind, verdict)| dated(facts.pod, facts.old, kind, verdict, facts.now)));
-    conditions
-}
-
-/// The status with the sandbox condition set, for the moment between sandbox and containers.
-pub(crate) fn with_sandbox(pod: &Pod, old: &PodStatus, now: Timestamp) -> PodStatus {
-    let mut status = old.clone();
-    let fresh = dated(pod, old, READY_TO_START, TRUE, now);
-    for condition in
-        status.conditions.iter_mut().flatten().filter(|condition| condition.type_ == READY_TO_START)
-    {
-        condition.clone_from(&fresh);
+    if restart_all::is_possible(spec::of(facts.pod)) {
+        conditions.push(dated(
+            facts.pod,
+            facts.old,
+            restart_all::CONDITION,
+            restarting(facts, status),
+            facts.now,
+        ));
     }
-    status
+    conditions
 }
 
 /// The conditions of a pod that has ended may not claim that it is ready.
@@ -98,11 +95,27 @@ fn listed(what: &str, names: &[&str]) -> String {
     }
 }
 
+/// What a final phase makes of the conditions that describe a running pod.
+fn finished(status: &PodStatus) -> Option<Verdict> {
+    match status.phase.as_deref()? {
+        "Succeeded" => Some(no("PodCompleted", String::new())),
+        "Failed" => Some(no("PodFailed", String::new())),
+        _ => None,
+    }
+}
+
+fn restarting(facts: &Facts<'_>, status: &PodStatus) -> Verdict {
+    let is_due = restart_all::is_due(facts);
+    finished(status).unwrap_or_else(|| Verdict {
+        status: is_due,
+        reason: is_due.then_some("RestartAllContainersStarted"),
+        message: is_due.then(|| "container exited with restart policy rule".to_owned()),
+    })
+}
+
 fn containers_ready(pod_spec: &PodSpec, status: &PodStatus) -> Verdict {
-    match status.phase.as_deref() {
-        Some("Succeeded") => return no("PodCompleted", String::new()),
-        Some("Failed") => return no("PodFailed", String::new()),
-        _ => {}
+    if let Some(verdict) = finished(status) {
+        return verdict;
     }
     let ready = |status: Option<&ContainerStatus>| status.is_some_and(|status| status.ready);
     let sidecars = spec::init(pod_spec).iter().filter(|container| spec::is_sidecar(container));
@@ -144,7 +157,7 @@ fn initialized(facts: &Facts<'_>, status: &PodStatus) -> Verdict {
         status.state.as_ref().is_some_and(|state| state.running.is_some() || state.terminated.is_some())
     });
     let before = condition(facts.old, INITIALIZED).is_some_and(|condition| condition.status == "True");
-    if began || before {
+    if began || before || facts.observed.is_initialized(pod_spec) {
         return TRUE;
     }
     let incomplete: Vec<_> = spec::init(pod_spec)

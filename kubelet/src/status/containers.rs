@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::{Facts, of_container};
+use super::{Facts, find, restart_all};
 use crate::pods::observed::{Instance, Life};
 use crate::pods::spec::{self, Role};
 
@@ -25,6 +25,8 @@ pub(crate) struct Failure {
 /// Bytes that a pod's termination messages may take together.
 const MESSAGES_BYTES: usize = 12 << 10;
 const LOST: &str = "ContainerStatusUnknown";
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 
 /// Statuses of the main containers, by name.
 pub(crate) fn main(facts: &Facts<'_>) -> Vec<ContainerStatus> {
@@ -51,19 +53,14 @@ pub(crate) fn ephemeral(facts: &Facts<'_>) -> Option<Vec<ContainerStatus>> {
 }
 
 fn status(facts: &Facts<'_>, role: Role, container: &Container) -> ContainerStatus {
-    let old = match role {
-        Role::Main => &facts.old.container_statuses,
-        Role::Init => &facts.old.init_container_statuses,
-        Role::Ephemeral => &facts.old.ephemeral_container_statuses,
-    };
-    let old = of_container(old, &container.name);
+    let old = find(facts.old, &container.name);
     let mut instances = facts.observed.containers.iter().filter(|one| one.name == container.name);
     let mut status = match instances.next() {
-        Some(newest) => seen(facts, container, newest, instances.next(), old),
-        None => unseen(facts, container, old),
+        Some(newest) => seen(facts, container, newest, instances.find(|one| one.life == Life::Exited), old),
+        None => unseen(facts, role, container, old),
     };
     show_failure(facts, role, container, &mut status);
-    status.volume_mounts = mounts(container);
+    status.volume_mounts = mounts(container, facts.observed.latest(&container.name));
     readiness(facts, role, container, &mut status);
     status
 }
@@ -81,7 +78,11 @@ fn seen(
         let ended = |state: &Option<ContainerState>| state.clone().filter(|state| state.terminated.is_some());
         ended(state).or_else(|| ended(&old.last_state))
     });
-    let last = before.map(|before| state(facts, before)).or(remembered);
+    let mut last = before.map(|before| state(facts, before)).or(remembered);
+    if newest.life == Life::Unknown {
+        // Without an end in its status it would look as if it had never started, and the pod as pending.
+        last = Some(lost("The container runtime does not know the container's state"));
+    }
     let requests = container.resources.as_ref().and_then(|resources| resources.requests.clone());
     ContainerStatus {
         name: container.name.clone(),
@@ -116,12 +117,18 @@ fn state(facts: &Facts<'_>, instance: &Instance) -> ContainerState {
             };
             ContainerState { terminated: Some(ended), ..ContainerState::default() }
         }
-        Life::Created | Life::Unknown => waiting(None, None),
+        Life::Created => waiting(Some("ContainerCreating"), None),
+        Life::Unknown => waiting(Some(LOST), None),
     }
 }
 
 /// A container that the runtime does not have: not made yet, or forgotten.
-fn unseen(facts: &Facts<'_>, container: &Container, old: Option<&ContainerStatus>) -> ContainerStatus {
+fn unseen(
+    facts: &Facts<'_>,
+    role: Role,
+    container: &Container,
+    old: Option<&ContainerStatus>,
+) -> ContainerStatus {
     let has_init = !spec::init(spec::of(facts.pod)).is_empty();
     let default = if has_init { "PodInitializing" } else { "ContainerCreating" };
     let mut status = ContainerStatus {
@@ -131,15 +138,27 @@ fn unseen(facts: &Facts<'_>, container: &Container, old: Option<&ContainerStatus
         last_state: Some(ContainerState::default()),
         ..ContainerStatus::default()
     };
-    let Some(old) = old else { return status };
+    let old = old.unwrap_or(&status).clone();
     let old_state = old.state.clone().unwrap_or_default();
-    if old_state.terminated.is_some() {
-        return old.clone();
-    }
     status.restart_count = old.restart_count;
     status.last_state.clone_from(&old.last_state);
-    let remembered = status.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
-    if old_state.running.is_some() && !remembered {
+    let is_past = role == Role::Init
+        && !spec::is_sidecar(container)
+        && facts.observed.is_initialized(spec::of(facts.pod));
+    if role != Role::Ephemeral && (restart_all::is_under_way(facts.old) || restart_all::is_due(facts)) {
+        if old.container_id.is_some() {
+            status.state = Some(waiting(Some(restart_all::REASON), Some(restart_all::MESSAGE)));
+            status.last_state = Some(terminated(KILLED, restart_all::REASON, restart_all::MESSAGE));
+            status.restart_count = old.restart_count.saturating_add(1);
+        }
+    } else if old_state.terminated.is_some_and(|exit| exit.exit_code == 0 || !is_past) {
+        return old;
+    } else if is_past {
+        let message = "The runtime no longer has this init container, and the pod is initialized";
+        status.state = Some(terminated(0, "Completed", message));
+    } else if old_state.running.is_some() && role == Role::Ephemeral {
+        status.state = Some(lost("The container could not be located"));
+    } else if old_state.running.is_some() {
         // It ran and is gone: say so, or the pod would look as if it had never started.
         let message =
             "The container could not be located when the pod was deleted.  The container used to be Running";
@@ -151,9 +170,13 @@ fn unseen(facts: &Facts<'_>, container: &Container, old: Option<&ContainerStatus
 
 /// The state of a container whose end nobody saw.
 pub(crate) fn lost(message: &str) -> ContainerState {
+    terminated(KILLED, LOST, message)
+}
+
+fn terminated(exit_code: i32, reason: &str, message: &str) -> ContainerState {
     let ended = ContainerStateTerminated {
-        exit_code: 137,
-        reason: Some(LOST.to_owned()),
+        exit_code,
+        reason: Some(reason.to_owned()),
         message: Some(message.to_owned()),
         ..ContainerStateTerminated::default()
     };
@@ -187,15 +210,17 @@ fn show_failure(facts: &Facts<'_>, role: Role, container: &Container, status: &m
     status.state = Some(waiting(Some(failure.reason), message));
 }
 
-fn mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
+fn mounts(container: &Container, instance: Option<&Instance>) -> Option<Vec<VolumeMountStatus>> {
     let mounts = container.volume_mounts.as_ref().filter(|mounts| !mounts.is_empty())?;
     let status = mounts.iter().map(|mount| {
         let read_only = mount.read_only.filter(|read_only| *read_only);
+        let is_recursive = instance.is_some_and(|one| one.recursive_read_only.contains(&mount.mount_path));
         VolumeMountStatus {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
             read_only,
-            recursive_read_only: read_only.map(|_| "Disabled".to_owned()),
+            recursive_read_only: read_only
+                .map(|_| if is_recursive { "Enabled" } else { "Disabled" }.to_owned()),
             volume_status: None,
         }
     });

@@ -5,10 +5,11 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::{conditions, is_final};
+use crate::static_pods;
 
 /// The status to store. Conditions of other writers are theirs, as the API server has them; and
 /// while containers may still run, a pod does not take a final phase: resources that it holds would
-/// count as free.
+/// count as free. A stored final phase stays, except on a mirror, whose static pod may run again.
 pub(crate) fn merged(pod: &Pod, ours: &PodStatus, may_run: bool) -> PodStatus {
     let api = pod.status.clone().unwrap_or_default();
     let mut status = ours.clone();
@@ -21,7 +22,12 @@ pub(crate) fn merged(pod: &Pod, ours: &PodStatus, may_run: bool) -> PodStatus {
     status.nominated_node_name.clone_from(&api.nominated_node_name);
     status.resize.clone_from(&api.resize);
     status.start_time = api.start_time.or(status.start_time);
-    if may_run && is_final(status.phase.as_deref()) && !is_final(api.phase.as_deref()) {
+    let keeps_phase = if is_final(api.phase.as_deref()) {
+        status.phase != api.phase && !static_pods::is_mirror(pod)
+    } else {
+        may_run && is_final(status.phase.as_deref())
+    };
+    if keeps_phase {
         status.phase = api.phase;
         status.reason = api.reason;
         status.message = api.message;

@@ -5,6 +5,8 @@
 pub(crate) mod conditions;
 pub(crate) mod merge;
 pub(crate) mod publisher;
+pub(crate) mod restart_all;
+pub(crate) mod terminations;
 
 mod containers;
 mod phase;
@@ -13,12 +15,15 @@ mod resources;
 use std::collections::HashMap;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodStatus};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerStateTerminated, ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodSpec,
+    PodStatus,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::pods::observed::Observed;
 use crate::pods::plan::{Verdicts, sandbox_needed};
-use crate::pods::spec;
+use crate::pods::spec::{self, Role};
 
 pub(crate) use containers::Failure;
 
@@ -49,6 +54,11 @@ pub(crate) fn is_final(phase: Option<&str>) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
+/// Whether the stored pod has such a phase, whoever wrote it.
+pub(crate) fn has_final_phase(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| is_final(status.phase.as_deref()))
+}
+
 /// The status of this moment.
 pub(crate) fn generate(facts: &Facts<'_>) -> PodStatus {
     let pod_spec = spec::of(facts.pod);
@@ -71,15 +81,18 @@ pub(crate) fn generate(facts: &Facts<'_>) -> PodStatus {
 }
 
 fn set_phase(facts: &Facts<'_>, status: &mut PodStatus) {
-    let current = facts.observed.sandboxes.first().map(|sandbox| sandbox.id.as_str());
-    let began = spec::of(facts.pod).containers.iter().any(|container| {
-        let mut instances = facts.observed.containers.iter();
-        instances.any(|one| one.name == container.name && Some(one.sandbox.as_str()) == current)
-    });
     let api = facts.pod.status.as_ref();
-    let before = [facts.old.phase.as_deref(), api.and_then(|status| status.phase.as_deref())];
-    let settled = before.into_iter().find(|phase| is_final(*phase)).flatten();
-    let phase = settled.unwrap_or_else(|| phase::phase(spec::of(facts.pod), status, facts.ended, began));
+    if let Some(settled) = api.into_iter().chain([facts.old]).find(|one| is_final(one.phase.as_deref())) {
+        status.phase.clone_from(&settled.phase);
+        status.reason.clone_from(&settled.reason);
+        status.message.clone_from(&settled.message);
+        return;
+    }
+    let pod_spec = spec::of(facts.pod);
+    let mut phase = phase::phase(pod_spec, status, facts.ended, facts.observed.is_initialized(pod_spec));
+    if is_final(Some(phase)) && restart_all::is_due(facts) {
+        phase = facts.old.phase.as_deref().unwrap_or("Pending");
+    }
     if facts.old.phase.as_deref() == Some(phase) {
         status.reason = facts.old.reason.clone().or_else(|| api.and_then(|status| status.reason.clone()));
         status.message = facts.old.message.clone().or_else(|| api.and_then(|status| status.message.clone()));
@@ -121,8 +134,9 @@ pub(crate) fn terminate(pod: &Pod, status: &mut PodStatus, now: Timestamp) {
         status.phase = Some("Failed".to_owned());
     }
     let began = condition(status, "Initialized").is_some_and(|condition| condition.status == "True");
-    let first = usize::from(status.init_container_statuses.is_some() && !began);
-    let init = status.init_container_statuses.iter_mut().flatten().take(first);
+    let init = status.init_container_statuses.as_deref_mut().unwrap_or_default();
+    let reached = init.iter().rposition(|one| one.container_id.is_some() || exit_of(one).is_some());
+    let init = init.iter_mut().take(reached.unwrap_or_default() + 1);
     for container in status.container_statuses.iter_mut().flatten().filter(|_| began).chain(init) {
         if container.state.as_ref().is_none_or(|state| state.terminated.is_none()) {
             container.state = Some(containers::lost(LOST));
@@ -136,10 +150,52 @@ pub(crate) fn condition<'a>(status: &'a PodStatus, kind: &str) -> Option<&'a Pod
     status.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
+/// Whether the status shows any container as running.
+pub(crate) fn shows_running(status: &PodStatus) -> bool {
+    containers_of(status).any(|(_, one)| one.state.as_ref().is_some_and(|state| state.running.is_some()))
+}
+
+/// How the container of this name ended, if it has run and does not run now.
+pub(crate) fn last_exit<'a>(status: &'a PodStatus, name: &str) -> Option<&'a ContainerStateTerminated> {
+    exit_of(find(status, name)?)
+}
+
+/// Whether a container that ended so is to be started again.
+pub(crate) fn restarts(container: &Container, pod_spec: &PodSpec, exit: &ContainerStateTerminated) -> bool {
+    exit.reason.as_deref() == Some(restart_all::REASON) || spec::restarts(container, pod_spec, exit.exit_code)
+}
+
+/// The restart count for the next instance of a container that the runtime has forgotten.
+pub(crate) fn next_restart_count(status: &PodStatus, name: &str) -> u32 {
+    find(status, name).map_or(0, |one| {
+        u32::try_from(one.restart_count).unwrap_or_default() + u32::from(one.container_id.is_some())
+    })
+}
+
+fn exit_of(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    let state = status.state.as_ref()?;
+    if state.waiting.is_some() { status.last_state.as_ref()? } else { state }.terminated.as_ref()
+}
+
+fn containers_of(status: &PodStatus) -> impl Iterator<Item = (Role, &ContainerStatus)> {
+    let lists = [
+        (Role::Init, &status.init_container_statuses),
+        (Role::Main, &status.container_statuses),
+        (Role::Ephemeral, &status.ephemeral_container_statuses),
+    ];
+    lists.into_iter().flat_map(|(role, list)| list.iter().flatten().map(move |one| (role, one)))
+}
+
+fn find<'a>(status: &'a PodStatus, name: &str) -> Option<&'a ContainerStatus> {
+    containers_of(status).map(|(_, one)| one).find(|one| one.name == name)
+}
+
 /// A container's status by its name.
 fn of_container<'a>(statuses: &'a Option<Vec<ContainerStatus>>, name: &str) -> Option<&'a ContainerStatus> {
     statuses.iter().flatten().find(|status| status.name == name)
 }
 
+#[cfg(test)]
+mod recorded;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, PodSpec, PodStatus};
 
-use super::of_container;
+use super::{exit_of, of_container, restarts};
 use crate::pods::spec;
 
 #[derive(Default)]
@@ -19,19 +19,6 @@ fn state(status: Option<&ContainerStatus>) -> ContainerState {
     status.and_then(|status| status.state.clone()).unwrap_or_default()
 }
 
-/// The exit code of a container that is stopped, or waits to be started again.
-fn ended_with(status: Option<&ContainerStatus>) -> Option<i32> {
-    let now = state(status);
-    let last = || {
-        status.and_then(|status| status.last_state.as_ref()?.terminated.as_ref()).map(|ended| ended.exit_code)
-    };
-    match now.terminated {
-        Some(ended) => Some(ended.exit_code),
-        None if now.waiting.is_some() => last(),
-        None => None,
-    }
-}
-
 /// How far initialization is.
 enum Init {
     Pending,
@@ -46,7 +33,7 @@ fn init(pod_spec: &PodSpec, status: &PodStatus, main_began: bool) -> Init {
         if spec::is_sidecar(container) {
             let now = state(own);
             let started = own.and_then(|status| status.started) == Some(true);
-            let waits = match ended_with(own) {
+            let waits = match own.and_then(exit_of) {
                 Some(_) => false,
                 None => now.running.is_none() || !started,
             };
@@ -54,9 +41,9 @@ fn init(pod_spec: &PodSpec, status: &PodStatus, main_began: bool) -> Init {
             pending |= waits && !main_began;
             continue;
         }
-        match ended_with(own) {
-            Some(0) => {}
-            Some(code) if !spec::restarts(container, pod_spec, code) => return Init::Failed,
+        match own.and_then(exit_of) {
+            Some(exit) if exit.exit_code == 0 => {}
+            Some(exit) if !restarts(container, pod_spec, exit) => return Init::Failed,
             Some(_) => {}
             None => pending = true,
         }
@@ -73,7 +60,7 @@ fn count(pod_spec: &PodSpec, status: &PodStatus) -> Count {
             None => count.unknown += 1,
             Some(_) if now.running.is_some() => count.running += 1,
             // Sidecars that ended do not count.
-            Some(_) if ended_with(own).is_some() => {}
+            Some(_) if own.and_then(exit_of).is_some() => {}
             Some(_) => count.waiting += 1,
         }
     }
@@ -82,10 +69,10 @@ fn count(pod_spec: &PodSpec, status: &PodStatus) -> Count {
         let now = state(own);
         if now.running.is_some() {
             count.running += 1;
-        } else if let Some(code) = ended_with(own) {
+        } else if let Some(exit) = own.and_then(exit_of) {
             count.stopped += 1;
-            count.stopped_for_good += u32::from(!spec::restarts(container, pod_spec, code));
-            count.succeeded += u32::from(code == 0 && now.terminated.is_some());
+            count.stopped_for_good += u32::from(!restarts(container, pod_spec, exit));
+            count.succeeded += u32::from(exit.exit_code == 0 && now.terminated.is_some());
         } else if now.waiting.is_some() {
             count.waiting += 1;
         } else {

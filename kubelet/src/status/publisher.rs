@@ -1,14 +1,16 @@
 //! Writes a pod's status to the API server and, when all is over, deletes the pod there.
 //!
 //! It runs beside the pod's worker: containers never wait for the API server. Only the newest status
-//! counts; older ones that were not written yet are skipped.
+//! counts; older ones that were not written yet are skipped. A stored status that another writer changed
+//! is corrected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Object;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 
 use super::{is_final, merge};
@@ -18,6 +20,11 @@ use crate::static_pods;
 
 const RETRY: Duration = Duration::from_millis(200);
 const RETRY_MOST: Duration = Duration::from_secs(10);
+/// How long the response to a write outranks an older pod from the watch. Without a limit it would
+/// hide every change after a restore, when revisions go backwards.
+const WATCH_LAG: Duration = Duration::from_secs(10);
+/// The least time between two corrections, so that a writer who disagrees causes no storm of writes.
+const CORRECTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A status and what it means.
 #[derive(Clone, Debug, Default)]
@@ -38,36 +45,52 @@ pub(crate) struct Publisher {
     pub(crate) reports: watch::Receiver<Report>,
     /// The pod as the watch brings it.
     pub(crate) wish: watch::Receiver<Wish>,
+    /// Notified of every change to the stored pod or its mirror, also those that wake no worker.
+    pub(crate) stored_changed: Arc<Notify>,
 }
 
 impl Publisher {
     /// Writes until the worker ends or the pod is gone.
     pub(crate) async fn run(mut self) {
-        let mut written: Option<Pod> = None;
-        let mut pause = RETRY;
+        let mut mirror = None;
+        self.reconcile(&mut mirror).await;
+        // A mirror goes with its static pod; other pods are gone already.
+        let is_removed = matches!(*self.wish.borrow(), Wish::Remove(_));
+        if let Some(mirror) = mirror.filter(|_| is_removed) {
+            static_pods::delete_mirror(&*self.cluster, &mirror).await;
+        }
+    }
+
+    async fn reconcile(&mut self, mirror: &mut Option<Pod>) {
+        // The response to the last write and when it expires, until the watch has caught up.
+        let mut written: Option<(Box<Pod>, Instant)> = None;
+        let mut deleted = None;
+        let (mut pause, mut next_correction, mut is_correction) = (RETRY, Instant::now(), false);
         loop {
-            let report = self.reports.borrow_and_update().clone();
-            let wish = self.wish.borrow_and_update().clone();
-            let Wish::Run(mut pod) = wish else { return self.end(&wish, written).await };
+            let report = {
+                let report = self.reports.borrow_and_update();
+                is_correction &= !report.has_changed();
+                report.clone()
+            };
+            let Wish::Run(pod) = self.wish.borrow_and_update().clone() else { return };
             let is_static = static_pods::is_static(&pod);
-            if let Some(own) = written.as_ref().filter(|own| own.revision() > pod.revision() && !is_static) {
-                pod = Arc::new(own.clone());
-            }
-            let outcome = match is_static {
+            written.take_if(|(_, expiry)| *expiry <= Instant::now());
+            let own = written.as_ref().map(|(own, _)| &**own).filter(|own| own.revision() > pod.revision());
+            let outcome = if is_static {
                 // Its mirror may have been deleted; then there is a new one.
-                true => match self.cluster.mirror(&pod).await {
-                    Ok(mirror) => {
-                        let outcome = self.publish(&mirror, &report).await;
-                        written = Some(mirror);
-                        outcome
-                    }
-                    Err(error) => Err(error),
-                },
-                false => self.publish(&pod, &report).await,
+                async {
+                    self.publish(mirror.insert(self.cluster.mirror(&pod).await?), &report, &mut deleted).await
+                }
+                .await
+            } else {
+                self.publish(own.unwrap_or(&pod), &report, &mut deleted).await
             };
             let done = match outcome {
                 Ok(Outcome::Written(newer)) => {
-                    written = Some(*newer);
+                    if is_correction {
+                        next_correction = Instant::now() + CORRECTION_INTERVAL;
+                    }
+                    written = Some((newer, Instant::now() + WATCH_LAG));
                     true
                 }
                 Ok(Outcome::Same) => true,
@@ -81,24 +104,31 @@ impl Publisher {
                     false
                 }
             };
+            written.take_if(|(own, _)| is_static || own.revision() <= pod.revision());
             pause = if done { RETRY } else { (pause * 2).min(RETRY_MOST) };
+            let expiry = written.as_ref().map(|(_, expiry)| *expiry);
+            let stored_changed = async {
+                sleep_until(next_correction).await;
+                self.stored_changed.notified().await;
+            };
+            is_correction = false;
             tokio::select! {
                 changed = self.reports.changed() => if changed.is_err() { return },
                 changed = self.wish.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(pause), if !done => {}
+                () = stored_changed => is_correction = done,
+                () = sleep_until(expiry.unwrap_or_else(Instant::now)), if expiry.is_some() => {}
+                () = sleep(pause), if !done => {}
             }
         }
     }
 
-    /// A mirror goes with its static pod; other pods are gone already.
-    async fn end(&self, wish: &Wish, written: Option<Pod>) {
-        let Wish::Remove(Some(pod)) = wish else { return };
-        if let Some(mirror) = written.filter(|_| static_pods::is_static(pod)) {
-            static_pods::delete_mirror(&*self.cluster, &mirror).await;
-        }
-    }
-
-    async fn publish(&self, pod: &Pod, report: &Report) -> Result<Outcome, client::Error> {
+    /// `deleted` is the resourceVersion that was deleted last, so that an echo causes no second request.
+    async fn publish(
+        &self,
+        pod: &Pod,
+        report: &Report,
+        deleted: &mut Option<String>,
+    ) -> Result<Outcome, client::Error> {
         let Some(status) = &report.status else { return Ok(Outcome::Same) };
         let status = merge::merged(pod, status, report.may_run);
         let old = pod.status.clone().unwrap_or_default();
@@ -115,8 +145,12 @@ impl Publisher {
                 Err(error) => return Err(error),
             }
         }
-        if report.finished && pod.is_terminating() && is_final(status.phase.as_deref()) {
+        let stored = if let Outcome::Written(newer) = &outcome { newer } else { pod };
+        let version = &stored.metadata.resource_version;
+        if report.finished && pod.is_terminating() && deleted != version && is_final(status.phase.as_deref())
+        {
             self.cluster.delete_pod(&pod.key(), pod.uid()).await?;
+            deleted.clone_from(version);
             debug!(pod = %pod.key(), "pod has ended and is deleted");
         }
         Ok(outcome)

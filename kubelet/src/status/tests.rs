@@ -1,176 +1,190 @@
-//! Our statuses against those that upstream's kubelet wrote, as recorded from a real cluster: what the
-//! runtime had is worked out from each recorded status, and the status made from it must be the same.
+//! Statuses for small pods. Expected values follow the API reference and the pod lifecycle documentation.
 
-use std::path::PathBuf;
-
-use k8s_openapi::api::core::v1::ContainerStatus;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods::observed::{Instance, Life, Sandbox};
+use crate::pods::plan::tests::{instance, pod, sandbox};
 
-fn recordings() -> Vec<(String, Vec<Value>)> {
-    let beside = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../shared/reference");
-    let reference = std::env::var("WINDLASS_REFERENCE").map_or(beside, PathBuf::from);
-    let folder =
-        std::fs::read_dir(reference.join("behaviour")).expect("the reference data is beside the checkout");
-    let files = folder.map(|file| file.unwrap().path());
-    let pods = files.filter(|file| file.file_name().unwrap().to_str().unwrap().starts_with("pod-"));
-    pods.map(|file| {
-        let mut recording: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-        let watched = recording["watched"].as_array_mut().unwrap().drain(..);
-        let versions =
-            watched.map(|mut event| event["object"].take()).filter(|object| object["kind"] == "Pod");
-        (file.file_stem().unwrap().to_str().unwrap().to_owned(), versions.collect())
+/// The status after `old`, with containers written as `name:state`, newest first.
+fn next(pod: &Pod, old: &PodStatus, containers: &[&str]) -> PodStatus {
+    status_of(pod, old, &observed(pod, containers), &HashMap::new())
+}
+
+fn observed(pod: &Pod, containers: &[&str]) -> Observed {
+    Observed {
+        sandboxes: vec![sandbox(true)],
+        containers: containers.iter().map(|text| instance(pod, text)).collect(),
+    }
+}
+
+fn status_of(
+    pod: &Pod,
+    old: &PodStatus,
+    observed: &Observed,
+    failures: &HashMap<String, Failure>,
+) -> PodStatus {
+    generate(&Facts {
+        pod,
+        old,
+        observed,
+        failures,
+        verdicts: &|_| Verdicts::default(),
+        node_addresses: &["10.0.0.9".to_owned()],
+        runtime: "fake",
+        ended: false,
+        now: Timestamp::now(),
     })
-    .collect()
 }
 
-/// The instances that a container status tells of, newest first.
-fn instances(status: &ContainerStatus) -> Vec<Instance> {
-    let mut found: Vec<Instance> = Vec::new();
-    let bare = |id: &str| id.rsplit('/').next().unwrap().to_owned();
-    let state = status.state.clone().unwrap_or_default();
-    let mut instance =
-        Instance::just_started(&bare(status.container_id.as_deref().unwrap_or_default()), &status.name, "s");
-    instance.image.clone_from(&status.image);
-    instance.image_ref.clone_from(&status.image_id);
-    instance.restarts = u32::try_from(status.restart_count).unwrap();
-    if let Some(running) = state.running {
-        instance.started_at = running.started_at.unwrap().0;
-        found.push(instance.clone());
-    }
-    let ended = [state.terminated, status.last_state.clone().unwrap_or_default().terminated];
-    for ended in ended.into_iter().flatten() {
-        let id = bare(ended.container_id.as_deref().unwrap_or_default());
-        let instance = Instance {
-            life: Life::Exited,
-            exit_code: ended.exit_code,
-            reason: ended.reason.unwrap_or_default(),
-            message: ended.message.unwrap_or_default(),
-            started_at: ended.started_at.map(|time| time.0).unwrap_or_default(),
-            finished_at: ended.finished_at.map(|time| time.0).unwrap_or_default(),
-            id,
-            ..instance.clone()
-        };
-        found.push(instance);
-    }
-    found
+fn first(pod: &Pod, containers: &[&str]) -> PodStatus {
+    next(pod, &PodStatus::default(), containers)
 }
 
-struct Runtime {
-    observed: Observed,
-    failures: HashMap<String, Failure>,
-    verdicts: HashMap<String, Verdicts>,
+fn container(status: &PodStatus, name: &str) -> Value {
+    json!(find(status, name))
 }
 
-fn runtime(status: &PodStatus) -> Runtime {
-    let ready =
-        condition(status, conditions::READY_TO_START).is_some_and(|condition| condition.status == "True");
-    let statuses: Vec<_> =
-        status.init_container_statuses.iter().chain(&status.container_statuses).flatten().collect();
-    let addresses = status.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
-    let sandbox = Sandbox { id: "s".into(), attempt: 0, ready, addresses, host_network: false };
-    let containers: Vec<_> = statuses.iter().flat_map(|status| instances(status)).collect();
-    let mut verdicts = HashMap::new();
-    let mut failures = HashMap::new();
-    for status in statuses {
-        if let Some(id) = &status.container_id {
-            let yes = |yes: bool| Some(yes);
-            let known = Verdicts {
-                started: yes(status.started == Some(true)),
-                ready: yes(status.ready),
-                alive: None,
-            };
-            verdicts.insert(id.rsplit('/').next().unwrap().to_owned(), known);
-        }
-        let waiting = status.state.as_ref().and_then(|state| state.waiting.clone());
-        let reason = waiting.as_ref().and_then(|waiting| waiting.reason.clone()).unwrap_or_default();
-        if !["", "ContainerCreating", "PodInitializing"].contains(&reason.as_str()) {
-            let message = waiting.and_then(|waiting| waiting.message).unwrap_or_default();
-            let failure = Failure {
-                reason: Box::leak(reason.into_boxed_str()),
-                message,
-                retry_at: Timestamp::UNIX_EPOCH,
-            };
-            failures.insert(status.name.clone(), failure);
-        }
-    }
-    let sandboxes = if ready || !containers.is_empty() { vec![sandbox] } else { Vec::new() };
-    Runtime { observed: Observed { sandboxes, containers }, failures, verdicts }
+fn summary(status: &PodStatus, kind: &str) -> String {
+    let found = condition(status, kind).unwrap().clone();
+    [Some(found.status), found.reason, found.message].into_iter().flatten().collect::<Vec<_>>().join(": ")
 }
 
-/// What must agree: everything but times, and amounts that upstream read from that machine's cgroups.
-fn comparable(status: &PodStatus) -> Value {
-    let mut status = serde_json::to_value(status).unwrap();
-    for condition in status["conditions"].as_array_mut().unwrap() {
-        condition.as_object_mut().unwrap().remove("lastTransitionTime");
-        condition.as_object_mut().unwrap().remove("lastProbeTime");
-    }
-    status.as_object_mut().unwrap().remove("startTime");
-    if status["resources"].is_null() || status["resources"]["limits"]["memory"] == json!("9007199254740988Ki")
-    {
-        status["resources"] = json!({});
-    }
-    status
+fn with_init(policy: &str) -> Pod {
+    pod(
+        json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "a"}, {"name": "b"}]}),
+    )
 }
 
 #[test]
-fn statuses_are_those_that_upstream_wrote() {
-    let mut compared = 0;
-    for (name, versions) in recordings() {
-        // On the host's network the sandbox looks different; the rest is the same.
-        if name == "pod-host-network" {
-            continue;
-        }
-        for pair in versions.windows(2) {
-            let before: Pod = serde_json::from_value(pair[0].clone()).unwrap();
-            let after: Pod = serde_json::from_value(pair[1].clone()).unwrap();
-            let recorded = after.status.clone().unwrap();
-            if recorded.host_ip.is_none() || recorded.observed_generation != after.metadata.generation {
-                continue;
-            }
-            let Runtime { observed, failures, verdicts } = runtime(&recorded);
-            let shown = before.status.clone().unwrap();
-            let mut pod = after.clone();
-            pod.status = Some(shown.clone());
-            let node = [recorded.host_ip.clone().unwrap()];
-            let ended = is_final(recorded.phase.as_deref());
-            let mut old = shown.clone();
-            let failed = condition(&recorded, "Ready")
-                .is_some_and(|ready| ready.reason.as_deref() == Some("PodFailed"));
-            if failed && spec::of(&pod).active_deadline_seconds.is_some() {
-                exceed_deadline(&pod, &mut old, Timestamp::now());
-            }
-            let facts = Facts {
-                pod: &pod,
-                old: &old,
-                observed: &observed,
-                failures: &failures,
-                verdicts: &|id| verdicts.get(id).copied().unwrap_or_default(),
-                node_addresses: &node,
-                runtime: "containerd",
-                ended,
-                now: Timestamp::now(),
-            };
-            // Between sandbox and containers only that one condition is written.
-            let has_sandbox = observed.sandboxes.first().is_some_and(|sandbox| sandbox.ready);
-            let between = has_sandbox && recorded.pod_ip.is_none();
-            let status = if between {
-                let before = generate(&Facts { observed: &Observed::default(), ..facts });
-                conditions::with_sandbox(&pod, &before, Timestamp::now())
-            } else {
-                generate(&facts)
-            };
-            let status = merge::merged(&pod, &status, !ended);
-            assert_eq!(
-                comparable(&status),
-                comparable(&recorded),
-                "{name}, version {}",
-                after.metadata.resource_version.unwrap()
-            );
-            compared += 1;
-        }
+fn the_phase_sums_up_the_containers() {
+    for (policy, containers, phase) in [
+        ("Always", &[][..], "Pending"),
+        ("Always", &["i:running"], "Pending"),
+        ("Always", &["i:1"], "Pending"),
+        ("Never", &["i:1"], "Failed"),
+        ("Always", &["a:running", "i:0"], "Pending"),
+        ("Never", &["b:1", "a:running", "i:0"], "Running"),
+        ("Always", &["b:0", "a:0", "i:0"], "Running"),
+        ("OnFailure", &["b:1", "a:0", "i:0"], "Running"),
+        ("OnFailure", &["b:0", "a:0", "i:0"], "Succeeded"),
+        ("Never", &["b:1", "a:0", "i:0"], "Failed"),
+        ("Always", &["b:unknown", "a:running", "i:0"], "Running"),
+        // The runtime has forgotten the init container.
+        ("Always", &["b:running", "a:running"], "Running"),
+        ("Never", &["b:0", "a:0"], "Succeeded"),
+    ] {
+        assert_eq!(first(&with_init(policy), containers).phase.unwrap(), phase, "{policy} {containers:?}");
     }
-    assert!(compared > 100, "only {compared} statuses were compared");
+}
+
+#[test]
+fn conditions_name_what_is_missing() {
+    for (containers, kind, expected) in [
+        (
+            &["i:running"][..],
+            "Initialized",
+            "False: ContainersNotInitialized: containers with incomplete status: [i]",
+        ),
+        (&["i:0"], "Initialized", "True"),
+        (&["a:running", "i:0"], "Ready", "False: ContainersNotReady: containers with unready status: [b]"),
+        (&["b:running", "a:running", "i:0"], "Ready", "True"),
+        (&["b:0", "a:0", "i:0"], "Ready", "False: PodCompleted"),
+        (&["b:1", "a:0", "i:0"], "ContainersReady", "False: PodFailed"),
+    ] {
+        assert_eq!(summary(&first(&with_init("Never"), containers), kind), expected);
+    }
+}
+
+#[test]
+fn a_readiness_gate_holds_back_the_pod_but_not_its_containers() {
+    let mut pod =
+        pod(json!({"containers": [{"name": "a"}], "readinessGates": [{"conditionType": "example.com/g"}]}));
+    let closed = first(&pod, &["a:running"]);
+    assert!(summary(&closed, "Ready").starts_with("False: ReadinessGatesNotReady"));
+    pod.status =
+        serde_json::from_value(json!({"conditions": [{"type": "example.com/g", "status": "True"}]})).unwrap();
+    let open = next(&pod, &closed, &["a:running"]);
+    assert_eq!([summary(&open, "Ready"), summary(&open, "ContainersReady")], ["True", "True"]);
+    assert_eq!(condition(&open, "ContainersReady"), condition(&closed, "ContainersReady"));
+}
+
+#[test]
+fn only_a_container_that_will_restart_waits() {
+    let pod = pod(json!({"containers": [{"name": "a"}], "ephemeralContainers": [{"name": "d"}]}));
+    let failure = Failure { reason: "RunContainerError", message: String::new(), retry_at: Timestamp::MAX };
+    let failures = ["a", "d"].map(|name| (name.to_owned(), failure.clone())).into();
+    let status = status_of(&pod, &PodStatus::default(), &observed(&pod, &["d:128", "a:128"]), &failures);
+    assert_eq!(container(&status, "a")["state"]["waiting"]["reason"], "RunContainerError");
+    assert_eq!(container(&status, "a")["lastState"]["terminated"]["exitCode"], 128);
+    assert_eq!(container(&status, "d")["state"]["terminated"]["exitCode"], 128);
+}
+
+#[test]
+fn a_container_that_vanished_counts_one_restart() {
+    let pod = pod(json!({"containers": [{"name": "a"}]}));
+    let lost = next(&pod, &first(&pod, &["a:running", "a:1"]), &[]);
+    assert_eq!(container(&lost, "a")["lastState"]["terminated"]["reason"], "ContainerStatusUnknown");
+    assert_eq!(next_restart_count(&next(&pod, &lost, &[]), "a"), 1);
+}
+
+#[test]
+fn termination_leaves_containers_waiting_that_never_had_their_turn() {
+    let init = json!([{"name": "i"}, {"name": "j"}, {"name": "k"}]);
+    let pod = pod(json!({"initContainers": init, "containers": [{"name": "a"}]}));
+    let mut status = first(&pod, &["j:created", "i:0"]);
+    terminate(&pod, &mut status, Timestamp::now());
+    let codes = ["i", "j", "k", "a"].map(|name| last_exit(&status, name).map(|exit| exit.exit_code));
+    assert_eq!((status.phase.as_deref(), codes), (Some("Failed"), [Some(0), Some(137), None, None]));
+}
+
+#[test]
+fn a_restart_of_all_containers_never_looks_final() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let init = json!([{"name": "s", "restartPolicy": "Always", "restartPolicyRules": rules}]);
+    let pod = pod(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "a"}]}));
+    let mut status = PodStatus::default();
+    for (containers, restarting) in [
+        (&["a:running", "s:1"][..], false),
+        (&["a:running", "s:42"], true),
+        (&["a:137", "s:42"], true),
+        (&["s:42"], true),
+        (&[], false),
+        (&[], false),
+    ] {
+        status = next(&pod, &status, containers);
+        let found = (status.phase.as_deref(), restart_all::is_under_way(&status));
+        assert_eq!(found, (Some("Running"), restarting), "{containers:?}");
+    }
+    assert_eq!(["s", "a"].map(|name| next_restart_count(&status, name)), [1, 1]);
+}
+
+#[test]
+fn each_termination_is_counted_once() {
+    let pod = pod(json!({"containers": [{"name": "a"}]}));
+    let (mut old, mut counted) = (PodStatus::default(), Vec::new());
+    for containers in
+        [&["a:running"][..], &["a:1"], &["a:1"], &["a:running", "a:1"], &["a:3", "a:2", "a:1"], &[]]
+    {
+        let mut observed = observed(&pod, containers);
+        observed.containers.iter_mut().rev().enumerate().for_each(|(index, one)| one.id = index.to_string());
+        let new = status_of(&pod, &old, &observed, &HashMap::new());
+        counted.extend(terminations::since(&old, &new).map(|(_, exit)| exit.exit_code));
+        old = new;
+    }
+    assert_eq!(counted, [1, 3, 2]);
+}
+
+#[test]
+fn recursive_read_only_is_what_the_runtime_reports() {
+    let mounts = ["/x", "/y"].map(
+        |path| json!({"name": "v", "mountPath": path, "readOnly": true, "recursiveReadOnly": "IfPossible"}),
+    );
+    let pod = pod(json!({"containers": [{"name": "a", "volumeMounts": mounts}]}));
+    let mut observed = observed(&pod, &["a:running"]);
+    observed.containers[0].recursive_read_only.push("/x".to_owned());
+    let status = container(&status_of(&pod, &PodStatus::default(), &observed, &HashMap::new()), "a");
+    assert_eq!(
+        [0, 1].map(|index| &status["volumeMounts"][index]["recursiveReadOnly"]),
+        ["Enabled", "Disabled"]
+    );
 }

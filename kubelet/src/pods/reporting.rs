@@ -1,0 +1,128 @@
+//! Keeps a pod's status current, also while its worker waits for a pull, a hook or a grace period.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use tracing::warn;
+
+use super::observed::Observed;
+use super::worker::Worker;
+use super::{Wish, interrupt};
+use crate::cri::RuntimeError;
+use crate::metrics;
+use crate::status::publisher::Report;
+use crate::status::{self, terminations};
+
+const RETRY: SignedDuration = SignedDuration::from_secs(1);
+
+/// Containers that the worker is replacing or starting. They are reported as they were before: one
+/// is not running until its postStart hook has returned, and not finished between kill and restart.
+pub(super) struct InFlight<'a> {
+    pub(super) names: Vec<String>,
+    pub(super) before: &'a Observed,
+}
+
+impl InFlight<'_> {
+    /// A newer observation, with these containers as they were.
+    pub(super) fn mask(&self, mut observed: Observed) -> Observed {
+        observed.containers.retain(|one| !self.names.contains(&one.name));
+        let before = self.before.containers.iter().filter(|one| self.names.contains(&one.name));
+        observed.containers.extend(before.cloned());
+        observed
+    }
+}
+
+impl Worker {
+    /// Reads the pod from the runtime. Its primary address is of the node's primary IP family.
+    pub(super) async fn look(&mut self) -> Result<Observed, RuntimeError> {
+        let mut observed = self.observer.look().await?;
+        let prefers_v6 = self.shared.node.addresses.first().is_some_and(|address| address.contains(':'));
+        for sandbox in &mut observed.sandboxes {
+            sandbox.addresses.sort_by_key(|address| address.contains(':') != prefers_v6);
+        }
+        Ok(observed)
+    }
+
+    /// Points probes and exit notifications at the containers that run, and returns the status.
+    pub(super) fn observe(&mut self, pod: &Arc<Pod>, observed: &Observed) -> PodStatus {
+        let shown = pod.status.clone().unwrap_or_default();
+        let old = self.status.as_ref().unwrap_or(&shown);
+        let ended = self.is_ending(pod);
+        if ended {
+            self.probes.only_readiness();
+        }
+        self.exits.follow(observed);
+        self.probes.keep(pod, observed, old);
+        let status = status::generate(&status::Facts {
+            pod,
+            old,
+            observed,
+            failures: &self.failures,
+            verdicts: &|id| self.probes.verdicts(id),
+            node_addresses: &self.shared.node.addresses,
+            runtime: &self.shared.node.runtime,
+            ended,
+            now: Timestamp::now(),
+        });
+        terminations::count(old, &status);
+        status
+    }
+
+    /// Gives the status to the publisher.
+    pub(super) fn report(&mut self, status: PodStatus, may_run: bool) {
+        let runs = |status: Option<&PodStatus>| {
+            status.is_some_and(|status| status.phase.as_deref() == Some("Running"))
+        };
+        if self.status.is_some() && runs(Some(&status)) && !runs(self.status.as_ref()) {
+            metrics::POD_START_SECONDS.observe(self.seen_at.elapsed().as_secs_f64());
+        }
+        self.status = Some(status.clone());
+        let finished = self.ended;
+        self.reports.send_replace(Report { status: Some(status), may_run, finished });
+    }
+
+    /// Reports the status of a pod whose containers may still run.
+    pub(super) fn report_observed(&mut self, pod: &Arc<Pod>, observed: &Observed) {
+        let status = self.observe(pod, observed);
+        self.report(status, true);
+    }
+
+    /// Runs a slow operation and reports what else happens meanwhile. It consumes wake-ups, so the
+    /// caller must look at the pod again afterwards.
+    pub(super) async fn while_reporting<T>(
+        &mut self,
+        in_flight: &InFlight<'_>,
+        operation: impl Future<Output = T>,
+    ) -> T {
+        tokio::select! {
+            biased;
+            result = operation => result,
+            never = self.report_changes(in_flight) => match never {},
+        }
+    }
+
+    async fn report_changes(&mut self, in_flight: &InFlight<'_>) -> Infallible {
+        let (mut wishes, mut retry_at) = (self.wishes(), None);
+        loop {
+            tokio::select! {
+                Ok(()) = wishes.changed() => {}
+                () = self.wake.notified() => {}
+                () = interrupt::sleep_until(retry_at.take()) => {}
+            }
+            let Wish::Run(pod) = wishes.borrow_and_update().clone() else { continue };
+            if self.is_ending(&pod) && !in_flight.names.is_empty() {
+                // The operation is about to be interrupted; a masked view must not decide the final phase.
+                continue;
+            }
+            match self.look().await {
+                Ok(observed) => self.report_observed(&pod, &in_flight.mask(observed)),
+                Err(error) => {
+                    warn!(uid = self.uid, %error, "cannot read the pod from the runtime");
+                    retry_at = Some(Timestamp::now() + RETRY);
+                }
+            }
+        }
+    }
+}
