@@ -19,14 +19,49 @@ const NAME: &str = "service-lb-controller";
 /// Services of a foreign class, and those without an address, are none of our business.
 const CLASS: &str = "windlass.dev/load-balancer";
 
+const FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
+
+/// At most one pool for each of `FAMILIES`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AddressRange([Option<Pool>; 2]);
+
+impl FromStr for AddressRange {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut range = Self::default();
+        for part in text.split(',') {
+            let pool: Pool = part.trim().parse()?;
+            if range.0[usize::from(pool.first.is_ipv6())].replace(pool).is_some() {
+                return Err(format!("more than one {} range", family(pool.first)));
+            }
+        }
+        Ok(range)
+    }
+}
+
+impl AddressRange {
+    fn pool(self, of: &str) -> Option<Pool> {
+        self.0.into_iter().flatten().find(|pool| family(pool.first) == of)
+    }
+
+    fn contains(self, address: IpAddr) -> bool {
+        self.pool(family(address)).is_some_and(|pool| pool.contains(address))
+    }
+}
+
+fn family(address: IpAddr) -> &'static str {
+    FAMILIES[usize::from(address.is_ipv6())]
+}
+
 /// Addresses from the first to the last, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AddressRange {
+struct Pool {
     first: IpAddr,
     last: IpAddr,
 }
 
-impl FromStr for AddressRange {
+impl FromStr for Pool {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -50,7 +85,7 @@ impl FromStr for AddressRange {
     }
 }
 
-impl AddressRange {
+impl Pool {
     fn contains(self, address: IpAddr) -> bool {
         address.is_ipv4() == self.first.is_ipv4() && (self.first..=self.last).contains(&address)
     }
@@ -76,57 +111,91 @@ fn after(address: IpAddr) -> Option<IpAddr> {
 }
 
 /// What to do for one service.
-#[derive(Debug, PartialEq, Eq)]
-enum Plan {
-    Nothing,
-    /// Give it this address.
-    Assign(IpAddr),
-    /// It is no longer a load balancer: take back what it had.
-    Release,
-    /// It cannot have one, and this is why.
-    Refuse(String),
+#[derive(Debug, Default)]
+struct Plan {
+    /// Its new addresses, if they change.
+    addresses: Option<Vec<IpAddr>>,
+    /// What it asks for and cannot have.
+    failures: Vec<String>,
 }
 
-/// `others` are all other services that have or want an address.
+/// `others` are all other services that have an address, whatever their class.
 fn plan(service: &Service, range: AddressRange, others: &[Arc<Service>]) -> Plan {
-    let current = addresses(service);
-    let ours = current.iter().copied().find(|address| range.contains(*address));
+    let (current, mut plan) = (addresses(service), Plan::default());
+    let Some(spec) = service.spec.as_ref().filter(|_| is_our_class(service)) else { return plan };
+    let has_ours = current.iter().any(|address| range.contains(*address));
     if !wants_address(service) {
-        return if ours.is_some() { Plan::Release } else { Plan::Nothing };
+        plan.addresses = has_ours.then(Vec::new);
+        return plan;
     }
+    if range == AddressRange::default() {
+        // Another controller may serve it.
+        let ingress =
+            service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        if ingress.is_none_or(Vec::is_empty) {
+            plan.failures.push("the controller manager has no --load-balancer-range".to_owned());
+        }
+        return plan;
+    }
+    let families = spec.ip_families.as_deref().unwrap_or_default();
+    let text = spec.load_balancer_ip.as_deref().unwrap_or_default();
+    let asked = text.parse().ok().filter(|address| families.iter().any(|one| one == family(*address)));
+    if asked.is_none() && !text.is_empty() {
+        plan.failures.push(format!("loadBalancerIP {text:?} is no {} address", families.join(" or ")));
+        return plan;
+    }
+    let mut wanted = Vec::new();
+    for name in families {
+        let pool = range.pool(name).ok_or_else(|| format!("--load-balancer-range has no {name} range"));
+        match pool.and_then(|pool| choose(service, pool, asked.filter(|one| family(*one) == name), others)) {
+            Ok(address) => wanted.push(address),
+            Err(why) => {
+                // A failed request does not take away the address that clients use.
+                wanted.extend(current.iter().filter(|one| family(**one) == name));
+                plan.failures.push(why);
+            }
+        }
+    }
+    plan.addresses = (wanted != current).then_some(wanted);
+    plan
+}
+
+fn choose(
+    service: &Service,
+    pool: Pool,
+    asked: Option<IpAddr>,
+    others: &[Arc<Service>],
+) -> Result<IpAddr, String> {
     let taken: BTreeSet<_> = others.iter().flat_map(|other| addresses(other)).collect();
     // Of two that have one address the older keeps it.
     let age = |service: &Service| (pods::created(service), service.uid().to_owned());
-    let is_kept = |address| {
-        let older = others.iter().filter(|other| age(other) < age(service));
-        current == [address] && !older.flat_map(|other| addresses(other)).any(|other| other == address)
-    };
-    let asked = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
-    if let Some(asked) = asked.filter(|text| !text.is_empty()) {
-        return match asked.parse() {
-            Ok(address) if !range.contains(address) => {
-                Plan::Refuse(format!("{asked} is not in the load-balancer range"))
-            }
-            Ok(address) if is_kept(address) => Plan::Nothing,
-            Ok(address) if taken.contains(&address) => {
-                Plan::Refuse(format!("{asked} is in use by another service"))
-            }
-            Ok(address) => Plan::Assign(address),
-            Err(_) => Plan::Refuse(format!("{asked:?} is no IP address")),
-        };
-    }
-    match (ours.filter(|address| is_kept(*address)), range.free(&taken)) {
-        (Some(_), _) => Plan::Nothing,
-        (None, Some(free)) => Plan::Assign(free),
-        (None, None) => Plan::Refuse("no load-balancer address is free".to_owned()),
+    let kept = addresses(service).into_iter().find(|address| {
+        let mut older = others.iter().filter(|other| age(other) < age(service));
+        pool.contains(*address) && !older.any(|other| addresses(other).contains(address))
+    });
+    match asked {
+        Some(asked) if !pool.contains(asked) => Err(format!("{asked} is not in the load-balancer range")),
+        Some(asked) if kept != Some(asked) && taken.contains(&asked) => {
+            Err(format!("{asked} is in use by another service"))
+        }
+        Some(asked) => Ok(asked),
+        None => {
+            kept.or_else(|| pool.free(&taken)).ok_or_else(|| "no load-balancer address is free".to_owned())
+        }
     }
 }
 
+fn is_our_class(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.load_balancer_class.as_deref())
+        .is_none_or(|class| class == CLASS)
+}
+
 fn wants_address(service: &Service) -> bool {
-    let spec = service.spec.as_ref();
-    let class = spec.and_then(|spec| spec.load_balancer_class.as_deref());
-    spec.and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
-        && class.is_none_or(|class| class == CLASS)
+    service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
+        && is_our_class(service)
         && !service.is_terminating()
 }
 
@@ -138,17 +207,16 @@ fn addresses(service: &Service) -> Vec<IpAddr> {
 
 /// Adds the controller.
 pub(super) fn add(setup: &mut Setup) {
-    let Some(range) = setup.flags.load_balancer_range else { return };
+    let range = setup.flags.load_balancer_range.unwrap_or_default();
     let queue = WorkQueue::new();
     let (changed, services) = (queue.clone(), setup.caches.services.clone());
     setup.informers.services.tell(move |change| {
         changed.add(change.object().key());
         // An address may have come free for one that waits.
-        if change.new.as_ref().is_none_or(|service| !wants_address(service))
-            && !addresses(change.object()).is_empty()
-        {
-            let waiting =
-                services.list().into_iter().filter(|one| wants_address(one) && addresses(one).is_empty());
+        let [old, new] =
+            [&change.old, &change.new].map(|side| side.as_deref().map(addresses).unwrap_or_default());
+        if old.iter().any(|address| !new.contains(address)) {
+            let waiting = services.list().into_iter().filter(|one| wants_address(one));
             waiting.for_each(|service| changed.add(service.key()));
         }
     });
@@ -175,54 +243,38 @@ struct Controller {
 impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, Error> {
         let Some(service) = self.services.get(key) else { return Ok(Next::Wait) };
-        let mut others = self.services.list();
-        others.retain(|other| other.key() != *key && wants_address(other));
-        match plan(&service, self.range, &others) {
-            Plan::Nothing => {}
-            Plan::Assign(address) => {
+        let mut others = if wants_address(&service) { self.services.list() } else { Vec::new() };
+        others.retain(|other| !addresses(other).is_empty() && other.key() != *key);
+        let plan = plan(&service, self.range, &others);
+        if let Some(addresses) = plan.addresses {
+            let (before, after) =
+                if addresses.is_empty() { ("Deleting", "Deleted") } else { ("Ensuring", "Ensured") };
+            let tell = |verb| {
                 self.tell(
                     &service,
                     EventType::Normal,
-                    "EnsuringLoadBalancer",
-                    "Ensuring load balancer".to_owned(),
+                    &format!("{verb}LoadBalancer"),
+                    format!("{verb} load balancer"),
                 );
-                self.write(&service, Some(address)).await?;
-                self.tell(
-                    &service,
-                    EventType::Normal,
-                    "EnsuredLoadBalancer",
-                    "Ensured load balancer".to_owned(),
-                );
-            }
-            Plan::Release => {
-                self.tell(
-                    &service,
-                    EventType::Normal,
-                    "DeletingLoadBalancer",
-                    "Deleting load balancer".to_owned(),
-                );
-                self.write(&service, None).await?;
-                self.tell(
-                    &service,
-                    EventType::Normal,
-                    "DeletedLoadBalancer",
-                    "Deleted load balancer".to_owned(),
-                );
-            }
-            Plan::Refuse(why) => {
-                let message = format!("Error syncing load balancer: failed to ensure load balancer: {why}");
-                self.tell(&service, EventType::Warning, "SyncLoadBalancerFailed", message);
-            }
+            };
+            tell(before);
+            self.write(&service, &addresses).await?;
+            tell(after);
+        }
+        for why in plan.failures {
+            let message = format!("Error syncing load balancer: failed to ensure load balancer: {why}");
+            self.tell(&service, EventType::Warning, "SyncLoadBalancerFailed", message);
         }
         Ok(Next::Wait)
     }
 
-    async fn write(&self, service: &Service, address: Option<IpAddr>) -> Result<(), Error> {
+    async fn write(&self, service: &Service, addresses: &[IpAddr]) -> Result<(), Error> {
         let mut service = service.clone();
-        let ingress = address.map(|address| {
+        let ingress = addresses.iter().map(|address| {
             let mode = Some("VIP".to_owned());
-            vec![LoadBalancerIngress { ip: Some(address.to_string()), ip_mode: mode, ..Default::default() }]
+            LoadBalancerIngress { ip: Some(address.to_string()), ip_mode: mode, ..Default::default() }
         });
+        let ingress = (!addresses.is_empty()).then(|| ingress.collect());
         service.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
         self.services.observe(&self.api.update_status(&service).await?);
         Ok(())
@@ -236,49 +288,80 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
-    use std::slice::from_ref;
+    use serde_json::{Value, json};
 
-    fn service(name: &str, kind: &str, asks: Option<&str>, has: Option<&str>) -> Arc<Service> {
-        let ingress: Vec<_> = has.iter().map(|ip| json!({"ip": ip})).collect();
-        let service = json!({
+    const V4: &str = "10.0.0.1-10.0.0.3";
+    const DUAL: &str = "10.0.0.0/29, fd00::1-fd00::9";
+
+    fn service(name: &str, change: Value, has: &str) -> Arc<Service> {
+        let ingress: Vec<_> = has.split_whitespace().map(|ip| json!({"ip": ip})).collect();
+        let mut service = json!({
             "metadata": {"name": name, "uid": name},
-            "spec": {"type": kind, "loadBalancerIP": asks},
+            "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"]},
             "status": {"loadBalancer": {"ingress": ingress}},
         });
-        Arc::new(serde_json::from_value(service).unwrap())
+        service["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        serde_json::from_value(service).unwrap()
+    }
+
+    /// The new addresses or "same", and the number of failures. `taken` belong to an older service.
+    fn outcome(range: &str, change: Value, has: &str, taken: &str) -> String {
+        let range = if range.is_empty() { AddressRange::default() } else { range.parse().unwrap() };
+        let plan = plan(&service("b", change, has), range, &[service("a", json!({}), taken)]);
+        format!(
+            "{} {}",
+            plan.addresses.map_or("same".to_owned(), |all| format!("{all:?}")),
+            plan.failures.len()
+        )
     }
 
     #[test]
     fn every_service_gets_one_address_and_keeps_it() {
-        let range: AddressRange = "10.0.0.1-10.0.0.3".parse().unwrap();
-        let balancer = |name, has| service(name, "LoadBalancer", None, has);
-        let assign = |address: &str| Plan::Assign(address.parse().unwrap());
-        let (first, third) = (balancer("a", Some("10.0.0.1")), balancer("c", Some("10.0.0.3")));
-        assert_eq!(plan(&balancer("b", None), range, &[first.clone(), third.clone()]), assign("10.0.0.2"));
-        assert_eq!(plan(&third, range, from_ref(&first)), Plan::Nothing);
-        let twin = balancer("d", Some("10.0.0.1"));
-        assert_eq!(plan(&first, range, from_ref(&twin)), Plan::Nothing);
-        assert_eq!(plan(&twin, range, from_ref(&first)), assign("10.0.0.2"));
-        assert_eq!(plan(&balancer("moved", Some("10.9.0.1")), range, &[]), assign("10.0.0.1"));
-        let full = [first.clone(), third, balancer("b", Some("10.0.0.2"))];
-        assert!(matches!(plan(&balancer("e", None), range, &full), Plan::Refuse(_)));
-        assert_eq!(plan(&service("a", "ClusterIP", None, Some("10.0.0.1")), range, &[]), Plan::Release);
-        assert_eq!(plan(&service("a", "ClusterIP", None, None), range, &[]), Plan::Nothing);
+        for (has, taken, expected) in [
+            ("", "10.0.0.1 10.0.0.3", "[10.0.0.2] 0"),
+            ("10.0.0.3", "10.0.0.1", "same 0"),
+            ("10.0.0.1", "10.0.0.1", "[10.0.0.2] 0"),
+            ("10.9.0.1", "", "[10.0.0.1] 0"),
+            ("", "10.0.0.1 10.0.0.2 10.0.0.3", "same 1"),
+        ] {
+            assert_eq!(outcome(V4, json!({}), has, taken), expected, "{has:?} beside {taken:?}");
+        }
+        let [older, younger] = ["a", "b"].map(|name| service(name, json!({}), "10.0.0.1"));
+        assert_eq!(plan(&older, V4.parse().unwrap(), &[younger]).addresses, None);
+        assert_eq!(outcome(V4, json!({"type": "ClusterIP"}), "10.0.0.1", ""), "[] 0");
+        assert_eq!(outcome(V4, json!({"type": "ClusterIP"}), "", ""), "same 0");
     }
 
     #[test]
     fn a_service_may_ask_for_an_address_that_is_free() {
-        let range: AddressRange = "10.0.0.0/29".parse().unwrap();
-        let asks = |address| service("a", "LoadBalancer", Some(address), None);
-        let other = service("b", "LoadBalancer", None, Some("10.0.0.4"));
-        assert_eq!(
-            plan(&asks("10.0.0.6"), range, from_ref(&other)),
-            Plan::Assign("10.0.0.6".parse().unwrap())
-        );
-        for refused in ["10.0.0.4", "10.0.0.7", "10.0.1.1", "me"] {
-            assert!(matches!(plan(&asks(refused), range, from_ref(&other)), Plan::Refuse(_)), "{refused}");
+        let asks = |address, has| outcome(DUAL, json!({"loadBalancerIP": address}), has, "10.0.0.4");
+        assert_eq!(asks("10.0.0.6", ""), "[10.0.0.6] 0");
+        for rejected in ["10.0.0.4", "10.0.0.7", "10.0.1.1", "fd00::1", "me"] {
+            assert_eq!([asks(rejected, ""), asks(rejected, "10.0.0.2")], ["same 1"; 2], "{rejected}");
         }
-        assert!("10.0.0.9-10.0.0.1".parse::<AddressRange>().is_err());
+        for invalid in ["10.0.0.9-10.0.0.1", "10.0.0.0/24,10.0.1.0/24", "10.0.0.0/24,"] {
+            assert!(invalid.parse::<AddressRange>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn addresses_follow_the_ip_families() {
+        for (range, families, has, expected) in [
+            (DUAL, &["IPv6", "IPv4"][..], "", "[fd00::1, 10.0.0.1] 0"),
+            (DUAL, &["IPv4", "IPv6"], "10.0.0.5", "[10.0.0.5, fd00::1] 0"),
+            (DUAL, &["IPv4"], "10.0.0.5 fd00::1", "[10.0.0.5] 0"),
+            (V4, &["IPv4", "IPv6"], "", "[10.0.0.1] 1"),
+            (V4, &["IPv6"], "", "same 1"),
+            (V4, &["IPv6"], "10.0.0.1", "[] 1"),
+        ] {
+            assert_eq!(outcome(range, json!({"ipFamilies": families}), has, ""), expected, "{families:?}");
+        }
+    }
+
+    #[test]
+    fn the_addresses_of_other_controllers_are_left_alone() {
+        assert_eq!(outcome(V4, json!({"loadBalancerClass": "example.com/lb"}), "10.0.0.1", ""), "same 0");
+        assert_eq!(outcome("", json!({}), "192.0.2.1", ""), "same 0");
+        assert_eq!(outcome("", json!({}), "", ""), "same 1");
     }
 }
