@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use client::{Api, Error, Key, Next, Object, WorkQueue};
+use client::{Client, Error, Key, Next, Object, WorkQueue};
 use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -32,25 +32,33 @@ pub(super) fn add(setup: &mut Setup) {
     let changed = queue.clone();
     setup.informers.services.tell(move |change| changed.add(change.object().key()));
     backend::watch_slices(setup, &queue, MANAGER);
-    let (api, caches): (Api<EndpointSlice>, _) = (setup.client.api(), setup.caches.clone());
+    let (client, caches) = (setup.client.clone(), setup.caches.clone());
     setup.run(NAME, WORKERS, &queue, move |key| {
-        let (api, caches) = (api.clone(), caches.clone());
-        async move { sync(&api, &caches, &key).await }
+        let (client, caches) = (client.clone(), caches.clone());
+        async move { sync(&client, &caches, &key).await }
     });
 }
 
-async fn sync(api: &Api<EndpointSlice>, caches: &Caches, key: &Key) -> Result<Next, Error> {
+async fn sync(client: &Client, caches: &Caches, key: &Key) -> Result<Next, Error> {
     let (service, endpoints) = (caches.services.get(key), caches.endpoints.get(key));
     let source =
-        endpoints.filter(|endpoints| service.is_some_and(|service| is_mirrored(&service, endpoints)));
-    let wanted = source.map(|endpoints| plan(&endpoints)).unwrap_or_default();
-    for (old, new) in pair(backend::slices(caches, key, MANAGER), wanted) {
+        endpoints.as_deref().filter(|one| service.as_ref().is_some_and(|service| is_mirrored(service, one)));
+    let pairs = pair(backend::slices(caches, key, MANAGER), source.map(plan).unwrap_or_default());
+    if pairs.iter().any(|(_, new)| new.is_none())
+        && !(backend::is_current(&client.api(), key, service.as_deref()).await?
+            && backend::is_current(&client.api(), key, endpoints.as_deref()).await?)
+    {
+        return Ok(backend::RECHECK);
+    }
+    let api = client.api::<EndpointSlice>();
+    for (old, new) in pairs {
         match (old, new) {
             (Some(old), None) => api.delete_cached(&caches.endpoint_slices, &old).await?,
             (Some(old), Some(new)) if is_same(&old, &new) => {}
             (Some(old), Some(new)) => {
                 let mut metadata = old.metadata.clone();
                 (metadata.labels, metadata.annotations) = (new.metadata.labels, new.metadata.annotations);
+                metadata.owner_references = new.metadata.owner_references;
                 caches.endpoint_slices.observe(&api.update(&EndpointSlice { metadata, ..new }).await?);
             }
             (None, Some(new)) => match api.create(&new).await {
@@ -84,6 +92,7 @@ fn is_same(old: &EndpointSlice, new: &EndpointSlice) -> bool {
     new.endpoints == old.endpoints
         && new.ports == old.ports
         && new.metadata.labels == old.metadata.labels
+        && new.metadata.owner_references == old.metadata.owner_references
         && annotations(new) == annotations(old)
 }
 

@@ -30,6 +30,7 @@ pub(super) fn add(setup: &mut Setup) {
     setup.informers.endpoints.tell(move |change| changed.add(change.object().key()));
     let controller = Arc::new(Controller {
         api: setup.client.api(),
+        services: setup.client.api(),
         caches: setup.caches.clone(),
         triggers: Triggers::default(),
     });
@@ -41,6 +42,7 @@ pub(super) fn add(setup: &mut Setup) {
 
 struct Controller {
     api: Api<Endpoints>,
+    services: Api<Service>,
     caches: Arc<Caches>,
     triggers: Triggers,
 }
@@ -52,6 +54,9 @@ impl Controller {
         let Some(service) = self.caches.services.get(key) else {
             self.triggers.forget(key);
             if let Some(orphan) = current.filter(|endpoints| is_ours(endpoints)) {
+                if !backend::is_current(&self.services, key, None).await? {
+                    return Ok(backend::RECHECK);
+                }
                 self.api.delete_cached(cache, &orphan).await?;
             }
             return Ok(Next::Wait);

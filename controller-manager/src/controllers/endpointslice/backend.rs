@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
-use client::{Key, Object, WorkQueue};
+use client::{Api, Error, Key, Next, Object, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -17,6 +18,9 @@ use crate::setup::{Caches, Setup};
 
 pub(in crate::controllers) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(in crate::controllers) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+/// When to look again after the cache turned out to be behind. No event may follow: a relist skips an
+/// object that came and went.
+pub(in crate::controllers) const RECHECK: Next = Next::After(Duration::from_secs(1));
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 /// Asks for a service when it or one of the pods it selects changes.
@@ -70,12 +74,23 @@ pub(in crate::controllers) fn slices(
     slices
 }
 
+/// Whether the API server has the version of an object that the cache has, or lacks it too.
+pub(in crate::controllers) async fn is_current<K: Object>(
+    api: &Api<K>,
+    key: &Key,
+    cached: Option<&K>,
+) -> Result<bool, Error> {
+    let version = |object: &K| object.metadata().resource_version.clone();
+    Ok(api.get(key).await?.as_ref().map(version) == cached.map(version))
+}
+
 /// Everything about a pod that endpoints show.
 fn answers_as(pod: &Pod) -> impl PartialEq + '_ {
     let spec = pod.spec.as_ref();
     let status = pod.status.as_ref();
     (
         (&pod.metadata.labels, pod.is_terminating(), pods::is_finished(pod), pods::is_ready(pod)),
+        pod.uid(),
         spec.map(|spec| (&spec.hostname, &spec.subdomain, &spec.node_name)),
         status.and_then(|status| status.pod_ips.as_ref()),
     )

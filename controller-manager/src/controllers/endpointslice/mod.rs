@@ -4,13 +4,17 @@
 
 pub(super) mod backend;
 
+mod fields;
 mod plan;
+mod topology;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use client::{Api, Error, Key, Next, Object, WorkQueue};
+use client::{Api, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
 
 use self::backend::Triggers;
 use self::plan::Action;
@@ -24,8 +28,12 @@ pub(super) fn add(setup: &mut Setup) {
     let queue = WorkQueue::new();
     backend::watch(setup, &queue);
     backend::watch_slices(setup, &queue, MANAGER);
+    watch_nodes(setup, &queue);
     let controller = Arc::new(Controller {
         api: setup.client.api(),
+        services: setup.client.api(),
+        recorder: setup.recorder("endpoint-slice-controller"),
+        reported: Mutex::default(),
         caches: setup.caches.clone(),
         triggers: Triggers::default(),
     });
@@ -35,8 +43,28 @@ pub(super) fn add(setup: &mut Setup) {
     });
 }
 
+/// Endpoints show their node's zone, and topology hints depend on the capacity of all nodes.
+fn watch_nodes(setup: &mut Setup, queue: &WorkQueue<Key>) {
+    let (queue, services) = (queue.clone(), setup.caches.services.clone());
+    setup.informers.nodes.tell(move |change| {
+        let (old, new) = (change.old.as_deref(), change.new.as_deref());
+        let moved = old.zip(new).is_some_and(|(old, new)| topology::zone(old) != topology::zone(new));
+        if moved || old.and_then(topology::capacity) != new.and_then(topology::capacity) {
+            let affected = services.list().into_iter().filter(|one| moved || topology::is_requested(one));
+            affected.for_each(|service| queue.add(service.key()));
+        }
+    });
+}
+
+/// Type, reason and message.
+type Event = (EventType, &'static str, String);
+
 struct Controller {
     api: Api<EndpointSlice>,
+    services: Api<Service>,
+    recorder: Recorder,
+    /// Each Service's UID and the events that applied at its last sync.
+    reported: Mutex<HashMap<Key, (String, Vec<Event>)>>,
     caches: Arc<Caches>,
     triggers: Triggers,
 }
@@ -46,21 +74,44 @@ impl Controller {
         let Some(service) = self.caches.services.get(key) else {
             // The garbage collector takes the slices.
             self.triggers.forget(key);
+            self.reported.lock().remove(key);
             return Ok(Next::Wait);
         };
-        let Some(pods) = backend::selected(&self.caches, &service) else { return Ok(Next::Wait) };
+        let Some(pods) = backend::selected(&self.caches, &service) else {
+            self.report(&service, Vec::new());
+            return Ok(Next::Wait);
+        };
         let trigger = self.triggers.newest(&service, &pods);
         let slices = backend::slices(&self.caches, key, MANAGER);
         let node = |name: &str| self.caches.nodes.get(&Key::new("", name));
-        let plan = plan::plan(&service, &pods, &node, slices);
+        let nodes = if topology::is_requested(&service) { self.caches.nodes.list() } else { Vec::new() };
+        let plan = plan::plan(&service, &pods, &node, &nodes, slices);
+        if plan.actions.iter().any(|action| matches!(action, Action::Delete(_)))
+            && !backend::is_current(&self.services, key, Some(&*service)).await?
+        {
+            return Ok(backend::RECHECK);
+        }
         for action in plan.actions {
             self.execute(&service, action, trigger).await?;
         }
+        self.report(&service, plan.events);
         if !plan.unknown_nodes.is_empty() {
             let nodes = plan.unknown_nodes.join(", ");
             return Err(Error::Config(format!("left out pods whose nodes are not known yet: {nodes}")));
         }
         Ok(Next::Wait)
+    }
+
+    /// Records these events and those for ignored fields, each once while it applies.
+    fn report(&self, service: &Service, mut events: Vec<Event>) {
+        events.extend(
+            fields::ignored(service).into_iter().map(|why| (EventType::Warning, "FieldIgnored", why)),
+        );
+        let before = self.reported.lock().insert(service.key(), (service.uid().to_owned(), events.clone()));
+        let (_, before) = before.filter(|(uid, _)| uid == service.uid()).unwrap_or_default();
+        for (kind, reason, message) in events.into_iter().filter(|event| !before.contains(event)) {
+            self.recorder.event(reference(service), kind, reason, message);
+        }
     }
 
     async fn execute(

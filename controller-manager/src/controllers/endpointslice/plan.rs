@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use client::Object;
+use client::{EventType, Object};
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
@@ -13,13 +13,12 @@ use k8s_openapi::api::discovery::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::backend::{MANAGED_BY, SERVICE_NAME};
-use super::{MANAGER, backend};
+use super::{Event, MANAGER, backend, topology};
 use crate::pods;
 
 /// Endpoints in a slice, at most.
 const SLICE_MOST: usize = 100;
 const HEADLESS: &str = "service.kubernetes.io/headless";
-const ZONE: &str = "topology.kubernetes.io/zone";
 
 #[derive(Debug)]
 pub(super) enum Action {
@@ -33,13 +32,15 @@ pub(super) struct Plan {
     pub(super) actions: Vec<Action>,
     /// Nodes of pods that had to be left out, since nothing is known of them yet.
     pub(super) unknown_nodes: Vec<String>,
+    pub(super) events: Vec<Event>,
 }
 
-/// `slices` are all that we manage for this service.
+/// `slices` are all that we manage for this service. `nodes` are needed only for topology hints.
 pub(super) fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
     node: &dyn Fn(&str) -> Option<Arc<Node>>,
+    nodes: &[Arc<Node>],
     slices: Vec<Arc<EndpointSlice>>,
 ) -> Plan {
     let families = families(service);
@@ -52,7 +53,21 @@ pub(super) fn plan(
     let (slices, strange): (Vec<_>, Vec<_>) = slices.into_iter().partition(|slice| is_kept(slice));
     for family in &families {
         let mine = slices.iter().filter(|slice| slice.address_type == *family).cloned().collect();
-        let wanted = wanted(service, pods, node, family, &mut plan.unknown_nodes);
+        let mut wanted = wanted(service, pods, node, family, &mut plan.unknown_nodes);
+        if topology::is_requested(service) {
+            plan.events.push(match topology::assign(wanted.values_mut().flatten().collect(), nodes) {
+                Ok(()) => (
+                    EventType::Normal,
+                    "TopologyAwareHintsEnabled",
+                    format!("{family} endpoints have zone hints"),
+                ),
+                Err(why) => (
+                    EventType::Warning,
+                    "TopologyAwareHintsDisabled",
+                    format!("{family} endpoints have no zone hints: {why}"),
+                ),
+            });
+        }
         plan.actions.extend(fit(service, family, wanted, mine));
     }
     plan.actions.extend(strange.into_iter().map(Action::Delete));
@@ -119,9 +134,7 @@ fn endpoint(service: &Service, pod: &Pod, address: String, node: Option<&Node>) 
     let serving = pods::is_ready(pod);
     let terminating = pod.is_terminating();
     let ready = backend::publishes_all(service) || serving && !terminating;
-    let zone = node
-        .and_then(|node| node.metadata.labels.as_ref()?.get(ZONE).cloned())
-        .filter(|zone| !zone.is_empty());
+    let zone = node.and_then(topology::zone).cloned();
     let node_name = Some(pods::node_name(pod).to_owned()).filter(|name| !name.is_empty());
     Endpoint {
         addresses: vec![address],
@@ -148,7 +161,10 @@ fn endpoint(service: &Service, pod: &Pod, address: String, node: Option<&Node>) 
 /// Whom an endpoint should serve, for services that prefer short ways.
 fn hints(service: &Service, ready: bool, zone: Option<&str>, node: Option<&str>) -> Option<EndpointHints> {
     let preference = service.spec.as_ref()?.traffic_distribution.as_deref()?;
-    if !ready || !matches!(preference, "PreferClose" | "PreferSameZone" | "PreferSameNode") {
+    if !ready
+        || topology::is_requested(service)
+        || !matches!(preference, "PreferClose" | "PreferSameZone" | "PreferSameNode")
+    {
         return None;
     }
     let for_zones = zone.map(|zone| vec![ForZone { name: zone.to_owned() }]);
@@ -314,8 +330,8 @@ fn new_slice(
 
 #[cfg(test)]
 mod tests {
+    use super::topology::ZONE;
     use super::*;
-    use crate::recording::Recording;
     use serde_json::json;
 
     /// One action a sync: the slice as it will be.
@@ -327,34 +343,97 @@ mod tests {
         }
     }
 
-    #[test]
-    fn slices_are_those_of_the_recording() {
-        let recording = Recording::read("service-endpoints");
-        let service = json!({
-            "metadata": {"name": "s", "namespace": "beh-service-endpoints", "uid": "7f347044-a251-4d77-8d33-89bf2aef42d4"},
-            "spec": {
-                "clusterIP": "10.96.0.9", "ipFamilies": ["IPv4"], "selector": {"app": "p"},
-                "ports": [{"name": "http", "port": 80, "targetPort": "web", "protocol": "TCP"}],
-            },
-        });
-        let service = serde_json::from_value(service).unwrap();
-        let node = |_: &str| Some(Arc::new(Node::default()));
-        let versions = recording.versions::<EndpointSlice>();
-        assert_eq!(versions.len(), 5);
-        for (number, (at, recorded)) in versions.iter().enumerate() {
-            let before: Vec<_> =
-                number.checked_sub(1).map(|last| versions[last].1.clone()).into_iter().collect();
-            let fits = recording.states::<Pod>(*at, 2).into_iter().any(|mut pods| {
-                pods.retain(|pod| !pods::is_finished(pod));
-                let Some(slice) = result(plan(&service, &pods, &node, before.clone())) else { return false };
-                is_same(&slice, recorded)
-                    && slice.metadata.owner_references == recorded.metadata.owner_references
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn slices_are_those_of_the_recording() {
+            let recording = Recording::read("service-endpoints");
+            let service = json!({
+                "metadata": {"name": "s", "namespace": "beh-service-endpoints", "uid": "7f347044-a251-4d77-8d33-89bf2aef42d4"},
+                "spec": {
+                    "clusterIP": "10.96.0.9", "ipFamilies": ["IPv4"], "selector": {"app": "p"},
+                    "ports": [{"name": "http", "port": 80, "targetPort": "web", "protocol": "TCP"}],
+                },
             });
-            assert!(fits, "no state of the pods explains {recorded:?}");
+            let service = serde_json::from_value(service).unwrap();
+            let node = |_: &str| Some(Arc::new(Node::default()));
+            let versions = recording.versions::<EndpointSlice>();
+            assert_eq!(versions.len(), 5);
+            for (number, (at, recorded)) in versions.iter().enumerate() {
+                let before: Vec<_> =
+                    number.checked_sub(1).map(|last| versions[last].1.clone()).into_iter().collect();
+                let fits = recording.states::<Pod>(*at, 2).into_iter().any(|mut pods| {
+                    pods.retain(|pod| !pods::is_finished(pod));
+                    let Some(slice) = result(plan(&service, &pods, &node, &[], before.clone())) else {
+                        return false;
+                    };
+                    is_same(&slice, recorded)
+                        && slice.metadata.owner_references == recorded.metadata.owner_references
+                });
+                assert!(fits, "no state of the pods explains {recorded:?}");
+            }
+            // And nothing more to do once it is so.
+            let last = &versions.last().unwrap().1;
+            assert!(result(plan(&service, &[], &node, &[], vec![last.clone()])).is_none());
         }
-        // And nothing more to do once it is so.
-        let last = &versions.last().unwrap().1;
-        assert!(result(plan(&service, &[], &node, vec![last.clone()])).is_none());
+    }
+
+    #[test]
+    fn a_slice_follows_a_pod_through_its_life() {
+        let service = service(
+            json!({"ports": [{"name": "http", "port": 80, "targetPort": "web", "appProtocol": "h"}]}),
+        );
+        let node = |_: &str| Some(Arc::new(Node::default()));
+        let mut slices = Vec::new();
+        let mut sync = |pods: &[Arc<Pod>]| {
+            let next = plan(&service, pods, &node, &[], slices.clone());
+            assert_eq!(apply(&mut slices, next), 1);
+            assert!(result(plan(&service, pods, &node, &[], slices.clone())).is_none());
+            assert_eq!(slices.len(), 1);
+            json!(slices[0])
+        };
+        assert_eq!(sync(&[])["metadata"]["ownerReferences"][0]["uid"], "s");
+        for (ready, serving, terminating) in
+            [(false, false, false), (true, true, false), (false, true, true), (false, false, true)]
+        {
+            let mut pod = json!(pods(1)[0]);
+            pod["spec"]["containers"] =
+                json!([{"name": "c", "ports": [{"name": "web", "containerPort": 81}]}]);
+            pod["status"]["conditions"] =
+                json!([{"type": "Ready", "status": if serving { "True" } else { "False" }}]);
+            pod["metadata"]["deletionTimestamp"] = json!(terminating.then_some("2026-01-01T00:00:00Z"));
+            let slice = sync(&[serde_json::from_value(pod).unwrap()]);
+            assert_eq!(
+                slice["ports"],
+                json!([{"name": "http", "port": 81, "protocol": "TCP", "appProtocol": "h"}])
+            );
+            assert_eq!(slice["endpoints"][0]["addresses"], json!(["10.1.0.1"]));
+            assert_eq!(
+                slice["endpoints"][0]["conditions"],
+                json!({"ready": ready, "serving": serving, "terminating": terminating})
+            );
+        }
+        assert_eq!(sync(&[])["endpoints"], json!([]));
+    }
+
+    #[test]
+    fn topology_mode_overrides_traffic_distribution() {
+        let mut service =
+            service(json!({"trafficDistribution": "PreferSameNode", "publishNotReadyAddresses": true}));
+        service.metadata.annotations =
+            Some([("service.kubernetes.io/topology-mode".to_owned(), "Auto".to_owned())].into());
+        let nodes = ["a", "b"].map(|zone| topology::tests::node(zone, 1));
+        for (count, reason, hints) in [
+            (2, "TopologyAwareHintsEnabled", json!({"forZones": [{"name": "b"}]})),
+            (3, "TopologyAwareHintsDisabled", json!(null)),
+        ] {
+            let plan = plan(&service, &pods(count), &|_| Some(nodes[0].clone()), &nodes, Vec::new());
+            assert_eq!(plan.events[0].1, reason);
+            assert_eq!(json!(result(plan))["endpoints"][1]["hints"], hints);
+        }
     }
 
     fn service(change: serde_json::Value) -> Service {
@@ -409,16 +488,16 @@ mod tests {
             sizes.sort_unstable();
             sizes
         };
-        let first = plan(&service, &all[..250], &node, slices.clone());
+        let first = plan(&service, &all[..250], &node, &[], slices.clone());
         apply(&mut slices, first);
         assert_eq!(sizes(&slices), [50, 100, 100]);
         let endpoint = &slices[0].endpoints.as_ref().unwrap()[0];
         assert_eq!(endpoint.zone.as_deref(), Some("z1"));
         assert!(endpoint.hints.is_none(), "not ready, so nobody is sent there");
-        let next = plan(&service, &all, &node, slices.clone());
+        let next = plan(&service, &all, &node, &[], slices.clone());
         assert_eq!(apply(&mut slices, next), 1, "one more endpoint changes one slice");
         assert_eq!(sizes(&slices), [51, 100, 100]);
-        let next = plan(&service, &all[..1], &node, slices.clone());
+        let next = plan(&service, &all[..1], &node, &[], slices.clone());
         apply(&mut slices, next);
         assert_eq!(sizes(&slices), [1]);
     }
@@ -426,7 +505,7 @@ mod tests {
     #[test]
     fn a_pod_on_an_unknown_node_waits_unless_all_are_published() {
         let nowhere = |_: &str| None;
-        let plan_for = |change| plan(&service(change), &pods(1), &nowhere, Vec::new());
+        let plan_for = |change| plan(&service(change), &pods(1), &nowhere, &[], Vec::new());
         assert_eq!(plan_for(json!({})).unknown_nodes, ["n1"]);
         let published = result(plan_for(json!({"publishNotReadyAddresses": true}))).unwrap();
         let endpoint = &published.endpoints.unwrap()[0];
