@@ -12,6 +12,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use crate::pods::Nodes;
 use crate::services::{balancer_addresses, is_proxied};
 
+/// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
+const CLASS: &str = "windlass.dev/load-balancer";
+
 /// What matters of one service of type LoadBalancer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Balanced {
@@ -60,6 +63,9 @@ impl Balancers {
 fn balanced(service: &Service, slices: &[Arc<EndpointSlice>]) -> Option<Balanced> {
     let addresses: Vec<_> = balancer_addresses(service).collect();
     let spec = service.spec.as_ref().filter(|_| !addresses.is_empty())?;
+    if spec.load_balancer_class.as_deref().is_some_and(|class| class != CLASS) {
+        return None;
+    }
     let stays = spec.external_traffic_policy.as_deref() == Some("Local");
     let only_at = stays.then(|| {
         let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());

@@ -15,6 +15,8 @@ use crate::nft::{Element, Family};
 
 /// Services with this label belong to another proxy.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
+/// The older form of `spec.loadBalancerSourceRanges`.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Seconds for which a client keeps its endpoint if the service does not say.
 const AFFINITY_SECONDS: u32 = 10_800;
 
@@ -93,10 +95,18 @@ pub(super) fn render(
             port.external(Door::NodePort, &port.key(None));
         }
         for address in &balancer {
-            port.restrict(*address, place);
+            port.restrict(*address, &source_ranges(service, spec), place);
         }
     }
     rendered
+}
+
+fn source_ranges<'a>(service: &'a Service, spec: &'a ServiceSpec) -> Vec<&'a str> {
+    if let Some(ranges) = spec.load_balancer_source_ranges.as_ref().filter(|all| !all.is_empty()) {
+        return ranges.iter().map(String::as_str).collect();
+    }
+    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
+    annotation.into_iter().flat_map(|text| text.trim().split_terminator(',')).collect()
 }
 
 fn is_reserved(reserved: &[SocketAddr], address: IpAddr, port: i32) -> bool {
@@ -177,8 +187,7 @@ impl Port<'_> {
         Some(seconds.unwrap_or(AFFINITY_SECONDS))
     }
 
-    fn restrict(&mut self, address: IpAddr, place: &Place) {
-        let texts = self.spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
+    fn restrict(&mut self, address: IpAddr, texts: &[&str], place: &Place) {
         if texts.is_empty() {
             return;
         }

@@ -10,6 +10,9 @@ use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 
 use crate::nft::Family;
 
+/// Slices with this label are for DNS alone.
+const HEADLESS: &str = "service.kubernetes.io/headless";
+
 /// What the choice depends on beside the service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
@@ -63,6 +66,9 @@ pub(super) fn of_port(
 ) -> Vec<Endpoint> {
     let mut found: BTreeMap<SocketAddr, Endpoint> = BTreeMap::new();
     for slice in slices.iter().filter(|slice| slice.address_type == family.name()) {
+        if slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(HEADLESS)) {
+            continue;
+        }
         let wanted = slice.ports.iter().flatten().find(|one| {
             one.name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
                 && protocol(one.protocol.as_deref()) == protocol(port.protocol.as_deref())

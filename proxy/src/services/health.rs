@@ -2,7 +2,7 @@
 //! that keeps traffic on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::elements::{cluster_addresses, is_proxied};
 use super::endpoints::{Place, of_port};
 use crate::nft::Family;
 
@@ -27,7 +28,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Port {
-    number: u16,
+    address: SocketAddr,
     endpoints: Arc<AtomicUsize>,
     drain: Drain,
 }
@@ -46,20 +47,23 @@ impl HealthPorts {
         place: &Place,
         drain: &Drain,
     ) {
-        let spec = service.and_then(|service| service.spec.as_ref());
+        let spec = service.filter(|service| is_proxied(service)).and_then(|service| service.spec.as_ref());
         let local = spec.filter(|spec| spec.external_traffic_policy.as_deref() == Some("Local"));
         let number =
             local.and_then(|spec| spec.health_check_node_port).and_then(|port| u16::try_from(port).ok());
-        let number = number.filter(|number| *number != 0);
-        if self.0.get(key).map(|port| port.number) != number {
+        // An IPv6 wildcard socket accepts both families.
+        let has_ipv6 = spec.is_some_and(|spec| cluster_addresses(spec).any(|one| one.is_ipv6()));
+        let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+        let address = number.filter(|number| *number != 0).map(|number| SocketAddr::new(any, number));
+        if self.0.get(key).map(|port| port.address) != address {
             if let Some(old) = self.0.remove(key) {
                 old.drain.begin();
             }
-            if let Some(number) = number {
-                let port = Port { number, endpoints: Arc::default(), drain: drain.child() };
+            if let Some(address) = address {
+                let port = Port { address, endpoints: Arc::default(), drain: drain.child() };
                 port.drain.spawn(
                     "health-check-port",
-                    serve(key.clone(), number, port.endpoints.clone(), port.drain.clone()),
+                    serve(key.clone(), address, port.endpoints.clone(), port.drain.clone()),
                 );
                 self.0.insert(key.clone(), port);
             }
@@ -78,12 +82,11 @@ impl HealthPorts {
     }
 }
 
-async fn serve(key: Key, number: u16, endpoints: Arc<AtomicUsize>, drain: Drain) {
-    let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, number));
+async fn serve(key: Key, address: SocketAddr, endpoints: Arc<AtomicUsize>, drain: Drain) {
     let server = loop {
         match Server::bind(address).await {
             Ok(server) => break server,
-            Err(error) => warn!(service = %key, port = number, %error, "cannot open the health-check port"),
+            Err(error) => warn!(service = %key, %address, %error, "cannot open the health-check port"),
         }
         tokio::select! {
             () = drain.begun() => return,
