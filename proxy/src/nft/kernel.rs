@@ -6,9 +6,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::time::{Duration, Instant};
 
-use tracing::debug;
+use tracing::{debug, warn};
 
-use super::{Library, NftError, Transaction};
+use super::{Library, NftError, Table, Transaction, clear};
 use crate::netlink::{Message, Socket, attribute};
 
 /// `NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETGEN`.
@@ -59,14 +59,28 @@ impl Kernel {
                 let done = self.socket.transact(messages);
                 done.map_err(|error| NftError::Refused(format!("{error}; {}", transaction.commands.trim())))?;
             }
+            None if transaction.with_affinity.is_empty() => _ = self.library.run(&transaction.commands)?,
             None => {
-                self.library.run(&transaction.commands)?;
+                // The map itself may be what someone has damaged.
+                if let Err(error) = self.replace_keeping_affinity(transaction) {
+                    self.library.run(&transaction.commands)?;
+                    warn!(%error, "replaced the tables without keeping session affinity");
+                }
             }
         }
         self.generation = self.current();
         self.changed = Instant::now();
         self.listings.clear();
         Ok(())
+    }
+
+    fn replace_keeping_affinity(&mut self, transaction: &Transaction) -> io::Result<()> {
+        let mut commands = transaction.commands.clone();
+        for (family, table) in &transaction.with_affinity {
+            let clear = clear::commands(&mut self.socket, *family, table)?;
+            commands = commands.replacen(&Table::removal(*family, table), &clear, 1);
+        }
+        self.library.run(&commands).map(drop).map_err(io::Error::other)
     }
 
     /// What `nft` prints for some commands.

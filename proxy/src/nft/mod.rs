@@ -1,5 +1,6 @@
 //! Programming nftables: tables as data, differences as one transaction, no process started.
 
+mod clear;
 mod elements;
 mod family;
 mod kernel;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::elements::{Elements, write_elements};
-use super::{Element, Family, Owner, Transaction, wire};
+use super::{Element, Family, Owner, Transaction, clear, wire};
 
 /// A set or map as declared: `set` or `map`, its name, and what stands between its braces.
 pub type SetDeclaration = (&'static str, &'static str, String);
@@ -66,9 +66,10 @@ impl Table {
     pub fn take_changes(&mut self, transaction: &mut Transaction) {
         let changes = self.elements.take_changes();
         if std::mem::take(&mut self.unknown) {
-            // An add before the delete, so that the delete cannot fail.
-            let table = self.full_name();
-            return transaction.push(&format!("add table {table}\ndelete table {table}\n{self}"), None);
+            if self.sets.iter().any(|(_, name, _)| *name == clear::AFFINITY) {
+                transaction.with_affinity.push((self.family, self.name));
+            }
+            return transaction.push(&format!("{}{self}", Self::removal(self.family, self.name)), None);
         }
         let is_plain =
             |set: &&str| !self.sets.iter().any(|(_, name, body)| name == set && body.contains("interval"));

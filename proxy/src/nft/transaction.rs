@@ -1,5 +1,6 @@
 //! What the kernel is to do in one step.
 
+use super::Family;
 use crate::netlink::Message;
 
 /// Commands in nft's language, and the same as ready messages if they are simple enough.
@@ -8,17 +9,19 @@ pub struct Transaction {
     /// The commands; empty if there is nothing to do.
     pub(super) commands: String,
     pub(super) messages: Option<Vec<Message>>,
+    /// Tables that the commands replace and that have an affinity map.
+    pub(super) with_affinity: Vec<(Family, &'static str)>,
 }
 
 impl Default for Transaction {
     fn default() -> Self {
-        Self { commands: String::new(), messages: Some(Vec::new()) }
+        Self { commands: String::new(), messages: Some(Vec::new()), with_affinity: Vec::new() }
     }
 }
 
 impl From<String> for Transaction {
     fn from(commands: String) -> Self {
-        Self { commands, messages: None }
+        Self { commands, messages: None, with_affinity: Vec::new() }
     }
 }
 

@@ -28,8 +28,7 @@ const AT_ONCE: usize = 200;
 
 /// The messages for changes of plain sets, removals first. `None` if something is not so plain.
 pub(super) fn messages(family: Family, table: &str, changes: &Changes) -> Option<Vec<Message>> {
-    let number = if family == Family::V4 { libc::NFPROTO_IPV4 } else { libc::NFPROTO_IPV6 };
-    let header = [u8::try_from(number).ok()?, 0, 0, 0];
+    let header = family.header();
     let mut messages = Vec::new();
     for (kind, flags, sets) in [(DELETE, 0, &changes.removed), (ADD, CREATE, &changes.added)] {
         for (set, elements) in sets {
@@ -76,6 +75,10 @@ fn fields(text: &str) -> Option<Vec<u8>> {
             "tcp" => bytes.extend([6, 0, 0, 0]),
             "udp" => bytes.extend([17, 0, 0, 0]),
             "sctp" => bytes.extend([132, 0, 0, 0]),
+            // The name of a link.
+            _ if part.starts_with('"') => {
+                bytes.extend(part.trim_matches('"').bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ));
+            }
             _ => match part.parse::<IpAddr>() {
                 Ok(IpAddr::V4(address)) => bytes.extend(address.octets()),
                 Ok(IpAddr::V6(address)) => bytes.extend(address.octets()),

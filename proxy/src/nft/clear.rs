@@ -1,0 +1,31 @@
+//! Empties a table around the one map that packets write, so that a replacement keeps session affinity.
+
+use std::io;
+
+use super::Family;
+use crate::netlink::{DUMP, Message, Socket, attribute};
+
+/// The map that is kept.
+pub(super) const AFFINITY: &str = "affinity";
+
+/// `NFT_MSG_GETSET` and `NFT_MSG_GETCHAIN`, each with the attribute that holds the name. Sets come
+/// first, because their elements refer to chains.
+const CONTENTS: [(&str, u16, u16); 2] = [("set", 10 << 8 | 10, 2), ("chain", 10 << 8 | 4, 3)];
+const TABLE: u16 = 1;
+
+/// The commands that delete everything else that the kernel's copy of the table has.
+pub(super) fn commands(socket: &mut Socket, family: Family, table: &str) -> io::Result<String> {
+    let full_name = format!("{} {table}", family.word());
+    let mut commands = format!("add table {full_name}\nflush table {full_name}\n");
+    for (kind, request, name) in CONTENTS {
+        for (_, body) in socket.request(&Message::new(request, DUMP, &family.header()))? {
+            let text = |kind| str::from_utf8(attribute(body.get(4..)?, kind)?).ok()?.strip_suffix('\0');
+            let Some(name) = text(name).filter(|_| text(TABLE) == Some(table)) else { continue };
+            // Anonymous sets go with their rules.
+            if name != AFFINITY && !name.starts_with("__") {
+                commands += &format!("delete {kind} {full_name} {name}\n");
+            }
+        }
+    }
+    Ok(commands)
+}
