@@ -14,6 +14,7 @@ mod gather;
 mod ops;
 mod panics;
 mod reloading;
+mod remove;
 mod streams;
 
 pub use drain::Drain;
@@ -21,4 +22,5 @@ pub use health::Health;
 pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, version};
 pub use panics::{Panicked, contain, contained};
 pub use reloading::Reloading;
+pub use remove::remove_tree;
 pub use streams::after_others;

@@ -199,7 +199,7 @@ mod tests {
             fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
         let last = fs::read_to_string(&path).unwrap();
-        fs::remove_dir_all(&folder).unwrap();
+        process::remove_tree(&folder).unwrap();
         assert_eq!(names.len(), 3, "{names:?}");
         assert!(names[0].to_string_lossy().ends_with(".log.gz"));
         assert_eq!(last, "seven\n");

@@ -185,7 +185,11 @@ fn down(folder: &Path) -> Result<()> {
     {
         fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
     }
-    fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    if let Err(error) = process::remove_tree(folder) {
+        // Without its state, the next `down` would not find what is left.
+        lab.save().with_context(|| error.to_string())?;
+        bail!("{error}. The lab is stopped: run `wladm lab down` again to remove the rest");
+    }
     // The folder of all labs goes with the last one.
     let _ = folder.parent().map(fs::remove_dir);
     println!("The lab is gone.");

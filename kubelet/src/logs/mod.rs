@@ -21,15 +21,20 @@ pub(crate) fn pod_folder(logs: &Path, pod: &Pod) -> PathBuf {
 /// Uids of pods that have logs here.
 pub(crate) fn pods(logs: &Path) -> Vec<String> {
     let folders = std::fs::read_dir(logs).into_iter().flatten().flatten();
-    folders.filter_map(|folder| folder.file_name().to_str()?.rsplit('_').next().map(str::to_owned)).collect()
+    folders.filter_map(|folder| pod_uid(folder.file_name().to_str()?).map(str::to_owned)).collect()
+}
+
+/// The UID in a name that [`pod_folder`] gave. Directories with other names are not the kubelet's to remove.
+fn pod_uid(name: &str) -> Option<&str> {
+    let uid = name.splitn(3, '_').nth(2)?;
+    uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-').then_some(uid)
 }
 
 /// Removes a pod's logs, whatever the pod was called.
 pub(crate) fn remove(logs: &Path, uid: &str) -> std::io::Result<()> {
-    let suffix = format!("_{uid}");
     let folders = std::fs::read_dir(logs).into_iter().flatten().flatten();
-    for folder in folders.filter(|folder| folder.file_name().to_string_lossy().ends_with(&suffix)) {
-        std::fs::remove_dir_all(folder.path())?;
+    for folder in folders.filter(|folder| folder.file_name().to_str().and_then(pod_uid) == Some(uid)) {
+        process::remove_tree(&folder.path())?;
     }
     Ok(())
 }
@@ -63,4 +68,21 @@ pub(crate) fn next_attempt(folder: &Path) -> u32 {
     let counts =
         files.flatten().filter_map(|file| file.file_name().to_str()?.split('.').next()?.parse::<u32>().ok());
     counts.max().map_or(0, |newest| newest + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_directories_of_pods_are_cleaned_up() {
+        let logs = tempfile::tempdir().unwrap();
+        let others = ["lost+found", "backup_1", "a_b_..", "copy_n_p_1"];
+        for name in others.iter().chain(&["n_p_1"]) {
+            std::fs::create_dir(logs.path().join(name)).unwrap();
+        }
+        assert_eq!(pods(logs.path()), ["1"]);
+        remove(logs.path(), "1").unwrap();
+        assert!(pods(logs.path()).is_empty() && others.iter().all(|name| logs.path().join(name).exists()));
+    }
 }

@@ -31,7 +31,7 @@ pub(crate) fn write(volume: &Path, payload: &Payload, group: Option<u32>) -> io:
         symlink(&name, volume.join(NEW_DATA))?;
         std::fs::rename(volume.join(NEW_DATA), volume.join(DATA))?;
         if let Some(old) = old {
-            std::fs::remove_dir_all(volume.join(old))?;
+            process::remove_tree(&volume.join(old))?;
         }
     }
     show(volume, &shown)

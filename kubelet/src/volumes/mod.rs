@@ -138,7 +138,7 @@ impl Volumes {
         for part in
             [folder.join("volume-subpaths"), folder.join("volumes"), folders::secrets(&self.root).join(uid)]
         {
-            remove(&part)?;
+            unmount::remove(&part)?;
         }
         self.tokens.forget(uid);
         Ok(())
@@ -147,22 +147,14 @@ impl Volumes {
     /// Takes away all that there is of a pod that is gone.
     pub(crate) fn forget(&self, uid: &str) -> std::io::Result<()> {
         self.release(uid)?;
-        remove(&self.root.join("pods").join(uid))
+        unmount::remove(&self.root.join("pods").join(uid))
     }
 
     /// Uids of pods that have a folder here.
     pub(crate) fn pods(&self) -> Vec<String> {
         let folders = std::fs::read_dir(self.root.join("pods")).into_iter().flatten().flatten();
+        let folders = folders.filter(|folder| folder.file_type().is_ok_and(|kind| kind.is_dir()));
         folders.filter_map(|folder| folder.file_name().into_string().ok()).collect()
-    }
-}
-
-fn remove(folder: &Path) -> std::io::Result<()> {
-    // A folder that still has something mounted must not be emptied: it may be somebody's data.
-    unmount::below(folder)?;
-    match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

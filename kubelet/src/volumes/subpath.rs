@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, mkdirat};
 
 /// Mounts `sub_path` of a volume at `target`, makes missing folders on the way, and answers where it is.
@@ -22,14 +22,14 @@ pub(crate) fn prepare(volume: &Path, sub_path: &str, target: &Path) -> io::Resul
         std::fs::create_dir_all(parent)?;
     }
     // A restarted container may need another file behind the same name.
-    let _ = umount2(target, MntFlags::MNT_DETACH);
+    super::unmount::remove(target)?;
     if found.metadata()?.is_dir() {
         std::fs::create_dir_all(target)?;
     } else {
-        File::create(target)?;
+        File::create_new(target)?;
     }
     let source = format!("/proc/self/fd/{}", found.as_raw_fd());
-    mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+    mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     Ok(target.to_owned())
 }
 

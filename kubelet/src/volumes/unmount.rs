@@ -1,34 +1,64 @@
-//! Undoes all mounts below a folder.
+//! Removes a path of the kubelet's own, after undoing the mounts in it.
 
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::mount::{MntFlags, umount2};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// Unmounts what is mounted below the folder, the latest first.
-pub(crate) fn below(folder: &Path) -> io::Result<()> {
-    for target in mounts(&std::fs::read_to_string("/proc/self/mountinfo")?, folder).iter().rev() {
-        match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-            Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-            Err(error) => return Err(error.into()),
+/// Unmounts everything at and below `path`, then removes it. What was mounted keeps its data.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    if let (Some(parent), Some(name)) = (path.parent(), path.file_name())
+        && path.symlink_metadata().err().is_none_or(|error| error.kind() != io::ErrorKind::NotFound)
+    {
+        // The kernel lists mount points with their symbolic links resolved.
+        let resolved = parent.canonicalize()?.join(name);
+        for target in mounts(&std::fs::read("/proc/self/mountinfo")?, &resolved) {
+            detach(&target)?;
         }
     }
-    Ok(())
+    process::remove_tree(path)
 }
 
-/// Mount points below the folder, in the order they were mounted.
-fn mounts(info: &str, folder: &Path) -> Vec<PathBuf> {
-    let points =
-        info.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| PathBuf::from(unescaped(point)));
-    points.filter(|point| point.starts_with(folder) && point != folder).collect()
+fn detach(target: &Path) -> io::Result<()> {
+    // It went with its parent, and the name now leads elsewhere.
+    if target.canonicalize().is_ok_and(|resolved| resolved != target) {
+        return Ok(());
+    }
+    // A bind mount is a peer of its source: unmounting its submounts would unmount the volume's own.
+    let private =
+        mount(None::<&str>, target, None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>);
+    match private.and_then(|()| umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)) {
+        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+        Err(error) => Err(io::Error::other(format!("cannot unmount {}: {error}", target.display()))),
+    }
+}
+
+/// Mount points at and below `path`, parents first. One with stacked mounts appears once for each.
+fn mounts(info: &[u8], path: &Path) -> Vec<PathBuf> {
+    let lines = info.split(|byte| *byte == b'\n');
+    let points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4)).map(unescaped);
+    let mut points: Vec<_> = points.filter(|point| point.starts_with(path)).collect();
+    points.sort();
+    points
 }
 
 /// Spaces and the like stand as octal numbers: `\040`.
-fn unescaped(text: &str) -> String {
-    [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-        .iter()
-        .fold(text.to_owned(), |text, (code, character)| text.replace(code, character))
+fn unescaped(mut text: &[u8]) -> PathBuf {
+    let mut bytes = Vec::new();
+    loop {
+        let (byte, rest) = match text {
+            [b'\\', high @ b'0'..=b'3', middle, low, rest @ ..] => {
+                ((high & 7) * 64 + (middle & 7) * 8 + (low & 7), rest)
+            }
+            [byte, rest @ ..] => (*byte, rest),
+            [] => return OsString::from_vec(bytes).into(),
+        };
+        bytes.push(byte);
+        text = rest;
+    }
 }
 
 #[cfg(test)]
@@ -38,7 +68,29 @@ mod tests {
     #[test]
     fn finds_mounts_of_one_pod_only() {
         let info =
-            "30 1 0:1 / /k/pods/a/v\\040x rw - tmpfs tmpfs rw\n31 1 0:1 / /k/pods/ab/v rw - tmpfs t rw\n";
+            b"30 1 0:1 / /k/pods/a/v\\040x rw - tmpfs tmpfs rw\n31 1 0:1 / /k/pods/ab/\xff rw - tmpfs t rw\n";
         assert_eq!(mounts(info, Path::new("/k/pods/a")), [PathBuf::from("/k/pods/a/v x")]);
+    }
+
+    #[test]
+    fn a_volume_keeps_its_data_and_its_submounts_behind_a_linked_root() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        let attach = |source: &str, target: &str, flags| {
+            std::fs::create_dir_all(path(target)).unwrap();
+            mount(Some(&path(source)), &path(target), Some("tmpfs"), flags, None::<&str>).unwrap();
+        };
+        attach("", "volume", MsFlags::empty());
+        attach("", "volume", MsFlags::MS_SHARED);
+        attach("", "volume/disk", MsFlags::empty());
+        attach("volume", "real/pod/0", MsFlags::MS_BIND | MsFlags::MS_REC);
+        std::os::unix::fs::symlink("real", path("link")).unwrap();
+        let files = ["volume/file", "volume/disk/file"].map(path);
+        files.iter().for_each(|file| std::fs::write(file, "kept").unwrap());
+
+        remove(&path("link/pod")).unwrap();
+        assert!(!path("real/pod").exists());
+        assert_eq!(files.map(|file| std::fs::read_to_string(file).unwrap()), ["kept"; 2]);
+        remove(&path("volume")).unwrap();
     }
 }

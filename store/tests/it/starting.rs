@@ -56,7 +56,7 @@ async fn a_member_that_lost_its_data_cannot_come_back_as_itself() {
     let mut steady = Steady::start(3).await;
     for own in [0, 1] {
         steady.members[own].kill();
-        fs::remove_dir_all(steady.directory.path().join(format!("m{own}"))).unwrap();
+        process::remove_tree(&steady.directory.path().join(format!("m{own}"))).unwrap();
         let mut flags = steady.flags(own);
         flags.push(format!("--initial-cluster=m2=http://127.0.0.1:{}", steady.ports[2].1));
         assert_refused(&flags, "know this member as started").await;
