@@ -1,7 +1,9 @@
 //! What is mounted into a container: its volumes, /etc/hosts, and the file for its last words.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 
@@ -9,7 +11,7 @@ use super::environment::Variables;
 use super::expansion::expand;
 use crate::cri::message::{Mount, MountPropagation};
 use crate::pods::spec;
-use crate::volumes::{Mounted, hosts, subpath};
+use crate::volumes::{Mounted, hosts, nested, subpath};
 
 const HOSTS: &str = "/etc/hosts";
 
@@ -46,11 +48,17 @@ pub(crate) fn mounts(
             message_file(&folder).map_err(|error| format!("cannot make a termination log: {error}"))?;
         mounts.push(plain(&file, path));
     }
+    nested::create_mount_points(&mounts, folders.volumes)?;
     Ok(mounts)
 }
 
 fn plain(host: &Path, container: &str) -> Mount {
-    Mount { host_path: text(host), container_path: container.to_owned(), ..Mount::default() }
+    Mount {
+        host_path: text(host),
+        container_path: container.to_owned(),
+        selinux_relabel: true,
+        ..Mount::default()
+    }
 }
 
 fn text(path: &Path) -> String {
@@ -64,49 +72,77 @@ fn of_volume(
     folders: &Folders<'_>,
     variables: &Variables,
 ) -> Result<Mount, String> {
-    let missing =
-        || format!("cannot find volume {:?} to mount into container {:?}", wanted.name, container.name);
-    let volume = folders.volumes.get(&wanted.name).ok_or_else(missing)?;
-    let expression = wanted.sub_path_expr.as_deref().filter(|expression| !expression.is_empty());
-    let sub_path = match expression {
-        Some(expression) => expand(expression, |name| variables.get(name).cloned()),
-        None => wanted.sub_path.clone().unwrap_or_default(),
+    let VolumeMount {
+        mount_path,
+        mount_propagation,
+        name,
+        read_only,
+        recursive_read_only,
+        sub_path,
+        sub_path_expr,
+    } = wanted;
+    let missing = || format!("cannot find volume {name:?} to mount into container {:?}", container.name);
+    let volume = folders.volumes.get(name).ok_or_else(missing)?;
+    let supported = volume.supports_recursive_read_only == Some(true);
+    let recursive_read_only = match recursive_read_only.as_deref() {
+        Some("Enabled") if !supported => {
+            return Err(format!(
+                "volume {name:?} has recursiveReadOnly Enabled, which the runtime does not support"
+            ));
+        }
+        Some("Enabled" | "IfPossible") => supported,
+        _ => false,
+    };
+    let sub_path = match sub_path_expr.as_deref().filter(|expression| !expression.is_empty()) {
+        Some(expression) => expand_sub_path(expression, variables)?,
+        None => sub_path.clone().unwrap_or_default(),
     };
     let path = if sub_path.is_empty() {
         volume.path.clone()
     } else {
-        let target = folders
-            .pod
-            .join("volume-subpaths")
-            .join(&wanted.name)
-            .join(&container.name)
-            .join(index.to_string());
-        subpath::prepare(&volume.path, &sub_path, &target).map_err(|error| {
+        let target =
+            folders.pod.join("volume-subpaths").join(name).join(&container.name).join(index.to_string());
+        subpath::prepare(&volume.base_of(&sub_path), &sub_path, &target).map_err(|error| {
             tracing::warn!(%error, path = %volume.path.display(), sub_path, "cannot prepare a subPath");
             // The details would tell the user about the node's file system.
-            format!(
-                "failed to prepare subPath for volumeMount {:?} of container {:?}",
-                wanted.name, container.name
-            )
+            format!("failed to prepare subPath for volumeMount {name:?} of container {:?}", container.name)
         })?
     };
-    let propagation = match wanted.mount_propagation.as_deref() {
+    let propagation = match mount_propagation.as_deref() {
         Some("HostToContainer") => MountPropagation::PropagationHostToContainer,
         Some("Bidirectional") => MountPropagation::PropagationBidirectional,
         _ => MountPropagation::PropagationPrivate,
     };
-    let container_path = if wanted.mount_path.starts_with('/') {
-        wanted.mount_path.clone()
-    } else {
-        format!("/{}", wanted.mount_path)
-    };
     Ok(Mount {
-        container_path,
+        container_path: text(&Path::new("/").join(mount_path)),
         host_path: text(&path),
-        readonly: wanted.read_only == Some(true) || volume.read_only,
+        readonly: *read_only == Some(true) || volume.read_only,
+        recursive_read_only,
+        selinux_relabel: volume.relabel,
         propagation: propagation as i32,
         ..Mount::default()
     })
+}
+
+/// Expands a `subPathExpr`. An empty or unset variable is an error: the path would be one that other pods
+/// share, or the whole volume.
+fn expand_sub_path(expression: &str, variables: &Variables) -> Result<String, String> {
+    let missing = RefCell::new(BTreeSet::new());
+    let path = expand(expression, |name| {
+        let value = variables.get(name).filter(|value| !value.is_empty()).cloned();
+        if value.is_none() {
+            missing.borrow_mut().insert(name.to_owned());
+        }
+        value
+    });
+    let missing = Vec::from_iter(missing.into_inner());
+    if !missing.is_empty() {
+        return Err(format!("missing value for {}", missing.join(", ")));
+    }
+    if Path::new(&path).components().any(|part| matches!(part, Component::RootDir | Component::ParentDir)) {
+        return Err(format!("subPathExpr {expression:?} must expand to a relative path without '..'"));
+    }
+    Ok(path)
 }
 
 /// An empty file that any user in the container may write, new for each instance.
@@ -115,4 +151,58 @@ fn message_file(folder: &Path) -> std::io::Result<PathBuf> {
     let file = folder.join(&uuid::Uuid::new_v4().simple().to_string()[..8]);
     std::fs::File::create(&file)?.set_permissions(std::fs::Permissions::from_mode(0o666))?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::volumes::Ready;
+
+    #[test]
+    fn every_variable_of_a_sub_path_needs_a_value() {
+        let variables = [("A", "a"), ("EMPTY", ""), ("UP", ".."), ("ROOT", "/a")];
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let expand = |expression| expand_sub_path(expression, &variables);
+        assert_eq!(expand("$(A)/$$(EMPTY)").unwrap(), "a/$(EMPTY)");
+        assert_eq!(expand("$(UNSET)/$(A)/$(EMPTY)").unwrap_err(), "missing value for EMPTY, UNSET");
+        for expression in ["a/$(UP)", "$(ROOT)"] {
+            assert!(expand(expression).unwrap_err().contains("relative path"));
+        }
+    }
+
+    fn mount(volume: Ready, mode: &str) -> Result<Mount, String> {
+        let wanted = VolumeMount {
+            read_only: Some(true),
+            recursive_read_only: Some(mode.to_owned()),
+            ..Default::default()
+        };
+        let folders = Folders { volumes: &[(String::new(), volume)].into(), pod: Path::new("") };
+        of_volume(&Container::default(), 0, &wanted, &folders, &Variables::default())
+    }
+
+    #[test]
+    fn recursive_read_only_depends_on_the_runtime() {
+        for (mode, expected) in [
+            ("Disabled", [Some(false), Some(false)]),
+            ("IfPossible", [Some(false), Some(true)]),
+            ("Enabled", [None, Some(true)]),
+        ] {
+            let found = [Some(false), Some(true)].map(|supports_recursive_read_only| {
+                let volume = Ready { supports_recursive_read_only, ..Ready::default() };
+                mount(volume, mode).ok().map(|mount| mount.recursive_read_only)
+            });
+            assert_eq!(found, expected, "{mode}");
+        }
+    }
+
+    #[test]
+    fn the_volume_decides_on_relabelling() {
+        for relabel in [false, true] {
+            assert_eq!(
+                mount(Ready { relabel, ..Ready::default() }, "Disabled").unwrap().selinux_relabel,
+                relabel
+            );
+        }
+    }
 }

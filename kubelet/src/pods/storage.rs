@@ -6,13 +6,13 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::Notify;
-use tracing::debug;
 
-use super::Shared;
+use super::{Shared, spec};
 use crate::cluster::beside;
 use crate::container::downward::Surroundings;
+use crate::cri::message::StatusRequest;
 use crate::volumes::watches::{Followed, Listener};
-use crate::volumes::{self, Mounted};
+use crate::volumes::{self, Fault, Mounted};
 
 /// After a volume could not be made; doubles with each failure.
 const RETRY: SignedDuration = SignedDuration::from_millis(500);
@@ -49,14 +49,21 @@ impl Storage {
         pod: &Arc<Pod>,
         around: &Surroundings,
     ) -> Result<(), Timestamp> {
-        if self.mounted.as_ref().is_some_and(|mounted| volumes::are_all_in(pod, mounted)) {
+        // An ephemeral container may be the first to ask for a recursive read-only mount.
+        let is_known = |mounted: &Mounted| {
+            mounted.iter().all(|(name, volume)| {
+                volume.supports_recursive_read_only.is_some() || !wants_recursive_read_only(pod, name)
+            })
+        };
+        if self.mounted.as_ref().is_some_and(|mounted| volumes::are_all_in(pod, mounted) && is_known(mounted))
+        {
             return Ok(());
         }
         let now = Timestamp::now();
         if let Some((_, at)) = self.retry.filter(|(_, at)| *at > now) {
             return Err(at);
         }
-        match shared.volumes.mount(pod, around).await {
+        match mount(shared, pod, around).await {
             Ok(mounted) => {
                 self.mounted = Some(mounted);
                 self.retry = None;
@@ -64,11 +71,7 @@ impl Storage {
                 Ok(())
             }
             Err(faults) => {
-                for fault in faults {
-                    let message =
-                        format!("MountVolume.SetUp failed for volume {:?} : {}", fault.volume, fault.message);
-                    shared.events.warning(pod, "FailedMount", message);
-                }
+                report(shared, pod, faults);
                 let pause = self.retry.map_or(RETRY, |(pause, _)| (pause * 2).min(RETRY_MOST));
                 let at = Timestamp::now() + pause;
                 self.retry = Some((pause, at));
@@ -92,6 +95,7 @@ impl Storage {
         let relabelled = self.shown.as_ref().is_none_or(|shown| {
             shown.metadata.labels != pod.metadata.labels
                 || shown.metadata.annotations != pod.metadata.annotations
+                || shown.spec != pod.spec
         });
         let expires =
             shared.volumes.renew_at(client::Object::uid(&**pod)).is_some_and(|at| at <= Timestamp::now());
@@ -99,7 +103,7 @@ impl Storage {
             self.follow(shared, pod);
             if let Err(faults) = shared.volumes.refresh(pod, around).await {
                 // What is there stays: a running pod outlives the objects it was started with.
-                debug!(?faults, "cannot refresh volumes");
+                report(shared, pod, faults);
                 self.shown = None;
                 return Some(soon);
             }
@@ -118,5 +122,51 @@ impl Storage {
             };
             self.followed = sources.into_iter().filter_map(follow).collect();
         }
+    }
+}
+
+/// Makes the volumes, and reports their settings that have no effect.
+async fn mount(shared: &Shared, pod: &Pod, around: &Surroundings) -> Result<Mounted, Vec<Fault>> {
+    let mut mounted = shared.volumes.mount(pod, around).await?;
+    for (name, volume) in &mut mounted {
+        if let Some(ignored) = volume.ignored {
+            shared.events.warning(pod, "UnsupportedField", format!("volume {name:?}: {ignored}"));
+        }
+        if wants_recursive_read_only(pod, name) {
+            let supported = supports_recursive_read_only(shared, pod).await;
+            volume.supports_recursive_read_only =
+                Some(supported.map_err(|message| vec![Fault { volume: name.clone(), message }])?);
+        }
+    }
+    Ok(mounted)
+}
+
+fn wants_recursive_read_only(pod: &Pod, volume: &str) -> bool {
+    spec::all(spec::of(pod)).any(|(_, container)| {
+        let mut mounts = container.volume_mounts.iter().flatten().filter(|mount| mount.name == volume);
+        mounts.any(|mount| mount.recursive_read_only.as_deref().is_some_and(|mode| mode != "Disabled"))
+    })
+}
+
+/// Asks the runtime about the pod's handler: an older runtime would silently ignore the request.
+async fn supports_recursive_read_only(shared: &Shared, pod: &Pod) -> Result<bool, String> {
+    let name = match &spec::of(pod).runtime_class_name {
+        Some(class) => {
+            let handler = shared.cluster.runtime_handler(class).await.map_err(|error| error.to_string())?;
+            handler.ok_or_else(|| format!("RuntimeClass {class:?} not found"))?
+        }
+        None => String::new(),
+    };
+    let status = shared.runtime.status(StatusRequest::default()).await.map_err(|error| error.message)?;
+    let handler = status.runtime_handlers.into_iter().find(|handler| handler.name == name);
+    Ok(handler
+        .and_then(|handler| handler.features)
+        .is_some_and(|features| features.recursive_read_only_mounts))
+}
+
+fn report(shared: &Shared, pod: &Pod, faults: Vec<Fault>) {
+    for Fault { volume, message } in faults {
+        let message = format!("MountVolume.SetUp failed for volume {volume:?} : {message}");
+        shared.events.warning(pod, "FailedMount", message);
     }
 }

@@ -3,7 +3,6 @@
 //! The files are in a folder of their own, `..data` is a link to it, and what containers see are
 //! links through `..data`. Renaming a new `..data` over the old one changes all files in one step.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, symlink};
 use std::path::Path;
@@ -12,7 +11,8 @@ use jiff::Timestamp;
 
 use super::payload::Payload;
 
-const DATA: &str = "..data";
+/// The link to the current files.
+pub(super) const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
 
 /// Makes the volume show exactly these files. Nothing is written if it does already.
@@ -22,8 +22,6 @@ pub(crate) fn write(volume: &Path, payload: &Payload, group: Option<u32>) -> io:
     }
     std::fs::create_dir_all(volume)?;
     let old = std::fs::read_link(volume.join(DATA)).ok();
-    let shown =
-        payload.keys().filter_map(|path| path.split('/').next()).map(str::to_owned).collect::<BTreeSet<_>>();
     if !old.as_ref().is_some_and(|old| is_current(&volume.join(old), payload)) {
         let name = Timestamp::now().strftime("..%Y_%m_%d_%H_%M_%S.%9f").to_string();
         fill(&volume.join(&name), payload, group)?;
@@ -34,7 +32,7 @@ pub(crate) fn write(volume: &Path, payload: &Payload, group: Option<u32>) -> io:
             process::remove_tree(&volume.join(old))?;
         }
     }
-    show(volume, &shown)
+    show(volume, Path::new(DATA))
 }
 
 /// Whether the folder holds the payload, file by file.
@@ -71,18 +69,25 @@ fn fill(folder: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> 
     Ok(())
 }
 
-/// Makes the links that containers see, and removes those to files that are gone.
-fn show(volume: &Path, names: &BTreeSet<String>) -> io::Result<()> {
-    for name in names {
-        let link = volume.join(name);
-        if link.symlink_metadata().is_err() {
-            symlink(Path::new(DATA).join(name), link)?;
+/// Makes the links that containers see, and removes those to files that are gone. `data` is relative to
+/// `directory`. What is not a link is a mount point or leads to one, and stays.
+fn show(directory: &Path, data: &Path) -> io::Result<()> {
+    let current = directory.join(data);
+    if current.is_dir() {
+        for entry in std::fs::read_dir(current)? {
+            let name = entry?.file_name();
+            if directory.join(&name).symlink_metadata().is_err() {
+                symlink(data.join(&name), directory.join(&name))?;
+            }
         }
     }
-    for entry in std::fs::read_dir(volume)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("..") && !names.contains(&name) {
-            std::fs::remove_file(volume.join(name))?;
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let (name, kind) = (entry.file_name(), entry.file_type()?);
+        if kind.is_symlink() && !entry.path().exists() {
+            std::fs::remove_file(entry.path())?;
+        } else if kind.is_dir() && !name.as_encoded_bytes().starts_with(b"..") {
+            show(&entry.path(), &Path::new("..").join(data).join(name))?;
         }
     }
     Ok(())
@@ -114,5 +119,23 @@ mod tests {
             volume.join("sub").symlink_metadata().is_err() && volume.join(first).symlink_metadata().is_err()
         );
         assert!(write(&volume, &payload(&[("../x", "")]), None).is_err());
+    }
+
+    #[test]
+    fn mount_points_outlast_updates_of_the_files_beside_them() {
+        let root = tempfile::tempdir().unwrap();
+        let volume = root.path();
+        std::fs::create_dir_all(volume.join("sub/point")).unwrap();
+        std::fs::write(volume.join("point"), "").unwrap();
+        for text in ["1", "2"] {
+            write(volume, &payload(&[("./a", text), ("sub/b", text)]), None).unwrap();
+            assert_eq!(
+                ["a", "sub/b"].map(|name| std::fs::read_to_string(volume.join(name)).unwrap()),
+                [text; 2]
+            );
+        }
+        write(volume, &payload(&[]), None).unwrap();
+        assert!(!volume.join("sub/b").is_symlink());
+        assert!(volume.join("sub/point").is_dir() && volume.join("point").is_file());
     }
 }

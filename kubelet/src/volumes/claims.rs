@@ -4,8 +4,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use client::Object;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
+use super::source::Claim;
 use super::{Ready, group, host_path};
 use crate::cluster::{Cluster, beside};
 use crate::pods::spec;
@@ -13,18 +14,14 @@ use crate::pods::spec;
 /// Keeps a claim that is being deleted until no pod uses it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
-/// The persistent volume that a pod's volume stands for; `None` if it stands for none. `folder` is the pod's.
+/// The persistent volume that a pod's volume stands for. `folder` is the pod's.
 pub(super) async fn open(
     cluster: &dyn Cluster,
     pod: &Pod,
-    volume: &Volume,
+    volume: &str,
+    Claim { name, read_only, ephemeral }: Claim,
     folder: &Path,
-) -> Result<Option<Ready>, String> {
-    let (name, read_only) = match (&volume.persistent_volume_claim, &volume.ephemeral) {
-        (Some(source), _) => (source.claim_name.clone(), source.read_only.unwrap_or_default()),
-        (None, Some(_)) => (format!("{}-{}", pod.name(), volume.name), false),
-        (None, None) => return Ok(None),
-    };
+) -> Result<Ready, String> {
     let key = beside(pod, &name);
     let refuse = |why: String| format!("error processing PVC {key}: {why}");
     let claim = cluster.claim(&key).await.map_err(|error| error.to_string());
@@ -32,7 +29,7 @@ pub(super) async fn open(
         claim.and_then(|claim| claim.ok_or_else(|| format!("persistentvolumeclaims {name:?} not found")));
     let claim = claim.map_err(|why| refuse(format!("failed to fetch PVC from API server: {why}")))?;
     let is_ours = claim.metadata.owner_references.iter().flatten().any(|owner| owner.uid == pod.uid());
-    if volume.ephemeral.is_some() && !is_ours {
+    if ephemeral && !is_ours {
         return Err(format!("PVC {key} was not created for pod {} (pod is not owner)", pod.key()));
     }
     let bound = bound(&claim).map_err(|why| refuse(why.to_owned()))?;
@@ -41,14 +38,16 @@ pub(super) async fn open(
     let found = found.map_err(|why| refuse(format!("failed to fetch PV {bound} from API server: {why}")))?;
     let path = path(&found, &claim).map_err(refuse)?;
     // Goes with the pod's volumes. Once given, permissions are the containers' business.
-    let given = folder.join("volumes/kubernetes.io~local-volume").join(&volume.name);
+    let given = folder.join("volumes/kubernetes.io~local-volume").join(volume);
     let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
     if is_local && !read_only && !given.exists() {
         give(&path, pod).await?;
         std::fs::create_dir_all(&given)
             .map_err(|error| format!("cannot create {}: {error}", given.display()))?;
     }
-    Ok(Some(Ready { path, read_only }))
+    let options = found.spec.and_then(|spec| spec.mount_options).unwrap_or_default();
+    let ignored = (!options.is_empty()).then_some("the PersistentVolume's mountOptions are not applied");
+    Ok(Ready { path, read_only, relabel: is_local, ignored, ..Ready::default() })
 }
 
 /// The volume that the claim has got.
@@ -81,9 +80,13 @@ fn path(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<Path
         host_path::check(source)?;
         return Ok(PathBuf::from(&source.path));
     }
-    let local = spec.local.ok_or_else(|| format!("no volume plugin matched the volume {name:?}"))?;
+    let local = spec.local.ok_or_else(|| {
+        format!("volume {name} is neither hostPath nor local: this kubelet supports no others, and no CSI")
+    })?;
     if Path::new(&local.path).is_dir() {
         Ok(PathBuf::from(local.path))
+    } else if Path::new(&local.path).exists() {
+        Err(format!("path {:?} is not a directory: this kubelet does not mount block devices", local.path))
     } else {
         Err(format!("path {:?} does not exist", local.path))
     }
@@ -100,7 +103,7 @@ async fn give(root: &Path, pod: &Pod) -> Result<(), String> {
         return Ok(());
     }
     let folder = root.to_owned();
-    let walk = tokio::task::spawn_blocking(move || give_all(&folder, group)).await;
+    let walk = tokio::task::spawn_blocking(move || give_all(&folder.canonicalize()?, group)).await;
     let given = walk.map_err(std::io::Error::other).and_then(|given| given);
     given.map_err(|error| format!("cannot give {} to group {group}: {error}", root.display()))
 }

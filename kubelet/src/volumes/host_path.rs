@@ -11,8 +11,9 @@ type Is = fn(&FileType) -> bool;
 
 /// Checks that the path is what its type says, and makes it if the type says so.
 pub(crate) fn check(source: &HostPathVolumeSource) -> Result<(), String> {
-    let path = Path::new(&source.path);
-    let (what, is): (_, Is) = match source.type_.as_deref().unwrap_or_default() {
+    let HostPathVolumeSource { path, type_ } = source;
+    let path = Path::new(path);
+    let (what, is): (_, Is) = match type_.as_deref().unwrap_or_default() {
         "" => return Ok(()),
         "DirectoryOrCreate" => {
             make(path, 0o755, |path| std::fs::create_dir_all(path))?;

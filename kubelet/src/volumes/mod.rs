@@ -2,6 +2,7 @@
 
 pub(crate) mod dns;
 pub(crate) mod hosts;
+pub(crate) mod nested;
 pub(crate) mod subpath;
 pub(crate) mod watches;
 
@@ -10,6 +11,7 @@ mod claims;
 mod folders;
 mod host_path;
 mod payload;
+mod source;
 mod tokens;
 mod unmount;
 
@@ -27,15 +29,36 @@ use crate::cluster::Cluster;
 use crate::container::downward::Surroundings;
 use crate::pods::spec;
 
+use source::{Projected, VolumeSource};
 use watches::Source;
 
 /// A volume that containers can be given.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ready {
     /// Where it is on the node.
     pub(crate) path: PathBuf,
     /// Whether no container may write to it.
     pub(crate) read_only: bool,
+    /// Whether the kubelet writes its files.
+    pub(crate) projected: bool,
+    /// Whether the runtime is to give it the pod's SELinux label. Never for a `hostPath`.
+    pub(crate) relabel: bool,
+    /// Whether the pod's runtime can make its submounts read-only; `None` until a mount asks for it.
+    pub(crate) supports_recursive_read_only: Option<bool>,
+    /// A setting of it that has no effect, worded for an event.
+    pub(crate) ignored: Option<&'static str>,
+}
+
+impl Ready {
+    /// The directory that `sub_path` starts from: for projected files, not the one with the links to them.
+    pub(crate) fn base_of(&self, sub_path: &str) -> PathBuf {
+        let data = self.path.join(atomic::DATA);
+        if self.projected && Path::new(sub_path).file_name().is_some() && data.join(sub_path).exists() {
+            data
+        } else {
+            self.path.clone()
+        }
+    }
 }
 
 /// A pod's volumes by name.
@@ -106,25 +129,27 @@ impl Volumes {
     }
 
     async fn make(&self, pod: &Pod, volume: &Volume, around: &Surroundings) -> Result<Ready, String> {
-        if let Some(source) = &volume.host_path {
-            host_path::check(source)?;
-            return Ok(Ready { path: PathBuf::from(&source.path), read_only: false });
-        }
         let pod_folder = self.root.join("pods").join(pod.uid());
-        if let Some(ready) = claims::open(&*self.cluster, pod, volume, &pod_folder).await? {
-            return Ok(ready);
+        match source::of(pod.name(), volume)? {
+            VolumeSource::HostPath(source) => {
+                host_path::check(source)?;
+                Ok(Ready { path: PathBuf::from(&source.path), ..Ready::default() })
+            }
+            VolumeSource::Claim(claim) => {
+                claims::open(&*self.cluster, pod, &volume.name, claim, &pod_folder).await
+            }
+            VolumeSource::EmptyDir(source) => {
+                let path = pod_folder.join("volumes/kubernetes.io~empty-dir").join(&volume.name);
+                folders::empty(&path, source, group(pod)).map_err(|error| error.to_string())?;
+                Ok(Ready { path, relabel: true, ignored: folders::ignored(source), ..Ready::default() })
+            }
+            VolumeSource::Projected(source) => {
+                let payload = payload::of(&*self.cluster, &self.tokens, pod, &source, around).await?;
+                let path = project(&self.root, pod, &volume.name, &source, &payload)
+                    .map_err(|error| error.to_string())?;
+                Ok(Ready { path, read_only: true, projected: true, relabel: true, ..Ready::default() })
+            }
         }
-        if let Some(source) = &volume.empty_dir {
-            let path = pod_folder.join("volumes/kubernetes.io~empty-dir").join(&volume.name);
-            folders::empty(&path, source, group(pod)).map_err(|error| error.to_string())?;
-            return Ok(Ready { path, read_only: false });
-        }
-        let payload = payload::of(&*self.cluster, &self.tokens, pod, volume, around).await?;
-        let payload =
-            payload.ok_or_else(|| format!("no volume plugin matched the volume {:?}", volume.name))?;
-        let path = folders::secrets(&self.root).join(pod.uid()).join(&volume.name);
-        atomic::write(&path, &payload, group(pod)).map_err(|error| error.to_string())?;
-        Ok(Ready { path, read_only: true })
     }
 
     /// When the first of the pod's tokens must be renewed.
@@ -156,6 +181,25 @@ impl Volumes {
         let folders = folders.filter(|folder| folder.file_type().is_ok_and(|kind| kind.is_dir()));
         folders.filter_map(|folder| folder.file_name().into_string().ok()).collect()
     }
+}
+
+/// Writes a projected volume and returns its path.
+fn project(
+    root: &Path,
+    pod: &Pod,
+    name: &str,
+    source: &Projected,
+    payload: &payload::Payload,
+) -> std::io::Result<PathBuf> {
+    // Containers that upstream's kubelet started still read its copy.
+    let adopted = root.join(format!("pods/{}/volumes/kubernetes.io~{}/{name}", pod.uid(), source.plugin));
+    if adopted.join(atomic::DATA).exists() {
+        atomic::write(&adopted, payload, group(pod))?;
+    }
+    let path = folders::secrets(root).join(pod.uid()).join(name);
+    nested::create_parents(pod, name, &path)?;
+    atomic::write(&path, payload, group(pod))?;
+    Ok(path)
 }
 
 /// The objects that the pod's volumes show.
@@ -191,14 +235,51 @@ pub(crate) fn are_all_in(pod: &Pod, mounted: &Mounted) -> bool {
     mounted_names(pod).iter().all(|name| mounted.contains_key(name))
 }
 
+/// Volumes that containers mount, or read environment variables from.
 fn mounted_names(pod: &Pod) -> BTreeSet<String> {
-    let mounts = spec::all(spec::of(pod))
-        .flat_map(|(_, container)| container.volume_mounts.clone().unwrap_or_default());
-    mounts.map(|mount| mount.name).collect()
+    let mut names = BTreeSet::new();
+    for (_, container) in spec::all(spec::of(pod)) {
+        names.extend(container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
+        let files =
+            container.env.iter().flatten().filter_map(|one| one.value_from.as_ref()?.file_key_ref.as_ref());
+        names.extend(files.map(|file| file.volume_name.clone()));
+    }
+    names
 }
 
 /// The group that owns the pod's volumes.
 fn group(pod: &Pod) -> Option<u32> {
     let context = spec::of(pod).security_context.as_ref()?;
     context.fs_group.and_then(|group| u32::try_from(group).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_of_an_adopted_pod_are_refreshed_where_its_containers_read_them() {
+        let pod: Pod =
+            serde_json::from_str(r#"{"metadata": {"uid": "u"}, "spec": {"containers": []}}"#).unwrap();
+        let files = |text: &str| {
+            [("key".to_owned(), payload::Entry { bytes: text.into(), mode: 0o644, owner: None })].into()
+        };
+        let plugins = [
+            ("configMap", "configmap"),
+            ("secret", "secret"),
+            ("downwardAPI", "downward-api"),
+            ("projected", "projected"),
+        ];
+        for (field, plugin) in plugins {
+            let root = tempfile::tempdir().unwrap();
+            let volume = serde_json::from_value(serde_json::json!({"name": "v", field: {}})).unwrap();
+            let Ok(VolumeSource::Projected(source)) = source::of("p", &volume) else { panic!("{field}") };
+            let adopted = root.path().join(format!("pods/u/volumes/kubernetes.io~{plugin}/v"));
+            atomic::write(&adopted, &files("old"), None).unwrap();
+            let own = project(root.path(), &pod, "v", &source, &files("new")).unwrap();
+            for path in [adopted, own] {
+                assert_eq!(std::fs::read_to_string(path.join("key")).unwrap(), "new");
+            }
+        }
+    }
 }

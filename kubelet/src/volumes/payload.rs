@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
+use k8s_openapi::api::core::v1::{
+    ConfigMapProjection, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath, Pod, SecretProjection,
+    VolumeProjection,
+};
 
+use super::source::Projected;
 use super::tokens::Tokens;
 use crate::cluster::{Cluster, beside};
 use crate::container::downward::{self, Surroundings};
@@ -38,36 +42,20 @@ struct Sources<'a> {
     mode: i32,
 }
 
-/// The files of a volume, or `None` if it is not of this sort. The error is in the user's words.
+/// The files of a volume. The error is in the user's words.
 pub(crate) async fn of(
     cluster: &dyn Cluster,
     tokens: &Tokens,
     pod: &Pod,
-    volume: &Volume,
+    volume: &Projected,
     around: &Surroundings,
-) -> Result<Option<Payload>, String> {
+) -> Result<Payload, String> {
     let mut payload = Payload::new();
-    let sources =
-        |mode: Option<i32>| Sources { cluster, tokens, pod, around, mode: mode.unwrap_or(DEFAULT_MODE) };
-    if let Some(source) = &volume.config_map {
-        let optional = source.optional == Some(true);
-        let sources = sources(source.default_mode);
-        sources.config_map(&mut payload, &source.name, source.items.as_deref(), optional).await?;
-    } else if let Some(source) = &volume.secret {
-        let name = source.secret_name.as_deref().unwrap_or_default();
-        let optional = source.optional == Some(true);
-        sources(source.default_mode).secret(&mut payload, name, source.items.as_deref(), optional).await?;
-    } else if let Some(source) = &volume.downward_api {
-        sources(source.default_mode).downward(&mut payload, source.items.as_deref())?;
-    } else if let Some(source) = &volume.projected {
-        let sources = sources(source.default_mode);
-        for projection in source.sources.iter().flatten() {
-            sources.projected(&mut payload, projection).await?;
-        }
-    } else {
-        return Ok(None);
+    let sources = Sources { cluster, tokens, pod, around, mode: volume.default_mode.unwrap_or(DEFAULT_MODE) };
+    for projection in &volume.projections {
+        sources.projected(&mut payload, projection).await?;
     }
-    Ok(Some(payload))
+    Ok(payload)
 }
 
 impl Sources<'_> {
@@ -118,41 +106,50 @@ impl Sources<'_> {
             payload.extend(data.into_iter().map(|(key, bytes)| (key, self.entry(bytes, None))));
             return Ok(());
         };
-        for item in items {
-            match data.get_mut(&item.key) {
-                Some(bytes) => _ = payload.insert(item.path.clone(), self.entry(bytes.clone(), item.mode)),
+        for KeyToPath { key, mode, path } in items {
+            match data.get_mut(key) {
+                Some(bytes) => _ = payload.insert(path.clone(), self.entry(bytes.clone(), *mode)),
                 None if optional => {}
-                None => return Err(missing(&item.key)),
+                None => return Err(missing(key)),
             }
         }
         Ok(())
     }
 
     fn downward(&self, payload: &mut Payload, items: Option<&[DownwardAPIVolumeFile]>) -> Result<(), String> {
-        for item in items.unwrap_or_default() {
-            let text = match (&item.field_ref, &item.resource_field_ref) {
+        for DownwardAPIVolumeFile { field_ref, mode, path, resource_field_ref } in items.unwrap_or_default() {
+            let text = match (field_ref, resource_field_ref) {
                 (Some(field), _) => downward::field(self.pod, &field.field_path, self.around)?,
                 (None, Some(resource)) => downward::resource(self.pod, None, resource, self.around)?,
                 (None, None) => continue,
             };
-            payload.insert(item.path.clone(), self.entry(text.into_bytes(), item.mode));
+            payload.insert(path.clone(), self.entry(text.into_bytes(), *mode));
         }
         Ok(())
     }
 
     async fn projected(&self, payload: &mut Payload, projection: &VolumeProjection) -> Result<(), String> {
-        if let Some(source) = &projection.config_map {
-            self.config_map(payload, &source.name, source.items.as_deref(), source.optional == Some(true))
-                .await?;
+        let VolumeProjection {
+            cluster_trust_bundle: None,
+            config_map,
+            downward_api,
+            pod_certificate: None,
+            secret,
+            service_account_token,
+        } = projection
+        else {
+            return Err("this kubelet does not support clusterTrustBundle and podCertificate".to_owned());
+        };
+        if let Some(ConfigMapProjection { items, name, optional }) = config_map {
+            self.config_map(payload, name, items.as_deref(), *optional == Some(true)).await?;
         }
-        if let Some(source) = &projection.secret {
-            self.secret(payload, &source.name, source.items.as_deref(), source.optional == Some(true))
-                .await?;
+        if let Some(SecretProjection { items, name, optional }) = secret {
+            self.secret(payload, name, items.as_deref(), *optional == Some(true)).await?;
         }
-        if let Some(source) = &projection.downward_api {
-            self.downward(payload, source.items.as_deref())?;
+        if let Some(DownwardAPIProjection { items }) = downward_api {
+            self.downward(payload, items.as_deref())?;
         }
-        if let Some(source) = &projection.service_account_token {
+        if let Some(source) = service_account_token {
             let token = self
                 .tokens
                 .get(self.pod, source)
@@ -166,9 +163,6 @@ impl Sources<'_> {
             // Only those who run as the owner or are in the group need it.
             let mode = (owner.is_some() || has_group).then_some(0o600);
             payload.insert(source.path.clone(), Entry { owner, ..self.entry(token.into_bytes(), mode) });
-        }
-        if projection.cluster_trust_bundle.is_some() || projection.pod_certificate.is_some() {
-            return Err("this projection is not supported by this kubelet".to_owned());
         }
         Ok(())
     }

@@ -45,8 +45,9 @@ impl Tokens {
         pod: &Pod,
         source: &ServiceAccountTokenProjection,
     ) -> Result<String, Error> {
-        let seconds = source.expiration_seconds.unwrap_or(LIFETIME);
-        let audience = source.audience.clone().unwrap_or_default();
+        let ServiceAccountTokenProjection { audience, expiration_seconds, path: _ } = source;
+        let seconds = expiration_seconds.unwrap_or(LIFETIME);
+        let audience = audience.clone().unwrap_or_default();
         let which = (pod.uid().to_owned(), audience.clone(), seconds);
         let now = Timestamp::now();
         let old = {

@@ -1,0 +1,89 @@
+//! Mount points inside projected volumes. The runtime cannot create them: those volumes are read-only.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::cri::message::Mount;
+use crate::pods::spec;
+
+/// Creates the directories above the mount points in the named volume, which is at `path`. Done before its
+/// files are written: a directory among those is replaced with each update, and would take the mount along.
+pub(super) fn create_parents(pod: &Pod, volume: &str, path: &Path) -> io::Result<()> {
+    for (_, container) in spec::all(spec::of(pod)) {
+        let mounts = container.volume_mounts.as_deref().unwrap_or_default();
+        for (outer, _, relative) in pairs(mounts, |mount| &mount.mount_path) {
+            let is_whole = outer.sub_path.iter().chain(&outer.sub_path_expr).all(String::is_empty);
+            if let Some(parent) = relative.parent().filter(|_| outer.name == volume && is_whole) {
+                fs::create_dir_all(path.join(parent))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Creates a file or directory for each of a container's mounts that lies in a projected volume.
+pub(crate) fn create_mount_points(mounts: &[Mount], volumes: &super::Mounted) -> Result<(), String> {
+    for (outer, inner, relative) in pairs(mounts, |mount| &mount.container_path) {
+        let path = Path::new(&outer.host_path);
+        if volumes.values().any(|volume| volume.projected && volume.path == path) {
+            create(&path.join(relative), Path::new(&inner.host_path)).map_err(|error| {
+                format!("cannot create the mount point {}: {error}", inner.container_path)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn create(point: &Path, source: &Path) -> io::Result<()> {
+    if point.exists() {
+        return Ok(());
+    }
+    // The runtime creates a missing source as a directory.
+    if source.is_dir() || !source.exists() {
+        return fs::create_dir_all(point);
+    }
+    point.parent().map_or(Ok(()), fs::create_dir_all)?;
+    File::create_new(point).map(drop)
+}
+
+/// For each nested mount: the closest mount around it, itself, and its path within the former.
+fn pairs<T>(mounts: &[T], path: fn(&T) -> &String) -> impl Iterator<Item = (&T, &T, PathBuf)> {
+    mounts.iter().filter_map(move |inner| {
+        let own = normalized(path(inner));
+        let around = mounts.iter().filter_map(|outer| {
+            let relative = own.strip_prefix(normalized(path(outer))).ok()?;
+            // Names that start with two dots belong to the atomic writer.
+            let is_free = !relative.iter().next()?.as_encoded_bytes().starts_with(b"..");
+            is_free.then(|| (outer, inner, relative.to_owned()))
+        });
+        around.min_by_key(|(_, _, relative)| relative.iter().count())
+    })
+}
+
+/// An absolute path without `.` and `..`.
+fn normalized(path: &str) -> PathBuf {
+    let mut normal = PathBuf::from("/");
+    for part in Path::new(path).components() {
+        match part {
+            Component::Normal(name) => normal.push(name),
+            Component::ParentDir => _ = normal.pop(),
+            Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
+        }
+    }
+    normal
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_point_belongs_to_the_closest_mount_and_stays_inside_it() {
+        let mounts = ["/a/b/c/d", "/a/", "a/b", "/ab", "/a/../../x", "/a/..data"].map(str::to_owned);
+        let found = pairs(&mounts, |path| path).map(|(outer, _, relative)| (outer.as_str(), relative));
+        assert_eq!(found.collect::<Vec<_>>(), [("a/b", PathBuf::from("c/d")), ("/a/", PathBuf::from("b"))]);
+    }
+}

@@ -1,0 +1,86 @@
+//! Which source a volume has. The patterns are exhaustive, so a new API field does not compile until it is
+//! honoured or rejected.
+
+use k8s_openapi::api::core::v1::{
+    ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeSource,
+    EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, PersistentVolumeClaimVolumeSource,
+    ProjectedVolumeSource, SecretProjection, SecretVolumeSource, Volume, VolumeProjection,
+};
+
+/// A source that this kubelet supports.
+#[derive(Debug)]
+pub(super) enum VolumeSource<'a> {
+    HostPath(&'a HostPathVolumeSource),
+    EmptyDir(&'a EmptyDirVolumeSource),
+    Claim(Claim),
+    Projected(Projected),
+}
+
+/// A `persistentVolumeClaim` or `ephemeral` volume.
+#[derive(Debug)]
+pub(super) struct Claim {
+    pub(super) name: String,
+    pub(super) read_only: bool,
+    /// Whether the pod must own the claim.
+    pub(super) ephemeral: bool,
+}
+
+/// A `projected` volume, or a `configMap`, `secret` or `downwardAPI` volume as its single projection.
+#[derive(Debug)]
+pub(super) struct Projected {
+    /// Upstream's kubelet keeps it in `volumes/kubernetes.io~PLUGIN`.
+    pub(super) plugin: &'static str,
+    pub(super) default_mode: Option<i32>,
+    pub(super) projections: Vec<VolumeProjection>,
+}
+
+/// The source of a volume of the named pod. The error names an unsupported one.
+pub(super) fn of<'a>(pod: &str, volume: &'a Volume) -> Result<VolumeSource<'a>, String> {
+    #[rustfmt::skip]
+    let Volume {
+        name, host_path, empty_dir, persistent_volume_claim, ephemeral, config_map, secret, downward_api,
+        projected,
+        aws_elastic_block_store: None, azure_disk: None, azure_file: None, cephfs: None, cinder: None,
+        csi: None, fc: None, flex_volume: None, flocker: None, gce_persistent_disk: None, git_repo: None,
+        glusterfs: None, image: None, iscsi: None, nfs: None, photon_persistent_disk: None,
+        portworx_volume: None, quobyte: None, rbd: None, scale_io: None, storageos: None,
+        vsphere_volume: None,
+    } = volume else {
+        return Err(unsupported(volume));
+    };
+    let files = |plugin, default_mode, projections| {
+        VolumeSource::Projected(Projected { plugin, default_mode, projections })
+    };
+    Ok(if let Some(source) = host_path {
+        VolumeSource::HostPath(source)
+    } else if let Some(source) = empty_dir {
+        VolumeSource::EmptyDir(source)
+    } else if let Some(PersistentVolumeClaimVolumeSource { claim_name, read_only }) = persistent_volume_claim
+    {
+        let read_only = *read_only == Some(true);
+        VolumeSource::Claim(Claim { name: claim_name.clone(), read_only, ephemeral: false })
+    } else if let Some(EphemeralVolumeSource { volume_claim_template: _ }) = ephemeral {
+        // The controller manager creates the claim from the template.
+        VolumeSource::Claim(Claim { name: format!("{pod}-{name}"), read_only: false, ephemeral: true })
+    } else if let Some(ConfigMapVolumeSource { default_mode, items, name, optional }) = config_map.clone() {
+        let config_map = Some(ConfigMapProjection { items, name, optional });
+        files("configmap", default_mode, vec![VolumeProjection { config_map, ..Default::default() }])
+    } else if let Some(SecretVolumeSource { default_mode, items, optional, secret_name }) = secret.clone() {
+        let secret = Some(SecretProjection { items, name: secret_name.unwrap_or_default(), optional });
+        files("secret", default_mode, vec![VolumeProjection { secret, ..Default::default() }])
+    } else if let Some(DownwardAPIVolumeSource { default_mode, items }) = downward_api.clone() {
+        let downward_api = Some(DownwardAPIProjection { items });
+        files("downward-api", default_mode, vec![VolumeProjection { downward_api, ..Default::default() }])
+    } else if let Some(ProjectedVolumeSource { default_mode, sources }) = projected.clone() {
+        files("projected", default_mode, sources.unwrap_or_default())
+    } else {
+        return Err("the volume has no source".to_owned());
+    })
+}
+
+fn unsupported(volume: &Volume) -> String {
+    let json = serde_json::to_value(volume).expect("API types have string keys only");
+    let fields = json.as_object().into_iter().flatten().map(|(field, _)| field.as_str());
+    let sources: Vec<_> = fields.filter(|field| *field != "name").collect();
+    format!("this kubelet does not support {} volumes", sources.join(", "))
+}
