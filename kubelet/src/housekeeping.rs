@@ -36,6 +36,9 @@ pub(crate) async fn run(pods: Pods, mut images: Collector) {
         if let Err(error) = containers(&*pods.shared().runtime, limits).await {
             warn!(%error, "cannot look after containers");
         }
+        if let Err(error) = pods.shared().images.prune_records().await {
+            warn!(%error, "cannot prune the records of image pulls");
+        }
         logs::unlink_gone(&settings.pod_logs_dir);
         let all = pods.list();
         let burstable = all.iter().filter(|pod| spec::qos(pod) == "Burstable");

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{Statvfs, statvfs};
 use tracing::{info, warn};
 
 use crate::cri::message::{
@@ -71,11 +71,16 @@ impl Collector {
     }
 }
 
-/// Bytes to free, if the image disk is above the higher threshold.
-async fn excess(runtime: &dyn Runtime, thresholds: Thresholds) -> Result<Option<i64>, RuntimeError> {
+/// The filesystem that holds the images, if the runtime names one that the kubelet can see.
+pub(crate) async fn filesystem(runtime: &dyn Runtime) -> Result<Option<Statvfs>, RuntimeError> {
     let info = runtime.image_fs_info(ImageFsInfoRequest {}).await?;
     let disk = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
-    let Some(disk) = disk.and_then(|disk| statvfs(Path::new(&disk.mountpoint)).ok()) else { return Ok(None) };
+    Ok(disk.and_then(|disk| statvfs(Path::new(&disk.mountpoint)).ok()))
+}
+
+/// Bytes to free, if the image disk is above the higher threshold.
+async fn excess(runtime: &dyn Runtime, thresholds: Thresholds) -> Result<Option<i64>, RuntimeError> {
+    let Some(disk) = filesystem(runtime).await? else { return Ok(None) };
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(disk.fragment_size())).unwrap_or(i64::MAX);
     let (total, free) = (bytes(disk.blocks()), bytes(disk.blocks_available()));
     let used = total - free;

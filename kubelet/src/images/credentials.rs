@@ -1,9 +1,11 @@
 //! Credentials for registries, from secrets as `kubectl create secret docker-registry` makes them.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use client::Object;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
 
@@ -25,60 +27,84 @@ struct Config {
     auths: BTreeMap<String, Login>,
 }
 
-/// The credentials that fit an image's registry and path, the most particular first.
-pub(crate) fn matching(secrets: &[Secret], image: &str) -> Vec<AuthConfig> {
-    let Ok(name) = name::parse(image) else { return Vec::new() };
-    let place = format!("{}/{}", name.registry, name.path);
-    let mut found = Vec::new();
-    for (address, login) in secrets.iter().flat_map(logins) {
-        let wanted = normal(&address);
-        let fits = place == wanted
-            || place.strip_prefix(&wanted).is_some_and(|rest| rest.starts_with('/'))
-            || wildcard(&wanted, &place);
-        if fits {
-            found.push((wanted.len(), auth(address, login)));
-        }
-    }
-    found.sort_by_key(|(length, _)| std::cmp::Reverse(*length));
-    found.into_iter().map(|(_, auth)| auth).collect()
+/// A login from a pull secret.
+pub(super) struct Credential {
+    /// The Secret it is from.
+    pub(super) secret_uid: String,
+    /// What the runtime is given.
+    pub(super) auth: AuthConfig,
 }
 
-fn logins(secret: &Secret) -> BTreeMap<String, Login> {
+/// The credentials that fit an image's registry and path, the most particular first.
+pub(super) fn matching(secrets: &[Secret], image: &str) -> Vec<Credential> {
+    let Ok(name) = name::parse(image) else { return Vec::new() };
+    let mut found = Vec::new();
+    for secret in secrets {
+        for (address, login) in logins(secret).unwrap_or_default() {
+            let (host, path) = split(&address);
+            if host_matches(host, name.registry) && Path::new(&name.path).starts_with(path) {
+                let credential = Credential { secret_uid: secret.uid().to_owned(), auth: auth(login) };
+                found.push(((!host.contains('*'), path.len()), credential));
+            }
+        }
+    }
+    found.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
+    found.into_iter().map(|(_, credential)| credential).collect()
+}
+
+/// Whether the Secret holds a Docker configuration.
+pub(super) fn is_pull_secret(secret: &Secret) -> bool {
+    logins(secret).is_some()
+}
+
+fn logins(secret: &Secret) -> Option<BTreeMap<String, Login>> {
     let file =
         |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map(|bytes| bytes.0.as_slice());
     let newer = file(".dockerconfigjson").and_then(|json| serde_json::from_slice::<Config>(json).ok());
     let older = || file(".dockercfg").and_then(|json| serde_json::from_slice(json).ok());
-    newer.map(|config| config.auths).or_else(older).unwrap_or_default()
+    newer.map(|config| config.auths).or_else(older)
 }
 
-/// `https://index.docker.io/v1/` and the like, as the registry's name.
-fn normal(address: &str) -> String {
-    let address = address.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-    let address = address.strip_suffix("/v1").or_else(|| address.strip_suffix("/v2")).unwrap_or(address);
-    address.strip_prefix("index.").filter(|rest| *rest == "docker.io").unwrap_or(address).to_owned()
-}
-
-/// `*.example.com` stands for one more label.
-fn wildcard(pattern: &str, place: &str) -> bool {
-    let host = |text: &str| text.split('/').next().unwrap_or_default().to_owned();
-    let (pattern, place) = (host(pattern), host(place));
-    let (pattern, place): (Vec<_>, Vec<_>) = (pattern.split('.').collect(), place.split('.').collect());
-    pattern.contains(&"*")
-        && pattern.len() == place.len()
-        && pattern.iter().zip(&place).all(|(wanted, found)| *wanted == "*" || wanted == found)
-}
-
-fn auth(server_address: String, login: Login) -> AuthConfig {
-    let decoded = STANDARD.decode(&login.auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    let pair = decoded.as_deref().and_then(|pair| pair.split_once(':'));
-    let (username, password) = match pair {
-        Some((username, password)) if login.username.is_empty() => (username.to_owned(), password.to_owned()),
-        _ => (login.username, login.password),
+/// Host and repository prefix of `https://index.docker.io/v1/` and the like.
+fn split(address: &str) -> (&str, &str) {
+    let address = address.trim_start_matches("https://").trim_start_matches("http://");
+    let (host, path) = address.split_once('/').unwrap_or((address, ""));
+    let path = match path.split_once('/').unwrap_or((path, "")) {
+        ("v1" | "v2", rest) => rest,
+        _ => path,
     };
+    (if host == "index.docker.io" { "docker.io" } else { host }, path.trim_matches('/'))
+}
+
+/// `*` stands for any part of one DNS label. Ports must be equal.
+fn host_matches(pattern: &str, host: &str) -> bool {
+    let (pattern, pattern_port) = pattern.split_once(':').unwrap_or((pattern, ""));
+    let (host, port) = host.split_once(':').unwrap_or((host, ""));
+    pattern_port == port
+        && pattern.split('.').count() == host.split('.').count()
+        && pattern.split('.').zip(host.split('.')).all(|(pattern, label)| label_matches(pattern, label))
+}
+
+fn label_matches(pattern: &str, label: &str) -> bool {
+    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == label };
+    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = label.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+    inner
+        .and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}
+
+fn auth(login: Login) -> AuthConfig {
+    let decoded = STANDARD_NO_PAD.decode(login.auth.replace(['=', '\r', '\n'], ""));
+    let decoded = decoded.ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let (username, password) = match decoded.as_deref().and_then(|pair| pair.split_once(':')) {
+        Some((username, password)) => (username.to_owned(), password.to_owned()),
+        None => (login.username, login.password),
+    };
+    // No `server_address`: containerd drops the credentials unless that is a URL with the exact host.
     AuthConfig {
         username,
         password,
-        server_address,
         identity_token: login.identitytoken,
         registry_token: login.registrytoken,
         ..AuthConfig::default()
@@ -99,11 +125,34 @@ mod tests {
             "https://index.docker.io/v1/": {"username": "hub", "password": "z"}}}"#;
         let data = BTreeMap::from([(".dockerconfigjson".to_owned(), ByteString(json.as_bytes().to_vec()))]);
         let secrets = [Secret { data: Some(data), ..Secret::default() }];
-        let users =
-            |image: &str| matching(&secrets, image).into_iter().map(|auth| auth.username).collect::<Vec<_>>();
+        let users = |image: &str| {
+            matching(&secrets, image).into_iter().map(|one| one.auth.username).collect::<Vec<_>>()
+        };
         assert_eq!(users("registry.example.com/team/web:1"), ["team", "all", "wild"]);
         assert_eq!(users("registry.example.com/teams/web"), ["all", "wild"]);
         assert_eq!(users("busybox"), ["hub"]);
         assert!(users("other.org/x").is_empty());
+    }
+
+    #[test]
+    fn credentials_go_to_their_host_port_and_path_only() {
+        for (address, image, fits) in [
+            ("r.test:5000", "r.test:5000/app", true),
+            ("r.test", "r.test:5000/app", false),
+            ("r.*", "r.test:5000/app", false),
+            ("https://r.test/v2/team/", "r.test/team/app", true),
+            ("*.test/team", "r.test/other/app", false),
+            ("*.test", "a.r.test/app", false),
+            ("*-docker.test", "eu-docker.test/app", true),
+            ("*-docker.test", "docker.test/app", false),
+            ("index.docker.io/team", "team/app", true),
+            ("docker.io", "index.docker.io/team/app", true),
+        ] {
+            let json = serde_json::json!({address: {"auth": "dTpwdw"}}).to_string();
+            let data = Some([(".dockercfg".to_owned(), ByteString(json.into()))].into());
+            let found = matching(&[Secret { data, ..Secret::default() }], image).pop().map(|one| one.auth);
+            let auth = AuthConfig { username: "u".into(), password: "pw".into(), ..AuthConfig::default() };
+            assert_eq!(found, fits.then_some(auth), "{address} for {image}");
+        }
     }
 }

@@ -4,8 +4,10 @@ pub(crate) mod collect;
 
 mod credentials;
 mod name;
+mod records;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +20,16 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, beside};
 use crate::container::security::ImageUser;
 use crate::cri::message::{
-    AuthConfig, Image, ImageSpec, ImageStatusRequest, PodSandboxConfig, PullImageRequest,
+    Image, ImageSpec, ImageStatusRequest, ListImagesRequest, PodSandboxConfig, PullImageRequest,
 };
 use crate::cri::{Runtime, RuntimeError};
 use crate::events::OfContainer;
 use crate::pods::back_off::BackOff;
 use crate::pods::spec;
 use crate::status::Failure;
+
+use credentials::Credential;
+use records::Records;
 
 /// How soon a failed pull shows as backing off.
 const THEN_BACK_OFF: SignedDuration = SignedDuration::from_secs(1);
@@ -45,6 +50,10 @@ pub(crate) struct Images {
     runtime: Arc<dyn Runtime>,
     cluster: Arc<dyn Cluster>,
     attempts: Mutex<Attempts>,
+    /// Locked while the runtime's images are listed, so that no record is compared with an older list.
+    records: tokio::sync::Mutex<Records>,
+    /// Pod UIDs with the IDs of images they were given: a restart needs neither Secret nor registry.
+    verified: Mutex<HashSet<(String, String)>>,
 }
 
 /// Pulls that failed, by pod uid and image.
@@ -57,7 +66,28 @@ struct Attempts {
 impl Images {
     /// The images of a runtime.
     pub(crate) fn new(runtime: Arc<dyn Runtime>, cluster: Arc<dyn Cluster>) -> Self {
-        Self { runtime, cluster, attempts: Mutex::default() }
+        Self {
+            runtime,
+            cluster,
+            attempts: Mutex::default(),
+            records: Default::default(),
+            verified: Mutex::default(),
+        }
+    }
+
+    /// Keeps the records of private images in the kubelet's root directory, so that they outlast a restart.
+    pub(crate) fn with_records_in(self, root: &Path) -> std::io::Result<Self> {
+        Ok(Self { records: Records::open(root)?.into(), ..self })
+    }
+
+    /// Drops the records of finished pulls and removed images.
+    pub(crate) async fn prune_records(&self) -> Result<(), RuntimeError> {
+        let mut records = self.records.lock().await;
+        if records.is_empty() {
+            return Ok(());
+        }
+        let finished = records.finished();
+        records.prune(finished, &self.list().await?).map_err(unrecorded)
     }
 
     /// Pulls the container's image if its policy asks for it, and tells what happens in events.
@@ -79,32 +109,38 @@ impl Images {
             fail("InvalidImageName", message, LOOK_AGAIN)
         })?;
         let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
-        if policy != "Always" {
-            let found = self.find(&full).await.map_err(|error| {
-                let message = format!("Failed to inspect image {wanted:?}: {error}");
-                events.warning("InspectFailed", message.clone());
-                fail("ImageInspectError", message, LOOK_AGAIN)
-            })?;
-            if let Some(found) = found {
-                events.normal(
-                    "Pulled",
-                    format!(
-                        "Container image {wanted:?} already present on machine and can be accessed by the pod"
-                    ),
+        let cached = if policy == "Always" { Ok(None) } else { self.image(&full).await };
+        let cached = cached.map_err(|error| {
+            let message = format!("Failed to inspect image {wanted:?}: {error}");
+            events.warning("InspectFailed", message.clone());
+            fail("ImageInspectError", message, LOOK_AGAIN)
+        })?;
+        let key = |image: &Image| (pod.uid().to_owned(), image.id.clone());
+        let verified = cached.as_ref().is_some_and(|image| self.verified.lock().contains(&key(image)));
+        let secrets = if verified { Vec::new() } else { self.pull_secrets(pod, events).await };
+        let credentials = credentials::matching(&secrets, &full);
+        let image = match cached {
+            Some(image) if verified || self.records.lock().await.allows(&image, &full, &credentials) => {
+                let message = format!(
+                    "Container image {wanted:?} already present on machine and can be accessed by the pod"
                 );
-                return Ok(found);
+                events.normal("Pulled", message);
+                image
             }
-            if policy == "Never" {
+            _ if policy == "Never" => {
                 let message = format!("Container image {wanted:?} is not present with pull policy of Never");
                 events.warning("ErrImageNeverPull", message.clone());
                 return Err(fail("ErrImageNeverPull", message, LOOK_AGAIN));
             }
-        }
-        self.pull(pod, wanted, &full, sandbox, events).await
+            _ => self.pull(pod, wanted, &full, &credentials, sandbox, events).await?,
+        };
+        self.verified.lock().insert(key(&image));
+        Ok(present(image))
     }
 
     /// Forgets the failed pulls of a pod that is gone.
     pub(crate) fn forget(&self, uid: &str) {
+        self.verified.lock().retain(|(owner, _)| owner != uid);
         let mut attempts = self.attempts.lock();
         attempts.back_off.forget(|(owner, _)| owner == uid);
         attempts.errors.retain(|(owner, _), _| owner != uid);
@@ -115,9 +151,10 @@ impl Images {
         pod: &Pod,
         wanted: &str,
         full: &str,
+        credentials: &[Credential],
         sandbox: &PodSandboxConfig,
         events: OfContainer<'_>,
-    ) -> Result<Present, Failure> {
+    ) -> Result<Image, Failure> {
         let key = (pod.uid().to_owned(), wanted.to_owned());
         if let Some(failure) = self.backing_off(&key, wanted) {
             events.normal("BackOff", format!("Back-off pulling image {wanted:?}"));
@@ -125,15 +162,7 @@ impl Images {
         }
         events.normal("Pulling", format!("Pulling image {wanted:?}"));
         let began = Instant::now();
-        let pulled = async {
-            let id = self.pull_with_credentials(pod, full, sandbox).await?;
-            let not_found = || RuntimeError {
-                code: tonic::Code::NotFound,
-                message: format!("image {id:?} not found after its pull"),
-            };
-            self.image(&id).await?.ok_or_else(not_found)
-        };
-        match pulled.await {
+        match self.pull_with_credentials(full, credentials, sandbox).await {
             Ok(image) => {
                 let took = short(began.elapsed());
                 events.normal(
@@ -144,7 +173,7 @@ impl Images {
                     ),
                 );
                 self.attempts.lock().errors.remove(&key);
-                Ok(present(image))
+                Ok(image)
             }
             Err(error) => {
                 events.warning("Failed", format!("Failed to pull image {wanted:?}: {error}"));
@@ -168,48 +197,80 @@ impl Images {
     /// Tries the credentials that fit, one after the other; without any, as nobody.
     async fn pull_with_credentials(
         &self,
-        pod: &Pod,
-        image: &str,
+        name: &str,
+        credentials: &[Credential],
         sandbox: &PodSandboxConfig,
-    ) -> Result<String, RuntimeError> {
-        let mut candidates: Vec<Option<AuthConfig>> =
-            credentials::matching(&self.pull_secrets(pod).await, image).into_iter().map(Some).collect();
-        if candidates.is_empty() {
-            candidates.push(None);
-        }
-        let mut last = None;
-        for auth in candidates {
-            let request = PullImageRequest {
-                image: Some(image_spec(image)),
-                auth,
-                sandbox_config: Some(sandbox.clone()),
-            };
-            match self.runtime.pull_image(request).await {
-                Ok(answer) => return Ok(answer.image_ref),
-                Err(error) => last = Some(error),
+    ) -> Result<Image, RuntimeError> {
+        let Some((last, others)) = credentials.split_last() else {
+            return self.pull_as(name, None, sandbox).await;
+        };
+        let _running = {
+            let mut records = self.records.lock().await;
+            records.begin(name, &self.list().await?).map_err(unrecorded)?
+        };
+        for credential in others {
+            match self.pull_as(name, Some(credential), sandbox).await {
+                Ok(image) => return Ok(image),
+                Err(error) => tracing::debug!(image = name, %error, "trying the next credentials"),
             }
         }
-        Err(last.expect("there is at least one candidate"))
+        self.pull_as(name, Some(last), sandbox).await
     }
 
-    async fn pull_secrets(&self, pod: &Pod) -> Vec<Secret> {
+    async fn pull_as(
+        &self,
+        name: &str,
+        credential: Option<&Credential>,
+        sandbox: &PodSandboxConfig,
+    ) -> Result<Image, RuntimeError> {
+        let request = PullImageRequest {
+            image: Some(image_spec(name)),
+            auth: credential.map(|credential| credential.auth.clone()),
+            sandbox_config: Some(sandbox.clone()),
+        };
+        let id = self.runtime.pull_image(request).await?.image_ref;
+        let image = self.image(&id).await?.ok_or_else(|| RuntimeError {
+            code: tonic::Code::NotFound,
+            message: format!("image {id:?} not found after its pull"),
+        })?;
+        self.records.lock().await.grant(&image, name, credential).map_err(unrecorded)?;
+        Ok(image)
+    }
+
+    /// The pod's usable pull secrets. An event names each of the others.
+    async fn pull_secrets(&self, pod: &Pod, events: OfContainer<'_>) -> Vec<Secret> {
         let mut secrets = Vec::new();
-        for reference in spec::of(pod).image_pull_secrets.iter().flatten() {
-            match self.cluster.secret(&beside(pod, &reference.name)).await {
-                Ok(found) => secrets.extend(found),
-                Err(error) => tracing::warn!(%error, secret = reference.name, "cannot read a pull secret"),
-            }
+        let names = spec::of(pod).image_pull_secrets.iter().flatten().map(|reference| &reference.name);
+        for name in names.filter(|name| !name.is_empty()).collect::<Vec<_>>() {
+            let problem = match self.cluster.secret(&beside(pod, name)).await {
+                Ok(Some(secret)) if credentials::is_pull_secret(&secret) => {
+                    secrets.push(secret);
+                    continue;
+                }
+                Ok(Some(_)) => "it has no valid .dockerconfigjson or .dockercfg".to_owned(),
+                Ok(None) => "not found".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            let message = format!("Unable to use image pull secret {name:?}: {problem}");
+            events.warning("FailedToRetrieveImagePullSecret", message);
         }
         secrets
     }
 
-    async fn find(&self, name: &str) -> Result<Option<Present>, RuntimeError> {
-        Ok(self.image(name).await?.map(present))
+    async fn list(&self) -> Result<Vec<Image>, RuntimeError> {
+        Ok(self.runtime.list_images(ListImagesRequest::default()).await?.images)
     }
 
     async fn image(&self, name: &str) -> Result<Option<Image>, RuntimeError> {
         let request = ImageStatusRequest { image: Some(image_spec(name)), verbose: false };
         Ok(self.runtime.image_status(request).await?.image)
+    }
+}
+
+fn unrecorded(error: std::io::Error) -> RuntimeError {
+    RuntimeError {
+        code: tonic::Code::Internal,
+        message: format!("cannot store the records of image pulls: {error}"),
     }
 }
 

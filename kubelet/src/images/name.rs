@@ -35,6 +35,7 @@ pub(crate) fn parse(name: &str) -> Result<Name<'_>, String> {
     if !fits {
         return Err(INVALID.to_owned());
     }
+    let registry = if registry == "index.docker.io" { "docker.io" } else { registry };
     let official = registry == "docker.io" && !path.contains('/');
     let path = if official { format!("library/{path}") } else { path.to_owned() };
     Ok(Name { registry, path, tag, digest })
@@ -45,6 +46,11 @@ pub(crate) fn with_tag(name: &str) -> Result<String, String> {
     let parsed = parse(name)?;
     let complete = parsed.tag.is_some() || parsed.digest.is_some();
     Ok(if complete { name.to_owned() } else { format!("{name}:latest") })
+}
+
+/// Registry and path, without tag and digest. An invalid name stands for itself.
+pub(super) fn repository(name: &str) -> String {
+    parse(name).map_or_else(|_| name.to_owned(), |name| format!("{}/{}", name.registry, name.path))
 }
 
 /// Lower-case letters and digits, with single `.`, one or two `_`, or any number of `-` between.

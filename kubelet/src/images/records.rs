@@ -1,0 +1,224 @@
+//! Which credentials each private image was pulled with, so that a pod without them cannot run it from the
+//! node's cache (KEP-2535). An image that arrived without credentials is open to all pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::credentials::Credential;
+use super::name;
+use crate::cri::message::{AuthConfig, Image};
+
+const FILE: &str = "image-pulls.json";
+const VERSION: u64 = 1;
+/// Grants kept for one image. A pod whose grant was dropped pulls again.
+const GRANTS: usize = 200;
+
+/// The node's private images.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Records {
+    #[serde(skip)]
+    directory: Option<PathBuf>,
+    version: u64,
+    /// By image ID, hashes of what the registry accepted; the oldest first.
+    grants: BTreeMap<String, Vec<String>>,
+    intents: Vec<Intent>,
+}
+
+/// A pull with credentials. It is stored first, as the image may arrive when nobody waits for it any more.
+#[derive(Debug, Deserialize, Serialize)]
+struct Intent {
+    repository: String,
+    /// IDs of the images that were present before.
+    before: BTreeSet<String>,
+    #[serde(skip)]
+    running: Weak<()>,
+}
+
+impl Intent {
+    fn brought(&self, image: &Image) -> bool {
+        let mut names = image.repo_tags.iter().chain(&image.repo_digests);
+        !self.before.contains(&image.id) && names.any(|one| name::repository(one) == self.repository)
+    }
+}
+
+impl Records {
+    /// Reads the records in the kubelet's root directory, and stores changes there.
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
+        let file = directory.join(FILE);
+        let read = match fs::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            read => read.and_then(|json| Self::parse(&json)),
+        };
+        let records =
+            read.map_err(|error| io::Error::other(format!("cannot read {}: {error}", file.display())))?;
+        Ok(Self { directory: Some(directory.to_owned()), version: VERSION, ..records })
+    }
+
+    fn parse(json: &[u8]) -> io::Result<Self> {
+        let json: serde_json::Value = serde_json::from_slice(json)?;
+        if let Some(version) = json["version"].as_u64().filter(|version| *version > VERSION) {
+            let message = format!("it has format version {version}, and this kubelet reads up to {VERSION}");
+            return Err(io::Error::other(message));
+        }
+        Ok(serde_json::from_value(json)?)
+    }
+
+    /// Whether no image is private or about to be.
+    pub(super) fn is_empty(&self) -> bool {
+        self.grants.is_empty() && self.intents.is_empty()
+    }
+
+    /// Whether a pod that asks for the image as `wanted`, with these credentials, may run it without a pull.
+    pub(super) fn allows(&self, image: &Image, wanted: &str, credentials: &[Credential]) -> bool {
+        let mut own = credentials.iter().map(Some).chain([None]).flat_map(|one| hashes(wanted, one));
+        !self.is_private(image)
+            || self.grants.get(&image.id).is_some_and(|grants| own.any(|hash| grants.contains(&hash)))
+    }
+
+    fn is_private(&self, image: &Image) -> bool {
+        self.grants.contains_key(&image.id) || self.intents.iter().any(|intent| intent.brought(image))
+    }
+
+    /// Announces a pull with credentials, which counts as running until the result is dropped.
+    pub(super) fn begin(&mut self, wanted: &str, present: &[Image]) -> io::Result<Arc<()>> {
+        let running = Arc::new(());
+        self.intents.push(Intent {
+            repository: name::repository(wanted),
+            before: present.iter().map(|image| image.id.clone()).collect(),
+            running: Arc::downgrade(&running),
+        });
+        self.save().map(|()| running)
+    }
+
+    /// Records that the registry served the image for this credential, or without one.
+    pub(super) fn grant(
+        &mut self,
+        image: &Image,
+        wanted: &str,
+        credential: Option<&Credential>,
+    ) -> io::Result<()> {
+        // The runtime may list it under another name than it was asked for.
+        let mut image = image.clone();
+        image.repo_tags.push(wanted.to_owned());
+        if !self.is_private(&image) {
+            return Ok(());
+        }
+        let (grants, new) = (self.grants.entry(image.id).or_default(), hashes(wanted, credential));
+        grants.retain(|hash| !new.contains(hash));
+        grants.extend(new);
+        grants.drain(..grants.len().saturating_sub(GRANTS));
+        self.save()
+    }
+
+    /// How many of the intents are over; they are moved to the front, for [`Self::prune`].
+    pub(super) fn finished(&mut self) -> usize {
+        let (over, running): (Vec<_>, Vec<_>) =
+            self.intents.drain(..).partition(|intent| intent.running.strong_count() == 0);
+        let count = over.len();
+        self.intents.extend(over.into_iter().chain(running));
+        count
+    }
+
+    /// Forgets removed images, and the pulls that had `finished` before `present` was listed.
+    pub(super) fn prune(&mut self, finished: usize, present: &[Image]) -> io::Result<()> {
+        let before = self.grants.len();
+        self.grants.retain(|id, _| present.iter().any(|image| image.id == *id));
+        for intent in self.intents.drain(..finished) {
+            for image in present.iter().filter(|image| intent.brought(image)) {
+                self.grants.entry(image.id.clone()).or_default();
+            }
+        }
+        if finished == 0 && self.grants.len() == before { Ok(()) } else { self.save() }
+    }
+
+    fn save(&self) -> io::Result<()> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        let new = directory.join(format!("{FILE}.new"));
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.sync_all()?;
+        fs::rename(new, directory.join(FILE))?;
+        File::open(directory)?.sync_all()
+    }
+}
+
+/// A credential is recognized by its contents, or by its Secret when the password was rotated.
+fn hashes(wanted: &str, credential: Option<&Credential>) -> Vec<String> {
+    let hash = |parts: &[&str]| {
+        format!("{:x}", Sha256::digest(serde_json::json!([name::repository(wanted), parts]).to_string()))
+    };
+    let Some(Credential { secret_uid, auth }) = credential else { return vec![hash(&[])] };
+    let AuthConfig { username, password, identity_token, registry_token, .. } = auth;
+    vec![hash(&[secret_uid]), hash(&[username, password, identity_token, registry_token])]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "registry.test/team/app:1";
+
+    fn image() -> Image {
+        Image { id: "sha256:1".to_owned(), repo_tags: vec![NAME.to_owned()], ..Image::default() }
+    }
+
+    fn credential(secret: &str, password: &str) -> Credential {
+        let auth = AuthConfig { password: password.to_owned(), ..AuthConfig::default() };
+        Credential { secret_uid: secret.to_owned(), auth }
+    }
+
+    #[test]
+    fn a_private_image_needs_its_credentials_after_a_restart() {
+        let root = tempfile::tempdir().unwrap();
+        let mut records = Records::open(root.path()).unwrap();
+        records.begin(NAME, &[]).unwrap();
+        records.grant(&image(), NAME, Some(&credential("a", "right"))).unwrap();
+        let mut records = Records::open(root.path()).unwrap();
+        for (secret, password, allowed) in
+            [("b", "right", true), ("a", "rotated", true), ("b", "wrong", false)]
+        {
+            assert_eq!(
+                records.allows(&image(), NAME, &[credential(secret, password)]),
+                allowed,
+                "{password}"
+            );
+        }
+        assert!(!records.allows(&image(), NAME, &[]) && !records.allows(&image(), "sha256:1", &[]));
+        records.grant(&image(), NAME, None).unwrap();
+        assert!(records.allows(&image(), NAME, &[]), "the registry serves it to anybody");
+    }
+
+    #[test]
+    fn an_interrupted_pull_leaves_the_image_private_until_it_is_removed() {
+        let root = tempfile::tempdir().unwrap();
+        Records::open(root.path()).unwrap().begin(NAME, &[]).unwrap();
+        let mut records = Records::open(root.path()).unwrap();
+        assert!(!records.allows(&image(), NAME, &[]));
+        assert_eq!(records.finished(), 1);
+        records.prune(1, &[image()]).unwrap();
+        assert!(!records.allows(&image(), NAME, &[]));
+        records.prune(0, &[]).unwrap();
+        assert!(Records::open(root.path()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_preloaded_image_stays_open() {
+        let mut records = Records::default();
+        let _running = records.begin(NAME, &[image()]).unwrap();
+        assert_eq!(records.finished(), 0);
+        records.grant(&image(), NAME, Some(&credential("a", "right"))).unwrap();
+        assert!(records.allows(&image(), NAME, &[]));
+    }
+
+    #[test]
+    fn a_newer_format_is_rejected_by_name() {
+        assert!(Records::parse(br#"{"version": 2}"#).unwrap_err().to_string().contains("format version 2"));
+    }
+}
