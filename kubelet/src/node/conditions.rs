@@ -16,13 +16,19 @@ pub(crate) fn all(
 ) -> Vec<NodeCondition> {
     let problems: Vec<_> = [&health.runtime, &health.network].into_iter().flatten().cloned().collect();
     let ready = match problems.as_slice() {
-        [] => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
-        [one] => (false, "KubeletNotReady", one.clone()),
-        several => (false, "KubeletNotReady", format!("[{}]", several.join(", "))),
+        [] => ("True", "KubeletReady", "kubelet is posting ready status".to_owned()),
+        [one] => ("False", "KubeletNotReady", one.clone()),
+        several => ("False", "KubeletNotReady", format!("[{}]", several.join(", "))),
     };
-    let pressed = |pressed: bool, yes: (&'static str, &str), no: (&'static str, &str)| {
-        let (reason, message) = if pressed { yes } else { no };
-        (pressed, reason, message.to_owned())
+    let pressed = |pressed: Option<bool>, yes: (&'static str, &str), no: (&'static str, &str)| {
+        let (status, (reason, message)) = match pressed {
+            Some(true) => ("True", yes),
+            Some(false) => ("False", no),
+            None => {
+                ("Unknown", ("KubeletCannotMeasure", "kubelet cannot measure a signal of --eviction-hard"))
+            }
+        };
+        (status, reason, message.to_owned())
     };
     let memory = pressed(
         pressure.memory,
@@ -42,7 +48,6 @@ pub(crate) fn all(
     let conditions =
         [("MemoryPressure", memory), ("DiskPressure", disk), ("PIDPressure", pids), ("Ready", ready)];
     let conditions = conditions.map(|(kind, (status, reason, message))| {
-        let status = if status { "True" } else { "False" };
         let before = old.iter().find(|one| one.type_ == kind && one.status == status);
         NodeCondition {
             type_: kind.to_owned(),
@@ -71,14 +76,19 @@ pub(super) fn events(old: &NodeStatus, new: &NodeStatus) -> Vec<&'static str> {
             ("Ready", "True") => Some("NodeReady"),
             ("Ready", _) => Some("NodeNotReady"),
             ("MemoryPressure", "True") => Some("NodeHasInsufficientMemory"),
-            ("MemoryPressure", _) => Some("NodeHasSufficientMemory"),
+            ("MemoryPressure", "False") => Some("NodeHasSufficientMemory"),
             ("DiskPressure", "True") => Some("NodeHasDiskPressure"),
-            ("DiskPressure", _) => Some("NodeHasNoDiskPressure"),
+            ("DiskPressure", "False") => Some("NodeHasNoDiskPressure"),
             ("PIDPressure", "True") => Some("NodeHasInsufficientPID"),
-            ("PIDPressure", _) => Some("NodeHasSufficientPID"),
+            ("PIDPressure", "False") => Some("NodeHasSufficientPID"),
             _ => None,
         });
     reasons.collect()
+}
+
+/// Whether the status shows pressure of any kind.
+pub(super) fn has_pressure(status: &NodeStatus) -> bool {
+    status.conditions.iter().flatten().any(|one| one.type_.ends_with("Pressure") && one.status == "True")
 }
 
 #[cfg(test)]

@@ -4,7 +4,16 @@ use std::path::Path;
 use std::str::FromStr;
 
 use api::quantity::Quantity;
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{Statvfs, statvfs};
+
+const SIGNALS: [&str; 6] = [
+    "memory.available",
+    "nodefs.available",
+    "nodefs.inodesFree",
+    "imagefs.available",
+    "imagefs.inodesFree",
+    "pid.available",
+];
 
 /// How little may be left of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +37,25 @@ impl Least {
 pub(crate) struct Thresholds(Vec<(String, Least)>);
 
 impl Thresholds {
+    /// Signals that were given a threshold but do not exist.
+    pub(super) fn unknown(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str()).filter(|name| !SIGNALS.contains(name))
+    }
+
+    /// Whether any of the signals, each with what is left and its total, is below its threshold. `None` if that
+    /// depends on one that could not be measured.
+    fn check(&self, signals: &[(&str, Option<(u64, u64)>)]) -> Option<bool> {
+        let mut verdict = Some(false);
+        for &(signal, measured) in signals {
+            match measured {
+                Some((left, all)) if self.is_missed(signal, left, all) => return Some(true),
+                None if self.0.iter().any(|(name, _)| name == signal) => verdict = None,
+                _ => {}
+            }
+        }
+        verdict
+    }
+
     fn is_missed(&self, signal: &str, left: u64, all: u64) -> bool {
         self.0.iter().any(|(name, least)| name == signal && least.is_missed(left, all))
     }
@@ -39,10 +67,9 @@ impl FromStr for Thresholds {
     fn from_str(text: &str) -> Result<Self, String> {
         let threshold = |part: &str| {
             let (signal, least) = part.split_once('<').ok_or("must be as SIGNAL<AMOUNT, or SIGNAL<10%")?;
-            let known = ["memory.available", "nodefs.available", "nodefs.inodesFree", "pid.available"];
-            // Images lie on the same disk as far as we watch.
-            if !known.contains(&signal) && !signal.starts_with("imagefs.") {
-                return Err(format!("there is no signal {signal:?}: known are {}", known.join(", ")));
+            // Any `imagefs.` name is accepted for compatibility; an event names the unknown ones.
+            if !SIGNALS.contains(&signal) && !signal.starts_with("imagefs.") {
+                return Err(format!("there is no signal {signal:?}: known are {}", SIGNALS.join(", ")));
             }
             let least = match least.strip_suffix('%') {
                 Some(percent) => {
@@ -59,20 +86,20 @@ impl FromStr for Thresholds {
     }
 }
 
-/// What is running out.
+/// What is running out; `None` where it could not be measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pressure {
     /// Memory.
-    pub(crate) memory: bool,
-    /// Space for pods and logs.
-    pub(crate) disk: bool,
+    pub(crate) memory: Option<bool>,
+    /// Space for pods, logs and images.
+    pub(crate) disk: Option<bool>,
     /// Process ids.
-    pub(crate) pids: bool,
+    pub(crate) pids: Option<bool>,
 }
 
 impl Pressure {
-    /// Looks at the machine, and at the disk with the kubelet's folder.
-    pub(crate) fn now(root: &Path, thresholds: &Thresholds) -> Self {
+    /// Looks at the machine, the disk with the kubelet's directory, and the one with the images.
+    pub(crate) fn now(root: &Path, images: Option<Statvfs>, thresholds: &Thresholds) -> Self {
         let number = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
         let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let memory = |name: &str| {
@@ -81,17 +108,21 @@ impl Pressure {
         };
         let memory = memory("MemAvailable:").zip(memory("MemTotal:"));
         let pids = number("/proc/sys/kernel/pid_max").zip(processes());
+        let node = statvfs(root).ok();
+        let space = |disk: Statvfs| {
+            (disk.blocks_available() * disk.fragment_size(), disk.blocks() * disk.fragment_size())
+        };
+        let inodes = |disk: Statvfs| (disk.files_available(), disk.files());
         Self {
-            memory: memory.is_some_and(|(left, all)| thresholds.is_missed("memory.available", left, all)),
-            disk: statvfs(root).is_ok_and(|disk| {
-                let block = disk.fragment_size();
-                let space = (disk.blocks_available() * block, disk.blocks() * block);
-                thresholds.is_missed("nodefs.available", space.0, space.1)
-                    || thresholds.is_missed("nodefs.inodesFree", disk.files_available(), disk.files())
-            }),
-            pids: pids.is_some_and(|(most, now)| {
-                thresholds.is_missed("pid.available", most.saturating_sub(now), most)
-            }),
+            memory: thresholds.check(&[("memory.available", memory)]),
+            disk: thresholds.check(&[
+                ("nodefs.available", node.map(space)),
+                ("nodefs.inodesFree", node.map(inodes)),
+                ("imagefs.available", images.map(space)),
+                ("imagefs.inodesFree", images.map(inodes)),
+            ]),
+            pids: thresholds
+                .check(&[("pid.available", pids.map(|(most, now)| (most.saturating_sub(now), most)))]),
         }
     }
 }
@@ -117,5 +148,20 @@ mod tests {
         for wrong in ["memory.available", "memory<1Mi", "nodefs.available<x%", "nodefs.available<x"] {
             assert!(wrong.parse::<Thresholds>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn the_image_filesystem_counts_where_it_was_measured() {
+        let root = std::env::temp_dir();
+        let disk = |flag: &str, images| Pressure::now(&root, images, &flag.parse().unwrap()).disk;
+        let images = statvfs(&root).ok();
+        assert_eq!(disk("imagefs.available<1Ei", images), Some(true));
+        assert_eq!(disk("imagefs.inodesFree<1Ei", images), Some(true));
+        assert_eq!(disk("imagefs.available<1", images), Some(false));
+        assert_eq!(disk("imagefs.available<1", None), None);
+        assert_eq!(disk("imagefs.available<1,nodefs.available<1Ei", None), Some(true));
+        assert_eq!(disk("nodefs.available<1", None), Some(false));
+        let misspelt: Thresholds = "imagefs.free<1,imagefs.available<1".parse().unwrap();
+        assert_eq!(misspelt.unknown().collect::<Vec<_>>(), ["imagefs.free"]);
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use client::{Client, Error, Key, Object, PatchKind};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeDaemonEndpoints, NodeSpec, NodeStatus,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeDaemonEndpoints, NodeFeatures, NodeRuntimeHandler,
+    NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
@@ -19,8 +20,9 @@ use super::conditions;
 use super::pressure::Pressure;
 use super::{Facts, RuntimeHealth, machine};
 use crate::cri::Runtime;
-use crate::cri::message::{ListImagesRequest, RuntimeCondition, StatusRequest};
+use crate::cri::message::{ListImagesRequest, RuntimeCondition, RuntimeHandler, StatusRequest};
 use crate::events::Events;
+use crate::images::collect;
 use crate::settings::Settings;
 use crate::status::merge;
 
@@ -32,6 +34,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Images and names of one image that the status shows.
 const IMAGES: usize = 50;
 const NAMES: usize = 5;
+/// What this kubelet implements of the features that a scheduler asks a node for (KEP-5328).
+const DECLARED_FEATURES: [&str; 1] = ["RestartAllContainersOnContainerExits"];
 
 /// Asks the runtime how it is, at short intervals while it is not well. `changed` hears of news.
 pub(crate) async fn watch_runtime(
@@ -102,6 +106,12 @@ impl Reporter {
         };
         info!(node = node.name(), "registered");
         self.events.of_node(&self.facts.name, "Starting", "Starting kubelet.");
+        for signal in self.settings.eviction_hard.unknown() {
+            let message =
+                format!("--eviction-hard: there is no signal {signal:?}; its threshold has no effect");
+            warn!("{message}");
+            self.events.of_node(&self.facts.name, "UnknownEvictionSignal", message);
+        }
         let mut written: Option<Instant> = None;
         let mut told = NodeStatus::default();
         loop {
@@ -113,10 +123,7 @@ impl Reporter {
             }
             let status = self.status(&node).await;
             let old = node.status.clone().unwrap_or_default();
-            for reason in conditions::events(&told, &status) {
-                let message = format!("Node {} status is now: {reason}", self.facts.name);
-                self.events.of_node(&self.facts.name, reason, message);
-            }
+            self.announce(&told, &status);
             told = status.clone();
             let pause =
                 if written.is_some_and(|written| written.elapsed() < REPORT) && !has_news(&old, &status) {
@@ -141,11 +148,28 @@ impl Reporter {
         }
     }
 
-    /// The node as it is stored; one that was deleted is registered again.
+    /// Records an event for each condition that has changed.
+    fn announce(&self, old: &NodeStatus, new: &NodeStatus) {
+        let name = &self.facts.name;
+        for reason in conditions::events(old, new) {
+            self.events.of_node(name, reason, format!("Node {name} status is now: {reason}"));
+        }
+        if conditions::has_pressure(new) && !conditions::has_pressure(old) {
+            let message = "The node is under pressure, and this kubelet does not evict pods";
+            self.events.of_node(name, "EvictionUnsupported", message);
+        }
+    }
+
+    /// The node as it is stored. A deleted one is waited for: registering it again would undo its cordon and
+    /// change the CIDR of running pods.
     async fn read(&self) -> Result<Node, Error> {
-        match self.client.api::<Node>().get(&Key::new("", self.facts.name.as_str())).await? {
-            Some(node) => Ok(node),
-            None => self.register().await,
+        let key = Key::new("", self.facts.name.as_str());
+        loop {
+            if let Some(node) = self.client.api::<Node>().get(&key).await? {
+                return Ok(node);
+            }
+            warn!("the node was deleted: restart the kubelet to register it again");
+            tokio::time::sleep(self.settings.node_status_update_frequency).await;
         }
     }
 
@@ -211,21 +235,31 @@ impl Reporter {
         let addresses = addresses.chain([("Hostname", &self.facts.name)]);
         let addresses =
             addresses.map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address: address.clone() });
-        let pressure = Pressure::now(&self.settings.root_dir, &self.settings.eviction_hard);
+        let image_disk = collect::filesystem(&*self.runtime).await.ok().flatten();
+        let pressure = Pressure::now(&self.settings.root_dir, image_disk, &self.settings.eviction_hard);
         let before = old.conditions.clone().unwrap_or_default();
         let health = self.facts.health.read().clone();
         let ours = conditions::all(&health, pressure, &before, Timestamp::now());
         let theirs = before.into_iter().filter(|one| !ours.iter().any(|own| own.type_ == one.type_));
+        let runtime = self.runtime.status(StatusRequest::default()).await.unwrap_or_default();
+        let mut handlers: Vec<_> = runtime.runtime_handlers.into_iter().map(handler).collect();
+        handlers.sort_by(|one, other| one.name.cmp(&other.name));
         NodeStatus {
             addresses: Some(addresses.collect()),
             conditions: Some(theirs.chain(ours.clone()).collect()),
             capacity: Some(merged(old.capacity.clone(), &self.facts.capacity)),
-            allocatable: Some(merged(old.allocatable.clone(), &self.facts.allocatable)),
+            // Extended resources are advertised in the capacity, and none of them is reserved.
+            allocatable: Some(merged(old.capacity.clone(), &self.facts.allocatable)),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.settings.port) }),
             }),
             images: self.images().await.or(old.images.clone()),
             node_info: Some(machine::info(&self.facts.runtime, &self.facts.runtime_version)),
+            runtime_handlers: (!handlers.is_empty()).then_some(handlers),
+            features: runtime.features.map(|features| NodeFeatures {
+                supplemental_groups_policy: Some(features.supplemental_groups_policy),
+            }),
+            declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
             ..old
         }
     }
@@ -242,6 +276,15 @@ impl Reporter {
         });
         Some(images.collect())
     }
+}
+
+fn handler(handler: RuntimeHandler) -> NodeRuntimeHandler {
+    let features = handler.features.map(|features| NodeRuntimeHandlerFeatures {
+        recursive_read_only_mounts: Some(features.recursive_read_only_mounts),
+        // Whatever the runtime can do, this kubelet allocates no ID mappings.
+        user_namespaces: Some(false),
+    });
+    NodeRuntimeHandler { name: Some(handler.name), features }
 }
 
 /// Our amounts over those that others, as device plugins, have added.

@@ -12,6 +12,9 @@ use crate::identity::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 /// A kernel tick: what /proc/stat counts in.
 const TICK_NANOS: u64 = 10_000_000;
 
+/// The key of the node among the container IDs.
+const NODE: &str = "";
+
 /// Use of one container.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Use {
@@ -40,9 +43,15 @@ pub(crate) struct Use {
 }
 
 /// Remembers the last look at each container, to tell how fast it uses CPU.
-#[derive(Default)]
 pub(crate) struct Usage {
     last: Mutex<HashMap<String, (u64, Timestamp, u64)>>,
+}
+
+impl Default for Usage {
+    /// Samples the node, so that the first request already gets a rate.
+    fn default() -> Self {
+        Self { last: Mutex::new([(NODE.to_owned(), (node_cpu(), Timestamp::now(), 0))].into()) }
+    }
 }
 
 fn number(value: Option<UInt64Value>) -> u64 {
@@ -55,7 +64,7 @@ impl Usage {
         let stats = runtime.list_container_stats(ListContainerStatsRequest::default()).await?.stats;
         let mut last = self.last.lock();
         let ids: Vec<_> = stats.iter().filter_map(|one| Some(one.attributes.as_ref()?.id.clone())).collect();
-        last.retain(|id, _| ids.contains(id));
+        last.retain(|id, _| id == NODE || ids.contains(id));
         Ok(stats.into_iter().filter_map(|one| used(one, &mut last)).collect())
     }
 
@@ -63,7 +72,7 @@ impl Usage {
     pub(crate) fn node_cpu(&self) -> (u64, u64) {
         let now = Timestamp::now();
         let cpu = node_cpu();
-        (cpu, rate(&mut self.last.lock(), "", cpu, now))
+        (cpu, rate(&mut self.last.lock(), NODE, cpu, now))
     }
 }
 
