@@ -14,7 +14,7 @@ use anyhow::Context;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get};
+use axum::routing::{any, get, post};
 use axum::{Json, Router, middleware};
 use client::{Client, Object};
 use k8s_openapi::api::core::v1::Pod;
@@ -120,8 +120,8 @@ fn router(context: Handlers, health: Health) -> Router {
         .route("/attach/{namespace}/{pod}/{uid}/{container}", any(streaming::attach))
         .route("/portForward/{namespace}/{pod}", any(streaming::port_forward))
         .route("/portForward/{namespace}/{pod}/{uid}", any(streaming::port_forward))
-        .route("/run/{namespace}/{pod}/{container}", any(streaming::run))
-        .route("/run/{namespace}/{pod}/{uid}/{container}", any(streaming::run))
+        .route("/run/{namespace}/{pod}/{container}", post(streaming::run))
+        .route("/run/{namespace}/{pod}/{uid}/{container}", post(streaming::run))
         .with_state(context.clone());
     own.merge(process::ops_routes(health)).layer(middleware::from_fn_with_state(context, auth::check))
 }
