@@ -2,6 +2,7 @@
 //! as mirror pods, which say how they are and cannot be changed.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -27,9 +28,10 @@ fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     pod.metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
-/// Whether the pod is from a manifest on this node.
+/// Whether the pod is from a manifest on this node. Anybody can set the annotation, but a pod from the API
+/// server also has a resourceVersion.
 pub(crate) fn is_static(pod: &Pod) -> bool {
-    annotation(pod, SOURCE) == Some("file") && !is_mirror(pod)
+    annotation(pod, SOURCE) == Some("file") && !is_mirror(pod) && pod.metadata.resource_version.is_none()
 }
 
 /// Whether the pod only shows a static one.
@@ -63,8 +65,11 @@ pub(crate) async fn delete_mirror(cluster: &dyn Cluster, mirror: &Pod) {
     }
 }
 
-/// A file by what changes when it does.
-type Files = BTreeMap<PathBuf, (SystemTime, u64)>;
+/// Files with their modification time, size and inode; `None` for a link that leads nowhere.
+type Files = BTreeMap<PathBuf, Option<(SystemTime, u64, u64)>>;
+
+/// The last valid pod of each manifest.
+type Parsed = BTreeMap<PathBuf, Arc<Pod>>;
 
 /// Keeps the pods of a folder running. The first look is done when this returns.
 pub(crate) fn start(pods: &Pods, folder: PathBuf, drain: &process::Drain) {
@@ -72,6 +77,7 @@ pub(crate) fn start(pods: &Pods, folder: PathBuf, drain: &process::Drain) {
         pods: pods.clone(),
         folder,
         files: Files::new(),
+        parsed: Parsed::new(),
         wanted: BTreeMap::new(),
         running: BTreeMap::new(),
     };
@@ -88,6 +94,7 @@ struct Manifests {
     pods: Pods,
     folder: PathBuf,
     files: Files,
+    parsed: Parsed,
     /// The pods of the manifests by uid, which is the hash of their manifest.
     wanted: BTreeMap<String, Arc<Pod>>,
     /// Those that have a worker.
@@ -98,7 +105,12 @@ impl Manifests {
     fn look(&mut self) {
         match files(&self.folder) {
             Ok(files) if files != self.files => {
-                self.wanted = self.read(&files);
+                let shared = self.pods.shared();
+                self.wanted = read(&files, &mut self.parsed, &shared.node.name, |path, error| {
+                    warn!(file = %path.display(), error, "left out a manifest");
+                    let message = format!("Ignoring {}: {error}", path.display());
+                    shared.events.of_node(&shared.node.name, "InvalidStaticPod", message);
+                });
                 self.files = files;
             }
             Ok(_) => {}
@@ -117,21 +129,32 @@ impl Manifests {
             }
         }
     }
+}
 
-    fn read(&self, files: &Files) -> BTreeMap<String, Arc<Pod>> {
-        let node = &self.pods.shared().node.name;
-        let mut wanted = BTreeMap::new();
-        for path in files.keys() {
-            let pod = std::fs::read(path)
-                .map_err(|error| error.to_string())
-                .and_then(|text| parse(&text, path, node));
-            match pod {
-                Ok(pod) => _ = wanted.insert(pod.uid().to_owned(), Arc::new(pod)),
-                Err(error) => warn!(file = %path.display(), error, "left out a manifest"),
-            }
+/// The pods to run, by UID. A manifest that became invalid keeps its last pod; of several for one pod, the
+/// first by file name counts.
+fn read(
+    files: &Files,
+    parsed: &mut Parsed,
+    node: &str,
+    mut reject: impl FnMut(&Path, String),
+) -> BTreeMap<String, Arc<Pod>> {
+    parsed.retain(|path, _| files.contains_key(path));
+    let mut wanted = BTreeMap::<String, Arc<Pod>>::new();
+    for path in files.keys() {
+        let text = std::fs::read(path).map_err(|error| error.to_string());
+        match text.and_then(|text| parse(&text, path, node)) {
+            Ok(pod) => _ = parsed.insert(path.clone(), Arc::new(pod)),
+            Err(error) => reject(path, error),
         }
-        wanted
+        let Some(pod) = parsed.get(path) else { continue };
+        if wanted.values().any(|other| other.key() == pod.key()) {
+            reject(path, format!("another manifest already defines pod {}", pod.key()));
+        } else {
+            wanted.insert(pod.uid().to_owned(), pod.clone());
+        }
     }
+    wanted
 }
 
 /// The manifests there are; without a folder there are none.
@@ -143,10 +166,17 @@ fn files(folder: &Path) -> std::io::Result<Files> {
     };
     for entry in entries {
         let entry = entry?;
-        let metadata = entry.metadata()?;
-        if metadata.is_file() && !entry.file_name().to_string_lossy().starts_with('.') {
-            files.insert(entry.path(), (metadata.modified()?, metadata.len()));
+        if entry.file_name().to_string_lossy().starts_with('.') {
+            continue;
         }
+        let version = match std::fs::metadata(entry.path()) {
+            Ok(metadata) if metadata.is_file() => {
+                Some((metadata.modified()?, metadata.len(), metadata.ino()))
+            }
+            Ok(_) => continue,
+            Err(_) => None,
+        };
+        files.insert(entry.path(), version);
     }
     Ok(files)
 }
@@ -170,6 +200,7 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     object["spec"]["nodeName"] = node.into();
     api::defaults::apply(resource, &mut object);
     (resource.strategy.prepare)("", &mut object, None);
+    api::resource::app_armor::fill_in(&mut object);
     let faults = api::validation::validate(resource, "", &object, None);
     if !faults.is_empty() {
         return Err(faults.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
@@ -179,6 +210,9 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     let notes = [(HASH, uid.clone()), (SOURCE, "file".to_owned()), (SEEN, seen)];
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.extend(notes.map(|(name, value)| (name.to_owned(), value)));
+    // The manifest may be the output of `kubectl get`.
+    annotations.remove(MIRROR);
+    pod.metadata.resource_version = None;
     pod.metadata.uid = Some(uid);
     // Nothing that befalls the node takes it away: it is part of the node.
     let stays = Toleration {
@@ -208,5 +242,41 @@ mod tests {
         let other = parse(&text.replace("image: web", "image: web:2")).unwrap();
         assert!(other.uid() != pod.uid() && !mirrors(&mirror, &other));
         assert!(parse("kind: Pod\napiVersion: v1\nspec: {wrong: 1}").is_err());
+    }
+
+    const EXPORTED: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, resourceVersion: '7'}\n\
+                            spec: {containers: [{name: c, image: web}]}";
+
+    #[test]
+    fn annotations_do_not_make_a_pod_of_the_api_server_static() {
+        let mut pod = parse(EXPORTED.as_bytes(), Path::new("web.yaml"), "n1").unwrap();
+        assert!(is_static(&pod));
+        pod.metadata.resource_version = Some("7".to_owned());
+        assert!(!is_static(&pod));
+    }
+
+    #[test]
+    fn links_count_duplicates_do_not_and_a_typo_stops_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let mut parsed = Parsed::new();
+        let mut look = || {
+            let (files, mut rejected) = (files(directory.path()).unwrap(), Vec::new());
+            let wanted = read(&files, &mut parsed, "n1", |path, _| rejected.push(path.to_owned()));
+            (wanted.into_keys().collect::<Vec<_>>(), rejected)
+        };
+        std::fs::write(path(".target"), EXPORTED).unwrap();
+        std::os::unix::fs::symlink(".target", path("a")).unwrap();
+        let (uids, _) = look();
+        assert_eq!(uids.len(), 1);
+        std::fs::write(path("a.bak"), EXPORTED).unwrap();
+        std::os::unix::fs::symlink("nowhere", path("b")).unwrap();
+        assert_eq!(look(), (uids.clone(), ["a.bak", "b"].map(path).into()));
+        std::fs::write(path(".target"), "spec: [").unwrap();
+        assert_eq!(look(), (uids, ["a", "a.bak", "b"].map(path).into()));
+        for name in ["a", "a.bak"] {
+            std::fs::remove_file(path(name)).unwrap();
+        }
+        assert!(look().0.is_empty());
     }
 }
