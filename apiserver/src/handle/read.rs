@@ -73,6 +73,9 @@ pub(super) async fn select(state: &Arc<State>, request: &Request) -> Result<List
         let token = read_token(token)?;
         after = Some(format!("{}{}", selection.scope.prefix, token.start));
         at = (token.rv > 0).then_some(token.rv);
+        if !state.caches.has_reached(token.rv).await? {
+            return Err(expired(&after, &selection.scope, true));
+        }
         state.caches.applied()
     } else {
         let invalid = |error: Error| match error {

@@ -54,7 +54,8 @@ pub(super) async fn watch(state: &Arc<State>, request: &Request) -> Result<Answe
         (objects, Ok(watcher))
     } else {
         let from = if from == 0 { state.caches.fresh().await? } else { from };
-        (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).ok_or(from))
+        let is_known = state.caches.has_reached(from).await?;
+        (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).filter(|_| is_known).ok_or(from))
     };
     cache.check_readable(&request.namespace, &request.name)?;
     let shortest = state.settings.serving.min_request_timeout;
@@ -279,7 +280,12 @@ fn next_bookmark(now: Instant, end: Instant) -> Instant {
 }
 
 fn too_old(from: i64, current: i64) -> StreamEvent {
-    let error = Error::Expired(format!("too old resource version: {from} ({current})"));
+    // 410 in both cases: it is the one code on which every client lists again.
+    let error = Error::Expired(if from > current {
+        format!("resource version {from} is ahead of the store ({current}), which may have been restored")
+    } else {
+        format!("too old resource version: {from} ({current})")
+    });
     StreamEvent::Error(error.status().to_string().into())
 }
 

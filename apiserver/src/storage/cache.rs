@@ -227,6 +227,13 @@ impl Cache {
         self.ready.send_replace(true);
     }
 
+    /// The store was restored: new requests wait for the next [`Cache::fill`], which may have any revision.
+    pub(super) fn invalidate(&self) {
+        self.ready.send_replace(false);
+        let mut contents = self.contents.write();
+        (contents.loaded, contents.waiting) = (0, Some(Vec::new()));
+    }
+
     /// A change in the store: a record without version is a deletion.
     pub(super) fn change(&self, record: KeyValue) {
         let (mut contents, mut bells) = (self.contents.write(), Vec::new());

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use api::Resource;
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use process::Drain;
 use proto::etcd::watch_request::RequestUnion;
-use proto::etcd::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use proto::etcd::{ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
@@ -44,6 +44,8 @@ pub(crate) struct Caches {
     by_prefix: RwLock<BTreeMap<String, Arc<Cache>>>,
     /// Every change up to this revision is in the caches.
     applied: watch::Sender<i64>,
+    /// The ID of the store cluster that `applied` belongs to; `None` from a restore until the caches are refilled.
+    cluster: Mutex<Option<u64>>,
     /// Lists as of an earlier revision are no longer given, as if they were read from the store.
     forgotten: AtomicI64,
     /// Somebody waits although nothing happens.
@@ -56,14 +58,15 @@ impl Caches {
     pub(crate) fn start(store: Store, drain: &Drain) -> Arc<Self> {
         let (readers, waiting) = mpsc::channel(READERS_MAX);
         let caches = Arc::new(Self {
-            store: store.clone(),
+            store,
             by_prefix: RwLock::default(),
             applied: watch::Sender::new(0),
+            cluster: Mutex::default(),
             forgotten: AtomicI64::new(0),
             nudge: Notify::new(),
             readers,
         });
-        drain.spawn_until_drain("revision", answer_readers(store, waiting));
+        drain.spawn_until_drain("revision", answer_readers(caches.clone(), waiting));
         drain.spawn_until_drain("feed", caches.clone().follow());
         caches
     }
@@ -181,6 +184,35 @@ impl Caches {
         }
     }
 
+    /// Whether the store has reached a revision that a client wants to continue from. One that it has not
+    /// is from before a restore: waiting for it would skip every change on the way.
+    pub(crate) async fn has_reached(&self, revision: i64) -> Result<bool, Error> {
+        Ok(revision <= self.applied() || revision <= self.fresh().await?)
+    }
+
+    /// The store's present header, and whether its history differs from the one in the caches.
+    async fn probe(&self) -> Result<(ResponseHeader, bool), KvError> {
+        // Taken first: a linearizable read is at least as new as all that was seen before it began.
+        let applied = self.applied();
+        let header = self.store.kv.header().await?;
+        let is_restored =
+            applied > 0 && (header.revision < applied || *self.cluster.lock() != Some(header.cluster_id));
+        Ok((header, is_restored))
+    }
+
+    /// Replaces all caches with what the restored store holds, and cuts off their watchers.
+    async fn reset(&self, header: ResponseHeader) -> Result<(), KvError> {
+        warn!(from = self.applied(), to = header.revision, "the store was restored; refilling the caches");
+        *self.cluster.lock() = None;
+        self.by_prefix.read().values().for_each(|cache| cache.invalidate());
+        self.applied.send_replace(header.revision);
+        self.forgotten.store(0, Ordering::Relaxed);
+        self.store.kv.forget_lease().await;
+        self.refill().await?;
+        *self.cluster.lock() = Some(header.cluster_id);
+        Ok(())
+    }
+
     async fn reach(&self, revision: i64, limit: Duration) -> bool {
         if self.applied() >= revision {
             return true;
@@ -217,8 +249,9 @@ impl Caches {
 
     async fn follow_once(&self) -> Result<(), KvError> {
         if self.applied() == 0 {
-            let now = self.store.kv.revision().await?;
-            self.applied.send_replace(now);
+            let header = self.store.kv.header().await?;
+            *self.cluster.lock() = Some(header.cluster_id);
+            self.applied.send_replace(header.revision);
         }
         let (requests, outgoing) = mpsc::channel(4);
         let everything = format!("{}/", self.store.prefix);
@@ -232,6 +265,10 @@ impl Caches {
         // The channel is new and has room.
         let _ = requests.try_send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let mut answers = self.store.kv.watch(ReceiverStream::new(outgoing)).await?;
+        // Only now: a restore after this check breaks the watch, and so leads to another check.
+        if let (header, true) = self.probe().await? {
+            return self.reset(header).await;
+        }
         let mut look = tokio::time::interval(LOOK_AGAIN);
         loop {
             tokio::select! {
@@ -327,10 +364,17 @@ async fn fill(store: &Store, cache: &Cache, key_wait: Duration) -> Result<(), Kv
 }
 
 /// Reads the store's revision once for all who asked before the read began.
-async fn answer_readers(store: Store, mut waiting: mpsc::Receiver<oneshot::Sender<Result<i64, String>>>) {
+async fn answer_readers(
+    caches: Arc<Caches>,
+    mut waiting: mpsc::Receiver<oneshot::Sender<Result<i64, String>>>,
+) {
     let mut readers = Vec::new();
     while waiting.recv_many(&mut readers, READERS_MAX).await > 0 {
-        let newest = store.kv.revision().await.map_err(|why| why.to_string());
+        let newest = match caches.probe().await {
+            Ok((header, false)) => Ok(header.revision),
+            Ok((_, true)) => Err("the store was restored and the caches are being refilled".to_owned()),
+            Err(why) => Err(why.to_string()),
+        };
         for reader in readers.drain(..) {
             let _ = reader.send(newest.clone());
         }

@@ -145,8 +145,13 @@ impl Kv {
 
     /// The revision of the newest acknowledged write, or a later one.
     pub(crate) async fn revision(&self) -> Result<i64, KvError> {
+        Ok(self.header().await?.revision)
+    }
+
+    /// The same with the ID of the cluster that has it.
+    pub(super) async fn header(&self) -> Result<ResponseHeader, KvError> {
         let request = RangeRequest { key: Bytes::from_static(b"/"), count_only: true, ..Default::default() };
-        Ok(revision(self.read(request).await?.header))
+        Ok(self.read(request).await?.header.unwrap_or_default())
     }
 
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, KvError> {
@@ -220,6 +225,11 @@ impl Kv {
         let id = LeaseClient::new(self.channel.current()).lease_grant(request).await?.get_ref().id;
         *shared = Some((id, ttl, Instant::now()));
         Ok(id)
+    }
+
+    /// Stops sharing the current lease, which a restored store may not have.
+    pub(super) async fn forget_lease(&self) {
+        *self.shared_lease.lock().await = None;
     }
 
     /// Lets the store forget what was before `revision`.
