@@ -49,14 +49,20 @@ impl Session {
         let listed = listed.and_then(|paths| std::env::split_paths(&paths).find(|path| path.exists()));
         let home = std::env::home_dir().unwrap_or_default().join(".kube/config");
         let path = args.kubeconfig.clone().or(listed).unwrap_or(home);
-        let mut config = Kubeconfig::read(&path)?.config(args.context.as_deref())?;
+        let mut kubeconfig = Kubeconfig::read(&path)?;
+        if args.token.is_some() {
+            for entry in &mut kubeconfig.users {
+                entry.user = client::kubeconfig::User { token: args.token.clone(), ..Default::default() };
+            }
+        }
+        let mut config = kubeconfig.config(args.context.as_deref())?;
+        for warning in kubeconfig.warnings(args.context.as_deref()) {
+            eprintln!("Warning: {warning}");
+        }
         config.user_agent = format!("wlctl/{}", env!("CARGO_PKG_VERSION"));
         config.protocol = Protocol::Rest;
         if let Some(server) = &args.server {
             config.server.clone_from(server);
-        }
-        if let Some(token) = &args.token {
-            config.credentials = client::Credentials { token: Some(token.clone()), ..Default::default() };
         }
         Ok(Self {
             client: Client::new(&config)?,

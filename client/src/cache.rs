@@ -10,11 +10,11 @@ use tracing::warn;
 
 use crate::contents::Contents;
 use crate::typed::decode;
-use crate::watcher::{Step, follow};
+use crate::watcher::{Step, follow_with};
 use crate::{Client, Key, ListOptions, Object, Raw, RawKind, Target};
 
 /// What happened to one object. Both sides are there for an update; after a re-list an update may
-/// stand for several.
+/// stand for several. Both have the same UID: a recreated object is a deletion, then an addition.
 #[derive(Clone, Debug)]
 pub struct Change<K> {
     /// The state before; `None` for a new object.
@@ -221,8 +221,9 @@ impl<K: Object> Informer<K> {
     pub fn start(self, drain: &Drain) -> Cache<K> {
         let cache = self.cache();
         drain.spawn_until_drain("informer", async move {
-            follow(&self.client, &self.target, &self.options, |step| self.cache.apply(step, &self.handlers))
-                .await;
+            let before_list = || self.cache.0.contents.write().list_begins();
+            let tell = |step| self.cache.apply(step, &self.handlers);
+            follow_with(&self.client, &self.target, &self.options, before_list, tell).await;
         });
         cache
     }

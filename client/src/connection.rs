@@ -1,12 +1,16 @@
 //! One client over two protocols. Objects are JSON bytes here; [`crate::Api`] gives them types.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use process::Reloading;
 
 use crate::grpc::Grpc;
-use crate::rest::Rest;
+use crate::leader::Fence;
+use crate::rest::{Pools, Rest};
+use crate::retry::{Effect, retry};
 use crate::transport::{Transport, Write};
 use crate::{Error, ListOptions, PatchKind, Target, WriteOptions};
 
@@ -18,7 +22,7 @@ pub struct Credentials {
     /// A bearer token.
     pub token: Option<String>,
     /// A file that holds the token and may change; read again for each connection or call.
-    pub token_file: Option<std::path::PathBuf>,
+    pub token_file: Option<PathBuf>,
 }
 
 /// The wire between us and the server.
@@ -95,15 +99,17 @@ pub struct DeleteRequest {
 #[derive(Clone, Debug)]
 pub struct Client {
     /// Without it objects go over REST as well.
-    grpc: Option<Grpc>,
+    grpc: Option<Reloading<Arc<Grpc>>>,
     rest: Rest,
     /// Takes the place of both.
     transport: Option<Arc<dyn Transport>>,
+    /// Set in a leader's client.
+    fence: Option<Arc<Fence>>,
 }
 
 /// The way that one call takes.
 enum Route<'a> {
-    Grpc(&'a Grpc),
+    Grpc(Arc<Grpc>),
     Rest,
     Transport(&'a dyn Transport),
 }
@@ -112,13 +118,29 @@ impl Client {
     /// Checks the configuration; connects with the first call. Needs a tokio runtime.
     pub fn new(config: &Config) -> Result<Self, Error> {
         let rest = Rest::new(config)?;
-        let grpc = if config.protocol == Protocol::Grpc { Some(Grpc::new(config)?) } else { None };
-        Ok(Self { grpc, rest, transport: None })
+        let grpc =
+            if config.protocol == Protocol::Grpc { Some(Arc::new(Grpc::new(config)?).into()) } else { None };
+        Ok(Self { grpc, rest, transport: None, fence: None })
+    }
+
+    /// A client that calls `read` again, and opens new connections, when one of `files` changes.
+    pub(crate) fn reloading(
+        files: Vec<PathBuf>,
+        read: impl Fn() -> Result<Config, Error> + Clone + Send + 'static,
+    ) -> Result<Self, Error> {
+        let (is_grpc, read_too) = (read()?.protocol == Protocol::Grpc, read.clone());
+        let rest = Rest(Reloading::new(files.clone(), move || Pools::new(&read()?).map(Arc::new))?);
+        let grpc = is_grpc.then(|| Reloading::new(files, move || Grpc::new(&read_too()?).map(Arc::new)));
+        Ok(Self { grpc: grpc.transpose()?, rest, transport: None, fence: None })
+    }
+
+    pub(crate) fn behind(self, fence: Arc<Fence>) -> Self {
+        Self { fence: Some(fence), ..self }
     }
 
     /// A client whose calls go to `transport`. It has no server, so requests through [`Client::rest`] fail.
     pub fn over(transport: Arc<dyn Transport>) -> Result<Self, Error> {
-        Ok(Self { grpc: None, rest: Rest::new(&Config::default())?, transport: Some(transport) })
+        Ok(Self { grpc: None, rest: Rest::new(&Config::default())?, transport: Some(transport), fence: None })
     }
 
     /// Plain HTTP to the same server with the same credentials: for paths that are no objects
@@ -133,7 +155,24 @@ impl Client {
             return Route::Transport(&**transport);
         }
         let is_own = !group.contains('.') || group.ends_with(".k8s.io") && !group.ends_with("metrics.k8s.io");
-        self.grpc.as_ref().filter(|_| is_own).map_or(Route::Rest, Route::Grpc)
+        self.grpc.as_ref().filter(|_| is_own).map_or(Route::Rest, |grpc| Route::Grpc(grpc.current()))
+    }
+
+    async fn write<F>(&self, target: &Target, send: impl Fn() -> F) -> Result<Raw, Error>
+    where
+        F: Future<Output = Result<Raw, Error>>,
+    {
+        // A late event harms no successor, and one is often under way at shutdown.
+        let fence = self.fence.as_ref().filter(|_| target.resource != "events");
+        retry(Effect::Write, || async {
+            // Boxed: each layer around the call would make room for it once more.
+            let call = Box::pin(send());
+            match fence {
+                Some(fence) => fence.pass(call).await,
+                None => call.await,
+            }
+        })
+        .await
     }
 
     /// Reads a document that is no object, as `/version` or a discovery document.
@@ -146,20 +185,26 @@ impl Client {
 
     /// Reads one object, at least as new as the newest acknowledged write.
     pub async fn get(&self, target: &Target) -> Result<Raw, Error> {
-        match self.route(target) {
-            Route::Grpc(wire) => wire.get(target).await,
-            Route::Rest => self.rest.get(target).await,
-            Route::Transport(wire) => wire.get(target).await,
-        }
+        retry(Effect::Read, || async {
+            match self.route(target) {
+                Route::Grpc(wire) => wire.get(target).await,
+                Route::Rest => self.rest.get(target).await,
+                Route::Transport(wire) => wire.get(target).await,
+            }
+        })
+        .await
     }
 
     /// Reads a collection, or a page of it.
     pub async fn list(&self, target: &Target, options: &ListOptions) -> Result<Page, Error> {
-        match self.route(target) {
-            Route::Grpc(wire) => wire.list(target, options).await,
-            Route::Rest => self.rest.list(target, options).await,
-            Route::Transport(wire) => wire.list(target, options).await,
-        }
+        retry(Effect::Read, || async {
+            match self.route(target) {
+                Route::Grpc(wire) => wire.list(target, options).await,
+                Route::Rest => self.rest.list(target, options).await,
+                Route::Transport(wire) => wire.list(target, options).await,
+            }
+        })
+        .await
     }
 
     /// Follows a collection from `options.resource_version`, with bookmarks. The stream ends when
@@ -183,11 +228,15 @@ impl Client {
         object: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match self.route(target) {
-            Route::Grpc(wire) => wire.create(target, object, options).await,
-            Route::Rest => self.rest.create(target, object, options).await,
-            Route::Transport(wire) => wire.write(target, Write::Create(object), options).await,
-        }
+        self.write(target, || async {
+            let object = object.clone();
+            match self.route(target) {
+                Route::Grpc(wire) => wire.create(target, object, options).await,
+                Route::Rest => self.rest.create(target, object, options).await,
+                Route::Transport(wire) => wire.write(target, Write::Create(object), options).await,
+            }
+        })
+        .await
     }
 
     /// Replaces an object; fails with a conflict if it changed since its resourceVersion.
@@ -197,11 +246,15 @@ impl Client {
         object: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match self.route(target) {
-            Route::Grpc(wire) => wire.update(target, object, options).await,
-            Route::Rest => self.rest.update(target, object, options).await,
-            Route::Transport(wire) => wire.write(target, Write::Update(object), options).await,
-        }
+        self.write(target, || async {
+            let object = object.clone();
+            match self.route(target) {
+                Route::Grpc(wire) => wire.update(target, object, options).await,
+                Route::Rest => self.rest.update(target, object, options).await,
+                Route::Transport(wire) => wire.write(target, Write::Update(object), options).await,
+            }
+        })
+        .await
     }
 
     /// Changes parts of an object.
@@ -212,22 +265,29 @@ impl Client {
         patch: Raw,
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
-        match self.route(target) {
-            Route::Grpc(wire) => wire.patch(target, kind, patch, options).await,
-            Route::Rest => self.rest.patch(target, kind, patch, options).await,
-            Route::Transport(wire) => wire.write(target, Write::Patch(kind, patch), options).await,
-        }
+        self.write(target, || async {
+            let patch = patch.clone();
+            match self.route(target) {
+                Route::Grpc(wire) => wire.patch(target, kind, patch, options).await,
+                Route::Rest => self.rest.patch(target, kind, patch, options).await,
+                Route::Transport(wire) => wire.write(target, Write::Patch(kind, patch), options).await,
+            }
+        })
+        .await
     }
 
     /// Deletes an object. Answers the object if it lives on for a while, else a `Status`.
     pub async fn delete(&self, target: &Target, request: &DeleteRequest) -> Result<Raw, Error> {
-        match self.route(target) {
-            Route::Grpc(wire) => wire.delete(target, request).await,
-            Route::Rest => self.rest.delete(target, request).await,
-            Route::Transport(wire) => {
-                wire.write(target, Write::Delete(request.clone()), &WriteOptions::default()).await
+        self.write(target, || async {
+            match self.route(target) {
+                Route::Grpc(wire) => wire.delete(target, request).await,
+                Route::Rest => self.rest.delete(target, request).await,
+                Route::Transport(wire) => {
+                    wire.write(target, Write::Delete(request.clone()), &WriteOptions::default()).await
+                }
             }
-        }
+        })
+        .await
     }
 }
 

@@ -13,8 +13,10 @@ pub(crate) type IndexBy<K> = fn(&K) -> Option<&str>;
 struct Ahead<K> {
     /// The state that handlers were last told of.
     told: Option<Arc<K>>,
-    /// The uid of the object if our write removed it.
-    gone: Option<String>,
+    /// The last known state if our write removed the object.
+    gone: Option<Arc<K>>,
+    /// The write came before the newest list request. If the list lacks it, a restore has undone it.
+    precedes_list: bool,
 }
 
 /// Keys by what an index files them under.
@@ -86,14 +88,24 @@ impl<K: Object> Contents<K> {
             return;
         }
         let told = self.put(key.clone(), object);
-        self.ahead.entry(key).or_insert(Ahead { told, gone: None }).gone = None;
+        self.note_write(key, told, None);
+    }
+
+    fn note_write(&mut self, key: Key, before: Option<Arc<K>>, gone: Option<Arc<K>>) {
+        let told = self.ahead.remove(&key).map_or(before, |ahead| ahead.told);
+        self.ahead.insert(key, Ahead { told, gone, precedes_list: false });
+    }
+
+    /// A consistent list is about to be requested.
+    pub(crate) fn list_begins(&mut self) {
+        self.ahead.values_mut().for_each(|ahead| ahead.precedes_list = true);
     }
 
     /// Our own write removed this object.
     pub(crate) fn removed(&mut self, key: &Key, uid: &str) {
         if self.objects.get(key).is_some_and(|known| known.uid() == uid) {
             let told = self.take(key);
-            self.ahead.entry(key.clone()).or_insert(Ahead { told, gone: None }).gone = Some(uid.to_owned());
+            self.note_write(key.clone(), told.clone(), told);
         }
     }
 
@@ -104,7 +116,10 @@ impl<K: Object> Contents<K> {
         let new = Some(object.clone());
         let Some(ahead) = self.ahead.get_mut(&key) else { return Change { old: self.put(key, object), new } };
         let old = std::mem::replace(&mut ahead.told, new.clone());
-        let is_gone = ahead.gone.as_deref() == Some(object.uid());
+        let is_gone = ahead
+            .gone
+            .as_ref()
+            .is_some_and(|gone| gone.uid() == object.uid() || gone.revision() > object.revision());
         if !is_gone && self.objects.get(&key).is_none_or(|known| known.revision() <= object.revision()) {
             self.ahead.remove(&key);
             self.put(key, object);
@@ -116,24 +131,27 @@ impl<K: Object> Contents<K> {
     pub(crate) fn deleted(&mut self, object: Arc<K>) -> Change<K> {
         self.version = object.revision();
         let key = object.key();
-        let told = self.ahead.remove(&key).map(|ahead| ahead.told);
-        let successor = self.objects.get(&key).filter(|known| known.uid() != object.uid()).is_some();
-        if successor {
-            self.ahead.insert(key, Ahead { told: None, gone: None });
+        let (told, gone) = self.ahead.remove(&key).map_or((None, None), |ahead| (ahead.told, ahead.gone));
+        let newest = self.objects.get(&key).or(gone.as_ref());
+        if newest.is_some_and(|known| known.uid() != object.uid() && known.revision() > object.revision()) {
+            self.note_write(key, None, gone);
         } else {
             self.take(&key);
         }
-        Change { old: told.flatten().or(Some(object)), new: None }
+        Change { old: told.or(Some(object)), new: None }
     }
 
     /// A new list, as of `version`: what changed since handlers were last told.
     pub(crate) fn replaced(&mut self, fresh: Vec<Arc<K>>, version: u64) -> Vec<Change<K>> {
-        self.version = version;
+        // After a restore, equal revisions do not mean equal states.
+        let is_restored = version < std::mem::replace(&mut self.version, version);
         let mut before = std::mem::take(&mut self.objects);
         let mut ahead = std::mem::take(&mut self.ahead);
         let mut written = Vec::new();
         for (key, ahead) in &mut ahead {
-            written.extend(before.remove(key).filter(|known| known.revision() > version));
+            let may_be_newer = !ahead.precedes_list && !is_restored;
+            written.extend(before.remove(key).filter(|known| may_be_newer && known.revision() > version));
+            ahead.gone.take_if(|_| !may_be_newer);
             if let Some(told) = ahead.told.take() {
                 before.insert(key.clone(), told);
             }
@@ -143,16 +161,19 @@ impl<K: Object> Contents<K> {
         }
         let mut changes = Vec::new();
         for new in fresh {
-            let old = before.remove(&new.key());
-            if old.as_ref().is_none_or(|old| old.revision() != new.revision()) {
+            let mut old = before.remove(&new.key());
+            if let Some(namesake) = old.take_if(|old| old.uid() != new.uid()) {
+                changes.push(Change { old: Some(namesake), new: None });
+            }
+            if is_restored || old.as_ref().is_none_or(|old| old.revision() != new.revision()) {
                 changes.push(Change { old, new: Some(new.clone()) });
             }
             self.put(new.key(), new);
         }
         changes.extend(before.into_values().map(|old| Change { old: Some(old), new: None }));
         for (key, ahead) in ahead {
-            if let Some(uid) = ahead.gone {
-                self.removed(&key, &uid);
+            if let Some(gone) = ahead.gone {
+                self.removed(&key, gone.uid());
             }
         }
         for object in written {
@@ -240,5 +261,51 @@ mod tests {
         assert!(contents.indexed(index, "n1").is_empty());
         contents.replaced(vec![pod("r", 9, "n2")], 9);
         assert_eq!(contents.indexed(index, "n2")[0].name(), "r");
+    }
+
+    fn recreated(name: &str, revision: u64) -> Arc<Pod> {
+        let mut pod = pod(name, revision, "");
+        Arc::make_mut(&mut pod).metadata.uid = Some("another".to_owned());
+        pod
+    }
+
+    #[test]
+    fn a_relist_reports_a_recreated_object_as_deleted_and_added() {
+        let mut contents = Contents::default();
+        contents.changed(pod("p", 1, ""));
+        let changes = contents.replaced(vec![recreated("p", 3)], 3);
+        assert_eq!(changes.iter().map(revisions).collect::<Vec<_>>(), [(Some(1), None), (None, Some(3))]);
+    }
+
+    #[test]
+    fn late_events_revive_neither_of_two_namesakes_that_we_removed() {
+        let (mut contents, key) = (Contents::default(), Key::new("a", "p"));
+        contents.changed(pod("p", 1, ""));
+        contents.removed(&key, "p");
+        contents.wrote(recreated("p", 4));
+        contents.removed(&key, "another");
+        contents.changed(pod("p", 2, ""));
+        assert!(contents.objects().is_empty());
+        contents.deleted(pod("p", 3, ""));
+        contents.changed(recreated("p", 4));
+        assert!(contents.objects().is_empty());
+        contents.deleted(recreated("p", 5));
+        assert!(contents.ahead.is_empty());
+    }
+
+    #[test]
+    fn our_writes_that_a_restore_undid_are_forgotten() {
+        // The restored store is behind the watch, or between the watch and our writes.
+        for restored in [5, 15] {
+            let mut contents = Contents::default();
+            contents.replaced(vec![pod("removed", 1, "")], 10);
+            contents.wrote(pod("created", 20, ""));
+            contents.removed(&Key::new("a", "removed"), "removed");
+            contents.list_begins();
+            contents.replaced(vec![pod("removed", 1, "")], restored);
+            contents.wrote(pod("later", restored + 1, ""));
+            let names: Vec<_> = contents.objects().keys().map(|key| &key.name).collect();
+            assert_eq!(names, ["later", "removed"]);
+        }
     }
 }

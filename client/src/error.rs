@@ -1,5 +1,8 @@
 //! What can go wrong between a component and the API server.
 
+use std::time::Duration;
+
+use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use thiserror::Error as ThisError;
 
@@ -59,18 +62,63 @@ impl Error {
 
     /// The namespace is being deleted and takes no new objects.
     pub fn is_namespace_terminating(&self) -> bool {
+        self.has_cause("NamespaceTerminating")
+    }
+
+    /// The resource version is ahead of the server's, as after a restore: list again.
+    pub fn is_version_too_large(&self) -> bool {
+        self.has_cause("ResourceVersionTooLarge")
+    }
+
+    /// A write that failed this way may have been applied, or may still be.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::Protocol(_)) || matches!(self.code(), Some(502..=504))
+    }
+
+    /// How long the server asked us to wait before the next attempt.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Self::Api(status) = self else { return None };
+        let seconds = u64::try_from(status.details.as_ref()?.retry_after_seconds?).ok()?;
+        (seconds > 0).then(|| Duration::from_secs(seconds))
+    }
+
+    fn has_cause(&self, reason: &str) -> bool {
         let Self::Api(status) = self else { return false };
         let causes =
             status.details.as_ref().and_then(|details| details.causes.as_deref()).unwrap_or_default();
-        causes.iter().any(|cause| cause.reason.as_deref() == Some("NamespaceTerminating"))
+        causes.iter().any(|cause| cause.reason.as_deref() == Some(reason))
+    }
+
+    /// An HTTP error response, whose body need not be a `Status`.
+    pub(crate) fn from_response(head: &http::response::Parts, body: &[u8]) -> Self {
+        let mut status = match serde_json::from_slice::<Status>(body) {
+            Ok(status) if status.code.is_some() => status,
+            // A proxy's 404 page must not pass for proof that an object is gone.
+            _ if head.status == StatusCode::NOT_FOUND => return Self::from_status_json(body),
+            _ => Status {
+                code: Some(head.status.as_u16().into()),
+                reason: head.status.canonical_reason().map(|reason| reason.replace(' ', "")),
+                message: Some(format!("{}: {}", head.status, excerpt(body).trim())),
+                ..Default::default()
+            },
+        };
+        let header = head.headers.get(http::header::RETRY_AFTER);
+        if let Some(seconds) = header.and_then(|value| value.to_str().ok()?.parse().ok()) {
+            status.details.get_or_insert_default().retry_after_seconds = Some(seconds);
+        }
+        Self::Api(Box::new(status))
     }
 
     pub(crate) fn from_status_json(json: &[u8]) -> Self {
         match serde_json::from_slice::<Status>(json) {
             Ok(status) => Self::Api(Box::new(status)),
-            Err(_) => Self::Protocol(String::from_utf8_lossy(&json[..json.len().min(300)]).into_owned()),
+            Err(_) => Self::Protocol(excerpt(json)),
         }
     }
+}
+
+fn excerpt(body: &[u8]) -> String {
+    String::from_utf8_lossy(&body[..body.len().min(300)]).into_owned()
 }
 
 /// `Ok(None)` for an object that does not exist.
@@ -79,5 +127,20 @@ pub(crate) fn optional<T>(result: Result<T, Error>) -> Result<Option<T>, Error> 
         Ok(found) => Ok(Some(found)),
         Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_text_response_keeps_its_code_but_proves_no_absence() {
+        let error = |code: u16| {
+            let (head, ()) = http::Response::builder().status(code).body(()).unwrap().into_parts();
+            Error::from_response(&head, b"some text")
+        };
+        assert_eq!((error(429).code(), error(429).reason()), (Some(429), "TooManyRequests"));
+        assert!(!error(404).is_not_found());
     }
 }

@@ -11,6 +11,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
+use crate::retry::jitter;
 use crate::{Client, Error, Key, Object, PatchKind};
 
 /// Events waiting to be written; further ones are dropped, since no work may wait for its diary.
@@ -137,7 +138,7 @@ impl Writer {
             for _ in 0..TRIES {
                 match self.write(&happened).await {
                     Ok(()) => break,
-                    Err(Error::Unreachable(_)) => tokio::time::sleep(PAUSE).await,
+                    Err(Error::Unreachable(_)) => tokio::time::sleep(jitter(PAUSE)).await,
                     Err(error) => {
                         debug!(reason = happened.repeat.reason, %error, "cannot write an event");
                         break;

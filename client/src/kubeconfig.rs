@@ -1,5 +1,8 @@
 //! Kubeconfig files, as kubectl reads them.
 
+mod in_cluster;
+mod unsupported;
+
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
@@ -7,13 +10,14 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use serde::Deserialize;
 
+use self::in_cluster::SERVICE_ACCOUNT;
 use crate::{Config, Credentials, Error, Protocol};
 
 /// Flags of every component that talks to the API server.
 #[derive(Args, Clone, Debug)]
 pub struct KubeconfigArgs {
-    /// File with the API server's address and our credentials.
-    #[arg(long, env = "KUBECONFIG", value_name = "FILE")]
+    /// File with the API server's address and our credentials. Without it, those of the pod we run in.
+    #[arg(long, env = "KUBECONFIG", value_name = "FILE", default_value = SERVICE_ACCOUNT, hide_default_value = true)]
     pub kubeconfig: PathBuf,
     /// Protocol to the API server: rest works with upstream's too.
     #[arg(long, value_enum, default_value = "grpc")]
@@ -30,15 +34,25 @@ pub enum ProtocolArg {
 }
 
 impl KubeconfigArgs {
-    /// A client for the component `name`.
+    /// A client for the component `name`. It picks up changes of the kubeconfig and its certificate files.
     pub fn client(&self, name: &str) -> Result<crate::Client, Error> {
-        let mut config = Kubeconfig::read(&self.kubeconfig)?.config(None)?;
-        config.user_agent = format!("{name}/{}", env!("CARGO_PKG_VERSION"));
-        config.protocol = match self.api_protocol {
+        let kubeconfig = Kubeconfig::read(&self.kubeconfig)?;
+        let (_, cluster, user) = kubeconfig.entries(None)?;
+        let named = [&cluster.certificate_authority, &user.client_certificate, &user.client_key];
+        let mut files: Vec<_> =
+            named.into_iter().flatten().map(|file| kubeconfig.folder.join(file)).collect();
+        files.push(self.kubeconfig.clone());
+        let (path, user_agent) = (self.kubeconfig.clone(), format!("{name}/{}", env!("CARGO_PKG_VERSION")));
+        let protocol = match self.api_protocol {
             ProtocolArg::Grpc => Protocol::Grpc,
             ProtocolArg::Rest => Protocol::Rest,
         };
-        crate::Client::new(&config)
+        for warning in kubeconfig.warnings(None) {
+            tracing::warn!("{warning}");
+        }
+        crate::Client::reloading(files, move || {
+            Ok(Config { user_agent: user_agent.clone(), protocol, ..Kubeconfig::read(&path)?.config(None)? })
+        })
     }
 }
 
@@ -56,6 +70,8 @@ pub struct Kubeconfig {
     pub users: Vec<NamedUser>,
     #[serde(skip)]
     folder: PathBuf,
+    #[serde(skip)]
+    unsupported: Vec<unsupported::Unsupported>,
 }
 
 /// An entry of `contexts`.
@@ -132,18 +148,22 @@ pub struct User {
 }
 
 impl Kubeconfig {
-    /// Reads a file. Relative paths in it are relative to its folder.
+    /// Reads a file. Relative paths in it are relative to its folder. The path of a pod's service
+    /// account directory, the default of `--kubeconfig`, stands for [`Kubeconfig::in_cluster`].
     pub fn read(path: &Path) -> Result<Self, Error> {
+        if path == Path::new(SERVICE_ACCOUNT) {
+            return Self::in_cluster();
+        }
         let fault =
             |error: &dyn std::fmt::Display| Error::Config(format!("cannot use {}: {error}", path.display()));
         let text = std::fs::read_to_string(path).map_err(|error| fault(&error))?;
         let mut config: Self = api::yaml::from_str(&text).map_err(|error| fault(&error))?;
         config.folder = path.parent().unwrap_or(Path::new("")).to_owned();
+        config.unsupported = unsupported::find(&api::yaml::from_str(&text).map_err(|error| fault(&error))?);
         Ok(config)
     }
 
-    /// The client configuration of a context, the current one if `None`.
-    pub fn config(&self, context: Option<&str>) -> Result<Config, Error> {
+    fn entries(&self, context: Option<&str>) -> Result<(&Context, &Cluster, &User), Error> {
         let wanted = context.unwrap_or(&self.current_context);
         let missing =
             |what: &str, name: &str| Error::Config(format!("the kubeconfig has no {what} named {name:?}"));
@@ -157,9 +177,16 @@ impl Kubeconfig {
         let cluster = &cluster.ok_or_else(|| missing("cluster", &context.cluster))?.cluster;
         let user = self.users.iter().find(|one| one.name == context.user);
         let user = &user.ok_or_else(|| missing("user", &context.user))?.user;
+        Ok((context, cluster, user))
+    }
+
+    /// The client configuration of a context, the current one if `None`. Fails if the user's identity
+    /// depends on an unsupported field; see also [`Kubeconfig::warnings`].
+    pub fn config(&self, context: Option<&str>) -> Result<Config, Error> {
+        let (context, cluster, user) = self.entries(context)?;
         let certificate = self.pem(&user.client_certificate_data, user.client_certificate.as_deref())?;
         let key = self.pem(&user.client_key_data, user.client_key.as_deref())?;
-        Ok(Config {
+        let config = Config {
             server: cluster.server.clone(),
             ca: self
                 .pem(&cluster.certificate_authority_data, cluster.certificate_authority.as_deref())?
@@ -176,7 +203,9 @@ impl Kubeconfig {
             } else {
                 context.namespace.clone()
             },
-        })
+        };
+        self.check_identity(context, &config)?;
+        Ok(config)
     }
 
     fn pem(&self, data: &str, file: Option<&Path>) -> Result<Option<Vec<u8>>, Error> {

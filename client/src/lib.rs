@@ -12,8 +12,11 @@ mod contents;
 mod error;
 mod events;
 mod grpc;
+#[cfg(test)]
+mod mock;
 mod queue;
 mod queue_metrics;
+mod retry;
 mod target;
 mod typed;
 mod watcher;

@@ -210,6 +210,7 @@ where
             drain.spawn(name, async move {
                 loop {
                     let key = tokio::select! {
+                        biased;
                         () = drain_begun.begun() => return,
                         key = queue.take() => key,
                     };
@@ -229,7 +230,7 @@ where
                 }
             }
             Err(error) => {
-                let delay = self.0.0.lock().failed(key);
+                let delay = self.0.0.lock().failed(key).max(error.retry_after().unwrap_or_default());
                 if error.is_conflict() || error.is_not_found() {
                     debug!(name, %key, %error, "changed or gone meanwhile; looking again");
                 } else {

@@ -1,5 +1,6 @@
 //! Kubernetes REST.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,9 +13,11 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use process::Reloading;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::retry::{Effect, retry};
 use crate::{
     Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Raw, RawEvent, RawKind, Target,
     WriteOptions,
@@ -31,7 +34,10 @@ const EVENT_BYTES: usize = 64 << 20;
 
 /// HTTP to the API server, with our credentials.
 #[derive(Clone, Debug)]
-pub struct Rest {
+pub struct Rest(pub(crate) Reloading<Arc<Pools>>);
+
+/// The connections made with one configuration.
+pub(crate) struct Pools {
     http: HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>,
     /// For requests that take over their connection: HTTP/2 has no `Upgrade`.
     upgrades: HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -40,7 +46,7 @@ pub struct Rest {
     user_agent: HeaderValue,
 }
 
-impl Rest {
+impl Pools {
     pub(crate) fn new(config: &Config) -> Result<Self, Error> {
         let identity =
             config.credentials.certificate.as_ref().map(|(cert, key)| (cert.as_slice(), key.as_slice()));
@@ -80,42 +86,6 @@ impl Rest {
         })
     }
 
-    /// Sends a request whose URI is a path with its query, and answers whatever the server says,
-    /// errors included. There is no time limit: the body may go on for ever.
-    pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
-        let request = self.prepare(request)?;
-        self.http.request(request).await.map_err(unreachable)
-    }
-
-    /// Sends a request whose answer is read as it comes; one that is no success becomes an error.
-    pub async fn open(&self, request: Request<Full<Bytes>>) -> Result<Incoming, Error> {
-        let response = self.send(request).await?;
-        if response.status().is_success() {
-            return Ok(response.into_body());
-        }
-        Err(Error::from_status_json(&whole(response.into_body()).await?))
-    }
-
-    /// Sends a request that may turn its connection into something else (`Upgrade`), over HTTP/1.1.
-    pub async fn upgrade(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
-        let request = self.prepare(request)?;
-        self.upgrades.request(request).await.map_err(unreachable)
-    }
-
-    /// Reads a document that is no object, as `/version` or a discovery document.
-    pub async fn document(&self, path: &str, accept: &str) -> Result<Bytes, Error> {
-        let request = Request::builder().uri(path).header(header::ACCEPT, accept).body(Full::default());
-        self.call(request.map_err(|error| Error::Config(error.to_string()))?).await
-    }
-
-    /// Sends a request and reads its whole answer; one that is no success becomes an error.
-    pub async fn call(&self, request: Request<Full<Bytes>>) -> Result<Bytes, Error> {
-        let answer = async { whole(self.open(request).await?).await };
-        tokio::time::timeout(CALL_TIMEOUT, answer)
-            .await
-            .unwrap_or_else(|_| Err(Error::Unreachable(format!("no answer in {} s", CALL_TIMEOUT.as_secs()))))
-    }
-
     fn prepare(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, Error> {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let uri = format!("{}{path}", self.server);
@@ -130,6 +100,53 @@ impl Rest {
         }
         Ok(request)
     }
+}
+
+impl Rest {
+    pub(crate) fn new(config: &Config) -> Result<Self, Error> {
+        Ok(Self(Arc::new(Pools::new(config)?).into()))
+    }
+
+    /// Sends a request whose URI is a path with its query, and answers whatever the server says,
+    /// errors included. There is no time limit: the body may go on for ever.
+    pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
+        let pools = self.0.current();
+        pools.http.request(pools.prepare(request)?).await.map_err(unreachable)
+    }
+
+    /// Sends a request whose answer is read as it comes; one that is no success becomes an error.
+    pub async fn open(&self, request: Request<Full<Bytes>>) -> Result<Incoming, Error> {
+        let response = self.send(request).await?;
+        if response.status().is_success() {
+            return Ok(response.into_body());
+        }
+        let (head, body) = response.into_parts();
+        Err(Error::from_response(&head, &whole(body).await?))
+    }
+
+    /// Sends a request that may turn its connection into something else (`Upgrade`), over HTTP/1.1.
+    pub async fn upgrade(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
+        let pools = self.0.current();
+        pools.upgrades.request(pools.prepare(request)?).await.map_err(unreachable)
+    }
+
+    /// Reads a document that is no object, as `/version` or a discovery document.
+    pub async fn document(&self, path: &str, accept: &str) -> Result<Bytes, Error> {
+        retry(Effect::Read, || self.read(path, accept)).await
+    }
+
+    async fn read(&self, path: &str, accept: &str) -> Result<Bytes, Error> {
+        let request = Request::builder().uri(path).header(header::ACCEPT, accept).body(Full::default());
+        self.call(request.map_err(|error| Error::Config(error.to_string()))?).await
+    }
+
+    /// Sends a request and reads its whole answer; one that is no success becomes an error.
+    pub async fn call(&self, request: Request<Full<Bytes>>) -> Result<Bytes, Error> {
+        let answer = async { whole(self.open(request).await?).await };
+        tokio::time::timeout(CALL_TIMEOUT, answer)
+            .await
+            .unwrap_or_else(|_| Err(Error::Unreachable(format!("no answer in {} s", CALL_TIMEOUT.as_secs()))))
+    }
 
     async fn write(&self, method: Method, uri: String, kind: &str, body: Bytes) -> Result<Raw, Error> {
         let request = Request::builder()
@@ -141,13 +158,12 @@ impl Rest {
     }
 
     pub(crate) async fn get(&self, target: &Target) -> Result<Raw, Error> {
-        self.document(&target.path(), "application/json").await
+        self.read(&target.path(), "application/json").await
     }
 
     pub(crate) async fn list(&self, target: &Target, options: &ListOptions) -> Result<Page, Error> {
-        let body = self
-            .document(&format!("{}?{}", target.path(), query(options, false)), "application/json")
-            .await?;
+        let body =
+            self.read(&format!("{}?{}", target.path(), query(options, false)), "application/json").await?;
         page(&body)
     }
 

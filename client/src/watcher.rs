@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use serde::Deserialize;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use crate::retry::jitter;
 use crate::{Client, Error, ListOptions, Raw, RawEvent, RawKind, Target};
 
 /// Objects a page while listing.
@@ -14,6 +16,8 @@ const PAGE: i64 = 500;
 /// Delay after the first failure; it doubles up to `BACK_OFF_MOST`.
 const BACK_OFF: Duration = Duration::from_millis(100);
 const BACK_OFF_MOST: Duration = Duration::from_secs(10);
+/// A longer `Retry-After` is cut to this: the cache is stale meanwhile.
+const RETRY_AFTER_MOST: Duration = Duration::from_secs(60);
 
 /// Failures in a row that are worth a warning; a server that restarts causes fewer.
 const NOTABLE: u32 = 6;
@@ -37,10 +41,10 @@ enum State {
 }
 
 impl State {
-    /// After a failed or ended watch: go on from the same place unless the server has forgotten it.
+    /// After a failed or ended watch: go on from the same place unless the server does not know it.
     fn after(self, error: Option<&Error>) -> Self {
         match error {
-            Some(error) if error.is_gone() => Self::Empty,
+            Some(error) if error.is_gone() || error.is_version_too_large() => Self::Empty,
             _ => self,
         }
     }
@@ -48,44 +52,54 @@ impl State {
 
 /// Follows a collection for ever and tells what it sees; drop the future to stop. For kinds that have
 /// a type an [`crate::Informer`] is handier.
-pub async fn follow(client: &Client, target: &Target, options: &ListOptions, mut tell: impl FnMut(Step)) {
+pub async fn follow(client: &Client, target: &Target, options: &ListOptions, tell: impl FnMut(Step)) {
+    follow_with(client, target, options, || {}, tell).await;
+}
+
+/// As [`follow`]; calls `before_list` before each list is requested.
+pub(crate) async fn follow_with(
+    client: &Client,
+    target: &Target,
+    options: &ListOptions,
+    before_list: impl Fn(),
+    mut tell: impl FnMut(Step),
+) {
     let mut state = State::Empty;
     let mut failures = 0;
     loop {
         let result = match state.clone() {
-            State::Empty => match list(client, target, options).await {
-                Ok((items, version)) => {
+            State::Empty => {
+                before_list();
+                list(client, target, options).await.map(|(items, version)| {
                     tell(Step::Replaced(items, version.clone()));
                     state = State::At(version);
-                    Ok(())
-                }
-                Err(error) => Err(error),
-            },
+                })
+            }
             State::At(version) => {
+                let begun = Instant::now();
                 let (reached, result) = watch(client, target, options, version, &mut tell).await;
-                if state != State::At(reached.clone()) {
+                // A list alone is no recovery: else a watch that always fails would cause a flood of lists.
+                if reached != State::Empty && (reached != state || begun.elapsed() > BACK_OFF_MOST) {
                     failures = 0;
                 } else if result.is_ok() {
                     // A server that ends watches as soon as they begin must not be flooded with them.
                     tokio::time::sleep(BACK_OFF).await;
                 }
-                state = State::At(reached).after(result.as_ref().err());
+                state = reached.after(result.as_ref().err());
                 result
             }
         };
-        match result {
-            Ok(()) => failures = 0,
-            Err(error) => {
-                failures += 1;
-                if error.is_gone() {
-                    debug!(resource = target.resource, "the watch fell behind; listing again");
-                } else if failures < NOTABLE {
-                    debug!(resource = target.resource, %error, "cannot follow; trying again");
-                } else {
-                    warn!(resource = target.resource, %error, failures, "cannot follow; trying again");
-                }
-                tokio::time::sleep(back_off(failures)).await;
+        if let Err(error) = result {
+            failures += 1;
+            if error.is_gone() {
+                debug!(resource = target.resource, "the watch fell behind; listing again");
+            } else if failures < NOTABLE {
+                debug!(resource = target.resource, %error, "cannot follow; trying again");
+            } else {
+                warn!(resource = target.resource, %error, failures, "cannot follow; trying again");
             }
+            let asked = error.retry_after().unwrap_or_default().min(RETRY_AFTER_MOST);
+            tokio::time::sleep(jitter(back_off(failures).max(asked))).await;
         }
     }
 }
@@ -98,12 +112,21 @@ async fn list(client: &Client, target: &Target, options: &ListOptions) -> Result
     let mut items = Vec::new();
     let mut options = ListOptions { limit: PAGE, ..options.clone() };
     loop {
-        let page = client.list(target, &options).await?;
+        let page = match client.list(target, &options).await {
+            // Paging again could expire again; a single response cannot.
+            Err(error) if error.is_gone() && !options.continue_token.is_empty() => {
+                items.clear();
+                options = ListOptions { limit: 0, continue_token: String::new(), ..options };
+                client.list(target, &options).await?
+            }
+            page => page?,
+        };
         items.extend(page.items);
         if page.continue_token.is_empty() {
             return Ok((items, page.resource_version));
         }
         options.continue_token = page.continue_token;
+        options.resource_version.clear();
     }
 }
 
@@ -114,26 +137,33 @@ async fn watch(
     options: &ListOptions,
     mut version: String,
     tell: &mut impl FnMut(Step),
-) -> (String, Result<(), Error>) {
+) -> (State, Result<(), Error>) {
     let options = ListOptions { resource_version: version.clone(), ..options.clone() };
     let mut events = match client.watch(target, &options).await {
         Ok(events) => events,
-        Err(error) => return (version, Err(error)),
+        Err(error) if error.code() == Some(429) => return (State::At(version), Err(error)),
+        // While we are cut off the store may be restored, and reach our version again by other writes.
+        Err(error) => return (State::Empty, Err(error)),
     };
     while let Some(event) = events.next().await {
         let event = match event {
             Ok(event) => event,
-            Err(error) => return (version, Err(error)),
+            Err(error) => return (State::At(version), Err(error)),
         };
         match version_of(&event.object) {
             Some(reached) => version = reached,
-            None => return (version, Err(Error::Protocol("an event without a resourceVersion".to_owned()))),
+            None => {
+                return (
+                    State::At(version),
+                    Err(Error::Protocol("an event without a resourceVersion".to_owned())),
+                );
+            }
         }
         if event.kind != RawKind::Bookmark {
             tell(Step::Changed(event));
         }
     }
-    (version, Ok(()))
+    (State::At(version), Ok(()))
 }
 
 /// The resourceVersion of an object, without decoding the rest of it.
@@ -153,14 +183,18 @@ fn version_of(json: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Page;
+    use crate::mock::{Mock, status};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 
     #[test]
-    fn only_an_expired_version_makes_it_list_again() {
+    fn only_an_unknown_version_makes_it_list_again() {
         let at = State::At("7".to_owned());
         let gone = Error::Api(Box::new(Status { code: Some(410), ..Default::default() }));
         assert_eq!(at.clone().after(Some(&gone)), State::Empty);
         assert_eq!(at.clone().after(Some(&Error::Unreachable(String::new()))), at);
+        let future = br#"{"code": 504, "details": {"causes": [{"reason": "ResourceVersionTooLarge"}]}}"#;
+        assert_eq!(at.clone().after(Some(&Error::from_status_json(future))), State::Empty);
         assert_eq!(at.clone().after(None), at);
     }
 
@@ -169,5 +203,27 @@ mod tests {
         assert_eq!(back_off(1), BACK_OFF);
         assert_eq!(back_off(3), BACK_OFF * 4);
         assert_eq!(back_off(60), BACK_OFF_MOST);
+    }
+
+    #[tokio::test]
+    async fn an_expired_continue_token_leads_to_one_full_list() {
+        let page = |items: &[&'static str], token: &str| {
+            let items = items.iter().map(|item| Raw::from(*item)).collect();
+            Ok(Page { items, resource_version: "9".to_owned(), continue_token: token.to_owned() })
+        };
+        let mock = Mock::default();
+        mock.state().pages.extend([page(&["a"], "next"), Err(status(410, "Expired")), page(&["a", "b"], "")]);
+        let (items, _) = list(&mock.client(), &Target::default(), &ListOptions::default()).await.unwrap();
+        assert_eq!(items, ["a", "b"]);
+        assert_eq!(mock.state().limits, [PAGE, PAGE, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_cannot_be_opened_leads_to_lists_with_back_off() {
+        let mock = Mock::default();
+        let (client, target, options) = (mock.client(), Target::default(), ListOptions::default());
+        tokio::time::timeout(BACK_OFF * 62, follow(&client, &target, &options, drop)).await.unwrap_err();
+        // After 0, 1, 3, 7, 15 and 31 times the first delay, plus jitter.
+        assert_eq!(mock.state().limits.len(), 6);
     }
 }

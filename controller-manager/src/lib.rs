@@ -21,6 +21,7 @@ use std::time::Duration;
 use clap::Parser;
 use client::Client;
 use client::kubeconfig::KubeconfigArgs;
+use client::leader::{self, Election};
 use process::logging::LogArgs;
 use process::{Drain, Health, OpsArgs};
 
@@ -49,15 +50,13 @@ impl ControllerManager {
     }
 
     /// Runs the controllers, once elected, until the drain begins.
-    pub fn start(self, client: Client, health: Health, drain: &Drain) {
-        drain.spawn_until_drain("controllers", self.lead_and_run(client, health, drain.clone()));
+    /// A standby keeps no caches: it costs the API server one lease read every two or three seconds.
+    pub fn start(self, client: Client, health: Health, drain: &Drain) -> Election {
+        let (lease, running) = (self.flags.leader_elect.then_some("kube-controller-manager"), drain.clone());
+        leader::start(client, lease, drain, |client| self.run(client, health, running))
     }
 
-    /// A standby keeps no caches: it costs the API server one lease read every two seconds.
-    async fn lead_and_run(self, client: Client, health: Health, drain: Drain) {
-        if self.flags.leader_elect {
-            client::leader::lead(&client, "kube-controller-manager", &drain).await;
-        }
+    async fn run(self, client: Client, health: Health, drain: Drain) {
         let synced = health.check("caches");
         let mut setup = Setup::new(client, self.flags, drain);
         for controller in self.selected {

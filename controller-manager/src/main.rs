@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use anyhow::Context;
 use process::{Drain, Health, logging};
 use windlass_controller_manager::{ControllerManager, DRAIN_LIMIT};
 
@@ -17,6 +16,5 @@ async fn main() -> anyhow::Result<()> {
     let client = api.client("windlass-controller-manager")?;
     let (drain, health) = (Drain::new(), Health::new());
     ops.serve(OPS_ADDRESS, health.clone(), &drain).await?;
-    manager.start(client, health, &drain);
-    drain.until_signal(DRAIN_LIMIT).await.context("cannot wait for signals")
+    Ok(manager.start(client, health, &drain).until_signal(DRAIN_LIMIT).await?)
 }

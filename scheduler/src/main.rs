@@ -28,7 +28,7 @@ async fn main() -> anyhow::Result<()> {
     let (drain, health) = (Drain::new(), Health::new());
     args.ops.serve(([127, 0, 0, 1], 10259).into(), health.clone(), &drain).await?;
     let client = args.api.client("windlass-scheduler")?;
-    windlass_scheduler::start(client, args.leader_elect, health, &drain);
-    drain.until_signal(windlass_scheduler::DRAIN_LIMIT).await?;
+    let election = windlass_scheduler::start(client, args.leader_elect, health, &drain);
+    election.until_signal(windlass_scheduler::DRAIN_LIMIT).await?;
     Ok(())
 }

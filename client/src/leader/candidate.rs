@@ -1,0 +1,167 @@
+//! One process's dealings with a `Lease`: acquire, renew, release.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{info, warn};
+
+use super::{Fence, LeaderError};
+use crate::retry::jitter;
+use crate::{Api, Client, Error, Key};
+
+/// A leader that has not renewed for this long may be replaced.
+const DURATION: Duration = Duration::from_secs(15);
+/// A leader that cannot renew for this long steps down, before others may take over.
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_secs(2);
+
+pub(super) struct Candidate {
+    leases: Api<Lease>,
+    key: Key,
+    identity: String,
+    /// The lease as last read, and since when it is unchanged by our own clock: the holder's may differ.
+    seen: (Option<Lease>, Instant),
+    /// Until when this process may act.
+    deadline: Instant,
+    pub(super) fence: Arc<Fence>,
+}
+
+impl Candidate {
+    pub(super) fn new(client: &Client, name: &str) -> Self {
+        Self {
+            leases: client.api(),
+            key: Key::new("kube-system", name),
+            identity: identity(),
+            seen: (None, Instant::now()),
+            deadline: Instant::now(),
+            fence: Arc::default(),
+        }
+    }
+
+    /// Returns once the lease is ours.
+    pub(super) async fn acquire(&mut self) {
+        while timeout(RENEW_DEADLINE, self.attempt()).await != Ok(true) {
+            sleep(jitter(RETRY)).await;
+        }
+        info!(lease = %self.key, identity = self.identity, "leading");
+    }
+
+    /// Renews the lease until it is lost.
+    pub(super) async fn hold(&mut self) -> LeaderError {
+        let reason = loop {
+            let deadline = self.deadline;
+            tokio::time::sleep_until(deadline.min(Instant::now() + RETRY)).await;
+            if Instant::now() >= deadline || timeout_at(deadline, self.attempt()).await.is_err() {
+                break format!("not renewed for {} s", RENEW_DEADLINE.as_secs());
+            }
+            if let Some(holder) = self.rival() {
+                break format!("{holder} holds it");
+            }
+        };
+        self.fence.close();
+        LeaderError::Lost { lease: self.key.clone(), reason }
+    }
+
+    /// Leaves the lease to whoever comes next, so that they need not wait for it to run out.
+    pub(super) async fn release(&self) {
+        self.fence.close();
+        if !self.fence.is_settled(DURATION) {
+            return warn!(lease = %self.key, "a write may still be under way; the lease is left to run out");
+        }
+        let released = async {
+            while let Some(mut lease) = self.leases.get(&self.key).await? {
+                let spec = lease.spec.get_or_insert_default();
+                if spec.holder_identity.as_ref() != Some(&self.identity) {
+                    break;
+                }
+                spec.holder_identity = Some(String::new());
+                spec.lease_duration_seconds = Some(1);
+                match self.leases.update(&lease).await {
+                    // Our last renewal may still have been under way.
+                    Err(error) if error.is_conflict() => {}
+                    result => return result.map(drop),
+                }
+            }
+            Ok(())
+        };
+        if let Ok(Err(error)) = timeout(RETRY, released).await {
+            warn!(lease = %self.key, %error, "cannot release the lease; it will run out");
+        }
+    }
+
+    /// Another holder whose own `leaseDurationSeconds` have not run out.
+    fn rival(&self) -> Option<&str> {
+        let (lease, since) = &self.seen;
+        let spec = lease.as_ref()?.spec.as_ref()?;
+        let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        let is_valid = since.elapsed() < seconds.map_or(DURATION, Duration::from_secs);
+        spec.holder_identity
+            .as_deref()
+            .filter(|holder| is_valid && !holder.is_empty() && *holder != self.identity)
+    }
+
+    async fn attempt(&mut self) -> bool {
+        match self.try_acquire().await {
+            Ok(held) => held,
+            Err(error) if error.is_conflict() || error.is_already_exists() => false,
+            Err(error) => {
+                warn!(lease = %self.key, %error, "cannot take or renew the lease");
+                false
+            }
+        }
+    }
+
+    async fn try_acquire(&mut self) -> Result<bool, Error> {
+        let found = self.leases.get(&self.key).await?;
+        // Deleting a lease does not stop its holder, who may have renewed it just before.
+        let deleted = || Some(Lease { spec: self.seen.0.as_ref()?.spec.clone(), ..Default::default() });
+        let lease = found.clone().or_else(deleted);
+        if lease != self.seen.0 {
+            self.seen = (lease, Instant::now());
+        }
+        if self.rival().is_some() {
+            return Ok(false);
+        }
+        // Others count from the moment of the write, not from when we hear of it.
+        let begun = Instant::now();
+        let before = found.as_ref().and_then(|lease| lease.spec.clone());
+        let spec = Some(held_by(&self.identity, before, MicroTime(Timestamp::now())));
+        let written = match found {
+            Some(lease) => self.leases.update(&Lease { spec, ..lease }).await?,
+            None => {
+                let Key { namespace, name } = self.key.clone();
+                let metadata =
+                    ObjectMeta { name: Some(name), namespace: Some(namespace), ..Default::default() };
+                self.leases.create(&Lease { metadata, spec }).await?
+            }
+        };
+        self.seen = (Some(written), begun);
+        self.deadline = begun + RENEW_DEADLINE;
+        self.fence.open_until(self.deadline);
+        Ok(true)
+    }
+}
+
+/// Names this very process: two containers on one host may well have the same pid.
+fn identity() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{}_{:08x}", host.trim(), rand::random::<u32>())
+}
+
+fn held_by(identity: &str, before: Option<LeaseSpec>, now: MicroTime) -> LeaseSpec {
+    let before = before.unwrap_or_default();
+    let changes_hands = before.holder_identity.as_deref() != Some(identity);
+    let transitions = before.lease_transitions.unwrap_or(0);
+    LeaseSpec {
+        holder_identity: Some(identity.to_owned()),
+        lease_duration_seconds: i32::try_from(DURATION.as_secs()).ok(),
+        acquire_time: if changes_hands { Some(now.clone()) } else { before.acquire_time },
+        renew_time: Some(now),
+        lease_transitions: Some(transitions + i32::from(changes_hands && before.holder_identity.is_some())),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,71 @@
+//! Keeps a leader's writes within its term.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::Error;
+
+/// Checked at each write, because a process that was paused may run any task first when it wakes.
+#[derive(Debug, Default)]
+pub(crate) struct Fence(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// No write is sent from then on.
+    deadline: Option<Instant>,
+    in_flight: usize,
+    /// When a write last ended without a definite response. The server may still apply it.
+    unsettled: Option<Instant>,
+}
+
+impl Fence {
+    pub(super) fn open_until(&self, deadline: Instant) {
+        self.0.lock().deadline = Some(deadline);
+    }
+
+    pub(super) fn close(&self) {
+        self.0.lock().deadline = None;
+    }
+
+    /// Whether the outcome of every write of the last `period` is known.
+    pub(super) fn is_settled(&self, period: Duration) -> bool {
+        let state = self.0.lock();
+        state.in_flight == 0 && state.unsettled.is_none_or(|when| when.elapsed() >= period)
+    }
+
+    /// Runs `write` if the lease is held.
+    pub(crate) async fn pass<T>(&self, write: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let mut flight = self.enter()?;
+        let result = write.await;
+        flight.is_settled = !result.as_ref().is_err_and(Error::is_outcome_unknown);
+        drop(flight);
+        result
+    }
+
+    fn enter(&self) -> Result<Flight<'_>, Error> {
+        let mut state = self.0.lock();
+        if state.deadline.is_none_or(|deadline| Instant::now() >= deadline) {
+            return Err(Error::Config("write not sent: this process no longer leads".to_owned()));
+        }
+        state.in_flight += 1;
+        Ok(Flight { fence: self, is_settled: false })
+    }
+}
+
+/// One write; a guard, so that a cancelled one is counted too.
+struct Flight<'a> {
+    fence: &'a Fence,
+    is_settled: bool,
+}
+
+impl Drop for Flight<'_> {
+    fn drop(&mut self) {
+        let mut state = self.fence.0.lock();
+        state.in_flight -= 1;
+        if !self.is_settled {
+            state.unsettled = Some(Instant::now());
+        }
+    }
+}
