@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use crate::node::{NodeInfo, PodInfo};
+use crate::plugins::volumes::Reservation;
 
 /// The volumes side of the cluster.
 #[derive(Clone, Debug)]
@@ -17,6 +18,13 @@ pub(crate) struct Volumes {
     pub(crate) classes: client::Cache<StorageClass>,
 }
 
+impl Volumes {
+    /// A claim that a pod needs; the error is for the pod's event.
+    pub(crate) fn claim(&self, key: &Key) -> Result<Arc<PersistentVolumeClaim>, String> {
+        self.claims.get(key).ok_or_else(|| format!("persistentvolumeclaim \"{}\" not found", key.name))
+    }
+}
+
 /// A state of the cluster that no longer changes.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
@@ -24,6 +32,8 @@ pub(crate) struct Snapshot {
     /// Labels of each namespace.
     pub(crate) namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
     pub(crate) volumes: Volumes,
+    /// Volumes chosen for each assumed pod.
+    pub(crate) reservations: Arc<BTreeMap<Key, Vec<Reservation>>>,
 }
 
 impl Snapshot {
@@ -51,6 +61,7 @@ pub(crate) struct ClusterState {
     nominated: HashMap<Key, Placed>,
     namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
     volumes: Volumes,
+    reservations: Arc<BTreeMap<Key, Vec<Reservation>>>,
 }
 
 impl ClusterState {
@@ -62,6 +73,7 @@ impl ClusterState {
             nominated: HashMap::new(),
             namespaces: Arc::default(),
             volumes,
+            reservations: Arc::default(),
         }
     }
 
@@ -112,25 +124,53 @@ impl ClusterState {
         self.pods.insert(info.key.clone(), Placed { node: node.to_owned(), info });
     }
 
-    /// Forgets a pod that ended. Answers whether it had a place.
+    /// Counts a pod that is not bound yet, and keeps its volumes from other pods. Returns whether that
+    /// frees room that was kept for it on another node.
+    pub(crate) fn assume(&mut self, node: &str, info: &Arc<PodInfo>, volumes: &[Reservation]) -> bool {
+        let frees_room = self.nominated.get(&info.key).is_some_and(|kept| kept.node != node);
+        self.place(node, info.clone());
+        if !volumes.is_empty() {
+            Arc::make_mut(&mut self.reservations).insert(info.key.clone(), volumes.to_vec());
+        }
+        frees_room
+    }
+
+    /// Whether the pod still counts by this very decision of ours.
+    pub(crate) fn is_assumed(&self, info: &Arc<PodInfo>) -> bool {
+        self.pods.get(&info.key).is_some_and(|placed| Arc::ptr_eq(&placed.info, info))
+    }
+
+    /// An assumed pod turned out to be bound elsewhere.
+    pub(crate) fn move_assumed(&mut self, info: &Arc<PodInfo>, node: &str) {
+        if self.is_assumed(info) {
+            self.place(node, info.clone());
+        }
+    }
+
+    /// Forgets a pod that ended. Answers whether that frees any room.
     pub(crate) fn remove(&mut self, key: &Key) -> bool {
-        self.nominated.remove(key);
-        let Some(placed) = self.pods.remove(key) else { return false };
+        if self.reservations.contains_key(key) {
+            Arc::make_mut(&mut self.reservations).remove(key);
+        }
+        let was_nominated = self.nominated.remove(key).is_some();
+        let Some(placed) = self.pods.remove(key) else { return was_nominated };
         self.change(&placed.node, |info| info.remove(key));
         true
     }
 
     /// Takes back a decision of ours that came to nothing, unless the API server has told since where
     /// the pod is.
-    pub(crate) fn take_back(&mut self, info: &Arc<PodInfo>) {
-        if self.pods.get(&info.key).is_some_and(|placed| Arc::ptr_eq(&placed.info, info)) {
-            self.remove(&info.key);
-        }
+    pub(crate) fn take_back(&mut self, info: &Arc<PodInfo>) -> bool {
+        self.is_assumed(info) && self.remove(&info.key)
     }
 
-    /// The pod as it was when placed.
-    pub(crate) fn placed(&self, key: &Key) -> Option<&Arc<Pod>> {
-        self.pods.get(key).map(|placed| &placed.info.pod)
+    /// The pod as it was when placed, and where.
+    pub(crate) fn placed(&self, key: &Key) -> Option<(&str, &PodInfo)> {
+        self.pods.get(key).map(|placed| (placed.node.as_str(), &*placed.info))
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Option<Arc<Node>> {
+        Some(self.nodes[*self.places.get(name)?].node.clone())
     }
 
     /// The caches of claims, volumes and classes.
@@ -139,14 +179,14 @@ impl ClusterState {
     }
 
     /// Keeps room on this node alone for a waiting pod whose victims are on their way out.
-    pub(crate) fn nominate(&mut self, node: Option<&str>, info: &Arc<PodInfo>) {
-        match node.filter(|_| !self.pods.contains_key(&info.key)) {
-            Some(node) => {
-                let placed = Placed { node: node.to_owned(), info: info.clone() };
-                self.nominated.insert(info.key.clone(), placed);
-            }
-            None => drop(self.nominated.remove(&info.key)),
+    /// Returns whether that frees room on another.
+    pub(crate) fn nominate(&mut self, node: Option<&str>, info: &PodInfo) -> bool {
+        let before = self.nominated.remove(&info.key);
+        if let Some(node) = node.filter(|_| !self.pods.contains_key(&info.key)) {
+            let info = Arc::new(PodInfo { is_nominated: true, ..info.clone() });
+            self.nominated.insert(info.key.clone(), Placed { node: node.to_owned(), info });
         }
+        before.is_some_and(|before| Some(before.node.as_str()) != node)
     }
 
     /// The cluster as `pod` must see it: with the room kept for others at least as important.
@@ -158,7 +198,12 @@ impl ClusterState {
                 Arc::make_mut(&mut Arc::make_mut(&mut nodes)[*place]).add(placed.info.clone());
             }
         }
-        Snapshot { nodes, namespaces: self.namespaces.clone(), volumes: self.volumes.clone() }
+        Snapshot {
+            nodes,
+            namespaces: self.namespaces.clone(),
+            volumes: self.volumes.clone(),
+            reservations: self.reservations.clone(),
+        }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Pods and nodes in the form that decisions need: amounts as numbers, terms parsed once.
 
+mod requests;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::pod::{Amounts, Side, total};
+use api::pod::Amounts;
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 
@@ -78,19 +80,24 @@ pub(crate) struct PodInfo {
     pub(crate) ports: Vec<HostPort>,
     pub(crate) affinity: Affinity,
     pub(crate) anti_affinity: Affinity,
+    /// Room is only kept for it: it can keep other pods away, but satisfies none of their rules.
+    pub(crate) is_nominated: bool,
 }
 
 impl PodInfo {
     pub(crate) fn new(pod: Arc<Pod>) -> Self {
         let spec = pod.spec.clone().unwrap_or_default();
-        let requests = Resources::from_amounts(&total(&spec, Side::Requests));
+        let requests = Resources::from_amounts(&requests::effective(&pod));
         let containers = i64::try_from(spec.containers.len()).unwrap_or(1);
         let weight = (
             if requests.cpu == 0 { ASSUMED_MILLICPU * containers } else { requests.cpu },
             if requests.memory == 0 { ASSUMED_MEMORY * containers } else { requests.memory },
         );
         let host_network = spec.host_network == Some(true);
-        let ports = spec.containers.iter().flat_map(|container| container.ports.iter().flatten());
+        let init = spec.init_containers.iter().flatten();
+        let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
+        let ports =
+            spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
         let ports = ports.filter_map(|port| {
             let number =
                 port.host_port.or(host_network.then_some(port.container_port)).filter(|port| *port > 0)?;
@@ -121,6 +128,7 @@ impl PodInfo {
                 )
             }),
             requests,
+            is_nominated: false,
             pod,
         }
     }

@@ -13,7 +13,7 @@ use crate::cache::{Snapshot, nominated_node};
 use crate::framework::{Diagnosis, Plugin, objection};
 use crate::node::{NodeInfo, PodInfo};
 
-/// Nodes tried at most; upstream tries a tenth of the cluster, and a hundred at least.
+/// Candidates to choose from, as upstream: a tenth of the cluster, and a hundred at least.
 fn enough(nodes: usize) -> usize {
     (nodes / 10).max(100)
 }
@@ -50,16 +50,23 @@ pub(crate) fn plan(
     if pod.pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
         return Preemption::Ineligible("preemption: not eligible due to preemptionPolicy=Never.".to_owned());
     }
-    if makes_room_already(pod, snapshot) {
+    if makes_room_already(pod, snapshot, diagnosis) {
         return Preemption::Ineligible(
             "preemption: not eligible due to a terminating pod on the nominated node.".to_owned(),
         );
     }
-    let mut candidates = Vec::new();
+    let (mut candidates, mut spares_budgets) = (Vec::new(), false);
     let (mut tried, mut reasons) = (0, BTreeMap::<Cow<'static, str>, usize>::new());
-    for index in diagnosis.preemptible.iter().take(enough(snapshot.nodes.len())) {
+    for index in &diagnosis.preemptible {
+        // The search goes on while every candidate would break a disruption budget.
+        if candidates.len() >= enough(snapshot.nodes.len()) && spares_budgets {
+            break;
+        }
         match victims(plugins, pod, snapshot, *index, budgets) {
-            Ok(candidate) => candidates.push(candidate),
+            Ok(candidate) => {
+                spares_budgets |= candidate.violations == 0;
+                candidates.push(candidate);
+            }
             Err(objections) => {
                 tried += 1;
                 for reason in objections {
@@ -90,10 +97,11 @@ pub(crate) fn plan(
     ))
 }
 
-/// Whether victims of an earlier decision are still on their way out.
-fn makes_room_already(pod: &PodInfo, snapshot: &Snapshot) -> bool {
+/// Whether victims of an earlier decision are still on their way out, on a node where that still helps.
+fn makes_room_already(pod: &PodInfo, snapshot: &Snapshot, diagnosis: &Diagnosis) -> bool {
     let Some(nominated) = nominated_node(&pod.pod) else { return false };
-    snapshot.nodes.iter().find(|node| node.name() == nominated).is_some_and(|node| {
+    let mut nodes = diagnosis.preemptible.iter().map(|index| &snapshot.nodes[*index]);
+    nodes.find(|node| node.name() == nominated).is_some_and(|node| {
         node.pods.iter().any(|other| other.priority < pod.priority && other.pod.is_terminating())
     })
 }
@@ -220,5 +228,18 @@ mod tests {
         let Decision::Unfit(diagnosis) = decide(&plugins, &pod, &snapshot, 0, 0) else { panic!("it fits") };
         let Preemption::Useless(text) = plan(&plugins, &pod, &snapshot, &diagnosis, &[]) else { panic!() };
         assert_eq!(text, "preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.");
+    }
+
+    #[test]
+    fn a_victim_is_found_beyond_the_first_hundred_nodes() {
+        let nodes = (0..150).map(|number| {
+            let mut node = node(&format!("n{number}"), json!({}));
+            node.add(ranked(&format!("p{number}"), if number == 149 { 1 } else { 200 }, "8").into());
+            node
+        });
+        let (plugins, snapshot, pod) = (default_profile(), snapshot(nodes), ranked("new", 100, "1"));
+        let Decision::Unfit(diagnosis) = decide(&plugins, &pod, &snapshot, 0, 0) else { panic!("it fits") };
+        let plan = plan(&plugins, &pod, &snapshot, &diagnosis, &[]);
+        assert!(matches!(&plan, Preemption::Remove { node, .. } if node == "n149"), "{plan:?}");
     }
 }

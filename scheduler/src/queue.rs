@@ -4,9 +4,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use client::{Key, Object};
+use tokio::time::Instant;
 
 use crate::framework::{Event, Plugin};
 use crate::node::PodInfo;
@@ -50,6 +51,8 @@ enum State {
 pub(crate) struct Queue {
     waiting: HashMap<Key, Waiting>,
     ready: BTreeSet<Place>,
+    /// When pods that back off or were refused become ready.
+    timers: BTreeSet<(Instant, Key)>,
     /// What wakes the pods that a plugin refused.
     wakes: HashMap<&'static str, &'static [Event]>,
     arrivals: u64,
@@ -67,21 +70,14 @@ impl Queue {
     pub(crate) fn set(&mut self, info: Arc<PodInfo>) {
         self.arrivals += 1;
         let key = info.key.clone();
-        let before = self.waiting.remove(&key);
-        if let Some(before) = &before {
-            self.ready.remove(&place(before));
-        }
+        let before = self.extract(&key);
         // The namesake of a pod that is gone begins anew.
         let before = before.filter(|before| before.info.pod.uid() == info.pod.uid());
         let (order, refusals) =
             before.as_ref().map_or((self.arrivals, 0), |before| (before.order, before.refusals));
         let taken = matches!(&before, Some(Waiting { state: State::Taken { .. }, .. }));
         let state = if taken { State::Taken { woken: true } } else { State::Ready };
-        let waiting = Waiting { info, order, refusals, not_before: None, state };
-        if !taken {
-            self.ready.insert(place(&waiting));
-        }
-        self.waiting.insert(key, waiting);
+        self.insert(Waiting { info, order, refusals, not_before: None, state });
     }
 
     /// Takes in a new status of a waiting pod, which is no reason to try it again.
@@ -93,36 +89,26 @@ impl Queue {
 
     /// Forgets a pod that has a place now, or is gone.
     pub(crate) fn remove(&mut self, key: &Key) {
-        if let Some(waiting) = self.waiting.remove(key) {
-            self.ready.remove(&place(&waiting));
-        }
+        self.extract(key);
     }
 
     /// The next pod to place, or how long nobody will be ready.
     pub(crate) fn take(&mut self, now: Instant) -> Result<Arc<PodInfo>, Option<Duration>> {
-        let mut next: Option<Instant> = None;
-        if self.ready.is_empty() {
-            let mut due = Vec::new();
-            for (key, waiting) in &self.waiting {
-                let when = match &waiting.state {
-                    State::BackingOff => waiting.not_before.unwrap_or(now),
-                    State::Refused { since, .. } => *since + FORGOTTEN,
-                    State::Ready | State::Taken { .. } => continue,
-                };
-                if when <= now {
-                    due.push(key.clone());
-                } else {
-                    next = Some(next.map_or(when, |next| next.min(when)));
-                }
-            }
-            for key in due {
-                self.make_ready(&key);
-            }
+        while let Some((_, key)) = self.timers.first().filter(|(when, _)| *when <= now).cloned() {
+            self.change_state(&key, State::Ready);
         }
+        let next = self.timers.first().map(|(when, _)| *when);
         let Some((_, _, key)) = self.ready.pop_first() else { return Err(next.map(|next| next - now)) };
         let waiting = self.waiting.get_mut(&key).expect("what is ready is waiting");
         waiting.state = State::Taken { woken: false };
         Ok(waiting.info.clone())
+    }
+
+    /// Whether a pod that was taken still waits for its decision.
+    pub(crate) fn is_taken(&self, pod: &PodInfo) -> bool {
+        self.waiting.get(&pod.key).is_some_and(|waiting| {
+            matches!(waiting.state, State::Taken { .. }) && waiting.info.pod.uid() == pod.pod.uid()
+        })
     }
 
     /// Puts back a pod that fits nowhere, if it still waits. `by`: who said so; empty for a failure of
@@ -133,33 +119,33 @@ impl Queue {
         if waiting.info.pod.uid() != pod.pod.uid() {
             return;
         }
+        // Behind its equals: else pods that never fit could keep newer ones from their turn.
+        self.arrivals += 1;
+        waiting.order = self.arrivals;
         waiting.refusals += 1;
         let back_off = BACK_OFF.saturating_mul(1 << (waiting.refusals - 1).min(10)).min(BACK_OFF_MOST);
         waiting.not_before = Some(now + back_off);
-        waiting.state =
+        let state =
             if woken || by.is_empty() { State::BackingOff } else { State::Refused { by, since: now } };
+        self.change_state(&pod.key, state);
     }
 
     /// Something changed: those whom it may help are tried again, after their back-off.
-    pub(crate) fn wake(&mut self, event: Event, now: Instant) {
-        let mut ready = Vec::new();
+    pub(crate) fn wake(&mut self, event: Event) {
+        let mut helped = Vec::new();
         for (key, waiting) in &mut self.waiting {
             match &mut waiting.state {
                 State::Taken { woken } => *woken = true,
                 State::Refused { by, .. }
                     if by.iter().any(|name| self.wakes.get(name).is_some_and(|on| on.contains(&event))) =>
                 {
-                    if waiting.not_before.is_some_and(|when| when > now) {
-                        waiting.state = State::BackingOff;
-                    } else {
-                        ready.push(key.clone());
-                    }
+                    helped.push(key.clone());
                 }
                 _ => {}
             }
         }
-        for key in ready {
-            self.make_ready(&key);
+        for key in helped {
+            self.change_state(&key, State::BackingOff);
         }
     }
 
@@ -168,12 +154,37 @@ impl Queue {
         self.waiting.len()
     }
 
-    fn make_ready(&mut self, key: &Key) {
-        if let Some(waiting) = self.waiting.get_mut(key) {
-            waiting.state = State::Ready;
-            self.ready.insert(place(waiting));
+    fn change_state(&mut self, key: &Key, state: State) {
+        if let Some(waiting) = self.extract(key) {
+            self.insert(Waiting { state, ..waiting });
         }
     }
+
+    fn insert(&mut self, waiting: Waiting) {
+        if waiting.state == State::Ready {
+            self.ready.insert(place(&waiting));
+        }
+        self.timers.extend(timer(&waiting));
+        self.waiting.insert(waiting.info.key.clone(), waiting);
+    }
+
+    fn extract(&mut self, key: &Key) -> Option<Waiting> {
+        let waiting = self.waiting.remove(key)?;
+        self.ready.remove(&place(&waiting));
+        if let Some(timer) = timer(&waiting) {
+            self.timers.remove(&timer);
+        }
+        Some(waiting)
+    }
+}
+
+fn timer(waiting: &Waiting) -> Option<(Instant, Key)> {
+    let when = match &waiting.state {
+        State::BackingOff => waiting.not_before?,
+        State::Refused { since, .. } => *since + FORGOTTEN,
+        State::Ready | State::Taken { .. } => return None,
+    };
+    Some((when, waiting.info.key.clone()))
 }
 
 fn place(waiting: &Waiting) -> Place {
@@ -212,9 +223,9 @@ mod tests {
         queue.set(ranked("a", 0));
         let pod = queue.take(start).unwrap();
         queue.refused(&pod, vec!["NodeResourcesFit"], start);
-        queue.wake(Event::Volume, start);
+        queue.wake(Event::Volume);
         assert_eq!(take(&mut queue, start + Duration::from_secs(60)), None);
-        queue.wake(Event::PodGone, start);
+        queue.wake(Event::PodGone);
         assert_eq!(queue.take(start).unwrap_err(), Some(BACK_OFF));
         assert_eq!(take(&mut queue, start + BACK_OFF).as_deref(), Some("a"));
     }
@@ -224,7 +235,7 @@ mod tests {
         let (mut queue, start) = (Queue::new(&default_profile()), Instant::now());
         queue.set(ranked("a", 0));
         let pod = queue.take(start).unwrap();
-        queue.wake(Event::PodGone, start);
+        queue.wake(Event::PodGone);
         queue.refused(&pod, vec!["NodeResourcesFit"], start);
         assert_eq!(take(&mut queue, start + BACK_OFF).as_deref(), Some("a"));
     }
@@ -241,5 +252,17 @@ mod tests {
         assert_eq!(queue.take(now).unwrap().pod.uid(), "another");
         queue.refused(&gone, Vec::new(), now);
         assert!(queue.take(now + FORGOTTEN).is_err(), "handed out twice at a time");
+    }
+
+    #[test]
+    fn a_backlog_does_not_starve_a_pod_whose_back_off_is_over() {
+        let (mut queue, start) = (Queue::new(&default_profile()), Instant::now());
+        queue.set(ranked("retried", 0));
+        queue.set(ranked("earlier", 0));
+        let pod = queue.take(start).unwrap();
+        queue.refused(&pod, Vec::new(), start);
+        queue.set(ranked("later", 0));
+        let order: Vec<_> = std::iter::from_fn(|| take(&mut queue, start + BACK_OFF)).collect();
+        assert_eq!(order, ["earlier", "retried", "later"]);
     }
 }

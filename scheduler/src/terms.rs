@@ -47,31 +47,25 @@ pub(crate) struct PodTerm {
 
 impl PodTerm {
     fn new(pod: &Pod, term: PodAffinityTerm) -> Self {
-        let mut selector = term.label_selector;
-        let labels = pod.metadata.labels.as_ref();
-        if let Some(selector) = selector.as_mut() {
-            for (keys, operator) in [(term.match_label_keys, "In"), (term.mismatch_label_keys, "NotIn")] {
-                let found =
-                    keys.into_iter().flatten().filter_map(|key| Some((labels?.get(&key)?.clone(), key)));
-                selector.match_expressions.get_or_insert_default().extend(found.map(|(value, key)| {
-                    k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement {
-                        key,
-                        operator: operator.to_owned(),
-                        values: Some(vec![value]),
-                    }
-                }));
-            }
-        }
+        // The API server has merged the label keys into the selector, with the values at the pod's creation.
+        let PodAffinityTerm {
+            label_selector,
+            match_label_keys: _,
+            mismatch_label_keys: _,
+            namespace_selector,
+            namespaces,
+            topology_key,
+        } = term;
         let parse = |selector| Labels::from_object(&selector).ok();
-        let mut namespaces: BTreeSet<_> = term.namespaces.into_iter().flatten().collect();
-        if namespaces.is_empty() && term.namespace_selector.is_none() {
+        let mut namespaces: BTreeSet<_> = namespaces.into_iter().flatten().collect();
+        if namespaces.is_empty() && namespace_selector.is_none() {
             namespaces.insert(pod.namespace().to_owned());
         }
         Self {
-            topology_key: term.topology_key,
-            selector: selector.and_then(parse),
+            topology_key,
+            selector: label_selector.and_then(parse),
             namespaces,
-            namespace_selector: term.namespace_selector.and_then(parse),
+            namespace_selector: namespace_selector.and_then(parse),
         }
     }
 

@@ -63,3 +63,66 @@ mod recorded {
         assert_eq!(diagnosis.message(), expected);
     }
 }
+
+mod fields {
+    use super::*;
+    use crate::framework::objection;
+    use crate::plugins::default_profile;
+
+    /// Why the pod does not fit the first node; empty if it does.
+    fn reason(pod: &PodInfo, cluster: &Snapshot) -> String {
+        objection(&default_profile(), pod, cluster, 0).unwrap_or_default().join(", ")
+    }
+
+    fn web(name: &str, spec: &Value) -> PodInfo {
+        pod_with(name, json!({"app": "web"}), spec.clone())
+    }
+
+    #[test]
+    fn a_sidecar_holds_its_host_port_and_a_plain_init_container_does_not() {
+        for (policy, conflicts) in [(json!("Always"), true), (Value::Null, false)] {
+            let spec = json!({"initContainers": [{"restartPolicy": policy, "ports": [{"hostPort": 80}]}]});
+            let mut node = node("n", json!({}));
+            node.add(web("first", &spec).into());
+            assert_eq!(reason(&web("second", &spec), &snapshot([node])).contains("free ports"), conflicts);
+        }
+    }
+
+    #[test]
+    fn a_node_without_every_topology_key_is_no_empty_domain() {
+        let over = |key| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": "web"}}});
+        let spec = json!({"topologySpreadConstraints": [over("host"), over("zone")]});
+        let mut zoned = node("a", json!({"labels": {"host": "a", "zone": "z"}}));
+        zoned.add(web("first", &spec).into());
+        let cluster = snapshot([zoned, node("b", json!({"labels": {"host": "b"}}))]);
+        assert_eq!(reason(&web("second", &spec), &cluster), "");
+    }
+
+    #[test]
+    fn a_spread_constraint_without_a_selector_still_needs_its_label() {
+        let constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});
+        let pod = web("p", &json!({"topologySpreadConstraints": [constraint]}));
+        assert!(reason(&pod, &snapshot([node("n", json!({}))])).contains("missing required label"));
+    }
+
+    #[test]
+    fn a_nominated_pod_satisfies_no_affinity() {
+        let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}});
+        let affinity = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+        let follower = pod_with("follower", json!({}), json!({"affinity": affinity}));
+        for is_nominated in [false, true] {
+            let mut node = node("n", json!({"labels": {"zone": "z"}}));
+            node.add(PodInfo { is_nominated, ..web("web", &json!({})) }.into());
+            assert_eq!(reason(&follower, &snapshot([node])).contains("affinity"), is_nominated);
+        }
+    }
+
+    #[test]
+    fn an_ephemeral_volume_does_not_take_a_strangers_claim() {
+        let mut cluster = snapshot([node("n", json!({}))]);
+        let claim = json!({"metadata": {"name": "p-data", "namespace": "default"}});
+        cluster.volumes.claims = Cache::of([serde_json::from_value(claim).unwrap()]);
+        let pod = web("p", &json!({"volumes": [{"name": "data", "ephemeral": {}}]}));
+        assert!(reason(&pod, &cluster).contains("pod is not owner"));
+    }
+}

@@ -31,8 +31,7 @@ impl Plugin for InterPodAffinity {
 
     fn begin<'a>(&self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
         let namespaces = &snapshot.namespaces;
-        let (mut repelled, mut wanted, mut unwanted) =
-            (Near::new(), vec![0; pod.affinity.required.len()], Near::new());
+        let (mut repelled, mut unwanted) = (Near::new(), Near::new());
         let mut near: Vec<Near<'_>> = vec![Near::new(); pod.affinity.required.len()];
         let mut preferred = Near::new();
         let quiet = !pod.is_choosy();
@@ -45,9 +44,8 @@ impl Plugin for InterPodAffinity {
             }
             for other in node.pods.iter().filter(|_| !quiet) {
                 for (index, term) in pod.affinity.required.iter().enumerate() {
-                    if term.selects(other, namespaces) {
+                    if !other.is_nominated && term.selects(other, namespaces) {
                         count(&mut near[index], term, node, 1);
-                        wanted[index] += 1;
                     }
                 }
                 for term in pod.anti_affinity.required.iter().filter(|term| term.selects(other, namespaces)) {
@@ -61,7 +59,7 @@ impl Plugin for InterPodAffinity {
             }
         }
         // The first pod of a group that wants to be near itself must be let in somewhere.
-        let first = wanted.iter().all(|found| *found == 0)
+        let first = near.iter().all(Near::is_empty)
             && pod.affinity.required.iter().all(|term| term.selects(pod, namespaces));
         let mut cycle = if quiet && repelled.is_empty() {
             Cycle::default()

@@ -19,7 +19,8 @@ pub(crate) struct PodTopologySpread;
 
 /// Which pods are alike.
 enum Alike {
-    Selected(Labels),
+    /// Without a selector, none.
+    Selected(Option<Labels>),
     /// Those of the same owner: what the default constraints count.
     Siblings(String),
 }
@@ -29,7 +30,7 @@ impl Alike {
         pod.key.namespace == namespace
             && !pod.pod.is_terminating()
             && match self {
-                Self::Selected(labels) => labels.matches(pod.labels()),
+                Self::Selected(labels) => labels.as_ref().is_some_and(|labels| labels.matches(pod.labels())),
                 Self::Siblings(owner) => pod.pod.controller().is_some_and(|other| other.uid == *owner),
             }
     }
@@ -65,8 +66,10 @@ impl Plugin for PodTopologySpread {
         }
         let (hard, soft): (Vec<_>, Vec<_>) = constraints.into_iter().partition(|constraint| constraint.hard);
         let counted = |constraints: Vec<Constraint>| -> Vec<_> {
+            let declared = constraints.iter().filter(|one| matches!(one.alike, Alike::Selected(_)));
+            let keys: Vec<_> = declared.map(|one| one.key.clone()).collect();
             let all = constraints.into_iter();
-            all.map(|constraint| (count(&constraint, pod, snapshot), constraint)).collect()
+            all.map(|constraint| (count(&constraint, &keys, pod, snapshot), constraint)).collect()
         };
         let hard = counted(hard);
         let mut cycle = Cycle::default();
@@ -97,7 +100,7 @@ fn constraints(pod: &PodInfo) -> Vec<Constraint> {
         .and_then(|spec| spec.topology_spread_constraints.as_deref())
         .unwrap_or_default();
     if !declared.is_empty() {
-        return declared.iter().filter_map(|one| parse(one, pod)).collect();
+        return declared.iter().map(|one| parse(one, pod)).collect();
     }
     let Some(owner) = pod.pod.controller() else { return Vec::new() };
     let default = |key: &str, skew| Constraint {
@@ -112,26 +115,43 @@ fn constraints(pod: &PodInfo) -> Vec<Constraint> {
     vec![default("kubernetes.io/hostname", 3), default("topology.kubernetes.io/zone", 5)]
 }
 
-fn parse(declared: &TopologySpreadConstraint, pod: &PodInfo) -> Option<Constraint> {
-    let mut selector = declared.label_selector.clone()?;
-    let alike = declared.match_label_keys.iter().flatten().filter_map(|key| {
+fn parse(declared: &TopologySpreadConstraint, pod: &PodInfo) -> Constraint {
+    let TopologySpreadConstraint {
+        label_selector,
+        match_label_keys,
+        max_skew,
+        min_domains,
+        node_affinity_policy,
+        node_taints_policy,
+        topology_key,
+        when_unsatisfiable,
+    } = declared;
+    let alike = match_label_keys.iter().flatten().filter_map(|key| {
         let values = Some(vec![pod.labels().get(key)?.clone()]);
         Some(LabelSelectorRequirement { key: key.clone(), operator: "In".to_owned(), values })
     });
-    selector.match_expressions.get_or_insert_default().extend(alike);
-    Some(Constraint {
-        key: declared.topology_key.clone(),
-        skew: declared.max_skew.into(),
-        least_domains: declared.min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1),
-        hard: declared.when_unsatisfiable == "DoNotSchedule",
-        alike: Alike::Selected(Labels::from_object(&selector).ok()?),
-        honour_affinity: declared.node_affinity_policy.as_deref() != Some("Ignore"),
-        honour_taints: declared.node_taints_policy.as_deref() == Some("Honor"),
-    })
+    let selector = label_selector.clone().and_then(|mut selector| {
+        selector.match_expressions.get_or_insert_default().extend(alike);
+        Labels::from_object(&selector).ok()
+    });
+    Constraint {
+        key: topology_key.clone(),
+        skew: (*max_skew).into(),
+        least_domains: min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1),
+        hard: when_unsatisfiable == "DoNotSchedule",
+        alike: Alike::Selected(selector),
+        honour_affinity: node_affinity_policy.as_deref() != Some("Ignore"),
+        honour_taints: node_taints_policy.as_deref() == Some("Honor"),
+    }
 }
 
-/// Alike pods in each domain that the pod could go to.
-fn count(constraint: &Constraint, pod: &PodInfo, snapshot: &Snapshot) -> HashMap<String, i64> {
+/// Alike pods in each domain that the pod could go to. A node that lacks one of `keys` is in none.
+fn count(
+    constraint: &Constraint,
+    keys: &[String],
+    pod: &PodInfo,
+    snapshot: &Snapshot,
+) -> HashMap<String, i64> {
     let taints = constraint
         .honour_taints
         .then(|| TaintToleration.begin(pod, snapshot).ok().and_then(|cycle| cycle.filter))
@@ -139,15 +159,19 @@ fn count(constraint: &Constraint, pod: &PodInfo, snapshot: &Snapshot) -> HashMap
     let mut domains = HashMap::new();
     for node in snapshot.nodes.iter() {
         let Some(value) = node.label(&constraint.key) else { continue };
-        let counts = (!constraint.honour_affinity || pod.admits(node))
+        let counts = keys.iter().all(|key| node.label(key).is_some())
+            && (!constraint.honour_affinity || pod.admits(node))
             && taints.as_ref().is_none_or(|filter| filter(node) == Verdict::Fits);
         if counts {
-            let alike =
-                node.pods.iter().filter(|other| constraint.alike.counts(other, &pod.key.namespace)).count();
-            *domains.entry(value.to_owned()).or_default() += i64::try_from(alike).unwrap_or(i64::MAX);
+            *domains.entry(value.to_owned()).or_default() += alike_on(node, constraint, pod, false);
         }
     }
     domains
+}
+
+fn alike_on(node: &NodeInfo, constraint: &Constraint, pod: &PodInfo, nominated: bool) -> i64 {
+    let others = node.pods.iter().filter(|other| other.is_nominated == nominated);
+    others.map(|other| i64::from(constraint.alike.counts(other, &pod.key.namespace))).sum()
 }
 
 fn even(domains: &HashMap<String, i64>, constraint: &Constraint, pod: &PodInfo, node: &NodeInfo) -> Verdict {
@@ -162,7 +186,7 @@ fn even(domains: &HashMap<String, i64>, constraint: &Constraint, pod: &PodInfo, 
         domains.values().min().copied().unwrap_or(0)
     };
     let itself = i64::from(constraint.alike.counts(pod, &pod.key.namespace));
-    let here = domains.get(value).copied().unwrap_or(0);
+    let here = domains.get(value).copied().unwrap_or(0) + alike_on(node, constraint, pod, true);
     if here + itself - fewest > constraint.skew {
         return Verdict::not_now("node(s) didn't match pod topology spread constraints");
     }

@@ -1,43 +1,75 @@
 //! Binds a pod to the node that was chosen for it, once its volumes are there.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use api::volume::{SELECTED_NODE, is_reached, selected_node};
-use client::{Error, EventType, Key, Object, PatchKind, Target, WriteOptions, reference};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use client::{Error, EventType, Object, Target, WriteOptions, reference};
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 use tracing::warn;
 
+use super::refuse::Refusal;
 use super::{NAME, Scheduler};
+use crate::cache::node_of;
 use crate::framework::Event;
 use crate::metrics;
 use crate::node::PodInfo;
-use crate::plugins::volumes;
+use crate::plugins::volumes::Reservation;
 
-/// How long a pod's volumes may take to be made.
-const VOLUMES_PATIENCE: Duration = Duration::from_secs(600);
+/// Between bindings whose outcome is unknown.
+const RETRY: Duration = Duration::from_secs(1);
+/// A binding that the watch has not shown by then is sent again: a restore may have undone it.
+const CONFIRMATION: Duration = Duration::from_secs(30);
+
+enum Outcome {
+    /// To this node, which is another if somebody else was first.
+    Bound(String),
+    Rejected(Error),
+    /// The binding may have been stored, or still be on its way.
+    Unknown(Error),
+}
 
 impl Scheduler {
-    /// Tells the API server where the pod goes; what it refuses is tried again.
-    pub(super) async fn bind(&self, pod: &Arc<PodInfo>, node: &str) {
-        match self.try_bind(pod, node).await {
-            Ok(()) => {
-                let message = format!("Successfully assigned {} to {node}", pod.key);
-                self.recorder.event(reference(&*pod.pod), EventType::Normal, "Scheduled", message);
-            }
-            Err(error) => {
-                warn!(pod = %pod.key, node, %error, "cannot bind");
-                metrics::ATTEMPTS.with_label_values(&["error", NAME]).inc();
-                self.shared.cluster.lock().take_back(pod);
-                self.shared.queue.lock().refused(pod, Vec::new(), Instant::now());
-                self.shared.wake(Event::PodGone);
+    /// Binds an assumed pod. It counts on its node until the watch reports on it or the binding has
+    /// certainly failed, so that its room is never given away twice.
+    pub(super) async fn bind(&self, pod: &Arc<PodInfo>, node: &str, volumes: &[Reservation]) {
+        if let Err(error) = self.bind_volumes(pod, node, volumes).await {
+            return self.abandon(pod, format!("binding volumes: {error}")).await;
+        }
+        let mut is_announced = false;
+        loop {
+            let delay = match self.try_bind(pod, node).await {
+                Outcome::Bound(actual) => {
+                    if actual != node {
+                        self.shared.cluster.lock().move_assumed(pod, &actual);
+                        self.shared.wake(Event::PodGone);
+                    } else if !std::mem::replace(&mut is_announced, true) {
+                        let message = format!("Successfully assigned {} to {node}", pod.key);
+                        self.recorder.event(reference(&*pod.pod), EventType::Normal, "Scheduled", message);
+                    }
+                    CONFIRMATION
+                }
+                Outcome::Rejected(error) => {
+                    return self.abandon(pod, format!("Binding rejected: {error}")).await;
+                }
+                Outcome::Unknown(error) => {
+                    warn!(pod = %pod.key, node, %error, "the outcome of a binding is unknown; trying again");
+                    RETRY
+                }
+            };
+            if !self.is_assumed_after(delay, pod).await {
+                return;
             }
         }
     }
 
-    async fn try_bind(&self, pod: &PodInfo, node: &str) -> Result<(), Error> {
-        self.claim_volumes(pod, node).await?;
+    /// Waits; `false` if the pod is no longer ours to bind.
+    pub(super) async fn is_assumed_after(&self, delay: Duration, pod: &Arc<PodInfo>) -> bool {
+        let goes_on = tokio::time::timeout(delay, self.drain.begun()).await.is_err();
+        goes_on && self.shared.cluster.lock().is_assumed(pod)
+    }
+
+    async fn try_bind(&self, pod: &PodInfo, node: &str) -> Outcome {
         let _turn = self.calls.acquire().await;
         let binding = json!({
             "apiVersion": "v1", "kind": "Binding",
@@ -45,48 +77,28 @@ impl Scheduler {
             "target": {"kind": "Node", "name": node},
         });
         let target = Target::of::<Pod>().in_namespace(&pod.key.namespace).named(&pod.key.name).sub("binding");
-        self.client.create(&target, binding.to_string().into(), &WriteOptions::default()).await.map(|_| ())
+        let Err(error) =
+            self.client.create(&target, binding.to_string().into(), &WriteOptions::default()).await
+        else {
+            return Outcome::Bound(node.to_owned());
+        };
+        // Even a conflict may be with an earlier attempt of our own.
+        let Ok(live) = self.pods.get(&pod.key).await else { return Outcome::Unknown(error) };
+        match live.as_ref().filter(|live| live.uid() == pod.pod.uid()).map(node_of) {
+            Some(Some(actual)) => Outcome::Bound(actual.to_owned()),
+            Some(None) if error.is_outcome_unknown() => Outcome::Unknown(error),
+            _ => Outcome::Rejected(error),
+        }
     }
 
-    /// Tells claims that waited for their first consumer which node it is, and waits for their volumes.
-    async fn claim_volumes(&self, pod: &PodInfo, node: &str) -> Result<(), Error> {
-        let unbound = |key: &Key| self.claims.get(key).is_some_and(|claim| !volumes::is_bound(&claim));
-        let claims = volumes::claims(pod);
-        if claims.is_empty() {
-            return Ok(());
+    /// Frees the pod's room, reports why, and queues the pod again.
+    async fn abandon(&self, pod: &Arc<PodInfo>, message: String) {
+        if self.drain.has_begun() || !self.shared.cluster.lock().take_back(pod) {
+            return;
         }
-        let waiting: Vec<_> = claims.iter().filter(|key| unbound(key)).cloned().collect();
-        for key in &waiting {
-            let note = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
-            let noted =
-                self.client.api::<PersistentVolumeClaim>().patch(key, PatchKind::Merge, &note).await?;
-            self.claims.observe(&noted);
-        }
-        let begun = Instant::now();
-        // A provisioner that cannot serve the node takes the note away.
-        let is_refused =
-            |key: &Key| self.claims.get(key).is_some_and(|claim| selected_node(&claim) != Some(node));
-        while waiting.iter().any(unbound) {
-            if begun.elapsed() > VOLUMES_PATIENCE || waiting.iter().any(is_refused) {
-                return Err(Error::Config(format!("the pod's volumes could not be made for {node}")));
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        // Another pod may have had a claim's volume made for a node of its own.
-        let (known, nodes) = {
-            let cluster = self.shared.cluster.lock();
-            (cluster.volumes().volumes.clone(), cluster.snapshot(pod).nodes)
-        };
-        let place = nodes.iter().find(|one| one.name() == node);
-        let is_far = |key: &Key| {
-            let claim = self.claims.get(key);
-            let name = claim.as_ref().and_then(|claim| claim.spec.as_ref()?.volume_name.as_deref());
-            let volume = name.and_then(|name| known.get(&Key::new("", name)));
-            volume.zip(place).is_some_and(|(volume, place)| !is_reached(&volume, &place.node))
-        };
-        if claims.iter().any(is_far) {
-            return Err(Error::Config(format!("{node} does not reach the pod's volumes")));
-        }
-        Ok(())
+        warn!(pod = %pod.key, error = message, "cannot bind");
+        metrics::ATTEMPTS.with_label_values(&["error", NAME]).inc();
+        self.shared.wake(Event::PodGone);
+        self.refuse(pod, Refusal::error(message)).await;
     }
 }

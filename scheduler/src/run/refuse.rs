@@ -1,28 +1,37 @@
 //! Tells a pod's owner why it must wait, and makes room for it if that is possible.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use client::{Error, EventType, Object, PatchKind, reference};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{NAME, Scheduler};
 use crate::cache::{Snapshot, nominated_node};
-use crate::framework::Diagnosis;
+use crate::framework::{Diagnosis, Event};
 use crate::node::PodInfo;
 use crate::preemption::{Preemption, plan};
 
 /// What there is to say about a pod that fits nowhere.
 pub(super) struct Refusal {
+    /// Of the `PodScheduled` condition.
+    reason: &'static str,
     message: String,
     /// The plugins that said no.
     by: Vec<&'static str>,
     /// Where room is being made, by asking these less important pods to go.
     nominated: Option<String>,
     victims: Vec<Arc<PodInfo>>,
+}
+
+impl Refusal {
+    /// A node was found, but the pod could not be bound to it.
+    pub(super) fn error(message: String) -> Self {
+        Self { reason: "SchedulerError", message, by: Vec::new(), nominated: None, victims: Vec::new() }
+    }
 }
 
 impl Scheduler {
@@ -42,32 +51,48 @@ impl Scheduler {
             let start = if diagnosis.refusal.is_some() { "" } else { "no new claims to deallocate, " };
             message = format!("{message} {start}{text}");
         }
-        self.shared.cluster.lock().nominate(nominated.as_deref(), pod);
-        Refusal { message, by: diagnosis.plugins.into_iter().collect(), nominated, victims }
+        if self.shared.while_taken(pod, |cluster| cluster.nominate(nominated.as_deref(), pod)) == Some(true) {
+            self.shared.wake(Event::PodGone);
+        }
+        Refusal {
+            reason: "Unschedulable",
+            message,
+            by: diagnosis.plugins.into_iter().collect(),
+            nominated,
+            victims,
+        }
     }
 
     /// Says why the pod waits, and asks its victims to go.
     pub(super) async fn refuse(&self, pod: &PodInfo, refusal: Refusal) {
-        let Refusal { message, by, nominated, victims } = refusal;
+        let message = &refusal.message;
         let turn = self.calls.acquire().await;
         debug!(pod = %pod.key, message, "does not fit");
         self.recorder.event(reference(&*pod.pod), EventType::Warning, "FailedScheduling", message.as_str());
-        match self.note_refusal(pod, &message, nominated.as_deref()).await {
-            Err(error) if !error.is_not_found() => {
-                warn!(pod = %pod.key, %error, "cannot update the pod's condition")
+        let result = async {
+            self.note_refusal(pod, &refusal).await?;
+            // After the note, which proves that the pod still waits and tells our successor for whom they go.
+            for victim in &refusal.victims {
+                self.preempt(victim, pod, refusal.nominated.as_deref().unwrap_or_default()).await?;
             }
-            _ => {}
-        }
-        // After the note: whoever takes over from us must know for whom they go.
-        for victim in &victims {
-            self.preempt(victim, pod, nominated.as_deref().unwrap_or_default()).await;
-        }
+            Ok::<_, Error>(())
+        };
+        let by = match result.await {
+            Ok(()) => refusal.by,
+            Err(error) => {
+                if !error.is_not_found() && !error.is_conflict() {
+                    warn!(pod = %pod.key, %error, "cannot update the pod's condition or preempt for it");
+                }
+                Vec::new()
+            }
+        };
         drop(turn);
         self.shared.queue.lock().refused(pod, by, Instant::now());
         self.shared.news.notify_one();
     }
 
-    async fn note_refusal(&self, pod: &PodInfo, message: &str, nominated: Option<&str>) -> Result<(), Error> {
+    async fn note_refusal(&self, pod: &PodInfo, refusal: &Refusal) -> Result<(), Error> {
+        let (message, nominated) = (refusal.message.as_str(), refusal.nominated.as_deref());
         let status = pod.pod.status.as_ref();
         let mut conditions = status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
         let before = conditions.find(|one| one.type_ == "PodScheduled" && one.status == "False");
@@ -75,24 +100,26 @@ impl Scheduler {
         let is_known = before.is_some_and(|before| {
             before.message.as_deref() == Some(message) && before.observed_generation == generation
         });
-        if is_known && nominated == nominated_node(&pod.pod) {
+        if is_known && refusal.victims.is_empty() && nominated == nominated_node(&pod.pod) {
             return Ok(());
         }
         let since = before.and_then(|before| before.last_transition_time.clone());
         let condition = json!({
-            "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
+            "type": "PodScheduled", "status": "False", "reason": refusal.reason, "message": message,
             "observedGeneration": generation,
             "lastTransitionTime": since.unwrap_or_else(|| Time(whole_seconds(Timestamp::now()))),
         });
         let status = json!({"conditions": [condition], "nominatedNodeName": nominated});
-        let patch = json!({"metadata": {"uid": pod.pod.uid()}, "status": status});
+        // With the version: a pod that was bound meanwhile must not be reported as unscheduled.
+        let metadata = json!({"uid": pod.pod.uid(), "resourceVersion": pod.pod.metadata.resource_version});
+        let patch = json!({"metadata": metadata, "status": status});
         self.pods.patch_status(&pod.key, PatchKind::Strategic, &patch).await.map(|_| ())
     }
 
     /// Asks a less important pod to go, with its grace period.
-    async fn preempt(&self, victim: &PodInfo, pod: &PodInfo, node: &str) {
+    async fn preempt(&self, victim: &PodInfo, pod: &PodInfo, node: &str) -> Result<(), Error> {
         if victim.pod.is_terminating() {
-            return;
+            return Ok(());
         }
         let condition = json!({"metadata": {"uid": victim.pod.uid()}, "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
@@ -111,8 +138,9 @@ impl Scheduler {
                 self.recorder.event(reference(&*victim.pod), EventType::Normal, "Preempted", message);
             }
             Err(error) if error.is_not_found() => {}
-            Err(error) => warn!(pod = %victim.key, %error, "cannot preempt"),
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 }
 

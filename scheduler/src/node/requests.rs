@@ -1,0 +1,74 @@
+//! What a pod occupies while it is resized (KEP-1287).
+
+use std::collections::BTreeMap;
+
+use api::pod::{Amounts, Side, parsed, total};
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+/// The pod's requests, each the largest of what is desired, allocated and applied. The desired
+/// amounts of an infeasible resize do not count: the node will never grant them.
+pub(super) fn effective(pod: &Pod) -> Amounts {
+    let mut spec = pod.spec.clone().unwrap_or_default();
+    let Some(status) = &pod.status else { return total(&spec, Side::Requests) };
+    let mut conditions = status.conditions.iter().flatten();
+    let is_infeasible =
+        conditions.any(|one| one.type_ == "PodResizePending" && one.reason.as_deref() == Some("Infeasible"));
+    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+        let Some(found) = statuses.clone().find(|one| one.name == container.name) else { continue };
+        let desired = container.resources.get_or_insert_default().requests.get_or_insert_default();
+        raise(desired, found.allocated_resources.as_ref(), found.resources.as_ref(), is_infeasible);
+    }
+    if let Some(desired) = spec.resources.as_mut().and_then(|resources| resources.requests.as_mut()) {
+        let declared = desired.clone();
+        raise(desired, status.allocated_resources.as_ref(), status.resources.as_ref(), is_infeasible);
+        desired.retain(|name, _| declared.contains_key(name));
+    }
+    total(&spec, Side::Requests)
+}
+
+type Requests = BTreeMap<String, Quantity>;
+
+fn raise(
+    desired: &mut Requests,
+    allocated: Option<&Requests>,
+    applied: Option<&ResourceRequirements>,
+    is_infeasible: bool,
+) {
+    if is_infeasible && (allocated.is_some() || applied.is_some()) {
+        // The only resources that a resize can change.
+        desired.retain(|name, _| name != "cpu" && name != "memory");
+    }
+    for held in allocated.into_iter().chain(applied.and_then(|applied| applied.requests.as_ref())) {
+        let before = parsed(Some(desired));
+        for (name, amount) in parsed(Some(held)) {
+            if before.get(&name).is_none_or(|before| *before < amount) {
+                desired.insert(name.clone(), held[&name].clone());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_resized_pod_occupies_the_most_that_it_has_or_may_get() {
+        for (desired, allocated, applied, reason, expected) in [
+            ("1", "3", "2", "", 3),
+            ("1", "1", "2", "", 2),
+            ("4", "1", "1", "Deferred", 4),
+            ("4", "1", "1", "Infeasible", 1),
+        ] {
+            let status = json!({"name": "c", "allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": applied}}});
+            let pod = json!({
+                "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": desired}}}]},
+                "status": {"containerStatuses": [status], "conditions": [{"type": "PodResizePending", "reason": reason}]},
+            });
+            assert_eq!(effective(&serde_json::from_value(pod).unwrap())["cpu"].value(), expected);
+        }
+    }
+}
