@@ -55,8 +55,8 @@ impl Worker {
         }
         self.exits.follow(observed);
         self.probes.keep(pod, observed, old);
-        let status = status::generate(&status::Facts {
-            pod,
+        let mut status = status::generate(&status::Facts {
+            pod: &self.admission.allocated(pod),
             old,
             observed,
             failures: &self.failures,
@@ -66,6 +66,7 @@ impl Worker {
             ended,
             now: Timestamp::now(),
         });
+        self.admission.add_condition(&mut status);
         terminations::count(old, &status);
         status
     }
@@ -117,7 +118,12 @@ impl Worker {
                 continue;
             }
             match self.look().await {
-                Ok(observed) => self.report_observed(&pod, &in_flight.mask(observed)),
+                Ok(observed) => {
+                    // A new generation counts as observed only together with the response to its resize.
+                    if let Ok(pod) = self.admission.review(&self.shared, &pod, &observed).await {
+                        self.report_observed(&pod, &in_flight.mask(observed));
+                    }
+                }
                 Err(error) => {
                     warn!(uid = self.uid, %error, "cannot read the pod from the runtime");
                     retry_at = Some(Timestamp::now() + RETRY);

@@ -12,7 +12,7 @@ use super::plan::{Cause, Kill};
 use super::spec::{self, Role};
 use super::{Shared, hooks, stop};
 use crate::container::downward::Surroundings;
-use crate::container::{Place, config};
+use crate::container::{Place, config, with_target};
 use crate::cri::message::{CreateContainerRequest, PodSandboxConfig, StartContainerRequest};
 use crate::events::OfContainer;
 use crate::status::Failure;
@@ -98,6 +98,7 @@ impl Home<'_> {
             node_memory: self.shared.node.memory,
         };
         let made = config(&place, self.pod, container).await;
+        let made = made.and_then(|config| with_target(config, self.pod, container, self.observed));
         let made = made.and_then(|config| {
             std::fs::create_dir_all(&log_folder).map(|()| config).map_err(|error| error.to_string())
         });

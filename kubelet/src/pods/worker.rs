@@ -7,7 +7,6 @@ use std::time::Duration;
 use client::Object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use process::Drain;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -16,11 +15,11 @@ use tracing::{info, warn};
 use super::back_off::BackOff;
 use super::exits::Exits;
 use super::interrupt::{self, Uninterruptible};
-use super::ledger::Rejection;
 use super::observed::{Observed, Observer};
 use super::plan::{Cause, Plan, Situation, plan};
 use super::storage::Storage;
 use super::{Shared, Wish, execute, spec};
+use crate::admission::Admission;
 use crate::container::downward::Surroundings;
 use crate::cri::RuntimeError;
 use crate::identity::container_hash;
@@ -50,6 +49,7 @@ pub(super) struct Worker {
     wish: watch::Receiver<Wish>,
     pub(super) wake: Arc<Notify>,
     pub(super) reports: watch::Sender<Report>,
+    pub(super) admission: Admission,
     pub(super) observer: Observer,
     pub(super) probes: Probes,
     pub(super) exits: Exits,
@@ -84,6 +84,7 @@ impl Worker {
             exits: Exits::new(shared.runtime.clone(), wake.clone()),
             uid: uid.to_owned(),
             reports: watch::Sender::new(Report::default()),
+            admission: Admission::default(),
             status: None,
             failures: HashMap::new(),
             crashes: BackOff::default(),
@@ -160,13 +161,14 @@ impl Worker {
             self.report(shown, false);
             return Ok(Next::Wait(None));
         }
-        if self.status.is_none() && !pod.is_terminating() && !is_over {
-            let runs = !observed.sandboxes.is_empty();
-            if let Err(rejection) = self.shared.ledger.admit(pod, runs, &self.shared.node.allocatable) {
-                self.reject(pod, shown, rejection);
+        let pod = &match self.admission.review(&self.shared, pod, &observed).await {
+            Ok(allocated) => allocated,
+            Err(rejected) => {
+                self.ended = true;
+                self.report(*rejected, false);
                 return Ok(Next::Wait(None));
             }
-        }
+        };
         self.forget_outdated_failures(pod);
         let mut status = self.observe(pod, &observed);
         let start_time = status.start_time.as_ref().map_or_else(Timestamp::now, |time| time.0);
@@ -208,19 +210,6 @@ impl Worker {
                 self.failures.remove(&container.name);
             }
         }
-    }
-
-    /// Fails a pod that has no place here.
-    fn reject(&mut self, pod: &Pod, mut status: PodStatus, rejection: Rejection) {
-        info!(pod = %pod.key(), reason = rejection.reason, "pod has no place on this node");
-        self.shared.events.warning(pod, &rejection.reason, rejection.message.clone());
-        status.phase = Some("Failed".to_owned());
-        status.observed_generation = pod.metadata.generation;
-        status.start_time.get_or_insert(Time(Timestamp::now()));
-        status.reason = Some(rejection.reason);
-        status.message = Some(format!("Pod was rejected: {}", rejection.message));
-        self.ended = true;
-        self.report(status, false);
     }
 
     /// Takes the next steps for a pod that is to run.
