@@ -95,7 +95,7 @@ fn shared(
     let cluster: Arc<dyn Cluster> = Arc::new(client.clone());
     Ok(Arc::new(Shared {
         events: Events::new(Recorder::new(&client, "kubelet", &node.name, drain)),
-        images: Images::new(runtime.clone(), cluster.clone()),
+        images: Images::new(runtime.clone(), cluster.clone()).with_records_in(&settings.root_dir)?,
         volumes: Volumes::new(cluster.clone(), &settings.root_dir),
         watches: Watches::new(Some(client.clone()), drain),
         services: Informer::<Service>::new(&client).start(drain),
