@@ -8,7 +8,10 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, PodAffinityTerm, ResourceQuotaSpec, ScopedResourceSelectorRequirement,
     Service,
 };
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::pod::{Amounts, Side, parsed, total};
 use crate::quantity::Quantity;
@@ -18,6 +21,48 @@ const ONE: i64 = 1;
 /// Where a claim names its storage class in the oldest way.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 const CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
+const DEVICES_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
+/// The most devices that one claim can be allocated; a request for all devices is charged this.
+const DEVICES_MAX: i64 = 32;
+
+/// What a stored object of any resource counts towards a quota; `None` if it is outside the quota's scopes.
+pub fn usage(
+    spec: &ResourceQuotaSpec,
+    group: &str,
+    resource: &str,
+    value: &Value,
+    now: Timestamp,
+) -> Option<Amounts> {
+    match (group, resource) {
+        ("", "pods") => Pod::deserialize(value).ok().filter(|it| covers(spec, it)).map(|it| pod(&it, now)),
+        ("", "persistentvolumeclaims") => PersistentVolumeClaim::deserialize(value)
+            .ok()
+            .filter(|it| covers_claim(spec, it))
+            .map(|it| claim(&it)),
+        _ if is_scoped(spec) => None,
+        ("", "services") => Service::deserialize(value).ok().map(|it| service(&it)),
+        ("resource.k8s.io", "resourceclaims") => {
+            ResourceClaim::deserialize(value).ok().map(|it| devices(&it))
+        }
+        _ => Some(object(group, resource)),
+    }
+}
+
+/// The group and resource whose objects count towards a key of `spec.hard`.
+pub fn limited_resource(name: &str) -> (&str, &str) {
+    if let Some(counted) = name.strip_prefix("count/") {
+        let (resource, group) = counted.split_once('.').unwrap_or((counted, ""));
+        return (group, resource);
+    }
+    match name {
+        "configmaps" | "replicationcontrollers" | "resourcequotas" | "secrets" => ("", name),
+        "services" | "services.loadbalancers" | "services.nodeports" => ("", "services"),
+        "persistentvolumeclaims" | "requests.storage" => ("", "persistentvolumeclaims"),
+        _ if name.contains(CLASS_SUFFIX) => ("", "persistentvolumeclaims"),
+        _ if name.ends_with(DEVICES_SUFFIX) => ("resource.k8s.io", "resourceclaims"),
+        _ => ("", "pods"),
+    }
+}
 
 /// The name under which objects of a resource are counted, as `count/deployments.apps`.
 pub fn count_name(group: &str, resource: &str) -> String {
@@ -93,7 +138,9 @@ pub fn claim(claim: &PersistentVolumeClaim) -> Amounts {
     let spec = claim.spec.as_ref();
     let requests =
         spec.and_then(|spec| spec.resources.as_ref()).and_then(|resources| resources.requests.as_ref());
-    let storage = parsed(requests).get("storage").copied();
+    // A request that was lowered during an expansion frees nothing that is already allocated.
+    let allocated = claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref());
+    let storage = parsed(requests).get("storage").max(parsed(allocated).get("storage")).copied();
     usage.extend(storage.map(|storage| ("requests.storage".to_owned(), storage)));
     let annotated =
         claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(CLASS_ANNOTATION));
@@ -105,8 +152,62 @@ pub fn claim(claim: &PersistentVolumeClaim) -> Amounts {
     usage
 }
 
+/// What a ResourceClaim uses by device class. Of a request's alternatives, the largest in each class counts.
+fn devices(claim: &ResourceClaim) -> Amounts {
+    let mut usage = object("resource.k8s.io", "resourceclaims");
+    for request in claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten()) {
+        let exact = request.exactly.iter().map(|it| (&it.device_class_name, &it.allocation_mode, it.count));
+        let alternatives = request
+            .first_available
+            .iter()
+            .flatten()
+            .map(|it| (&it.device_class_name, &it.allocation_mode, it.count));
+        let mut largest = BTreeMap::new();
+        for (class, mode, count) in exact.chain(alternatives) {
+            let count = if mode.as_deref() == Some("All") { DEVICES_MAX } else { count.unwrap_or(ONE) };
+            let known = largest.entry(class).or_insert(count);
+            *known = count.max(*known);
+        }
+        for (class, count) in largest {
+            let sum = usage.entry(format!("{class}{DEVICES_SUFFIX}")).or_default();
+            *sum = *sum + Quantity::from_value(count);
+        }
+    }
+    usage
+}
+
+/// The VolumeAttributesClasses that a claim has or is moving to.
+pub fn attributes_classes(claim: &PersistentVolumeClaim) -> Vec<&String> {
+    let (spec, status) = (claim.spec.as_ref(), claim.status.as_ref());
+    let target = status.and_then(|status| status.modify_volume_status.as_ref());
+    let names = [
+        spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()),
+        status.and_then(|status| status.current_volume_attributes_class_name.as_ref()),
+        target.and_then(|target| target.target_volume_attributes_class_name.as_ref()),
+    ];
+    names.into_iter().flatten().filter(|name| !name.is_empty()).collect()
+}
+
+/// Whether the quota has scopes; it then counts only pods or PersistentVolumeClaims.
+pub fn is_scoped(spec: &ResourceQuotaSpec) -> bool {
+    scopes(spec).next().is_some()
+}
+
+/// Whether a PersistentVolumeClaim is within the quota's scopes.
+pub fn covers_claim(spec: &ResourceQuotaSpec, claim: &PersistentVolumeClaim) -> bool {
+    let classes = attributes_classes(claim);
+    let matches = |scope: &ScopedResourceSelectorRequirement| {
+        classes.iter().any(|class| selects(scope, class)) || classes.is_empty() && selects(scope, "")
+    };
+    scopes(spec).all(|scope| scope.scope_name == "VolumeAttributesClass" && matches(&scope))
+}
+
 /// Whether the quota is about this pod, by its scopes.
 pub fn covers(spec: &ResourceQuotaSpec, pod: &Pod) -> bool {
+    scopes(spec).all(|scope| is_in(&scope, pod))
+}
+
+fn scopes(spec: &ResourceQuotaSpec) -> impl Iterator<Item = ScopedResourceSelectorRequirement> {
     let named = spec.scopes.iter().flatten().map(|name| ScopedResourceSelectorRequirement {
         scope_name: name.clone(),
         operator: "Exists".to_owned(),
@@ -114,7 +215,7 @@ pub fn covers(spec: &ResourceQuotaSpec, pod: &Pod) -> bool {
     });
     let selected =
         spec.scope_selector.iter().filter_map(|selector| selector.match_expressions.clone()).flatten();
-    named.chain(selected).all(|scope| is_in(&scope, pod))
+    named.chain(selected)
 }
 
 fn is_in(scope: &ScopedResourceSelectorRequirement, pod: &Pod) -> bool {
@@ -126,22 +227,25 @@ fn is_in(scope: &ScopedResourceSelectorRequirement, pod: &Pod) -> bool {
         "NotTerminating" => spec.active_deadline_seconds.is_none(),
         "BestEffort" => is_best_effort(),
         "NotBestEffort" => !is_best_effort(),
-        "PriorityClass" => {
-            let requirement = LabelSelectorRequirement {
-                key: scope.scope_name.clone(),
-                operator: scope.operator.clone(),
-                values: scope.values.clone(),
-            };
-            let selector = LabelSelector { match_expressions: Some(vec![requirement]), match_labels: None };
-            let labels = Some(class)
-                .filter(|class| !class.is_empty())
-                .map(|class| (scope.scope_name.clone(), class.to_owned()));
-            let labels: BTreeMap<_, _> = labels.into_iter().collect();
-            Labels::from_object(&selector).is_ok_and(|selector| selector.matches(&labels))
-        }
+        "PriorityClass" => selects(scope, class),
         "CrossNamespacePodAffinity" => reaches_out(pod),
         _ => false,
     }
+}
+
+/// Whether the scope selects a class name; an empty name stands for no class.
+fn selects(scope: &ScopedResourceSelectorRequirement, class: &str) -> bool {
+    let requirement = LabelSelectorRequirement {
+        key: scope.scope_name.clone(),
+        operator: scope.operator.clone(),
+        values: scope.values.clone(),
+    };
+    let selector = LabelSelector { match_expressions: Some(vec![requirement]), match_labels: None };
+    let labels = Some(class)
+        .filter(|class| !class.is_empty())
+        .map(|class| (scope.scope_name.clone(), class.to_owned()));
+    let labels: BTreeMap<_, _> = labels.into_iter().collect();
+    Labels::from_object(&selector).is_ok_and(|selector| selector.matches(&labels))
 }
 
 /// Whether the pod wants to be near or far from pods of other namespaces.
@@ -214,6 +318,42 @@ mod tests {
         assert_eq!(
             texts(usage),
             ["count/services=1", "services=1", "services.loadbalancers=1", "services.nodeports=2"]
+        );
+    }
+
+    #[test]
+    fn a_claim_counts_in_the_scope_of_its_attributes_class() {
+        let scope = json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": ["gold"]});
+        let quota = serde_json::from_value(json!({"scopeSelector": {"matchExpressions": [scope]}})).unwrap();
+        let storage = |class: &str, status: Value| {
+            let spec =
+                json!({"volumeAttributesClassName": class, "resources": {"requests": {"storage": "5"}}});
+            let claim = json!({"spec": spec, "status": status});
+            usage(&quota, "", "persistentvolumeclaims", &claim, Timestamp::UNIX_EPOCH)
+                .map(|used| used["requests.storage"].value())
+        };
+        assert_eq!(storage("gold", json!({})), Some(5));
+        assert_eq!(storage("tin", json!({})), None);
+        assert_eq!(storage("tin", json!({"currentVolumeAttributesClassName": "gold"})), Some(5));
+        assert_eq!(storage("gold", json!({"allocatedResources": {"storage": "8"}})), Some(8));
+    }
+
+    #[test]
+    fn devices_count_by_class() {
+        let requests = json!([
+            {"name": "a", "exactly": {"deviceClassName": "gpu", "count": 2}},
+            {"name": "b", "firstAvailable": [
+                {"name": "x", "deviceClassName": "gpu", "count": 3},
+                {"name": "y", "deviceClassName": "gpu", "count": 1},
+                {"name": "z", "deviceClassName": "nic", "allocationMode": "All"},
+            ]},
+        ]);
+        let used =
+            devices(&serde_json::from_value(json!({"spec": {"devices": {"requests": requests}}})).unwrap());
+        assert!(used.keys().all(|name| limited_resource(name) == ("resource.k8s.io", "resourceclaims")));
+        assert_eq!(
+            texts(used)[1..],
+            ["gpu.deviceclass.resource.k8s.io/devices=5", "nic.deviceclass.resource.k8s.io/devices=32"]
         );
     }
 }
