@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use api::selector::Labels;
-use client::{Api, Cache, Error, Key, Object, PatchKind};
+use client::{Api, Cache, Error, Object};
 use serde_json::json;
+
+use crate::controllers::live;
 
 /// What to do about the objects an owner might control.
 #[derive(Debug)]
@@ -47,44 +49,20 @@ pub(crate) async fn execute<O: Object, K: Object>(
     claims: Claims<K>,
 ) -> Result<Vec<Arc<K>>, Error> {
     let mut controlled = claims.kept;
-    for object in claims.release {
-        let patch = json!({"metadata": {
-            "uid": object.uid(),
-            "ownerReferences": [{"$patch": "delete", "uid": owner.uid()}],
-        }});
-        patch_gently(objects, cache, &object.key(), &patch).await?;
-    }
-    if claims.adopt.is_empty() {
+    if claims.adopt.is_empty() && claims.release.is_empty() {
         return Ok(controlled);
     }
     // The cache may not know yet that the owner is going; an orphan must not be tied to it then.
-    let fresh = owners.get(&owner.key()).await?;
-    if fresh.is_none_or(|fresh| fresh.uid() != owner.uid() || fresh.is_terminating()) {
-        return Ok(controlled);
+    live::confirm(owners, owner).await?;
+    for object in claims.release {
+        let patch = json!({"ownerReferences": [{"$patch": "delete", "uid": owner.uid()}]});
+        live::patch_metadata(objects, cache, &object, patch).await?;
     }
     for object in claims.adopt {
-        let patch =
-            json!({"metadata": {"uid": object.uid(), "ownerReferences": [owner.controller_reference()]}});
-        controlled.extend(patch_gently(objects, cache, &object.key(), &patch).await?.map(Arc::new));
+        let patch = json!({"ownerReferences": [owner.controller_reference()]});
+        controlled.extend(live::patch_metadata(objects, cache, &object, patch).await?.map(Arc::new));
     }
     Ok(controlled)
-}
-
-/// An object that went away, or was replaced by a namesake, is no failure.
-async fn patch_gently<K: Object>(
-    objects: &Api<K>,
-    cache: &Cache<K>,
-    key: &Key,
-    patch: &serde_json::Value,
-) -> Result<Option<K>, Error> {
-    match objects.patch(key, PatchKind::Strategic, patch).await {
-        Ok(patched) => {
-            cache.observe(&patched);
-            Ok(Some(patched))
-        }
-        Err(error) if error.is_not_found() || error.reason() == "Invalid" || error.is_conflict() => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use client::{Api, Error, EventType, Object, Recorder, reference};
+use client::{Api, Client, Error, EventType, Object, Recorder, reference};
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::controllers::live;
 use crate::setup::{Caches, Setup};
 
 /// The pods of one controller's owners.
 pub(crate) struct PodControl {
+    pub(crate) client: Client,
     pub(crate) api: Api<Pod>,
     caches: Arc<Caches>,
     pub(crate) recorder: Recorder,
@@ -17,7 +19,12 @@ pub(crate) struct PodControl {
 impl PodControl {
     /// `component` is the name that events carry.
     pub(crate) fn new(setup: &Setup, component: &str) -> Self {
-        Self { api: setup.client.api(), caches: setup.caches.clone(), recorder: setup.recorder(component) }
+        Self {
+            client: setup.client.clone(),
+            api: setup.client.api(),
+            caches: setup.caches.clone(),
+            recorder: setup.recorder(component),
+        }
     }
 
     /// Creates a pod. A namespace that is going takes none, which is no failure.
@@ -41,9 +48,9 @@ impl PodControl {
         }
     }
 
-    /// Deletes a pod; one that is already gone is a success.
+    /// Deletes a pod unless it has changed; one that is already gone is a success.
     pub(crate) async fn delete<O: Object>(&self, owner: &O, pod: &Pod) -> Result<(), Error> {
-        let result = self.api.delete_cached(&self.caches.pods, pod).await;
+        let result = live::delete(&self.client, &self.caches.pods, pod).await;
         match &result {
             Ok(()) => self.tell(
                 owner,
@@ -51,6 +58,7 @@ impl PodControl {
                 "SuccessfulDelete",
                 format!("Deleted pod: {}", pod.name()),
             ),
+            Err(error) if error.is_conflict() => {}
             Err(error) => {
                 self.tell(owner, EventType::Warning, "FailedDelete", format!("Error deleting: {error}"))
             }

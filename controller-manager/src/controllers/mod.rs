@@ -1,6 +1,7 @@
 //! One file or folder a controller: what it reads, a plain function that decides, a thin shell
 //! that acts.
 
+pub(crate) mod live;
 pub(crate) mod loadbalancer;
 
 mod certificates;

@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use self::world::{TRACKING, World, is_finished, is_tracked};
+use crate::controllers::live;
 use crate::pod_control::PodControl;
 use crate::setup::{Caches, Setup};
 use crate::{batch, claim, pods};
@@ -98,11 +99,10 @@ impl Controller {
         let Some(mine) = self.claim(&job).await? else { return Ok(Some(Next::Wait)) };
         let Some(world) = World::new(&job, mine, Timestamp::now()) else { return Ok(Some(Next::Wait)) };
         let plan = plan::plan(&world);
-        if plan.verdict.is_none() {
-            // What is only too many does not count as failed.
-            self.release(&plan.delete).await?;
+        if !plan.delete.is_empty() {
+            live::confirm(&self.jobs, &job).await?;
+            batch::all(plan.delete.iter().map(|pod| self.delete(&job, pod, plan.verdict.is_none()))).await?;
         }
-        batch::all(plan.delete.iter().map(|pod| self.pods.delete(&*job, pod))).await?;
         let create = |at: usize| {
             let pod = world.new_pod(plan.create[at]);
             let (pods, job) = (&self.pods, &job);
@@ -136,6 +136,18 @@ impl Controller {
         candidates.extend(orphans.into_iter().filter(|pod| pods::is_active(pod)));
         let claims = claim::plan(job, &selector, candidates);
         claim::execute(&self.jobs, job, &self.pods.api, &self.caches.pods, claims).await.map(Some)
+    }
+
+    /// A pod that is only surplus loses the finalizer first, so that it does not count as failed.
+    async fn delete(&self, job: &Job, pod: &Pod, is_surplus: bool) -> Result<(), Error> {
+        let mut pod = pod.clone();
+        if is_surplus && is_tracked(&pod) {
+            let patch = json!({"$deleteFromPrimitiveList/finalizers": [TRACKING]});
+            live::patch_metadata(&self.pods.api, &self.caches.pods, &pod, patch).await?;
+            // The patch checked the version. The pod can no longer be counted, so it goes whatever changes now.
+            pod.metadata.resource_version = None;
+        }
+        self.pods.delete(job, &pod).await
     }
 
     /// Takes our finalizer from pods that have it.

@@ -13,8 +13,9 @@ use client::{Api, Cache, Change, Error, Index, Informer, Key, Next, Object, Work
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-use self::kinds::Replicated;
+use self::kinds::{Replicated, Wanted};
 use self::plan::Scale;
+use crate::controllers::live;
 use crate::pod_control::PodControl;
 use crate::setup::{Caches, Setup};
 use crate::{batch, claim, pods};
@@ -121,9 +122,10 @@ impl<O: Replicated> Controller<O> {
         let failure = match scale {
             Scale::Keep => None,
             Scale::Up(count) => self.create(&owner, count).await,
-            Scale::Down(surplus) => {
-                batch::all(surplus.iter().map(|pod| self.pods.delete(&*owner, pod))).await.err()
-            }
+            Scale::Down(_) => match self.scale_down(&owner, &wanted).await {
+                Err(error) if error.is_conflict() => return Err(error),
+                result => result.err(),
+            },
         };
         let now = Timestamp::now();
         let status = status::status(&*owner, &wanted, &active, terminating, failure.as_ref(), now);
@@ -133,6 +135,16 @@ impl<O: Replicated> Controller<O> {
         match failure {
             Some(error) => Err(error),
             None => Ok(status::next_look(&active, wanted.min_ready_seconds, now)),
+        }
+    }
+
+    /// Picks from the live pods: the cache may still count some that have failed or are deleted already.
+    async fn scale_down(&self, owner: &O, wanted: &Wanted<'_>) -> Result<(), Error> {
+        let mut active = live::pods_of(&self.pods.client, owner, &wanted.selector).await?;
+        active.retain(|pod| pods::is_active(pod));
+        match plan::plan(wanted.replicas, &active, &self.related(owner), Timestamp::now()) {
+            Scale::Down(surplus) => batch::all(surplus.iter().map(|pod| self.pods.delete(owner, pod))).await,
+            Scale::Keep | Scale::Up(_) => Ok(()),
         }
     }
 
