@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::{Api, Cache, Error, Object};
+use api::selector::Labels;
+use client::{Api, Cache, Change, Client, Error, Key, Object};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
 
-use crate::template_hash;
+use crate::controllers::live;
+use crate::setup::Caches;
+use crate::{claim, template_hash};
 
 /// What an owner's present template is in terms of its history.
 #[derive(Debug)]
@@ -88,6 +91,44 @@ fn new_revision<O: Object>(
         data: Some(RawExtension(data)),
         revision,
     }
+}
+
+/// The owner's revisions, after it has adopted those that a predecessor left as orphans.
+pub(crate) async fn claim<O: Object>(
+    client: &Client,
+    caches: &Caches,
+    owner: &O,
+    selector: &Labels,
+) -> Result<Vec<Arc<ControllerRevision>>, Error> {
+    let mut orphans = caches.revisions.in_namespace(owner.namespace());
+    orphans.retain(|revision| revision.controller().is_none());
+    let claims = claim::plan(owner, selector, orphans);
+    claim::execute(&client.api(), owner, &client.api(), &caches.revisions, claims).await?;
+    Ok(caches.revisions_by_owner.get(owner.uid()))
+}
+
+/// The owner of a changed revision; for an orphan, all that might adopt it.
+pub(crate) fn owners_of<O: Object>(change: &Change<ControllerRevision>, owners: &Cache<O>) -> Vec<Key> {
+    let revision = change.object();
+    match revision.controller() {
+        Some(owner) if owner.kind == O::KIND => vec![Key::new(revision.namespace(), &owner.name)],
+        Some(_) => Vec::new(),
+        None => owners.in_namespace(revision.namespace()).iter().map(|owner| owner.key()).collect(),
+    }
+}
+
+/// Deletes surplus revisions, unless the owner has changed: it may have rolled back to one of them.
+pub(crate) async fn prune<O: Object>(
+    client: &Client,
+    caches: &Caches,
+    owner: &O,
+    surplus: Vec<Arc<ControllerRevision>>,
+) -> Result<(), Error> {
+    for revision in surplus {
+        live::confirm(&client.api(), owner).await?;
+        live::delete(client, &caches.revisions, &revision).await?;
+    }
+    Ok(())
 }
 
 /// How writing a revision went.

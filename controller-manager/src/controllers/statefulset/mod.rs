@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::selector::Labels;
-use client::{Api, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
+use client::{Api, Client, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use self::plan::{Action, World};
+use crate::controllers::live;
 use crate::history::{self, Written};
 use crate::setup::{Caches, Setup};
 use crate::{claim, pods};
@@ -39,7 +40,13 @@ pub(super) fn add(setup: &mut Setup) {
             }
         }
     });
+    let (changed, sets) = (queue.clone(), setup.caches.stateful_sets.clone());
+    setup
+        .informers
+        .revisions
+        .tell(move |change| history::owners_of(change, &sets).into_iter().for_each(|key| changed.add(key)));
     let controller = Arc::new(Controller {
+        client: setup.client.clone(),
         sets: setup.client.api(),
         pods: setup.client.api(),
         claims: setup.client.api(),
@@ -53,7 +60,12 @@ pub(super) fn add(setup: &mut Setup) {
     });
 }
 
+fn by_ordinal(set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i32, Arc<Pod>> {
+    pods.into_iter().filter_map(|pod| Some((identity::ordinal(set, &pod)?, pod))).collect()
+}
+
 struct Controller {
+    client: Client,
     sets: Api<StatefulSet>,
     pods: Api<Pod>,
     claims: Api<PersistentVolumeClaim>,
@@ -68,9 +80,12 @@ impl Controller {
         let Some(spec) = set.spec.as_ref() else { return Ok(Next::Wait) };
         let Ok(selector) = Labels::from_object(&spec.selector) else { return Ok(Next::Wait) };
         let mut collisions = set.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
-        let known = self.caches.revisions_by_owner.get(set.uid());
+        let known = history::claim(&self.client, &self.caches, &*set, &selector).await?;
         let (history, update) = loop {
-            let history = history::plan(&*set, &spec.template, Some(collisions), HASH_LABEL, known.clone());
+            let mut history =
+                history::plan(&*set, &spec.template, Some(collisions), HASH_LABEL, known.clone());
+            // A new revision would hold up a foreground deletion.
+            history.is_changed &= !set.is_terminating();
             match history::write(&self.revisions, &self.caches.revisions, &history).await? {
                 Written::Done(update) => break (history, update),
                 Written::Taken => collisions += 1,
@@ -85,31 +100,41 @@ impl Controller {
 
         let pods = self.claim(&set, &selector).await?;
         let world = World { set: &set, current: &current, update: &update, pods, now: Timestamp::now() };
-        let mut result = Ok(());
-        for action in plan::plan(&world) {
-            result = self.execute(&world, action).await;
-            if result.is_err() {
-                break;
-            }
-        }
+        let result = self.step(&world, &selector).await;
         let status = plan::status(&world, collisions);
         if set.status.as_ref() != Some(&status) {
             let updated = StatefulSet { status: Some(status), ..StatefulSet::clone(&set) };
             self.caches.stateful_sets.observe(&self.sets.update_status(&updated).await?);
         }
         result?;
+        if set.is_terminating() {
+            // Its claims may just have been orphaned; owning them again would have them collected.
+            return Ok(Next::Wait);
+        }
         self.settle_claims(&world).await?;
         let is_used = |revision: &ControllerRevision| {
             revision.name() == current.name()
                 || world.pods.values().any(|pod| identity::revision(pod) == revision.name())
         };
-        for revision in history::surplus(&history.old, spec.revision_history_limit, is_used) {
-            self.revisions.delete_cached(&self.caches.revisions, &revision).await?;
-        }
+        let surplus = history::surplus(&history.old, spec.revision_history_limit, is_used);
+        history::prune(&self.client, &self.caches, &*set, surplus).await?;
         let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
         let waits =
             world.pods.values().filter_map(|pod| pods::available_in(pod, min_ready_seconds, world.now));
         Ok(waits.filter(|wait| *wait > Duration::ZERO).min().map_or(Next::Wait, Next::After))
+    }
+
+    /// Executes the next plan. One that deletes is made again from the live pods.
+    async fn step(&self, world: &World<'_>, selector: &Labels) -> Result<(), Error> {
+        let mut actions = plan::plan(world);
+        if actions.iter().any(|action| matches!(action, Action::Delete(_))) {
+            let pods = by_ordinal(world.set, live::pods_of(&self.client, world.set, selector).await?);
+            actions = plan::plan(&World { pods, ..*world });
+        }
+        for action in actions {
+            self.execute(world, action).await?;
+        }
+        Ok(())
     }
 
     async fn claim(&self, set: &StatefulSet, selector: &Labels) -> Result<BTreeMap<i32, Arc<Pod>>, Error> {
@@ -118,7 +143,7 @@ impl Controller {
         candidates.extend(orphans.into_iter().filter(|pod| identity::ordinal(set, pod).is_some()));
         let claims = claim::plan(set, selector, candidates);
         let mine = claim::execute(&self.sets, set, &self.pods, &self.caches.pods, claims).await?;
-        Ok(mine.into_iter().filter_map(|pod| Some((identity::ordinal(set, &pod)?, pod))).collect())
+        Ok(by_ordinal(set, mine))
     }
 
     async fn execute(&self, world: &World<'_>, action: Action) -> Result<(), Error> {
@@ -156,7 +181,14 @@ impl Controller {
                 result?;
             }
             Action::Delete(pod) => {
-                let result = self.pods.delete_cached(&self.caches.pods, &pod).await;
+                // Whether a claim goes with its pod can be recorded only while the pod exists.
+                let claims = identity::ordinal(set, &pod).map(|ordinal| identity::claims(set, ordinal));
+                for (_, claim) in claims.unwrap_or_default() {
+                    if let Some(claim) = self.claims.get(&claim.key()).await? {
+                        self.settle_claim(world, &pod, &claim).await?;
+                    }
+                }
+                let result = live::delete(&self.client, &self.caches.pods, &pod).await;
                 self.tell("Delete", set, &pod, result.as_ref().err());
                 result?;
             }
@@ -195,21 +227,35 @@ impl Controller {
     /// Gives the claims of all pods the owners that the retention policy asks for.
     async fn settle_claims(&self, world: &World<'_>) -> Result<(), Error> {
         for (ordinal, pod) in &world.pods {
-            let in_range = world.range().contains(ordinal);
             for (_, claim) in identity::claims(world.set, *ordinal) {
                 let Some(known) = self.caches.claims.get(&claim.key()) else { continue };
-                let Some(owners) = claims::owners(world.set, pod, in_range, &known) else { continue };
-                let mut updated = PersistentVolumeClaim::clone(&known);
-                updated.metadata.owner_references = Some(owners);
-                self.caches.claims.observe(&self.claims.update(&updated).await?);
+                self.settle_claim(world, pod, &known).await?;
             }
         }
+        Ok(())
+    }
+
+    async fn settle_claim(
+        &self,
+        world: &World<'_>,
+        pod: &Pod,
+        claim: &PersistentVolumeClaim,
+    ) -> Result<(), Error> {
+        let in_range =
+            identity::ordinal(world.set, pod).is_none_or(|ordinal| world.range().contains(&ordinal));
+        let Some(owners) = claims::owners(world.set, pod, in_range, claim) else { return Ok(()) };
+        // An owner reference is a deferred delete.
+        live::confirm(&self.sets, world.set).await?;
+        let mut updated = claim.clone();
+        updated.metadata.owner_references = Some(owners);
+        self.caches.claims.observe(&self.claims.update(&updated).await?);
         Ok(())
     }
 
     fn tell(&self, verb: &str, set: &StatefulSet, pod: &Pod, error: Option<&Error>) {
         let (kind, word, end) = match error {
             None => (EventType::Normal, "Successful", "successful".to_owned()),
+            Some(error) if error.is_conflict() => return,
             Some(error) => (EventType::Warning, "Failed", format!("failed error: {error}")),
         };
         let message = format!("{verb} Pod {} in StatefulSet {} {end}", pod.name(), set.name());

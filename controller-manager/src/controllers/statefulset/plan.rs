@@ -158,20 +158,21 @@ fn shrink(world: &World<'_>, actions: &mut Vec<Action>) -> Option<()> {
     Some(())
 }
 
-/// One pod at a time, from the highest number down to the partition.
+/// One pod at a time, from the highest number down to the partition. While a pod is missing or unavailable, no
+/// available one is taken; an outdated pod that is down anyway is replaced, so that a rollback repairs it.
 fn roll(world: &World<'_>, actions: &mut Vec<Action>) {
     let least = world.start().saturating_add(world.partition().unwrap_or(0));
-    for (ordinal, pod) in world.pods.iter().rev().filter(|(ordinal, _)| world.range().contains(ordinal)) {
-        if *ordinal < least {
-            return;
-        }
-        if identity::revision(pod) != world.update.name() && !pod.is_terminating() {
-            return actions.push(Action::Delete(pod.clone()));
-        }
-        if pod.is_terminating() || !world.is_available(pod) {
-            return;
-        }
-    }
+    let active = |ordinal: i32| world.pods.get(&ordinal).filter(|pod| pods::is_active(pod));
+    let outdated = |ordinal: i32| {
+        active(ordinal).filter(|pod| ordinal >= least && identity::revision(pod) != world.update.name())
+    };
+    let down =
+        world.range().rev().find(|ordinal| active(*ordinal).is_none_or(|pod| !world.is_available(pod)));
+    let next = match down {
+        Some(ordinal) => outdated(ordinal),
+        None => world.range().rev().find_map(outdated),
+    };
+    actions.extend(next.cloned().map(Action::Delete));
 }
 
 /// The status that follows from the pods as they are.
@@ -318,5 +319,13 @@ mod tests {
         assert_eq!(play.rounds("new", ""), ["-2", "+2:new"]);
         play.pods.remove(&0);
         assert_eq!(play.rounds("new", ""), ["+0:old"]);
+    }
+
+    #[test]
+    fn a_parallel_rollout_and_its_undo_take_one_pod_down_at_a_time() {
+        let mut play = Play::new(json!({"podManagementPolicy": "Parallel"}));
+        play.rounds("old", "");
+        assert_eq!(play.rounds("new", "s-1"), ["-2", "+2:new", "-1", "+1:new"]);
+        assert_eq!(play.rounds("old", ""), ["-1", "+1:old", "-2", "+2:old"]);
     }
 }
