@@ -17,12 +17,14 @@ pub(crate) struct Claims<K> {
     pub(crate) adopt: Vec<Arc<K>>,
     /// Controlled, but no longer selected: to let go.
     pub(crate) release: Vec<Arc<K>>,
+    /// A finalizer that comes and goes with the owner reference.
+    pub(crate) finalizer: Option<&'static str>,
 }
 
 /// Sorts `candidates`, all of the owner's namespace. An owner that is being deleted takes and
 /// releases nothing.
 pub(crate) fn plan<O: Object, K: Object>(owner: &O, selector: &Labels, candidates: Vec<Arc<K>>) -> Claims<K> {
-    let mut claims = Claims { kept: Vec::new(), adopt: Vec::new(), release: Vec::new() };
+    let mut claims = Claims { kept: Vec::new(), adopt: Vec::new(), release: Vec::new(), finalizer: None };
     for object in candidates {
         let labels = object.metadata().labels.as_ref();
         let selected =
@@ -55,11 +57,17 @@ pub(crate) async fn execute<O: Object, K: Object>(
     // The cache may not know yet that the owner is going; an orphan must not be tied to it then.
     live::confirm(owners, owner).await?;
     for object in claims.release {
-        let patch = json!({"ownerReferences": [{"$patch": "delete", "uid": owner.uid()}]});
+        let mut patch = json!({"ownerReferences": [{"$patch": "delete", "uid": owner.uid()}]});
+        if let Some(finalizer) = claims.finalizer {
+            patch["$deleteFromPrimitiveList/finalizers"] = json!([finalizer]);
+        }
         live::patch_metadata(objects, cache, &object, patch).await?;
     }
     for object in claims.adopt {
-        let patch = json!({"ownerReferences": [owner.controller_reference()]});
+        let mut patch = json!({"ownerReferences": [owner.controller_reference()]});
+        if let Some(finalizer) = claims.finalizer {
+            patch["finalizers"] = json!([finalizer]);
+        }
         controlled.extend(live::patch_metadata(objects, cache, &object, patch).await?.map(Arc::new));
     }
     Ok(controlled)

@@ -4,10 +4,12 @@
 
 mod failures;
 mod indexes;
+mod orphans;
 mod plan;
 mod track;
 mod world;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +36,7 @@ const ROUNDS: usize = 3;
 
 /// Adds the controller.
 pub(super) fn add(setup: &mut Setup) {
+    orphans::add(setup);
     let queue = WorkQueue::new();
     let changed = queue.clone();
     setup.informers.jobs.tell(move |change| {
@@ -82,21 +85,22 @@ impl Controller {
 
     /// Nothing is answered where the status can go on at once.
     async fn round(&self, key: &Key) -> Result<Option<Next>, Error> {
-        let Some(job) = self.caches.jobs.get(key) else {
-            let orphans = self.caches.pods.in_namespace(&key.namespace).into_iter().filter(|pod| {
-                is_tracked(pod)
-                    && pod.controller().is_some_and(|owner| owner.kind == Job::KIND && owner.name == key.name)
-            });
-            return self.release(&orphans.collect::<Vec<_>>()).await.map(|()| Some(Next::Wait));
-        };
-        if is_finished(&job) {
-            return self.release(&self.caches.pods_by_owner.get(job.uid())).await.map(|()| Some(Next::Wait));
-        }
+        let Some(job) = self.caches.jobs.get(key) else { return Ok(Some(Next::Wait)) };
         let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
         if manager.is_some_and(|manager| manager != "kubernetes.io/job-controller") {
             return Ok(Some(Next::Wait));
         }
+        if is_finished(&job) {
+            return self.release(&self.caches.pods_by_owner.get(job.uid())).await.map(|()| Some(Next::Wait));
+        }
         let Some(mine) = self.claim(&job).await? else { return Ok(Some(Next::Wait)) };
+        if job.is_terminating() {
+            // It disowns nothing now, but a foreground deletion waits for its relabelled pods too.
+            let selected: HashSet<_> = mine.iter().map(|pod| pod.uid()).collect();
+            let mut others = self.caches.pods_by_owner.get(job.uid());
+            others.retain(|pod| !selected.contains(pod.uid()));
+            self.release(&others).await?;
+        }
         let Some(world) = World::new(&job, mine, Timestamp::now()) else { return Ok(Some(Next::Wait)) };
         let plan = plan::plan(&world);
         if !plan.delete.is_empty() {
@@ -134,7 +138,7 @@ impl Controller {
         let mut candidates = self.caches.pods_by_owner.get(job.uid());
         let orphans = self.caches.orphan_pods.get(job.namespace());
         candidates.extend(orphans.into_iter().filter(|pod| pods::is_active(pod)));
-        let claims = claim::plan(job, &selector, candidates);
+        let claims = claim::Claims { finalizer: Some(TRACKING), ..claim::plan(job, &selector, candidates) };
         claim::execute(&self.jobs, job, &self.pods.api, &self.caches.pods, claims).await.map(Some)
     }
 
@@ -152,11 +156,13 @@ impl Controller {
 
     /// Takes our finalizer from pods that have it.
     async fn release(&self, pods: &[Arc<Pod>]) -> Result<(), Error> {
-        let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [TRACKING]}});
         let release = |pod: &Arc<Pod>| {
-            let (key, patch) = (pod.key(), &patch);
+            // No resourceVersion: the stored status has settled this pod, however it changes.
+            let key = pod.key();
+            let patch =
+                json!({"metadata": {"uid": pod.uid(), "$deleteFromPrimitiveList/finalizers": [TRACKING]}});
             async move {
-                match self.pods.api.patch(&key, PatchKind::Strategic, patch).await {
+                match self.pods.api.patch(&key, PatchKind::Strategic, &patch).await {
                     Ok(patched) => self.caches.pods.observe(&patched),
                     Err(error) if error.is_not_found() => {}
                     Err(error) => return Err(error),

@@ -1,0 +1,59 @@
+//! Removes the tracking finalizer from pods that no Job will count: they have no owner, or theirs was deleted
+//! or recreated under its name.
+
+use std::time::Duration;
+
+use client::{Client, Error, Key, Next, Object, WorkQueue};
+use k8s_openapi::Resource;
+use k8s_openapi::api::batch::v1::Job;
+use serde_json::json;
+
+use super::world::{TRACKING, is_tracked};
+use crate::controllers::live;
+use crate::setup::{Caches, Setup};
+
+/// When to look again at a pod whose Job is not cached yet: a relist can skip that Job's whole life.
+const RECHECK: Duration = Duration::from_secs(5);
+
+pub(super) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.pods.tell(move |change| {
+        if change.new.as_deref().is_some_and(is_tracked) {
+            changed.add(change.object().key());
+        }
+    });
+    let (changed, pods) = (queue.clone(), setup.caches.pods_by_owner.clone());
+    setup.informers.jobs.tell(move |change| {
+        if let Some(old) = &change.old
+            && change.new.as_ref().is_none_or(|new| new.uid() != old.uid())
+        {
+            pods.get(old.uid()).iter().for_each(|pod| changed.add(pod.key()));
+        }
+    });
+    let (client, caches) = (setup.client.clone(), setup.caches.clone());
+    setup.run("job-orphan-pods", super::WORKERS, &queue, move |key| {
+        let (client, caches) = (client.clone(), caches.clone());
+        async move { sync(&client, &caches, &key).await }
+    });
+}
+
+async fn sync(client: &Client, caches: &Caches, key: &Key) -> Result<Next, Error> {
+    let Some(pod) = caches.pods.get(key).filter(|pod| is_tracked(pod)) else { return Ok(Next::Wait) };
+    match pod.controller() {
+        Some(owner) if owner.kind == Job::KIND && owner.api_version == Job::API_VERSION => {
+            let job = Key::new(pod.namespace(), &owner.name);
+            if caches.jobs.get(&job).is_some_and(|job| job.uid() == owner.uid) {
+                return Ok(Next::Wait);
+            }
+            if client.api::<Job>().get(&job).await?.is_some_and(|job| job.uid() == owner.uid) {
+                return Ok(Next::After(RECHECK));
+            }
+        }
+        // A third-party controller may count its own pods by this finalizer; no other built-in one does.
+        Some(owner) if !matches!(owner.api_version.as_str(), "v1" | "apps/v1") => return Ok(Next::Wait),
+        _ => {}
+    }
+    let patch = json!({"$deleteFromPrimitiveList/finalizers": [TRACKING]});
+    live::patch_metadata(&client.api(), &caches.pods, &pod, patch).await.map(|_| Next::Wait)
+}
