@@ -1,6 +1,10 @@
 //! Resource quotas: how much of each is used.
 //!
 //! Reads the quota, and the objects of its namespace that it limits.
+//!
+//! Admission stores each charge in one transaction with its object. A recount reads the quota, then lists the
+//! live objects, then writes at the quota's resourceVersion: it either sees a charged object or meets a
+//! conflict, and so never erases a charge. The caches only tell when no recount is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +13,12 @@ use std::time::Duration;
 use api::pod::Amounts;
 use api::quantity::{Notation, Quantity};
 use api::quota;
-use client::{Api, Client, Error, Key, ListOptions, Next, Object, WorkQueue};
+use client::{Api, Client, Error, Key, Next, Object, Target, WorkQueue};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceQuotaSpec, ResourceQuotaStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
+use crate::controllers::live;
 use crate::discovery;
 use crate::setup::{Caches, Setup};
 
@@ -23,20 +28,31 @@ const WORKERS: usize = 5;
 const RECOUNT: Duration = Duration::from_secs(20);
 /// The same for everything else, should an event be lost.
 const RESYNC: Duration = Duration::from_secs(5 * 60);
+/// Changes within this time share one recount.
+const BATCH: Duration = Duration::from_millis(250);
+/// Core resources that are cached.
+const WATCHED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
 
 /// Adds the controller.
 pub(super) fn add(setup: &mut Setup) {
     let queue = WorkQueue::<Key>::new();
     let changed = queue.clone();
-    setup.informers.resource_quotas.tell(move |change| changed.add(change.object().key()));
+    setup.informers.resource_quotas.tell(move |change| {
+        let is_same_spec = change.old.as_ref().is_some_and(|old| old.spec == change.object().spec);
+        changed.add_after(change.object().key(), if is_same_spec { BATCH } else { Duration::ZERO });
+    });
     let in_namespace = |quotas: client::Cache<ResourceQuota>, queue: WorkQueue<Key>| {
-        move |namespace: &str| quotas.in_namespace(namespace).iter().for_each(|quota| queue.add(quota.key()))
+        move |namespace: &str| {
+            quotas.in_namespace(namespace).iter().for_each(|quota| queue.add_after(quota.key(), BATCH))
+        }
     };
     let ask = in_namespace(setup.caches.resource_quotas.clone(), queue.clone());
     setup.informers.pods.tell(move |change| {
-        // What a pod uses changes when it comes, ends or goes.
-        let is_there = |pod: Option<&Arc<_>>| pod.map(|pod| crate::pods::is_finished(pod));
-        if is_there(change.old.as_ref()) != is_there(change.new.as_ref()) {
+        // What a pod uses changes when it comes, is resized or given a deadline, ends or goes.
+        let state = |pod: &Arc<Pod>| {
+            (pod.metadata.uid.clone(), pod.metadata.generation, crate::pods::is_finished(pod))
+        };
+        if change.old.as_ref().map(state) != change.new.as_ref().map(state) {
             ask(change.object().namespace());
         }
     });
@@ -80,60 +96,60 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, Error> {
-        let Some(quota) = self.caches.resource_quotas.get(key) else { return Ok(Next::Wait) };
+        let Some(quota) = self.api.get(key).await? else { return Ok(Next::Wait) };
         let Some(spec) = quota.spec.as_ref() else { return Ok(Next::Wait) };
-        let (namespace, now) = (key.namespace.as_str(), Timestamp::now());
-        let pods =
-            self.caches.pods.in_namespace(namespace).into_iter().filter(|pod| quota::covers(spec, pod));
-        let mut usage: Vec<_> = pods.map(|pod| quota::pod(&pod, now)).collect();
-        let has_scopes =
-            spec.scope_selector.is_some() || spec.scopes.as_ref().is_some_and(|scopes| !scopes.is_empty());
-        let mut others = Vec::new();
-        if !has_scopes {
-            usage.extend(
-                self.caches.services.in_namespace(namespace).iter().map(|service| quota::service(service)),
-            );
-            usage.extend(self.caches.claims.in_namespace(namespace).iter().map(|claim| quota::claim(claim)));
-            others = self.others(namespace, spec.hard.iter().flat_map(BTreeMap::keys)).await?;
+        let limited = spec.hard.iter().flat_map(BTreeMap::keys).map(|name| quota::limited_resource(name));
+        let (watched, others): (BTreeSet<_>, BTreeSet<_>) =
+            limited.partition(|(group, resource)| group.is_empty() && WATCHED.contains(resource));
+        let next = Next::After(if others.is_empty() { RESYNC } else { RECOUNT });
+        let mut usage = Vec::new();
+        if !others.is_empty() {
+            for resource in discovery::resources(&self.client).await? {
+                let is_limited = others.contains(&(&*resource.target.group, &*resource.target.resource));
+                if is_limited && resource.namespaced && resource.can(&["list"]) {
+                    usage.extend(
+                        self.count(spec, resource.target.clone().in_namespace(&key.namespace)).await?,
+                    );
+                }
+            }
         }
-        let next = if others.is_empty() { RESYNC } else { RECOUNT };
-        let status = plan(&quota, usage.into_iter().chain(others));
+        let estimate = plan(&quota, usage.iter().cloned().chain(self.cached(spec, &key.namespace)));
+        if quota.status.as_ref() == Some(&estimate) {
+            return Ok(next);
+        }
+        for (_, resource) in watched {
+            let target =
+                Target { version: "v1".to_owned(), resource: resource.to_owned(), ..Target::default() };
+            usage.extend(self.count(spec, target.in_namespace(&key.namespace)).await?);
+        }
+        let status = plan(&quota, usage.into_iter());
+        // A cache that is behind may never report the end of an object that it has not seen.
+        let next = if status == estimate { next } else { Next::After(RECOUNT) };
         if quota.status.as_ref() != Some(&status) {
-            let updated = ResourceQuota { status: Some(status), ..ResourceQuota::clone(&quota) };
-            self.caches.resource_quotas.observe(&self.api.update_status(&updated).await?);
+            self.api.update_status(&ResourceQuota { status: Some(status), ..quota.clone() }).await?;
         }
-        Ok(Next::After(next))
+        Ok(next)
     }
 
-    /// The usage by objects of the other kinds that the quota counts.
-    async fn others(
-        &self,
-        namespace: &str,
-        limits: impl Iterator<Item = &String>,
-    ) -> Result<Vec<Amounts>, Error> {
-        let limits: BTreeSet<_> = limits.collect();
-        let watched = ["pods", "services", "persistentvolumeclaims"];
-        let is_counted = |usage: &Amounts| usage.keys().any(|name| limits.contains(name));
-        let may_count = limits.iter().any(|name| {
-            let plain = name.strip_prefix("count/").unwrap_or(name);
-            !watched.contains(&plain) && (name.starts_with("count/") || is_counted(&quota::object("", plain)))
-        });
-        let mut found = Vec::new();
-        if !may_count {
-            return Ok(found);
+    /// The usage of each live object in a collection.
+    async fn count(&self, spec: &ResourceQuotaSpec, target: Target) -> Result<Vec<Amounts>, Error> {
+        let (mut usage, now) = (Vec::new(), Timestamp::now());
+        let add = |object| usage.extend(quota::usage(spec, &target.group, &target.resource, &object, now));
+        live::scan(&self.client, &target, "", add).await?;
+        Ok(usage)
+    }
+
+    /// The usage of each cached object in a namespace.
+    fn cached(&self, spec: &ResourceQuotaSpec, namespace: &str) -> Vec<Amounts> {
+        let (caches, now) = (&self.caches, Timestamp::now());
+        let pods = caches.pods.in_namespace(namespace).into_iter().filter(|pod| quota::covers(spec, pod));
+        let mut usage: Vec<_> = pods.map(|pod| quota::pod(&pod, now)).collect();
+        let claims = caches.claims.in_namespace(namespace);
+        usage.extend(claims.iter().filter(|it| quota::covers_claim(spec, it)).map(|it| quota::claim(it)));
+        if !quota::is_scoped(spec) {
+            usage.extend(caches.services.in_namespace(namespace).iter().map(|it| quota::service(it)));
         }
-        for resource in discovery::resources(&self.client).await? {
-            let target = &resource.target;
-            let usage = quota::object(&target.group, &target.resource);
-            let is_watched = target.group.is_empty() && watched.contains(&target.resource.as_str());
-            if !resource.namespaced || is_watched || !resource.can(&["list"]) || !is_counted(&usage) {
-                continue;
-            }
-            let page =
-                self.client.list(&target.clone().in_namespace(namespace), &ListOptions::default()).await?;
-            found.extend(std::iter::repeat_n(usage, page.items.len()));
-        }
-        Ok(found)
+        usage
     }
 }
 
@@ -141,7 +157,6 @@ impl Controller {
 mod tests {
     use super::*;
     use crate::recording::Recording;
-    use k8s_openapi::api::core::v1::Pod;
 
     #[test]
     fn statuses_are_those_of_the_recording() {
