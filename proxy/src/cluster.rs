@@ -128,7 +128,7 @@ impl Cluster {
             // If there are none, no change tells.
             seen.pods.synced().await;
             seen.policies.synced().await;
-            seen.shared.mark(|pending| pending.policies = true);
+            seen.recheck_policies();
         });
         cluster
     }
@@ -189,6 +189,17 @@ impl Cluster {
     /// Whether the pods of this node are known.
     pub fn pods_known(&self) -> bool {
         self.pods.synced().now_or_never().is_some()
+    }
+
+    pub(crate) fn recheck_policies(&self) {
+        self.shared.mark(|pending| pending.policies = true);
+    }
+
+    /// Whether this node may not read policies, as with kube-proxy's permissions alone.
+    pub(crate) async fn policies_forbidden(&self) -> bool {
+        let Some((client, _)) = &self.source else { return false };
+        let (policies, any) = (client.api::<NetworkPolicy>(), Key::new("default", "default"));
+        matches!(timeout(PATIENCE, policies.get(&any)).await, Ok(Err(error)) if error.code() == Some(403))
     }
 
     /// Everything that network policies are decided from; `None` until it is known.

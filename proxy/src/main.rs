@@ -46,6 +46,9 @@ struct Flags {
     /// Folder for notes about which pod has which address; it must be emptied when the machine starts.
     #[arg(long, value_name = "FOLDER", default_value = "/run/windlass/pod-addresses")]
     cni_state_dir: PathBuf,
+    /// Directory in which the container runtime caches CNI results; tells which pod is behind which link.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/cni")]
+    cni_cache_dir: PathBuf,
     /// File with the resolvers that are asked for names outside the cluster.
     #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
     resolv_conf: PathBuf,
@@ -93,7 +96,7 @@ async fn main() -> anyhow::Result<()> {
         cni_folder: flags.cni_conf_dir,
         cni_state: flags.cni_state_dir,
     };
-    let network = NodeNetwork::open(settings.clone(), &drain)?;
+    let network = NodeNetwork::open(settings.clone(), &drain)?.with_cni_cache(&flags.cni_cache_dir);
     let zone = Zone::new(&flags.cluster_domain).context("--cluster-domain is no domain name")?;
     let resolver = Resolver::new(zone, cluster.clone(), flags.resolv_conf, flags.cluster_dns);
     let dns = serve_dns(settings.dns, resolver, cluster.clone(), health.check("dns"), drain.clone());

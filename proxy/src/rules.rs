@@ -1,15 +1,17 @@
 //! The tables of both families as a function of the cluster: each change is turned into the elements
 //! it means, and the difference goes to the kernel in one transaction.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use client::Key;
 use ipnet::IpNet;
 
 use crate::cluster::{Cluster, Pending};
 use crate::nft::{Family, Table, Transaction};
+use crate::pods::attachments::Attachment;
 use crate::pods::{Nodes, rules as pods};
 use crate::policy;
+use crate::policy::gate::{self, Gate, OpenLinks};
 use crate::services::{Place, Services};
 
 /// Everything wanted of nftables.
@@ -21,6 +23,11 @@ pub struct Rules {
     /// Until this node's pods and the policies are known, the kernel keeps the rules of the run before.
     pods_known: bool,
     policies_known: bool,
+    /// Some policy exists.
+    gated: bool,
+    attachments: Option<Vec<Attachment>>,
+    open_links: OpenLinks,
+    dns: Vec<IpAddr>,
     cluster_ranges: Vec<IpNet>,
     place: Place,
 }
@@ -34,6 +41,10 @@ impl Rules {
             policy: Family::ALL.map(policy::table),
             pods_known: false,
             policies_known: false,
+            gated: false,
+            attachments: None,
+            open_links: OpenLinks::new(),
+            dns: reserved.iter().map(SocketAddr::ip).collect(),
             cluster_ranges,
             place: Place::default(),
         }
@@ -70,16 +81,37 @@ impl Rules {
                 table.set(key, pod.as_ref().map(|pod| pods::host_ports(pod, family)).unwrap_or_default());
             }
         }
-        if (pending.policies || !self.policies_known)
-            && let Some(observed) = cluster.policies()
-        {
-            self.policies_known = true;
-            for table in &mut self.policy {
-                table
-                    .set(&special("(policies)"), policy::render(&observed, &self.place.node, table.family()));
-            }
+        if pending.policies || !self.policies_known {
+            self.update_policies(cluster, &special("(policies)"));
+        }
+        for table in &mut self.policy {
+            let gated = if self.gated { gate::arm(nodes.own_ranges(), table.family()) } else { Vec::new() };
+            table.set(&special("(gate)"), gated);
         }
         everything
+    }
+
+    fn update_policies(&mut self, cluster: &Cluster, owner: &Key) {
+        let observed = cluster.policies();
+        // The first policy closes new links already while the cluster's pods are being listed.
+        self.gated = observed.as_ref().is_none_or(|observed| !observed.policies.is_empty());
+        let Some(observed) = observed else { return };
+        self.policies_known = true;
+        let gate = Gate::new(observed, &self.place.node, self.attachments.as_deref());
+        self.open_links = gate.open_links();
+        for table in &mut self.policy {
+            table.set(owner, gate.render(table.family(), &self.dns));
+        }
+    }
+
+    /// Takes the runtime's attachments for the next update of policies. Returns whether they changed.
+    pub(crate) fn set_attachments(&mut self, attachments: Option<Vec<Attachment>>) -> bool {
+        std::mem::replace(&mut self.attachments, attachments) != self.attachments
+    }
+
+    /// The links that should be open; `None` until the policies are known.
+    pub(crate) fn open_links(&self) -> Option<&OpenLinks> {
+        self.policies_known.then_some(&self.open_links)
     }
 
     /// From now on the pods table is the kernel's, with the host ports of the pods known so far.

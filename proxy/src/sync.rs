@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,9 +23,13 @@ use crate::cluster::{Cluster, Pending};
 use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Family, Kernel, NftError};
-use crate::pods::{Nodes, cni};
+use crate::pods::host_ports::UdpHostPorts;
+use crate::pods::{Nodes, attachments, cni};
+use crate::policy::gate::OpenLinks;
+use crate::policy::inherited;
 use crate::rules::Rules;
 use crate::services::{self, Fronts, HealthPorts, KnownFronts};
+use crate::sysctl;
 
 /// How often the kernel's state is compared with ours.
 const VERIFY: Duration = Duration::from_secs(5);
@@ -60,7 +64,13 @@ pub struct NodeNetwork {
     balancers: Balancers,
     held: watch::Sender<Held>,
     fronts: KnownFronts,
+    host_ports: UdpHostPorts,
     health: HealthPorts,
+    cni_results: Option<PathBuf>,
+    /// The links that are open in the kernel; `None` until this run has installed the policies.
+    open_links: Option<OpenLinks>,
+    /// The runtime may have its CNI configuration: new pods would not escape a policy.
+    ready_for_pods: bool,
     drain: Drain,
     opened: Instant,
     /// Something is wanted already: until then the kernel keeps what the run before has made.
@@ -82,13 +92,23 @@ impl NodeNetwork {
             balancers: Balancers::default(),
             held: watch::Sender::default(),
             fronts: KnownFronts::default(),
+            host_ports: UdpHostPorts::default(),
             health: HealthPorts::default(),
+            cni_results: None,
+            open_links: None,
+            ready_for_pods: false,
             drain: drain.clone(),
             opened: Instant::now(),
             begun: false,
             unfinished: false,
             settings,
         })
+    }
+
+    /// Learns the addresses of new pods from the runtime's CNI cache, and not only from their statuses.
+    pub fn with_cni_cache(mut self, directory: &Path) -> Self {
+        self.cni_results = Some(directory.join("results"));
+        self
     }
 
     /// Keeps the node's network up to date until the drain. Rules, routes and addresses stay when it
@@ -101,6 +121,14 @@ impl NodeNetwork {
         }
         let guard = balancer::guard(self.held.subscribe(), cluster.clone());
         drain.spawn_until_drain("load-balancer-addresses", guard);
+        if let Some(results) = self.cni_results.clone() {
+            let cluster = cluster.clone();
+            drain.spawn_until_drain("cni-cache", async move {
+                if let Err(error) = attachments::watch(results, || cluster.recheck_policies()).await {
+                    warn!(%error, every = ?VERIFY, "cannot watch the CNI cache; polling it instead");
+                }
+            });
+        }
         let mut verify = interval(VERIFY);
         verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !drain.has_begun() {
@@ -130,7 +158,10 @@ impl NodeNetwork {
     /// Takes in what has changed and tells the kernel.
     pub async fn sync(&mut self, cluster: &Cluster, metrics: &Metrics) -> Result<(), NftError> {
         let started = Instant::now();
-        let pending = cluster.take_pending();
+        let mut pending = cluster.take_pending();
+        if pending.policies || !self.begun {
+            self.read_attachments();
+        }
         metrics.queued();
         self.begun = true;
         if pending.nodes {
@@ -138,6 +169,7 @@ impl NodeNetwork {
         }
         let everything = self.rules.update(cluster, &pending, &self.nodes);
         let applied = self.apply(cluster).await;
+        pending.nodes |= applied.is_ok() && self.become_ready(cluster).await;
         // Routes and addresses do not depend on nftables.
         self.update_network(cluster, &pending);
         if let Err(error) = applied {
@@ -154,7 +186,45 @@ impl NodeNetwork {
         let waited = pending.since.map(|since| since.elapsed());
         debug!(services = pending.services.len(), took = ?started.elapsed(), since_change = ?waited, "rules in place");
         self.forget_stale(cluster, &pending, metrics).await;
+        self.forget_stale_host_ports(cluster, &pending, metrics).await;
         Ok(())
+    }
+
+    /// Returns whether they changed.
+    fn read_attachments(&mut self) -> bool {
+        let Some(results) = &self.cni_results else { return false };
+        attachments::read(results)
+            .inspect_err(|error| warn!(path = %results.display(), %error, "cannot read the CNI cache"))
+            .is_ok_and(|found| self.rules.set_attachments(found))
+    }
+
+    /// Returns true once, when the rules are complete enough for the runtime to attach pods.
+    async fn become_ready(&mut self, cluster: &Cluster) -> bool {
+        if self.ready_for_pods {
+            return false;
+        }
+        if self.open_links.is_none() {
+            if !cluster.policies_forbidden().await {
+                return false;
+            }
+            warn!("NetworkPolicies are not enforced until the proxy has permission to read them");
+        }
+        sysctl::tune_conntrack();
+        self.ready_for_pods = true;
+        true
+    }
+
+    async fn forget_stale_host_ports(&mut self, cluster: &Cluster, pending: &Pending, metrics: &Metrics) {
+        let update = |key| self.host_ports.update(key, cluster.pods.get(key).as_deref());
+        let changed: Vec<_> = pending.pods.iter().flat_map(update).collect();
+        if changed.is_empty() {
+            return;
+        }
+        let ports = self.host_ports.clone();
+        match blocking(move || ports.forget_stale(&changed)).await {
+            Ok(count) => metrics.forgotten.inc_by(count),
+            Err(error) => warn!(%error, "cannot delete stale UDP flows of host ports"),
+        }
     }
 
     /// Lets clients go whose endpoint is gone.
@@ -169,8 +239,7 @@ impl NodeNetwork {
             return;
         }
         let (kernel, metrics) = (self.kernel.clone(), metrics.clone());
-        let forgotten = tokio::task::spawn_blocking(move || forget_stale(&kernel, &changed, &metrics)).await;
-        if let Err(error) = forgotten.map_err(io::Error::other).and_then(|forgotten| forgotten) {
+        if let Err(error) = blocking(move || forget_stale(&kernel, &changed, &metrics)).await {
             warn!(%error, "cannot let clients of removed endpoints go");
         }
     }
@@ -183,15 +252,27 @@ impl NodeNetwork {
         if transaction.is_empty() {
             return Ok(());
         }
+        let links = self.rules.open_links().filter(|links| Some(*links) != self.open_links.as_ref()).cloned();
+        if let Some(wanted) = links.clone() {
+            let (kernel, before) = (self.kernel.clone(), self.open_links.clone());
+            if let Err(error) = blocking(move || inherited::forget(&kernel, before.as_ref(), &wanted)).await {
+                warn!(%error, "cannot delete the flows that new pods inherit with their addresses");
+            }
+        }
         let kernel = self.kernel.clone();
         let applied = tokio::task::spawn_blocking(move || kernel.lock().apply(&transaction)).await;
-        applied.unwrap_or_else(|error| Err(NftError::Refused(error.to_string())))
+        applied.unwrap_or_else(|error| Err(NftError::Refused(error.to_string())))?;
+        self.open_links = links.or(self.open_links.take());
+        Ok(())
     }
 
     /// Repairs what others have damaged, and tries again what failed.
     pub async fn verify(&mut self, cluster: &Cluster, metrics: &Metrics) -> Result<(), NftError> {
         if !self.begun {
             return Ok(());
+        }
+        if self.read_attachments() || !self.ready_for_pods {
+            cluster.recheck_policies();
         }
         let (kernel, names) = (self.kernel.clone(), self.rules.names());
         let intact =
@@ -235,8 +316,11 @@ impl NodeNetwork {
 
     fn set_network(&mut self, nodes: bool) -> io::Result<()> {
         let ranges = self.nodes.own_ranges();
-        if nodes && !ranges.is_empty() {
-            cni::write(&self.settings.cni_folder, ranges, &self.settings.cni_state)?;
+        if nodes && ranges.iter().chain(&self.settings.cluster_ranges).any(|one| one.addr().is_ipv6()) {
+            sysctl::forward_ipv6();
+        }
+        if nodes && self.ready_for_pods && !ranges.is_empty() {
+            cni::publish(&self.settings.cni_folder, ranges, &self.settings.cni_state)?;
         }
         let routes = if nodes { self.set_routes() } else { Ok(()) };
         if let Some(own) = self.nodes.place().address {
@@ -271,14 +355,14 @@ impl NodeNetwork {
     }
 }
 
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
 fn forget_stale(kernel: &Mutex<Kernel>, changed: &Fronts, metrics: &Metrics) -> io::Result<()> {
-    let mut socket = Socket::netfilter()?;
-    for of in [IpAddr::from([0; 4]), IpAddr::from([0; 16])] {
-        for flow in socket.flows(of)?.iter().filter(|flow| changed.is_stale(flow)) {
-            socket.forget(flow)?;
-            metrics.forgotten.inc();
-        }
-        let map = format!("{} {} affinity", Family::of(of).word(), services::TABLE);
+    metrics.forgotten.inc_by(Socket::netfilter()?.forget_flows(|flow| changed.is_stale(flow))?);
+    for family in Family::ALL {
+        let map = format!("{} {} affinity", family.word(), services::TABLE);
         let listing = kernel.lock().query(&format!("list map {map}")).map_err(io::Error::other)?;
         for client in changed.stale_affinity(&listing) {
             // One by one: an element that has just expired must not keep the others.

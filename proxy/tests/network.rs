@@ -5,6 +5,7 @@
 
 mod cluster;
 mod lab;
+mod policy;
 
 use std::io::ErrorKind;
 use std::sync::LazyLock;
@@ -263,4 +264,113 @@ fn a_refused_transaction_is_tried_again_with_all_it_held() {
     network.distrust();
     lab.sync(&mut network, &changed, &METRICS);
     assert_eq!(lab.answering("node", "10.96.0.20:80", 3), ["b"]);
+}
+
+#[test]
+fn session_affinity_survives_every_replacement_of_the_table() {
+    let lab = with_servers("affinity");
+    let mut network = lab.network();
+    let sticky = "clusterIP: 10.96.0.20, sessionAffinity: ClientIP, ports: [{port: 80}]";
+    let web = service("web", sticky, "a b far");
+    lab.sync(&mut network, &cluster(&web), &METRICS);
+    let first = lab.answering("b", "10.96.0.20:80", 1);
+    let check = |after: &str| {
+        let map = lab.output("nft list map ip windlass-services affinity");
+        assert!(map.contains("10.244.1.6 . 10.96.0.20"), "after {after}: {map}");
+        assert_eq!(lab.answering("b", "10.96.0.20:80", 5), first, "after {after}");
+    };
+    let other = service("other", "clusterIP: 10.96.0.21, ports: [{port: 81, nodePort: 30081}]", "a");
+    lab.sync(&mut network, &cluster(&(other + &web)), &METRICS);
+    check("a new chain");
+    assert_eq!(lab.answering("out", "10.0.0.1:30081", 1), ["a"]);
+    lab.output(
+        "nft 'add chain ip windlass-services x { type filter hook forward priority 0; policy drop; }'",
+    );
+    lab.verify(&mut network, &cluster(&web), &METRICS);
+    check("a repair");
+    lab.sync(&mut lab.network(), &cluster(&web), &METRICS);
+    check("a restart");
+    assert!(!lab.output("nft list ruleset").contains("30081"));
+}
+
+#[test]
+fn a_udp_client_follows_a_host_port_from_pod_to_pod() {
+    for (name, host_ip) in [("udp-any", "0.0.0.0"), ("udp-one", "10.0.0.1")] {
+        let lab = Lab::new(name);
+        lab.serve_udp("node", "10.0.0.1:81", "node");
+        lab.serve_udp("a", "0.0.0.0:8080", "a");
+        lab.serve_udp("b", "0.0.0.0:8080", "b");
+        let (mut network, socket) = (lab.network(), lab.udp_client("out"));
+        for (status, expected) in [
+            ("phase: Pending", "node"),
+            ("podIP: 10.244.1.5", "a"),
+            ("podIP: 10.244.1.6", "b"),
+            ("podIP: 10.244.1.6, phase: Failed", "node"),
+        ] {
+            let pod = format!(
+                "kind: Pod\nmetadata: {{name: p, namespace: default}}\nstatus: {{{status}}}\nspec: {{containers: \
+                 [{{name: c, ports: [{{containerPort: 8080, hostPort: 81, hostIP: {host_ip}, protocol: UDP}}]}}]}}"
+            );
+            lab.sync(&mut network, &cluster(&pod), &METRICS);
+            assert_eq!(lab.ask_udp(&socket, "10.0.0.1:81"), expected, "{status} at {host_ip}");
+        }
+    }
+}
+
+#[test]
+fn the_address_of_another_load_balancer_class_is_translated_but_not_held() {
+    let lab = with_servers("class");
+    let mut network = lab.network();
+    for (class, held) in [("windlass.dev/load-balancer", true), ("example.com/other", false)] {
+        let spec = format!(
+            "clusterIP: 10.96.0.20, externalTrafficPolicy: Local, loadBalancerClass: {class}, ports: [{{port: 80}}]"
+        );
+        lab.sync(&mut network, &cluster(&service("web", &spec, "a")), &METRICS);
+        assert_eq!(lab.output("ip addr").contains("10.0.0.200"), held, "{class}");
+        assert_eq!(lab.answering("b", "10.0.0.200:80", 1), ["a"]);
+    }
+}
+
+#[test]
+fn the_source_ranges_annotation_restricts_clients() {
+    let lab = with_servers("ranges");
+    let web = service("web", "clusterIP: 10.96.0.20, ports: [{port: 80}]", "far").replace(
+        "name: web,",
+        "name: web, annotations: {service.beta.kubernetes.io/load-balancer-source-ranges: '192.0.2.0/24, 10.244.1.5/32'},",
+    );
+    lab.sync(&mut lab.network(), &cluster(&web), &METRICS);
+    assert_eq!(lab.answering("a", "10.0.0.200:80", 1), ["far"]);
+    lab.assert_dropped(&[("b", "10.0.0.200:80")]);
+}
+
+#[test]
+fn a_slice_labelled_headless_is_not_proxied() {
+    let lab = with_servers("headless");
+    let web = service("web", "clusterIP: 10.96.0.20, ports: [{port: 80}]", "a")
+        .replace("labels: {", "labels: {service.kubernetes.io/headless: '', ");
+    lab.sync(&mut lab.network(), &cluster(&web), &METRICS);
+    assert_eq!(lab.call("b", "10.96.0.20:80").unwrap_err().kind(), ErrorKind::ConnectionRefused);
+}
+
+#[test]
+fn a_pod_of_another_node_is_external_at_a_node_port() {
+    let lab = with_servers("external");
+    lab.ip("out", "route add 10.0.0.1 dev eth0 src 10.244.2.7");
+    let local = "clusterIP: 10.96.0.20, externalTrafficPolicy: Local, ports: [{port: 80, nodePort: 30080}]";
+    lab.sync(&mut lab.network(), &cluster(&service("web", local, "a far")), &METRICS);
+    assert_eq!(lab.answering("out", "10.0.0.1:30080", 30), ["a"]);
+}
+
+#[test]
+fn ipv6_forwarding_is_enabled_only_for_ipv6_pods_and_keeps_router_advertisements() {
+    let lab = Lab::new("sysctl");
+    let read = |settings: &str| lab.output(&format!("cd /proc/sys/net; cat {settings}")).replace('\n', " ");
+    let ipv6 = "ipv6/conf/all/forwarding ipv6/conf/eth0/accept_ra ipv6/conf/vetha/accept_ra";
+    let mut network = lab.network();
+    lab.sync(&mut network, &cluster(""), &METRICS);
+    assert_eq!(read(ipv6), "0 1 1 ");
+    assert_eq!(read("netfilter/*_tcp_timeout_close_wait netfilter/*_tcp_be_liberal"), "3600 1 ");
+    let dual = "kind: Node\nmetadata: {name: here}\nspec: {podCIDRs: [10.244.1.0/24, 'fd00:1::/64']}";
+    lab.sync(&mut network, &cluster(dual), &METRICS);
+    assert_eq!(read(ipv6), "1 2 1 ");
 }

@@ -20,6 +20,8 @@ const PROTOCOL: u16 = 2;
 pub struct Flow {
     /// As `libc::IPPROTO_UDP`.
     pub protocol: i32,
+    /// The client.
+    pub from: SocketAddr,
     /// Where the client sent its packets.
     pub to: SocketAddr,
     /// Who answers: the endpoint.
@@ -61,6 +63,7 @@ impl Socket {
             let (sent, answer) = (tuple(original)?, tuple(attribute(rest, REPLY)?)?);
             Some(Flow {
                 protocol: sent.protocol.into(),
+                from: sent.source,
                 to: sent.destination,
                 answered_by: answer.source,
                 original: original.to_vec(),
@@ -68,6 +71,18 @@ impl Socket {
             })
         });
         Ok(flows.collect())
+    }
+
+    /// Forgets the stale connections of both families, and returns their number.
+    pub(crate) fn forget_flows(&mut self, is_stale: impl Fn(&Flow) -> bool) -> io::Result<u64> {
+        let mut count = 0;
+        for of in [IpAddr::from([0; 4]), IpAddr::from([0; 16])] {
+            for flow in self.flows(of)?.iter().filter(|flow| is_stale(flow)) {
+                self.forget(flow)?;
+                count += 1;
+            }
+        }
+        Ok(count)
     }
 
     /// Forgets a connection: its next packet is looked at anew. One that is gone is a success.

@@ -45,6 +45,27 @@ pub fn write(folder: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes the configuration to `state` and links it into `directory`. A reboot empties `state` along with
+/// nftables, so the runtime attaches no pod until the rules are back.
+pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
+    let (link, target) = (directory.join(FILE), std::path::absolute(state.join(FILE))?);
+    let before = std::fs::read(&link).ok();
+    write(state, ranges, state)?;
+    if directory == state
+        || std::fs::read_link(&link).is_ok_and(|to| to == target) && before == std::fs::read(&target).ok()
+    {
+        return Ok(());
+    }
+    // The runtime watches only `directory`: a new link makes it reload.
+    std::fs::create_dir_all(directory)?;
+    let fresh = directory.join(format!("{FILE}.new"));
+    if fresh.symlink_metadata().is_ok() {
+        std::fs::remove_file(&fresh)?;
+    }
+    std::os::unix::fs::symlink(target, &fresh)?;
+    std::fs::rename(fresh, link)
+}
+
 /// Removes the configuration.
 pub fn remove(folder: &Path) -> io::Result<()> {
     match std::fs::remove_file(folder.join(FILE)) {
@@ -56,6 +77,22 @@ pub fn remove(folder: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_configuration_does_not_outlive_the_state_directory() {
+        let (directory, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let ranges = ["10.244.1.0/24".parse().unwrap()];
+        let read = || std::fs::read_to_string(directory.path().join(FILE)).ok();
+        // Earlier versions left a regular file.
+        write(directory.path(), &ranges, state.path()).unwrap();
+        let expected = read();
+        for _boot in 0..2 {
+            publish(directory.path(), &ranges, state.path()).unwrap();
+            assert_eq!(read(), expected);
+            remove(state.path()).unwrap();
+            assert_eq!(read(), None);
+        }
+    }
 
     // The fields are those of the CNI specification and of the plugins' documentation.
     #[test]

@@ -1,7 +1,10 @@
 //! The pod network: addresses for this node's pods, routes to those of others, host ports, and the
 //! node's own address for pods that call the world.
 
+pub(crate) mod attachments;
 pub mod cni;
+pub(crate) mod host_ports;
+mod inotify;
 pub mod nodes;
 pub mod rules;
 

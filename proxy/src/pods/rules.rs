@@ -1,11 +1,11 @@
 //! The pods table: host ports, and the node's address for pod traffic that leaves the cluster.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 
+use super::host_ports::HostPort;
 use super::nodes::Nodes;
 use crate::nft::{Element, Family, SetDeclaration, Table};
 
@@ -101,30 +101,13 @@ pub fn nodes(nodes: &Nodes, family: Family) -> Vec<Element> {
 /// The host ports of one pod of this node.
 pub fn host_ports(pod: &Pod, family: Family) -> Vec<Element> {
     let mut elements = Vec::new();
-    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return elements };
-    let finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    let ips = status.pod_ips.iter().flatten().map(|one| &one.ip).chain(&status.pod_ip);
-    let address = ips.filter_map(|text| text.parse::<IpAddr>().ok()).find(|one| Family::of(*one) == family);
-    let Some(address) = address.filter(|_| !finished && spec.host_network != Some(true)) else {
-        return elements;
-    };
-    let sidecars =
-        spec.init_containers.iter().flatten().filter(|one| one.restart_policy.as_deref() == Some("Always"));
-    for port in spec.containers.iter().chain(sidecars).flat_map(|one| one.ports.iter().flatten()) {
-        let Some(number) = port.host_port.filter(|number| *number != 0) else { continue };
-        let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
-        let key = format!("{protocol} . {number}");
-        let target = format!("{address} . {}", port.container_port);
-        match port.host_ip.as_deref().and_then(|text| text.parse::<IpAddr>().ok()) {
-            Some(at) if !at.is_unspecified() => {
-                if Family::of(at) == family {
-                    elements.push(Element::new("host-ports-at", format!("{at} . {key}"), target));
-                }
-            }
-            _ => elements.push(Element::new("host-ports", key, target)),
-        }
-    }
-    if !elements.is_empty() {
+    for HostPort { protocol, at, number, target } in HostPort::of(pod, family) {
+        let (key, address) = (format!("{protocol} . {number}"), target.ip());
+        let target = format!("{address} . {}", target.port());
+        elements.push(match at {
+            Some(at) => Element::new("host-ports-at", format!("{at} . {key}"), target),
+            None => Element::new("host-ports", key, target),
+        });
         elements.push(Element::member("hairpin", format!("{address} . {address}")));
     }
     elements

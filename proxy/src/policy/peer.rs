@@ -1,6 +1,7 @@
 //! Pods as far as policies care: a node keeps all pods of the cluster in memory for this, so each must
 //! be small.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use client::Object;
@@ -8,6 +9,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::nft::Family;
+use crate::pods::attachments::Attachment;
+
+/// On a mirror pod: the UID under which the runtime knows the static pod.
+const MIRROR: &str = "kubernetes.io/config.mirror";
+pub(super) const DNS_PORT: u16 = 53;
 
 /// A pod without what policies do not ask for.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -25,6 +31,7 @@ struct Spec {
     node_name: String,
     host_network: bool,
     containers: Vec<Container>,
+    init_containers: Vec<Container>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,7 +65,10 @@ struct Address {
 /// Name, labels and version; annotations and field owners are most of an object's size.
 fn identity<'de, D: Deserializer<'de>>(from: D) -> Result<ObjectMeta, D::Error> {
     let all = ObjectMeta::deserialize(from)?;
+    let mirror = all.annotations.and_then(|mut all| all.remove_entry(MIRROR));
     Ok(ObjectMeta {
+        uid: all.uid,
+        annotations: mirror.map(|entry| [entry].into()),
         name: all.name,
         namespace: all.namespace,
         labels: all.labels,
@@ -89,6 +99,34 @@ impl k8s_openapi::Metadata for PeerPod {
 }
 
 impl PeerPod {
+    /// The pod that policies written for CoreDNS expect behind the cluster DNS address.
+    pub(super) fn cluster_dns() -> Self {
+        let ports = [("dns", "UDP"), ("dns-tcp", "TCP")].map(|(name, protocol)| Port {
+            name: name.to_owned(),
+            container_port: DNS_PORT,
+            protocol: protocol.to_owned(),
+        });
+        let mut pod = Self::default();
+        pod.metadata.namespace = Some("kube-system".to_owned());
+        pod.metadata.labels = Some([("k8s-app".to_owned(), "kube-dns".to_owned())].into());
+        pod.spec.containers.push(Container { ports: ports.into() });
+        pod
+    }
+
+    /// The same pod with these addresses, whatever its status says.
+    pub(super) fn at(&self, addresses: &[IpAddr]) -> Self {
+        let pod_ips = addresses.iter().map(|one| Address { ip: one.to_string() }).collect();
+        Self { status: Status { pod_ips, ..Status::default() }, ..self.clone() }
+    }
+
+    /// Whether the attachment is this pod's, and not a namesake's.
+    pub(super) fn owns(&self, attachment: &Attachment) -> bool {
+        let mirrored = self.metadata.annotations.as_ref().and_then(|all| all.get(MIRROR));
+        attachment.name == self.name()
+            && attachment.namespace == self.home()
+            && (attachment.uid.is_empty() || attachment.uid == mirrored.map_or(self.uid(), String::as_str))
+    }
+
     /// The pod's own address; none while it has none, after it has ended, and on the host's network.
     pub(super) fn address(&self, family: Family) -> Option<IpAddr> {
         if self.spec.host_network || matches!(self.status.phase.as_str(), "Succeeded" | "Failed") {
@@ -103,27 +141,25 @@ impl PeerPod {
         self.spec.node_name == node
     }
 
-    /// The number of a port that has a name.
-    pub(super) fn port(&self, name: &str, protocol: &str) -> Option<u16> {
-        let mut ports = self.spec.containers.iter().flat_map(|one| &one.ports);
-        let of =
-            |port: &Port| if port.protocol.is_empty() { "TCP".to_owned() } else { port.protocol.clone() };
-        ports
-            .find(|port| port.name == name && of(port).eq_ignore_ascii_case(protocol))
-            .map(|port| port.container_port)
+    /// The numbers of a named port. A name is unique only within one container.
+    pub(super) fn ports(&self, name: &str, protocol: &str) -> Vec<u16> {
+        let ports = self.spec.containers.iter().chain(&self.spec.init_containers).flat_map(|one| &one.ports);
+        let speaks = |port: &Port| port.protocol == protocol || port.protocol.is_empty() && protocol == "TCP";
+        ports.filter(|port| port.name == name && speaks(port)).map(|port| port.container_port).collect()
     }
 
     /// Whether two states of the pod mean the same to every policy.
     pub fn means_the_same(&self, other: &Self) -> bool {
         let addresses = |pod: &Self| Family::ALL.map(|family| pod.address(family));
         self.metadata.labels == other.metadata.labels
+            && self.metadata.uid == other.metadata.uid
             && addresses(self) == addresses(other)
             && self.spec.node_name == other.spec.node_name
     }
 
     /// Its labels.
-    pub(super) fn labels(&self) -> std::collections::BTreeMap<String, String> {
-        self.metadata.labels.clone().unwrap_or_default()
+    pub(super) fn labels(&self) -> Option<&BTreeMap<String, String>> {
+        self.metadata.labels.as_ref()
     }
 
     /// Its namespace.

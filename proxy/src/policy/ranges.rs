@@ -16,6 +16,17 @@ pub(super) enum Ports {
     Some(BTreeSet<PortRange>),
 }
 
+impl Ports {
+    pub(super) fn contains(&self, protocol: &str, port: u16) -> bool {
+        match self {
+            Self::All => true,
+            Self::Some(ranges) => {
+                ranges.iter().any(|one| one.0 == protocol && (one.1..=one.2).contains(&port))
+            }
+        }
+    }
+}
+
 /// What remains of a range without others. Ranges nest or have nothing in common.
 pub(super) fn subtract(range: IpNet, holes: &[IpNet]) -> Vec<IpNet> {
     if holes.iter().any(|hole| hole.contains(&range)) {

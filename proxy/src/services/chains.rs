@@ -241,14 +241,15 @@ fn translating(family: Family) -> Vec<Rules> {
         (
             "outside",
             vec![
-                format!("{address} vmap @outside-services"),
+                format!("{ip} saddr != @pods {address} vmap @outside-services"),
                 format!("{to_node} {port} vmap @outside-node-ports"),
             ],
         ),
         (
             "services",
             vec![
-                format!("{ip} saddr != @pods fib saddr type != local jump outside"),
+                // At a node port, the pods of other nodes are external clients too.
+                format!("{ip} saddr != @node-pods fib saddr type != local jump outside"),
                 format!("{address} vmap @services"),
                 format!("{to_node} {port} vmap @node-ports"),
             ],

@@ -48,18 +48,60 @@ impl Lab {
         ip(&format!("-n {out} route add 10.244.1.0/24 via 10.0.0.1"));
         ip(&format!("-n {node} route add default via 10.0.0.9"));
         for (name, address) in [("a", "10.244.1.5"), ("b", "10.244.1.6")] {
-            let pod = ns(name);
-            ip(&format!("-n {node} link add pod-{name} type veth peer name eth0 netns {pod}"));
-            ip(&format!("-n {node} addr add 10.244.1.1/32 dev pod-{name}"));
-            ip(&format!("-n {node} link set pod-{name} up"));
-            ip(&format!("-n {node} route add {address}/32 dev pod-{name}"));
-            ip(&format!("-n {pod} addr add {address}/32 dev eth0"));
-            ip(&format!("-n {pod} link set eth0 up"));
-            ip(&format!("-n {pod} route add 10.244.1.1 dev eth0 scope link"));
-            ip(&format!("-n {pod} route add default via 10.244.1.1"));
+            lab.wire(name, &format!("veth{name}"), address);
         }
         lab.within("node", windlass_proxy::sysctl::set);
         lab
+    }
+
+    /// Connects a pod's namespace to the node.
+    pub(crate) fn wire(&self, pod: &str, link: &str, address: &str) {
+        let (node, pod) = (self.name("node"), self.name(pod));
+        ip(&format!("-n {node} link add {link} type veth peer name eth0 netns {pod}"));
+        ip(&format!("-n {node} addr add 10.244.1.1/32 dev {link}"));
+        ip(&format!("-n {node} link set {link} up"));
+        ip(&format!("-n {node} route add {address}/32 dev {link}"));
+        ip(&format!("-n {pod} addr add {address}/32 dev eth0"));
+        ip(&format!("-n {pod} link set eth0 up"));
+        ip(&format!("-n {pod} route add 10.244.1.1 dev eth0 scope link"));
+        ip(&format!("-n {pod} route add default via 10.244.1.1"));
+    }
+
+    /// Runs `ip` in a namespace.
+    pub(crate) fn ip(&self, namespace: &str, arguments: &str) {
+        ip(&format!("-n {} {arguments}", self.name(namespace)));
+    }
+
+    /// Caches a CNI result as the runtime does. `pod` is `namespace/name`; the name is also its UID.
+    pub(crate) fn record(&self, pod: &str, link: &str, address: &str) {
+        let (namespace, name) = pod.split_once('/').unwrap();
+        let entry = serde_json::json!({
+            "kind": "cniCacheV1",
+            "ifName": "eth0",
+            "cniArgs": [["K8S_POD_NAMESPACE", namespace], ["K8S_POD_NAME", name], ["K8S_POD_UID", name]],
+            "result": {"interfaces": [{"name": link}, {"name": "eth0"}], "ips": [{"address": format!("{address}/24")}]},
+        });
+        let results = self.state.path().join("results");
+        std::fs::create_dir_all(&results).unwrap();
+        std::fs::write(results.join(link), entry.to_string()).unwrap();
+    }
+
+    /// Whether the runtime would find a CNI configuration.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.state.path().join("net.d/10-windlass.conflist").exists()
+    }
+
+    /// Asserts that each call, from a namespace to an address, is dropped.
+    #[track_caller]
+    pub(crate) fn assert_dropped(&self, calls: &[(&str, &str)]) {
+        let results: Vec<_> = std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                calls.iter().map(|(from, to)| scope.spawn(|| self.call(from, to))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+        for (call, result) in calls.iter().zip(results) {
+            assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::TimedOut), "{call:?}");
+        }
     }
 
     fn name(&self, namespace: &str) -> String {
@@ -89,6 +131,7 @@ impl Lab {
             cni_state: self.state.path().join("addresses"),
         };
         self.within("node", || NodeNetwork::open(settings, &process::Drain::new()).unwrap())
+            .with_cni_cache(self.state.path())
     }
 
     /// Lets it make the node's network what the cluster says.

@@ -1,0 +1,87 @@
+//! The host ports of this node's pods, and the UDP flows that a change of them leaves stale.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use client::Key;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::netlink::Socket;
+use crate::nft::Family;
+
+/// One host port in one address family.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HostPort {
+    /// In lower case.
+    pub protocol: String,
+    /// `None` for every address of the node.
+    pub at: Option<IpAddr>,
+    pub number: u16,
+    pub target: SocketAddr,
+}
+
+impl HostPort {
+    /// Those of a pod's containers and sidecars.
+    pub(super) fn of(pod: &Pod, family: Family) -> Vec<Self> {
+        let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return Vec::new() };
+        let finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let ips = status.pod_ips.iter().flatten().map(|one| &one.ip).chain(&status.pod_ip);
+        let address =
+            ips.filter_map(|text| text.parse::<IpAddr>().ok()).find(|one| Family::of(*one) == family);
+        let Some(address) = address.filter(|_| !finished && spec.host_network != Some(true)) else {
+            return Vec::new();
+        };
+        let sidecars = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .filter(|one| one.restart_policy.as_deref() == Some("Always"));
+        let ports = spec.containers.iter().chain(sidecars).flat_map(|one| one.ports.iter().flatten());
+        let ports = ports.filter_map(|port| {
+            let at = port.host_ip.as_deref().and_then(|text| text.parse::<IpAddr>().ok());
+            Some(Self {
+                protocol: port.protocol.as_deref().unwrap_or("TCP").to_lowercase(),
+                at: at.filter(|at| !at.is_unspecified()),
+                number: u16::try_from(port.host_port?).ok().filter(|number| *number != 0)?,
+                target: SocketAddr::new(address, port.container_port.try_into().ok()?),
+            })
+        });
+        ports.filter(|port| port.at.is_none_or(|at| Family::of(at) == family)).collect()
+    }
+
+    fn receives(&self, to: SocketAddr, local: &BTreeSet<IpAddr>) -> bool {
+        let is_local = to.ip().is_loopback() || local.contains(&to.ip());
+        to.port() == self.number
+            && to.is_ipv4() == self.target.is_ipv4()
+            && self.at.map_or(is_local, |at| at == to.ip())
+    }
+}
+
+/// The UDP host ports as of the last change of each pod.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UdpHostPorts(HashMap<Key, Vec<HostPort>>);
+
+impl UdpHostPorts {
+    /// Takes the present state of a pod. Returns its old and new ports if they differ.
+    pub(crate) fn update(&mut self, key: &Key, pod: Option<&Pod>) -> Vec<HostPort> {
+        let ports = pod.into_iter().flat_map(|pod| Family::ALL.map(|family| HostPort::of(pod, family)));
+        let now: Vec<_> = ports.flatten().filter(|port| port.protocol == "udp").collect();
+        let before =
+            if now.is_empty() { self.0.remove(key) } else { self.0.insert(key.clone(), now.clone()) };
+        let before = before.unwrap_or_default();
+        if before == now { Vec::new() } else { [before, now].concat() }
+    }
+
+    /// Deletes the flows to `changed` ports that lead to a former pod, or to the node itself because they
+    /// began while there was no pod. Returns their number.
+    pub(crate) fn forget_stale(&self, changed: &[HostPort]) -> io::Result<u64> {
+        let local = Socket::route()?.addresses()?.iter().map(|one| one.address).collect();
+        Socket::netfilter()?.forget_flows(|flow| {
+            let mut present = self.0.values().flatten();
+            flow.protocol == libc::IPPROTO_UDP
+                && changed.iter().any(|port| port.receives(flow.to, &local))
+                && !present.any(|port| port.receives(flow.to, &local) && port.target == flow.answered_by)
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Makes policies hold from a pod's first packet. While any policy exists, a pod's link is closed until
+//! the transaction that installs the pod's rules opens it. Links are the key because addresses are reused.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use client::Object;
+use ipnet::IpNet;
+
+use super::{EGRESS, INGRESS, Observed, PeerPod};
+use crate::nft::{Element, Family};
+use crate::pods::attachments::Attachment;
+
+/// The open links, each with its pod's addresses if a policy selects the pod.
+pub(crate) type OpenLinks = BTreeMap<String, Vec<IpAddr>>;
+
+/// The elements that close every link in this node's pod ranges that is not listed as open.
+pub(crate) fn arm(ranges: &[IpNet], family: Family) -> Vec<Element> {
+    let ranges = ranges.iter().filter(|range| Family::of_range(range) == family).map(IpNet::to_string);
+    // Also in an IPv4 cluster, a pod reaches its node from a link-local address.
+    let link_local = (family == Family::V6).then(|| "fe80::/10".to_owned());
+    ranges.chain(link_local).map(|range| Element::member("gated", range)).collect()
+}
+
+/// The cluster's state, corrected by what the runtime says of this node's pods.
+pub(crate) struct Gate<'a> {
+    observed: Observed,
+    node: &'a str,
+    /// `None` if the runtime keeps no CNI results: then only a pod's status can open the gate.
+    attachments: Option<&'a [Attachment]>,
+    local: Vec<Arc<PeerPod>>,
+    /// Addresses of attached pods that another pod's status still reports.
+    reused: Vec<IpAddr>,
+}
+
+impl<'a> Gate<'a> {
+    pub(crate) fn new(mut observed: Observed, node: &'a str, attachments: Option<&'a [Attachment]>) -> Self {
+        let (mut local, mut reused) = (Vec::new(), Vec::new());
+        for pod in observed.pods.iter_mut().filter(|pod| pod.is_on(node)) {
+            let (own, others): (Vec<&Attachment>, Vec<_>) =
+                attachments.into_iter().flatten().partition(|one| pod.owns(one));
+            let reported = Family::ALL.into_iter().filter_map(|family| pod.address(family));
+            let (lost, kept): (Vec<_>, Vec<_>) =
+                reported.partition(|address| others.iter().any(|one| one.addresses.contains(address)));
+            reused.extend(lost);
+            *pod = Arc::new(pod.at(own.first().map_or(&kept, |one| &one.addresses)));
+            local.push(pod.clone());
+        }
+        Self { observed, node, attachments, local, reused }
+    }
+
+    /// The policies' elements, and those that open the gate for the pods they account for.
+    pub(crate) fn render(&self, family: Family, dns: &[IpAddr]) -> Vec<Element> {
+        let mut elements = super::render_with_dns(&self.observed, self.node, family, dns);
+        if self.attachments.is_none() {
+            let reported = self.local.iter().filter_map(|pod| pod.address(family));
+            elements.extend(reported.map(|address| Element::member("open-addresses", address.to_string())));
+        }
+        for (attachment, pod) in self.open() {
+            let link = format!("{:?}", attachment.link);
+            if let Some(pod) = pod.filter(|pod| self.observed.isolates(pod, &EGRESS)) {
+                elements.push(Element::member("egress-links", &link));
+                let source = pod.address(family).map(|address| format!("{link} . {address}"));
+                elements.extend(source.map(|key| Element::member("egress-sources", key)));
+            }
+            elements.push(Element::member("open-links", link));
+        }
+        // Other nodes know addresses from statuses alone, and would grant what the former pod was allowed.
+        for address in self.reused.iter().filter(|one| Family::of(**one) == family) {
+            for pod in self.observed.pods.iter().filter(|pod| !pod.is_on(self.node)) {
+                let Some(remote) = pod.address(family) else { continue };
+                for (direction, from, to) in [(&INGRESS, *address, remote), (&EGRESS, remote, *address)] {
+                    if self.observed.isolates(pod, direction) {
+                        elements.push(Element::member("reused", format!("{from} . {to}")));
+                    }
+                }
+            }
+        }
+        elements
+    }
+
+    pub(crate) fn open_links(&self) -> OpenLinks {
+        let is_selected = |pod| [&INGRESS, &EGRESS].iter().any(|one| self.observed.isolates(pod, one));
+        let links = self.open().map(|(attachment, pod)| {
+            let addresses =
+                if pod.is_some_and(is_selected) { attachment.addresses.clone() } else { Vec::new() };
+            (attachment.link.clone(), addresses)
+        });
+        links.collect()
+    }
+
+    /// A link opens once its pod's labels are known, or at once in a namespace without policies.
+    fn open(&self) -> impl Iterator<Item = (&Attachment, Option<&PeerPod>)> {
+        self.attachments.into_iter().flatten().filter_map(|attachment| {
+            // A pod's rules cover one sandbox.
+            let is_covered = |pod: &PeerPod| {
+                attachment.addresses.iter().all(|one| pod.address(Family::of(*one)) == Some(*one))
+            };
+            let pod = self.local.iter().map(Arc::as_ref).find(|pod| pod.owns(attachment) && is_covered(pod));
+            let mut policies = self.observed.policies.iter();
+            (pod.is_some() || policies.all(|one| one.namespace() != attachment.namespace))
+                .then_some((attachment, pod))
+        })
+    }
+}

@@ -1,0 +1,34 @@
+//! Connections that a new pod would inherit with a reused address. They count as established, so no
+//! policy would see them.
+
+use std::io;
+
+use parking_lot::Mutex;
+
+use super::TABLE;
+use super::gate::OpenLinks;
+use crate::netlink::Socket;
+use crate::nft::Kernel;
+
+/// Deletes the flows of isolated pods whose links are about to open. `before` is `None` after a start.
+pub(crate) fn forget(
+    kernel: &Mutex<Kernel>,
+    before: Option<&OpenLinks>,
+    wanted: &OpenLinks,
+) -> io::Result<()> {
+    let mut opening = wanted.clone();
+    if let Some(before) = before {
+        opening.retain(|link, _| !before.contains_key(link));
+    } else {
+        // Without the set no link was closed, and the pods' connections are their own.
+        let Ok(open) = kernel.lock().query(&format!("list set ip {TABLE} open-links")) else { return Ok(()) };
+        opening.retain(|link, _| !open.contains(&format!("{link:?}")));
+    }
+    let addresses: Vec<_> = opening.into_values().flatten().collect();
+    if !addresses.is_empty() {
+        Socket::netfilter()?.forget_flows(|flow| {
+            addresses.contains(&flow.from.ip()) || addresses.contains(&flow.answered_by.ip())
+        })?;
+    }
+    Ok(())
+}
