@@ -208,7 +208,12 @@ impl Controller {
         pod: &str,
     ) -> Result<(String, i32), Error> {
         let key = Key::new(namespace, &owner.name);
+        // A guessed size would allow evictions that the budget forbids.
+        let unknown = || Error::Config(format!("found no controllers for pod {pod:?}"));
         let replicas = match owner.kind.as_str() {
+            _ if !matches!(owner.api_version.as_str(), "v1" | "apps/v1") => {
+                Some(self.custom_scale(namespace, owner, pod).await?)
+            }
             ReplicaSet::KIND => {
                 let set = self.caches.replica_sets.get(&key);
                 let parent = set
@@ -218,7 +223,7 @@ impl Controller {
                 if let Some(parent) = parent {
                     let deployment = self.caches.deployments.get(&Key::new(namespace, &parent.name));
                     let replicas = deployment.and_then(|deployment| deployment.spec.as_ref()?.replicas);
-                    return Ok((parent.uid.clone(), replicas.unwrap_or(1)));
+                    return Ok((parent.uid.clone(), replicas.ok_or_else(unknown)?));
                 }
                 set.and_then(|set| set.spec.as_ref()?.replicas)
             }
@@ -230,7 +235,7 @@ impl Controller {
             }
             _ => Some(self.custom_scale(namespace, owner, pod).await?),
         };
-        Ok((owner.uid.clone(), replicas.unwrap_or(0)))
+        Ok((owner.uid.clone(), replicas.ok_or_else(unknown)?))
     }
 
     async fn custom_scale(&self, namespace: &str, owner: &OwnerReference, pod: &str) -> Result<i32, Error> {

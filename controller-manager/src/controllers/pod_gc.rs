@@ -52,8 +52,6 @@ enum Reason {
 /// The pods to take away. With a `threshold` of 0 any number of finished pods may stay.
 fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize) -> Vec<(Reason, Arc<Pod>)> {
     let by_name: HashMap<_, _> = nodes.iter().map(|node| (node.name(), node)).collect();
-    let is_out_of_service =
-        |node: &Node| taints::of(node).iter().any(|taint| taint.key == OUT_OF_SERVICE) && !is_ready(node);
     let reason = |pod: &Pod| match (pods::node_name(pod), pod.is_terminating()) {
         ("", true) => Some(Reason::Stranded),
         ("", false) => None,
@@ -73,6 +71,10 @@ fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize) -> Vec<(Reason
         doomed.extend(finished.into_iter().map(|pod| (Reason::Surplus, pod)));
     }
     doomed
+}
+
+fn is_out_of_service(node: &Node) -> bool {
+    taints::of(node).iter().any(|taint| taint.key == OUT_OF_SERVICE) && !is_ready(node)
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -120,6 +122,14 @@ impl Collector {
     }
 
     async fn take(&self, reason: Reason, pod: &Pod) -> Result<(), Error> {
+        let node = Key::new("", pods::node_name(pod));
+        // A forced delete lets a successor start while a node that has come back still runs this pod.
+        if reason == Reason::Stranded
+            && !node.name.is_empty()
+            && self.nodes.get(&node).await?.is_some_and(|node| !is_out_of_service(&node))
+        {
+            return Ok(());
+        }
         if !pods::is_finished(pod) {
             let mut status = json!({"phase": "Failed"});
             if reason == Reason::Orphaned {
@@ -131,7 +141,8 @@ impl Collector {
                     "lastTransitionTime": k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(Timestamp::now()),
                 }]);
             }
-            let patch = json!({"metadata": {"uid": pod.uid()}, "status": status});
+            let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version});
+            let patch = json!({"metadata": metadata, "status": status});
             match self.pods.patch_status(&pod.key(), PatchKind::Strategic, &patch).await {
                 Err(error) if error.is_not_found() => return Ok(()),
                 result => result?,

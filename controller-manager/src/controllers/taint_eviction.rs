@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::{Api, Error, EventType, Key, Next, Object, PatchKind, Recorder, WorkQueue, reference};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -17,6 +17,8 @@ use crate::{pods, taints};
 
 const NAME: &str = "taint-eviction-controller";
 const WORKERS: usize = 8;
+/// When to look again at a pod that only the cache condemns.
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// What becomes of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +57,7 @@ pub(super) fn add(setup: &mut Setup) {
     setup.informers.pods.tell(move |change| {
         let place = |pod: &Arc<Pod>| {
             let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.clone());
-            (pods::node_name(pod).to_owned(), tolerations)
+            (pod.uid().to_owned(), pods::node_name(pod).to_owned(), tolerations)
         };
         if change.old.as_ref().map(place) != change.new.as_ref().map(place) {
             changed.add(change.object().key());
@@ -76,6 +78,7 @@ pub(super) fn add(setup: &mut Setup) {
         }
     });
     let controller = Arc::new(Controller {
+        nodes: setup.client.api(),
         api: setup.client.api(),
         caches: setup.caches.clone(),
         recorder: setup.recorder(NAME),
@@ -88,11 +91,12 @@ pub(super) fn add(setup: &mut Setup) {
 }
 
 struct Controller {
+    nodes: Api<Node>,
     api: Api<Pod>,
     caches: Arc<Caches>,
     recorder: Recorder,
-    /// Pods that will have to go, and since when we know.
-    doomed: Mutex<HashMap<Key, Timestamp>>,
+    /// Pods that will have to go: their UID, and since when we know.
+    doomed: Mutex<HashMap<Key, (String, Timestamp)>>,
 }
 
 impl Controller {
@@ -105,7 +109,7 @@ impl Controller {
         let taints = node.as_deref().map(taints::of).unwrap_or_default();
         let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
         let now = Timestamp::now();
-        let known = self.doomed.lock().get(key).copied();
+        let known = self.doomed.lock().get(key).filter(|(uid, _)| uid == pod.uid()).map(|(_, since)| *since);
         let arrived = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
         let since = |taint: &Taint| {
             // A taint that somebody set by hand has no time; then our own memory counts.
@@ -120,13 +124,18 @@ impl Controller {
                 Ok(Next::Wait)
             }
             Fate::GoesAt(time) if time > now => {
-                self.doomed.lock().entry(key.clone()).or_insert(now);
+                self.doomed.lock().insert(key.clone(), (pod.uid().to_owned(), known.unwrap_or(now)));
                 Ok(Next::After(Duration::try_from(time.duration_since(now)).unwrap_or_default()))
             }
             Fate::GoesAt(_) => {
+                let node = self.nodes.get(&Key::new("", pods::node_name(&pod))).await?;
+                let fate = plan(tolerations, node.as_ref().map(taints::of).unwrap_or_default(), since);
+                if !matches!(fate, Fate::GoesAt(time) if time <= now) {
+                    return Ok(Next::After(RECHECK));
+                }
+                self.evict(&pod).await?;
                 self.doomed.lock().remove(key);
                 self.tell(&pod, format!("Marking for deletion Pod {key}"));
-                self.evict(&pod).await?;
                 Ok(Next::Wait)
             }
         }
@@ -140,7 +149,9 @@ impl Controller {
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         });
-        let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}});
+        // The version guards against a toleration that was just added.
+        let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version});
+        let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
         match self.api.patch_status(&pod.key(), PatchKind::Strategic, &patch).await {
             Err(error) if error.is_not_found() => return Ok(()),
             result => result?,

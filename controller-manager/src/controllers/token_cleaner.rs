@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
 use crate::batch;
+use crate::controllers::live;
 use crate::setup::Setup;
 
 const PERIOD: Duration = Duration::from_secs(60);
@@ -37,7 +38,7 @@ async fn clean(api: Api<Secret>) -> Result<(), Error> {
     let expired = secrets.iter().filter(|secret| is_expired(secret, Timestamp::now()));
     batch::all(expired.map(|secret| {
         let (api, key) = (&api, secret.key());
-        async move { api.delete(&key, secret.uid()).await }
+        async move { api.delete_with(&key, live::if_unchanged(secret)).await }
     }))
     .await
 }

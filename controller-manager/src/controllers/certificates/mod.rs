@@ -20,6 +20,7 @@ use tracing::warn;
 
 use self::authority::{Authority, expiry};
 use self::request::{Request, approvals};
+use crate::controllers::live;
 use crate::setup::Setup;
 
 const APPROVER: &str = "certificatesigningrequest-approving-controller";
@@ -228,7 +229,10 @@ pub(super) fn add_cleaner(setup: &mut Setup) {
         async move {
             let now = Timestamp::now();
             for object in cache.list().iter().filter(|object| is_old(object, now)) {
-                api.delete_cached(&cache, &**object).await?;
+                match api.delete_with(&object.key(), live::if_unchanged(&**object)).await {
+                    Err(error) if error.is_conflict() => {}
+                    result => result?,
+                }
             }
             Ok(())
         }

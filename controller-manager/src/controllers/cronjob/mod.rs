@@ -10,8 +10,9 @@ use client::{Api, Error, EventType, Key, Next, Object, Recorder, WorkQueue, refe
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 
+use crate::controllers::live;
 use crate::setup::{Caches, Setup};
 
 const NAME: &str = "cronjob-controller";
@@ -100,17 +101,16 @@ impl Controller {
     }
 
     async fn delete(&self, cron: &CronJob, job: &Job) -> Result<(), Error> {
-        let options = DeleteOptions {
-            preconditions: Some(Preconditions { uid: job.metadata.uid.clone(), ..Default::default() }),
-            propagation_policy: Some("Background".to_owned()),
-            ..Default::default()
-        };
+        live::confirm(&self.crons, cron).await?;
+        let options =
+            DeleteOptions { propagation_policy: Some("Background".to_owned()), ..live::if_unchanged(job) };
         match self.jobs.delete_with(&job.key(), options).await {
             Ok(()) => {
                 self.caches.jobs.observe_removal(&job.key(), job.uid());
                 self.tell(cron, EventType::Normal, "SuccessfulDelete", format!("Deleted job {}", job.name()));
                 Ok(())
             }
+            Err(error) if error.is_conflict() => Err(error),
             Err(error) => {
                 self.tell(cron, EventType::Warning, "FailedDelete", format!("Deleted job: {error}"));
                 Err(error)

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::plan::{Plan, World};
+use crate::controllers::live;
 use crate::history::{self, Written};
 use crate::pod_control::PodControl;
 use crate::setup::{Caches, Setup};
@@ -54,6 +55,11 @@ pub(super) fn add(setup: &mut Setup) {
             sets.list().iter().for_each(|set| changed.add(set.key()));
         }
     });
+    let (changed, sets) = (queue.clone(), setup.caches.daemon_sets.clone());
+    setup
+        .informers
+        .revisions
+        .tell(move |change| history::owners_of(change, &sets).into_iter().for_each(|key| changed.add(key)));
     let controller = Arc::new(Controller {
         sets: setup.client.api(),
         pods: PodControl::new(setup, NAME),
@@ -89,7 +95,7 @@ impl Controller {
             return Ok(Next::Wait);
         };
         let collisions = set.status.as_ref().and_then(|status| status.collision_count);
-        let known = self.caches.revisions_by_owner.get(set.uid());
+        let known = history::claim(&self.pods.client, &self.caches, &*set, &selector).await?;
         let history = history::plan(&*set, &spec.template, collisions, HASH_LABEL, known);
         let revision = match history::write(&self.revisions, &self.caches.revisions, &history).await? {
             Written::Done(revision) => revision,
@@ -110,7 +116,7 @@ impl Controller {
         let mine = self.claim(&set, &selector).await?;
         let nodes = self.caches.nodes.list();
         let world = World::new(&set, &hash, &nodes, &mine, Timestamp::now());
-        let (plan, retry) = self.hold_back(&set, plan::plan(&world));
+        let (plan, retry) = self.hold_back(&set, self.plan(&world, &selector, &nodes).await?);
         let result = self.execute(&set, &hash, plan).await;
 
         let mine = self.claim(&set, &selector).await?;
@@ -126,11 +132,30 @@ impl Controller {
             mine.iter()
                 .any(|pod| pod.metadata.labels.as_ref().and_then(|labels| labels.get(HASH_LABEL)) == hash)
         };
-        for revision in history::surplus(&history.old, spec.revision_history_limit, is_used) {
-            self.revisions.delete_cached(&self.caches.revisions, &revision).await?;
-        }
+        let surplus = history::surplus(&history.old, spec.revision_history_limit, is_used);
+        history::prune(&self.pods.client, &self.caches, &*set, surplus).await?;
         let soon = world.next_available().into_iter().chain(retry).min();
         Ok(soon.map_or(Next::Wait, Next::After))
+    }
+
+    /// The next plan. One that deletes is made again from the live pods, and spares nodes that have changed.
+    async fn plan(&self, world: &World<'_>, selector: &Labels, nodes: &[Arc<Node>]) -> Result<Plan, Error> {
+        let plan = plan::plan(world);
+        if plan.delete.is_empty() {
+            return Ok(plan);
+        }
+        let pods = live::pods_of(&self.pods.client, world.set, selector).await?;
+        let mut plan = plan::plan(&World::new(world.set, world.hash, nodes, &pods, world.now));
+        let (api, spec) = (self.pods.client.api::<Node>(), placement::tolerant(world.set));
+        for pod in std::mem::take(&mut plan.delete).into_iter().take(BURST) {
+            let name = placement::node_of(&pod).unwrap_or_default();
+            let cached = world.places.iter().find(|place| place.node == name).map(|place| place.fit);
+            let node = if name.is_empty() { None } else { api.get(&Key::new("", name)).await? };
+            if node.map(|node| placement::fit(&spec, &node)) == cached {
+                plan.delete.push(pod);
+            }
+        }
+        Ok(plan)
     }
 
     async fn claim(&self, set: &DaemonSet, selector: &Labels) -> Result<Vec<Arc<Pod>>, Error> {

@@ -13,13 +13,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use api::selector::Labels;
-use client::{Api, Change, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
+use client::{Api, Change, Client, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use self::plan::Action;
+use crate::controllers::live;
 use crate::setup::{Caches, Setup};
 use crate::{claim, pods};
 
@@ -49,6 +50,7 @@ pub(super) fn add(setup: &mut Setup) {
         }
     });
     let controller = Arc::new(Controller {
+        client: setup.client.clone(),
         deployments: setup.client.api(),
         sets: setup.client.api(),
         caches: setup.caches.clone(),
@@ -91,6 +93,7 @@ fn selector(deployment: &Deployment) -> Option<Labels> {
 }
 
 struct Controller {
+    client: Client,
     deployments: Api<Deployment>,
     sets: Api<ReplicaSet>,
     caches: Arc<Caches>,
@@ -145,6 +148,9 @@ impl Controller {
                 }
             }
             Action::Update { set, from } => {
+                if plan::replicas(&set) < from {
+                    live::confirm(&self.deployments, current).await?;
+                }
                 let updated = self.sets.update(&set).await?;
                 self.caches.replica_sets.observe(&updated);
                 let to = plan::replicas(&updated);
@@ -152,7 +158,10 @@ impl Controller {
                     self.scaled(current, if from < to { "up" } else { "down" }, updated.name(), from, to);
                 }
             }
-            Action::Delete(set) => self.sets.delete_cached(&self.caches.replica_sets, &set).await?,
+            Action::Delete(set) => {
+                live::confirm(&self.deployments, current).await?;
+                live::delete(&self.client, &self.caches.replica_sets, &set).await?;
+            }
             Action::Status(mut deployment) => {
                 deployment.metadata.resource_version = current.metadata.resource_version.take();
                 *current = self.deployments.update_status(&deployment).await?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use client::{Api, Error, EventType, Key, Next, Object, PatchKind, Recorder, WorkQueue, reference};
 use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Taint};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -32,6 +33,7 @@ pub(super) fn add(setup: &mut Setup) {
     let changed = queue.clone();
     setup.informers.nodes.tell(move |change| changed.add(change.object().key()));
     let controller = Arc::new(Controller {
+        leases: setup.client.api(),
         nodes: setup.client.api(),
         pods: setup.client.api(),
         caches: setup.caches.clone(),
@@ -47,6 +49,7 @@ pub(super) fn add(setup: &mut Setup) {
 }
 
 struct Controller {
+    leases: Api<Lease>,
     nodes: Api<Node>,
     pods: Api<Pod>,
     caches: Arc<Caches>,
@@ -71,8 +74,15 @@ impl Controller {
             }
             return Ok(Next::Wait);
         };
-        let silence = self.silence(&node);
         let grace = health::grace(&node, self.flags.node_monitor_grace_period);
+        let mut silence = self.silence(&node);
+        if silence > grace && health::ready(&node) != Some("Unknown") {
+            // It may be our watch that is silent.
+            if let Some(lease) = self.leases.get(&Key::new("kube-node-lease", node.name())).await? {
+                self.caches.node_leases.observe(&lease);
+            }
+            silence = self.silence(&node);
+        }
         let now = Timestamp::now();
         let mut node = Node::clone(&node);
         if let Some(status) = (silence > grace).then(|| health::unknown(&node, now)).flatten() {
@@ -95,8 +105,12 @@ impl Controller {
         if health::ready(&node) == Some("Unknown") {
             // Its kubelet cannot say so itself.
             let on_node = self.caches.pods_by_node.get(&key.name);
-            let ready = on_node.iter().filter(|pod| pods::is_ready(pod));
-            batch::all(ready.map(|pod| self.mark_not_ready(pod, now))).await?;
+            let ready: Vec<_> = on_node.iter().filter(|pod| pods::is_ready(pod)).collect();
+            if !ready.is_empty()
+                && self.nodes.get(key).await?.is_some_and(|live| health::ready(&live) == Some("Unknown"))
+            {
+                batch::all(ready.iter().map(|pod| self.mark_not_ready(pod, now))).await?;
+            }
         }
         Ok(Next::After(self.flags.node_monitor_period))
     }
