@@ -22,6 +22,11 @@ const OURS: [(&str, &str); 9] = [
     (UNREACHABLE, NO_EXECUTE),
 ];
 
+/// Whether the node already has a taint of ours that evicts pods.
+pub(super) fn is_evicting(node: &Node) -> bool {
+    of(node).iter().any(|taint| taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&&*taint.key))
+}
+
 /// All taints that the node should have; `None` if it has them. Before pods are driven out of a
 /// node `may_evict` is asked, and only then.
 pub(super) fn wanted(
@@ -48,11 +53,8 @@ pub(super) fn wanted(
         ours.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
     if let Some(key) = trouble {
-        let drives_out = of(node)
-            .iter()
-            .any(|taint| taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&&*taint.key));
         // From one trouble to the other pods need not wait again.
-        if may_evict().unwrap_or(drives_out) {
+        if may_evict().unwrap_or_else(|| is_evicting(node)) {
             ours.push((key, NO_EXECUTE));
         }
     }

@@ -8,7 +8,7 @@ use client::Object;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::Instant;
 
-use super::health;
+use super::{health, taints};
 
 /// Between one node's eviction and the next in the same zone.
 const EVICTION_PACE: Duration = Duration::from_secs(10);
@@ -59,6 +59,9 @@ impl Zones {
         }
         if self.counts.values().all(|count| count.ready == 0) {
             return Some(false);
+        }
+        if taints::is_evicting(node) {
+            return Some(true);
         }
         let zone = zone(node);
         let pace = pace(self.counts.get(&zone).copied().unwrap_or_default())?;
@@ -132,5 +135,13 @@ mod tests {
         assert_eq!(ask(&nodes(0, 3)), Some(false));
         assert_eq!(ask(&nodes(2, 3)), None);
         assert_eq!(ask(&nodes(20, 40)), Some(true));
+    }
+
+    #[test]
+    fn a_node_that_is_already_tainted_takes_no_turn() {
+        let (mut zones, mut all, now) = (Zones::default(), nodes(8, 2), Instant::now());
+        let taint = json!({"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"});
+        Arc::make_mut(&mut all[8]).spec = serde_json::from_value(json!({"taints": [taint]})).unwrap();
+        assert_eq!([8, 9].map(|at| zones.may_evict(&all[at], || all.clone(), now)), [Some(true); 2]);
     }
 }
