@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use self::plan::Plan;
+use crate::controllers::live;
 use crate::setup::{Caches, Setup};
 
 pub(super) use self::protection::{add_claim_protection, add_class_protection, add_volume_protection};
@@ -28,12 +29,10 @@ pub(super) fn add_binder(setup: &mut Setup) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
     setup.informers.claims.tell(move |change| {
-        let claim = change.object();
-        changed.add(claim.key());
-        // Its volume is released when it goes.
-        let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-        if let Some(volume) = volume.filter(|name| change.new.is_none() && !name.is_empty()) {
-            changed.add(Key::new("", volume));
+        changed.add(change.object().key());
+        // The phase of its volume depends on it.
+        for claim in [&change.old, &change.new].into_iter().flatten() {
+            volume_of(claim).into_iter().for_each(|key| changed.add(key));
         }
     });
     let (changed, claims) = (queue.clone(), setup.caches.claims.clone());
@@ -71,6 +70,11 @@ pub(super) fn add_binder(setup: &mut Setup) {
     });
 }
 
+fn volume_of(claim: &PersistentVolumeClaim) -> Option<Key> {
+    let name = claim.spec.as_ref()?.volume_name.as_deref()?;
+    (!name.is_empty()).then(|| Key::new("", name))
+}
+
 struct Binder {
     volumes: Api<PersistentVolume>,
     claims: Api<PersistentVolumeClaim>,
@@ -88,7 +92,11 @@ impl Binder {
             None => true,
             Some(node) => node.as_ref().is_some_and(|node| volume::is_reached(volume, node)),
         };
-        let plan = plan::claim(&claim, &self.caches.volumes.list(), class.as_deref(), &is_near);
+        let mut plan = plan::claim(&claim, &self.caches.volumes.list(), class.as_deref(), &is_near);
+        if let (Some("Lost"), Some(volume)) = (plan.status.phase.as_deref(), volume_of(&claim)) {
+            let live = self.volumes.get(&volume).await?.map(Arc::new);
+            plan = plan::claim(&claim, live.as_slice(), class.as_deref(), &is_near);
+        }
         self.execute(&claim, plan).await
     }
 
@@ -97,6 +105,8 @@ impl Binder {
             self.recorder.event(reference(claim), kind, reason, message);
         }
         if let Some(volume) = &plan.volume {
+            // Bound to a claim that is gone, the volume would be released and reclaimed.
+            live::confirm(&self.claims, claim).await?;
             self.caches.volumes.observe(&self.volumes.update(volume).await?);
             self.sync_volume(&volume.key()).await?;
         }
@@ -121,7 +131,9 @@ impl Binder {
             .as_ref()
             .and_then(|owner| self.caches.claims.get(owner))
             .map(|claim| PersistentVolumeClaim::clone(&claim));
-        if let (None, Some(owner)) = (&claim, &owner) {
+        let is_settled = claim.as_ref().and_then(volume_of).as_ref() == Some(key);
+        let seems_released = plan::phase(&volume, claim.as_ref()) == "Released";
+        if let Some(owner) = owner.as_ref().filter(|_| seems_released) {
             // A volume that counts as released may be wiped: be sure.
             claim = self.claims.get(owner).await?;
         }
@@ -133,6 +145,8 @@ impl Binder {
             let updated = PersistentVolume { status: Some(status), ..PersistentVolume::clone(&volume) };
             self.caches.volumes.observe(&self.volumes.update_status(&updated).await?);
         }
-        Ok(Next::Wait)
+        // Until the cached claim names this volume, no event would announce that claim's end.
+        let is_unwatched = phase == "Bound" && (seems_released || !is_settled);
+        Ok(if is_unwatched { Next::After(RESYNC) } else { Next::Wait })
     }
 }

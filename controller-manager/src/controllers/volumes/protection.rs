@@ -1,11 +1,13 @@
 //! Finalizers that keep claims while pods use them, volumes while claims are bound to them, and classes of volume
 //! attributes while claims or volumes name them.
 
-use client::{Api, Error, Key, ListOptions, Next, Object, PatchKind, WorkQueue};
+use api::quota::attributes_classes;
+use client::{Cache, Client, Error, Key, Next, Object, Target, WorkQueue};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use serde_json::json;
 
+use super::RESYNC;
+use crate::controllers::live;
 use crate::setup::Setup;
 
 const CLAIM: &str = "kubernetes.io/pvc-protection";
@@ -22,23 +24,42 @@ fn plan<K: Object>(object: &K, finalizer: &str, is_used: bool) -> Option<bool> {
     }
 }
 
-async fn apply<K: Object>(api: &Api<K>, object: &K, finalizer: &str, put_on: bool) -> Result<(), Error> {
-    let patch = if put_on {
-        json!({"metadata": {"finalizers": [finalizer]}})
-    } else {
-        json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [finalizer]}})
-    };
-    match api.patch(&object.key(), PatchKind::Strategic, &patch).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(()),
-    }
+async fn apply<K: Object>(
+    client: &Client,
+    cache: &Cache<K>,
+    object: &K,
+    finalizer: &str,
+    put_on: bool,
+) -> Result<Next, Error> {
+    let field = if put_on { "finalizers" } else { "$deleteFromPrimitiveList/finalizers" };
+    live::patch_metadata(&client.api(), cache, object, json!({field: [finalizer]})).await.map(|_| Next::Wait)
+}
+
+/// Whether a live object of the namespace, or of any (`""`), matches.
+async fn any_live<K: Object>(
+    client: &Client,
+    namespace: &str,
+    matches: impl Fn(&K) -> bool,
+) -> Result<bool, Error> {
+    let mut found = false;
+    live::scan(client, &Target::of::<K>().in_namespace(namespace), "", |object: K| found |= matches(&object))
+        .await?;
+    Ok(found)
+}
+
+/// Whether the kubelet is done with the pod, so that only finalizers keep it.
+fn is_shut_down(pod: &Pod) -> bool {
+    pod.is_terminating() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
 /// Whether a kubelet may have the claim's volume in its hands.
-fn uses(pod: &Pod, claim: &str) -> bool {
-    let Some(spec) = pod.spec.as_ref() else { return false };
-    let is_placed = spec.node_name.as_ref().is_some_and(|name| !name.is_empty());
-    is_placed && claims(pod).any(|name| name == claim)
+fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let is_owner = claim.controller().is_some_and(|owner| owner.uid == pod.uid());
+    // In a foreground deletion the pod waits for the claims that it owns.
+    let waits_for_claim = is_owner && is_shut_down(pod);
+    !crate::pods::node_name(pod).is_empty()
+        && !waits_for_claim
+        && claims(pod).any(|name| name == claim.name())
 }
 
 /// The claims that a pod names, and those that its ephemeral volumes make.
@@ -58,26 +79,23 @@ pub(in crate::controllers) fn add_claim_protection(setup: &mut Setup) {
     setup.informers.claims.tell(move |change| changed.add(change.object().key()));
     let changed = queue.clone();
     setup.informers.pods.tell(move |change| {
-        if change.new.is_none() {
-            let pod = change.object();
+        let pod = change.old.as_ref().unwrap_or(change.object());
+        if change.new.as_ref().is_none_or(|new| new.uid() != pod.uid() || is_shut_down(new)) {
             claims(pod).for_each(|name| changed.add(Key::new(pod.namespace(), name)));
         }
     });
-    let (api, pods) = (setup.client.api::<PersistentVolumeClaim>(), setup.client.api::<Pod>());
-    let caches = setup.caches.clone();
+    let (client, caches) = (setup.client.clone(), setup.caches.clone());
     setup.run("persistentvolumeclaim-protection-controller", 2, &queue, move |key| {
-        let (api, pods, caches) = (api.clone(), pods.clone(), caches.clone());
+        let (client, caches) = (client.clone(), caches.clone());
         async move {
             let Some(claim) = caches.claims.get(&key) else { return Ok(Next::Wait) };
-            let is_used = caches.pods.in_namespace(&key.namespace).iter().any(|pod| uses(pod, &key.name));
+            let is_used = caches.pods.in_namespace(&key.namespace).iter().any(|pod| uses(pod, &claim));
             let Some(put_on) = plan(&*claim, CLAIM, is_used) else { return Ok(Next::Wait) };
             // Data may be lost on the word of a cache: ask the server before letting go.
-            let others =
-                if put_on { Vec::new() } else { pods.list(&key.namespace, &ListOptions::default()).await? };
-            if !others.iter().any(|pod| uses(pod, &key.name)) {
-                apply(&api, &*claim, CLAIM, put_on).await?;
+            if !put_on && any_live(&client, &key.namespace, |pod: &Pod| uses(pod, &claim)).await? {
+                return Ok(Next::After(RESYNC));
             }
-            Ok(Next::Wait)
+            apply(&client, &caches.claims, &claim, CLAIM, put_on).await
         }
     });
 }
@@ -87,30 +105,26 @@ pub(in crate::controllers) fn add_volume_protection(setup: &mut Setup) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
     setup.informers.volumes.tell(move |change| changed.add(change.object().key()));
-    let (api, caches) = (setup.client.api::<PersistentVolume>(), setup.caches.clone());
+    let (client, caches) = (setup.client.clone(), setup.caches.clone());
     setup.run("persistentvolume-protection-controller", 1, &queue, move |key: Key| {
-        let (api, caches) = (api.clone(), caches.clone());
+        let (client, caches) = (client.clone(), caches.clone());
         async move {
             let Some(volume) = caches.volumes.get(&key) else { return Ok(Next::Wait) };
             let is_used = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
-            if let Some(put_on) = plan(&*volume, VOLUME, is_used) {
-                apply(&api, &*volume, VOLUME, put_on).await?;
+            let Some(put_on) = plan(&*volume, VOLUME, is_used) else { return Ok(Next::Wait) };
+            // The phase is written after the binding, and may not show it yet.
+            let bound = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone()).unwrap_or_default();
+            if let (false, Some(namespace), Some(name), Some(uid)) =
+                (put_on, bound.namespace, bound.name, bound.uid)
+            {
+                let claim = client.api::<PersistentVolumeClaim>().get(&Key::new(namespace, name)).await?;
+                if claim.is_some_and(|claim| claim.uid() == uid) {
+                    return Ok(Next::After(RESYNC));
+                }
             }
-            Ok(Next::Wait)
+            apply(&client, &caches.volumes, &volume, VOLUME, put_on).await
         }
     });
-}
-
-/// The classes of volume attributes that a claim has or is to get.
-fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<&String> {
-    let (spec, status) = (claim.spec.as_ref(), claim.status.as_ref());
-    let target = status.and_then(|status| status.modify_volume_status.as_ref());
-    let names = [
-        spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()),
-        status.and_then(|status| status.current_volume_attributes_class_name.as_ref()),
-        target.and_then(|target| target.target_volume_attributes_class_name.as_ref()),
-    ];
-    names.into_iter().flatten().collect()
 }
 
 fn class_of_volume(volume: &PersistentVolume) -> Option<&String> {
@@ -125,24 +139,27 @@ pub(in crate::controllers) fn add_class_protection(setup: &mut Setup) {
     setup.informers.volume_classes.tell(move |change| changed.add(change.object().key()));
     let changed = queue.clone();
     setup.informers.claims.tell(move |change| {
-        change.old.iter().flat_map(|claim| classes_of_claim(claim)).for_each(|name| add(&changed, name));
+        change.old.iter().flat_map(|claim| attributes_classes(claim)).for_each(|name| add(&changed, name));
     });
     let changed = queue.clone();
     setup.informers.volumes.tell(move |change| {
         change.old.iter().filter_map(|volume| class_of_volume(volume)).for_each(|name| add(&changed, name));
     });
-    let (api, caches) = (setup.client.api::<VolumeAttributesClass>(), setup.caches.clone());
+    let (client, caches) = (setup.client.clone(), setup.caches.clone());
     setup.run("volumeattributesclass-protection-controller", 1, &queue, move |key: Key| {
-        let (api, caches) = (api.clone(), caches.clone());
+        let (client, caches) = (client.clone(), caches.clone());
         async move {
             let Some(class) = caches.volume_classes.get(&key) else { return Ok(Next::Wait) };
-            let is_used =
-                caches.claims.list().iter().any(|claim| classes_of_claim(claim).contains(&&key.name))
-                    || caches.volumes.list().iter().any(|volume| class_of_volume(volume) == Some(&key.name));
-            if let Some(put_on) = plan(&*class, ATTRIBUTES, is_used) {
-                apply(&api, &*class, ATTRIBUTES, put_on).await?;
+            let by_claim = |claim: &PersistentVolumeClaim| attributes_classes(claim).contains(&&key.name);
+            let by_volume = |volume: &PersistentVolume| class_of_volume(volume) == Some(&key.name);
+            let is_used = caches.claims.list().iter().any(|claim| by_claim(claim))
+                || caches.volumes.list().iter().any(|volume| by_volume(volume));
+            let Some(put_on) = plan(&*class, ATTRIBUTES, is_used) else { return Ok(Next::Wait) };
+            if !put_on && (any_live(&client, "", by_claim).await? || any_live(&client, "", by_volume).await?)
+            {
+                return Ok(Next::After(RESYNC));
             }
-            Ok(Next::Wait)
+            apply(&client, &caches.volume_classes, &class, ATTRIBUTES, put_on).await
         }
     });
 }
@@ -166,6 +183,23 @@ mod tests {
             )
             .unwrap()
         };
-        assert!(uses(&pod("n1"), "data") && !uses(&pod(""), "data") && !uses(&pod("n1"), "other"));
+        assert!(!uses(&pod("n1"), &claim), "another claim");
+        claim.metadata.name = Some("data".to_owned());
+        assert!(uses(&pod("n1"), &claim) && !uses(&pod(""), &claim));
+    }
+
+    #[test]
+    fn a_pod_that_has_shut_down_does_not_hold_its_ephemeral_claim() {
+        let mut pod: Pod = serde_json::from_value(json!({
+            "metadata": {"name": "p", "uid": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"nodeName": "n1", "containers": [], "volumes": [{"name": "v", "ephemeral": {}}]},
+        }))
+        .unwrap();
+        let claim = json!({"metadata": {"name": "p-v", "ownerReferences": [pod.controller_reference()]}});
+        let claim = serde_json::from_value(claim).unwrap();
+        for (grace, is_used) in [(30, true), (0, false)] {
+            pod.metadata.deletion_grace_period_seconds = Some(grace);
+            assert_eq!(uses(&pod, &claim), is_used);
+        }
     }
 }
