@@ -21,6 +21,7 @@ use tracing::{debug, info};
 use self::graph::{Item, ORPHAN};
 use self::monitors::Monitors;
 use self::plan::{Action, Owner};
+use crate::controllers::live;
 use crate::setup::Setup;
 
 const NAME: &str = "garbage-collector-controller";
@@ -103,8 +104,9 @@ impl Collector {
     async fn owner(&self, item: &Item, reference: &OwnerReference) -> Result<Option<Owner>, Error> {
         let state = |owner: &Item| if owner.waits_for_dependents() { Owner::Waiting } else { Owner::Solid };
         let known = self.monitors.read(|graph| graph.get(&reference.uid).cloned());
-        if let Some(owner) = known.filter(|owner| owner.is_meant_by(reference, item)) {
-            return Ok(Some(state(&owner)));
+        // The graph is trusted only where it keeps the dependent.
+        if known.is_some_and(|owner| owner.is_meant_by(reference, item) && !owner.waits_for_dependents()) {
+            return Ok(Some(Owner::Solid));
         }
         let group = reference.api_version.split_once('/').map_or("", |(group, _)| group);
         let Some(resource) = self.monitors.resource(group, &reference.kind) else { return Ok(None) };
@@ -129,16 +131,20 @@ impl Collector {
                 for dependent in dependents {
                     self.orphan(&dependent, &item.uid).await?;
                 }
+                self.orphan_unseen(item).await?;
                 self.release(item, meta, ORPHAN).await
             }
             Action::Disown(gone) => self.keep_owners(item, meta, |owner| !gone.contains(&owner.uid)).await,
             Action::Delete { policy, unblock } => {
-                if unblock {
+                if unblock && item.owners.iter().any(|owner| owner.block_owner_deletion == Some(true)) {
                     let mut owners = item.owners.clone();
                     owners.iter_mut().for_each(|owner| owner.block_owner_deletion = Some(false));
                     self.patch(item, meta, json!({"ownerReferences": owners})).await?;
+                    // The delete needs the new resourceVersion.
+                    self.monitors.queue.add(item.uid.clone());
+                    return Ok(());
                 }
-                self.delete(item, meta, policy, unblock).await
+                self.delete(item, meta, policy).await
             }
         }
     }
@@ -153,6 +159,31 @@ impl Collector {
         let Some(meta) = self.read(&known.target).await? else { return Ok(()) };
         let item = Item::new(&known.target, &known.kind, &meta);
         self.keep_owners(&item, &meta, |reference| reference.uid != owner).await
+    }
+
+    /// Orphans the dependents that the watches have not delivered yet; they would be collected with the owner gone.
+    async fn orphan_unseen(&self, owner: &Item) -> Result<(), Error> {
+        let namespace = owner.target.namespace.as_str();
+        for resource in
+            self.monitors.listed().into_iter().filter(|one| one.namespaced || namespace.is_empty())
+        {
+            let (target, mut dependents) = (resource.target.in_namespace(namespace), Vec::new());
+            let keep = |Partial { metadata }| {
+                if metadata.owner_references.iter().flatten().any(|reference| reference.uid == owner.uid) {
+                    dependents.push(metadata);
+                }
+            };
+            match live::scan(&self.client, &target, "", keep).await {
+                // Its CRD was deleted since discovery.
+                Err(error) if error.is_not_found() => {}
+                result => result?,
+            }
+            for meta in dependents {
+                let item = Item::new(&target, &resource.kind.as_str().into(), &meta);
+                self.keep_owners(&item, &meta, |reference| reference.uid != owner.uid).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn keep_owners(
@@ -180,15 +211,9 @@ impl Collector {
         }
     }
 
-    async fn delete(
-        &self,
-        item: &Item,
-        meta: &ObjectMeta,
-        policy: &str,
-        was_patched: bool,
-    ) -> Result<(), Error> {
+    async fn delete(&self, item: &Item, meta: &ObjectMeta, policy: &str) -> Result<(), Error> {
         info!(target = item.target.path(), policy, "its owners are gone; deleting it");
-        let version = meta.resource_version.clone().filter(|_| !was_patched);
+        let version = meta.resource_version.clone();
         let options = DeleteOptions {
             preconditions: Some(Preconditions { uid: meta.uid.clone(), resource_version: version }),
             propagation_policy: Some(policy.to_owned()),

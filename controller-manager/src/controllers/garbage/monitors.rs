@@ -78,6 +78,13 @@ impl Monitors {
         !state.resources.is_empty() && state.monitors.values().all(is_done)
     }
 
+    /// The served resources whose first list has succeeded.
+    pub(super) fn listed(&self) -> Vec<ApiResource> {
+        let state = self.state.lock();
+        let is_listed = |one: &&ApiResource| state.monitors.get(&one.target).is_some_and(|it| it.is_synced);
+        state.resources.iter().filter(is_listed).cloned().collect()
+    }
+
     /// The resource that an owner reference names.
     pub(super) fn resource(&self, group: &str, kind: &str) -> Option<ApiResource> {
         let state = self.state.lock();
