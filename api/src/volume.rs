@@ -60,6 +60,14 @@ fn requested(claim: &PersistentVolumeClaimSpec) -> Quantity {
 
 /// Why the volume does not do for the claim; the texts are upstream's.
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
+    difference(volume, claim, class_of(volume) == class(claim))
+}
+
+fn difference(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    class_fits: bool,
+) -> Option<&'static str> {
     let (Some(has), Some(wants)) = (volume.spec.as_ref(), claim.spec.as_ref()) else {
         return Some("no spec");
     };
@@ -67,7 +75,7 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     let modes = has.access_modes.as_deref().unwrap_or_default();
     if capacity(has).is_none_or(|capacity| capacity < requested(wants)) {
         Some("requested PV is too small")
-    } else if class_of(volume) != class(claim) {
+    } else if !class_fits {
         Some("storageClassName does not match")
     } else if mode(&has.volume_mode) != mode(&wants.volume_mode) {
         Some("incompatible volumeMode")
@@ -83,7 +91,11 @@ pub fn candidates<'a>(
     claim: &PersistentVolumeClaim,
     volumes: &'a [Arc<PersistentVolume>],
 ) -> Vec<&'a Arc<PersistentVolume>> {
-    if let Some(meant) = volumes.iter().find(|volume| is_meant_for(volume, claim)) {
+    // Pre-binding overrides class and selector, but not size, volume mode and access modes.
+    let usable = |volume: &&Arc<PersistentVolume>| {
+        is_meant_for(volume, claim) && difference(volume, claim, true).is_none()
+    };
+    if let Some(meant) = volumes.iter().find(usable) {
         return vec![meant];
     }
     let selector = claim.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(Labels::from_object);
@@ -147,5 +159,19 @@ mod tests {
         };
         assert_eq!(names(claim("mine")), ["fits", "large"]);
         assert_eq!(names(claim("other")), ["taken"]);
+    }
+
+    #[test]
+    fn a_pre_bound_volume_must_have_the_size_and_mode_but_not_the_class() {
+        let claim =
+            json!({"metadata": {"name": "c"}, "spec": {"resources": {"requests": {"storage": "2Gi"}}}});
+        let claim = serde_json::from_value(claim).unwrap();
+        for (size, mode, found) in [("2Gi", "Filesystem", 1), ("1Gi", "Filesystem", 0), ("2Gi", "Block", 0)] {
+            let volume = json!({"spec": {
+                "claimRef": {"name": "c"}, "storageClassName": "other",
+                "capacity": {"storage": size}, "volumeMode": mode,
+            }});
+            assert_eq!(candidates(&claim, &[serde_json::from_value(volume).unwrap()]).len(), found);
+        }
     }
 }

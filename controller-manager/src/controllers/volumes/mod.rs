@@ -137,6 +137,10 @@ impl Binder {
             // A volume that counts as released may be wiped: be sure.
             claim = self.claims.get(owner).await?;
         }
+        if let Some(free) = claim.as_ref().and_then(|claim| plan::unreserved(&volume, claim)) {
+            self.caches.volumes.observe(&self.volumes.update(&free).await?);
+            return Ok(Next::Wait);
+        }
         let phase = plan::phase(&volume, claim.as_ref());
         let mut status = volume.status.clone().unwrap_or_default();
         if status.phase.as_deref() != Some(phase) {

@@ -181,6 +181,19 @@ fn annotations_of(claim: &PersistentVolumeClaim) -> &std::collections::BTreeMap<
     claim.metadata.annotations.as_ref().expect("binding has just written some")
 }
 
+/// The volume without its reservation, if a controller reserved it for a claim that is bound to another volume.
+/// A claim's `volumeName` never changes once set, so a cached claim is evidence enough.
+pub(super) fn unreserved(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Option<PersistentVolume> {
+    let is_elsewhere = super::volume_of(claim)? != volume.key() && phase(volume, Some(claim)) == "Bound";
+    let mut free = is_elsewhere.then(|| volume.clone())?;
+    free.metadata.annotations.as_mut()?.remove(BOUND_BY_US)?;
+    free.spec.as_mut()?.claim_ref = None;
+    Some(free)
+}
+
 /// `claim` is the one that the volume names.
 pub(super) fn phase(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> &'static str {
     let owner = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
@@ -255,5 +268,20 @@ mod tests {
         let volumes = ["far", "near"].map(volume);
         let bound = claim(&wanted, &volumes, Some(&class), &|volume| volume.name() == "near");
         assert_eq!(bound.volume.unwrap().name(), "near");
+    }
+
+    #[test]
+    fn binding_ties_both_sides_and_frees_a_second_reservation() {
+        let wanted =
+            serde_json::from_value(json!({"metadata": {"name": "c", "uid": "c"}, "spec": {}})).unwrap();
+        let [first, second] = ["a", "b"].map(|name| {
+            let volume = json!({"metadata": {"name": name}, "spec": {"capacity": {"storage": "1Gi"}}});
+            claim(&wanted, &[serde_json::from_value(volume).unwrap()], None, &|_| true)
+        });
+        assert_eq!(json!(first.status), json!({"phase": "Bound", "capacity": {"storage": "1Gi"}}));
+        let (bound, volume) = (first.claim.unwrap(), first.volume.unwrap());
+        assert!(is_bound(&bound) && unreserved(&volume, &bound).is_none());
+        assert_eq!((phase(&volume, Some(&bound)), phase(&volume, None)), ("Bound", "Released"));
+        assert_eq!(phase(&unreserved(&second.volume.unwrap(), &bound).unwrap(), None), "Available");
     }
 }
