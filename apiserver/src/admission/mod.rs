@@ -51,6 +51,7 @@ use crate::auth::User;
 use crate::error::Error;
 use crate::request::Options;
 use crate::state::State;
+use crate::storage::Write;
 use rounds::Round;
 
 /// Warnings of one request.
@@ -266,6 +267,7 @@ pub(crate) struct Chain {
     plugins: Vec<Box<dyn Plugin>>,
     policies: Option<policy::Mutating>,
     webhooks: Option<webhook::Mutating>,
+    charges_quota: bool,
 }
 
 impl Chain {
@@ -289,7 +291,8 @@ impl Chain {
         let webhooks = (!named(disable, webhook::Mutating::NAME)).then(webhook::Mutating::default);
         let policies = (!named(disable, policy::Mutating::NAME)).then_some(policy::Mutating);
         let plugins = all.into_iter().filter(is_on).map(|(plugin, _)| plugin).collect();
-        Ok(Self { plugins, policies, webhooks })
+        let charges_quota = !named(disable, resource_quota::ResourceQuota.name());
+        Ok(Self { plugins, policies, webhooks, charges_quota })
     }
 
     /// Lets each plugin change the object, then the policies and the webhooks. If these did, all get to see the
@@ -348,5 +351,20 @@ impl Chain {
             plugin.validate(state, attributes, object, old).await?;
         }
         Ok(())
+    }
+
+    /// Stores an admitted object together with its quota charges. `old` is the object it replaces, and its revision.
+    pub(crate) async fn commit(
+        &self,
+        state: &State,
+        attributes: &Attributes<'_>,
+        stored: &Resource,
+        object: &Value,
+        old: Option<(&Value, i64)>,
+    ) -> Result<Write, Error> {
+        if self.charges_quota && resource_quota::ResourceQuota.handles(attributes) {
+            return resource_quota::commit(state, attributes, stored, object, old).boxed().await;
+        }
+        state.store.write(stored, object, old.map_or(0, |(_, revision)| revision)).await
     }
 }

@@ -1,22 +1,28 @@
 //! A namespace gets no more than its quotas allow. What a new object uses is charged to their status
-//! before it is stored; the quota controller corrects the sums.
+//! in the transaction that stores it, so the quota controller never finds a charge without its object.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use api::pod::{Amounts, parsed};
 use api::quantity::{Notation, Quantity};
-use api::quota;
+use api::{Resource, quota};
 use futures_util::future::{BoxFuture, FutureExt};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota as Quota, Service};
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota as Quota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::{Attributes, Operation, Plugin};
 use crate::error::Error;
 use crate::state::State;
+use crate::storage::{Store, Write};
+
+/// Charges in one namespace take turns, so that a burst does not make each of them retry once for every other.
+/// Only the transaction makes them correct.
+static TURNS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 
 pub(super) struct ResourceQuota;
 
@@ -28,7 +34,7 @@ impl Plugin for ResourceQuota {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let changes = attributes.is("", "pods")
             || attributes.is("", "services")
-            || attributes.is("", "persistentvolumeclaims")
+            || attributes.is_of("", "persistentvolumeclaims")
             || (attributes.is_of("", "pods") && attributes.subresource == "resize");
         let creates = attributes.operation == Operation::Create && attributes.subresource.is_empty();
         let is_event = attributes.resource.plural == "events";
@@ -47,41 +53,92 @@ impl Plugin for ResourceQuota {
         old: Option<&'a Value>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         async move {
-            let cache = state.caches.of("", "resourcequotas").await?;
-            cache.check_readable(attributes.namespace, "")?;
-            let quotas = cache.list(attributes.namespace);
-            if quotas.is_empty() || !has_new_usage(attributes, object, old) {
-                return Ok(());
-            }
-            let quotas: Vec<Arc<Quota>> = quotas.iter().filter_map(|quota| quota.typed()).collect();
-            let usage = Usage::of(attributes, object, old);
-            let mut charged = Vec::new();
-            for quota in &quotas {
-                if charge(quota, &usage).map_err(|why| attributes.forbidden(object, why))?.is_some() {
-                    charged.push(quota.metadata.name.clone().unwrap_or_default());
-                }
-            }
+            // A real request is checked by `commit`.
             if attributes.dry_run {
-                return Ok(());
-            }
-            for name in charged {
-                let change = |stored: &mut Value| {
-                    let quota =
-                        Quota::deserialize(&*stored).map_err(|error| Error::Internal(error.to_string()))?;
-                    if let Some(used) =
-                        charge(&quota, &usage).map_err(|why| attributes.forbidden(object, why))?
-                    {
-                        stored["status"]["used"] = json!(used);
-                    }
-                    Ok(())
-                };
-                let namespace = attributes.namespace;
-                state.store.edit_as_client(&cache.resource, "status", namespace, &name, change).await?;
+                let cache = state.caches.of("", "resourcequotas").await?;
+                let names = concerned(state, attributes, object, old).await?;
+                charges(state, attributes, &cache.resource, &names, object, old).await?;
             }
             Ok(())
         }
         .boxed()
     }
+}
+
+/// Stores the object and the charged quotas in one transaction, or rejects it.
+pub(super) async fn commit(
+    state: &State,
+    attributes: &Attributes<'_>,
+    stored: &Resource,
+    object: &Value,
+    old: Option<(&Value, i64)>,
+) -> Result<Write, Error> {
+    let (old, revision) = old.map_or((None, 0), |(old, revision)| (Some(old), revision));
+    let names = concerned(state, attributes, object, old).await?;
+    if names.is_empty() {
+        return state.store.write(stored, object, revision).await;
+    }
+    let cache = state.caches.of("", "resourcequotas").await?;
+    let [turn, ..] =
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(attributes.namespace).to_le_bytes();
+    let _turn = TURNS[usize::from(turn)].lock().await;
+    // Each further round means that another writer succeeded; the request's timeout bounds them.
+    loop {
+        let charged = charges(state, attributes, &cache.resource, &names, object, old).await?;
+        match state.store.write_with(stored, object, revision, &charged).await? {
+            Write::Stale(found) if found.as_ref().map_or(0, |found| found.revision) == revision => {}
+            outcome => return Ok(outcome),
+        }
+    }
+}
+
+/// The names of the quotas that limit the request's resource.
+async fn concerned(
+    state: &State,
+    attributes: &Attributes<'_>,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<Vec<String>, Error> {
+    let cache = state.caches.of("", "resourcequotas").await?;
+    cache.check_readable(attributes.namespace, "")?;
+    if !has_new_usage(attributes, object, old) {
+        return Ok(Vec::new());
+    }
+    let limits = |quota: &Quota| {
+        let desired = quota.spec.iter().flat_map(|spec| &spec.hard);
+        let names =
+            desired.chain(quota.status.iter().flat_map(|status| &status.hard)).flat_map(BTreeMap::keys);
+        names.map(|name| quota::limited_resource(name)).any(|(group, plural)| attributes.is_of(group, plural))
+    };
+    let quotas = cache.list(attributes.namespace).into_iter().filter_map(|quota| quota.typed::<Quota>());
+    let names = quotas.filter(|quota| limits(quota)).filter_map(|quota| quota.metadata.name.clone());
+    // A quota that is created a second time must fail as a duplicate, not write its key twice.
+    Ok(names.filter(|name| !(attributes.is("", "resourcequotas") && name == attributes.name)).collect())
+}
+
+/// The live quotas with the request charged to them, and the revisions at which they were read.
+async fn charges<'a>(
+    state: &State,
+    attributes: &Attributes<'_>,
+    quotas: &'a Resource,
+    names: &[String],
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<Vec<(&'a Resource, Value, i64)>, Error> {
+    let usage = Usage { group: &attributes.resource.group, plural: &attributes.resource.plural, object, old };
+    let mut charged = Vec::new();
+    for name in names {
+        let Some(stored) = state.store.get(quotas, attributes.namespace, name).await? else { continue };
+        let before = stored.value();
+        let quota = Quota::deserialize(&before).map_err(|error| Error::Internal(error.to_string()))?;
+        if let Some(used) = charge(&quota, &usage).map_err(|why| attributes.forbidden(object, why))? {
+            let mut after = before.clone();
+            after["status"]["used"] = json!(used);
+            Store::own_change(quotas, "status", &before, &mut after);
+            charged.push((quotas, after, stored.revision));
+        }
+    }
+    Ok(charged)
 }
 
 /// Pods use what they use from the beginning; only a deadline moves them to other quotas.
@@ -92,72 +149,34 @@ fn has_new_usage(attributes: &Attributes<'_>, object: &Value, old: Option<&Value
 }
 
 /// What a request would use.
-struct Usage {
-    /// Of the object as it would be, with the pod if it is one.
-    new: Amounts,
-    pod: Option<Pod>,
-    /// Of the object as it is.
-    old: Amounts,
-    old_pod: Option<Pod>,
-    /// Pods have scopes, and must say what they want.
-    is_pod: bool,
-}
-
-impl Usage {
-    fn of(attributes: &Attributes<'_>, object: &Value, old: Option<&Value>) -> Self {
-        let (group, plural) = (attributes.resource.group.as_str(), attributes.resource.plural.as_str());
-        let is_pod = attributes.is_of("", "pods");
-        let pod = |object: &Value| Pod::deserialize(object).ok().filter(|_| is_pod);
-        let amounts = |object: &Value| match (group, plural) {
-            ("", "pods") => pod(object).map(|pod| quota::pod(&pod, Timestamp::now())),
-            ("", "services") => Service::deserialize(object).ok().map(|service| quota::service(&service)),
-            ("", "persistentvolumeclaims") => {
-                PersistentVolumeClaim::deserialize(object).ok().map(|claim| quota::claim(&claim))
-            }
-            _ => Some(quota::object(group, plural)),
-        };
-        Self {
-            new: amounts(object).unwrap_or_default(),
-            pod: pod(object),
-            old: old.and_then(amounts).unwrap_or_default(),
-            old_pod: old.and_then(pod),
-            is_pod,
-        }
-    }
-
-    /// Whether a quota's scopes cover a version of the object.
-    fn is_covered(&self, quota: &Quota, pod: Option<&Pod>) -> bool {
-        let Some(spec) = &quota.spec else { return false };
-        let has_scopes = spec.scopes.iter().flatten().next().is_some() || spec.scope_selector.is_some();
-        if self.is_pod { pod.is_some_and(|pod| quota::covers(spec, pod)) } else { !has_scopes }
-    }
+struct Usage<'a> {
+    group: &'a str,
+    plural: &'a str,
+    object: &'a Value,
+    old: Option<&'a Value>,
 }
 
 /// The quota's new sums, or `None` if the request does not change them. Fails if it may not.
-fn charge(quota: &Quota, usage: &Usage) -> Result<Option<BTreeMap<String, Text>>, String> {
+fn charge(quota: &Quota, usage: &Usage<'_>) -> Result<Option<BTreeMap<String, Text>>, String> {
     let name = quota.metadata.name.as_deref().unwrap_or_default();
     let status = quota.status.as_ref();
     let Some(hard) = status.and_then(|status| status.hard.as_ref()) else { return Ok(None) };
-    if !usage.is_covered(quota, usage.pod.as_ref()) {
-        return Ok(None);
-    }
-    if let Some(missing) = usage.pod.as_ref().and_then(|pod| unspecified(pod, hard.keys())) {
+    let now = Timestamp::now();
+    let amounts = |object| quota::usage(quota.spec.as_ref()?, usage.group, usage.plural, object, now);
+    let Some(new) = amounts(usage.object) else { return Ok(None) };
+    let pod = ((usage.group, usage.plural) == ("", "pods")).then(|| Pod::deserialize(usage.object).ok());
+    if let Some(missing) = pod.flatten().and_then(|pod| unspecified(&pod, hard.keys())) {
         return Err(format!("failed quota: {name}: {missing}"));
     }
     let (limits, used) = (parsed(Some(hard)), parsed(status.and_then(|status| status.used.as_ref())));
-    let unknown: Vec<_> = usage
-        .new
-        .keys()
-        .filter(|name| limits.contains_key(*name) && !used.contains_key(*name))
-        .cloned()
-        .collect();
+    let unknown: Vec<_> =
+        new.keys().filter(|name| limits.contains_key(*name) && !used.contains_key(*name)).cloned().collect();
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")));
     }
-    let counted_before = usage.is_covered(quota, usage.old_pod.as_ref());
-    let before = |name: &str| usage.old.get(name).copied().filter(|_| counted_before).unwrap_or_default();
-    let more: Amounts = usage
-        .new
+    let old = usage.old.and_then(amounts).unwrap_or_default();
+    let before = |name: &str| old.get(name).copied().unwrap_or_default();
+    let more: Amounts = new
         .iter()
         .filter(|(name, amount)| limits.contains_key(*name) && **amount > before(name))
         .map(|(name, amount)| (name.clone(), *amount - before(name)))
@@ -226,12 +245,12 @@ mod tests {
         .unwrap()
     }
 
-    fn pod(resources: Value) -> Usage {
-        let pod: Pod =
-            serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
-                .unwrap();
-        let new = quota::pod(&pod, Timestamp::UNIX_EPOCH);
-        Usage { new, pod: Some(pod), old: Amounts::new(), old_pod: None, is_pod: true }
+    fn pod(resources: Value) -> Value {
+        json!({"spec": {"containers": [{"name": "c", "resources": resources}]}})
+    }
+
+    fn charge(quota: &Quota, object: &Value) -> Result<Option<BTreeMap<String, Text>>, String> {
+        super::charge(quota, &Usage { group: "", plural: "pods", object, old: None })
     }
 
     /// The recording admission/quota/compute.

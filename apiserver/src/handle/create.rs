@@ -160,7 +160,7 @@ async fn check_and_put(state: &Arc<State>, request: &Request, mut object: Value)
     if !matches!(meta::text(&object, "resourceVersion"), "" | "0") && request.name.is_empty() {
         return Err(Error::Opaque("resourceVersion should not be set on objects to be created".to_owned()));
     }
-    match state.store.write(&stored, &object, 0).await? {
+    match state.admission.commit(state, &attributes, &stored, &object, None).await? {
         Write::Done(object) => Ok(versions::serve(state, resource, Arc::new(object)).await?.json()),
         Write::Stale(Some(old)) => Err(exists(&old)),
         Write::Stale(None) => {

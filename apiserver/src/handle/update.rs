@@ -209,7 +209,8 @@ async fn check_and_put(
         }
         return Ok(Tried::Done(json, false));
     }
-    Ok(match state.store.write(&stored, &object, present.revision).await? {
+    let replaced = Some((old, present.revision));
+    Ok(match state.admission.commit(state, &attributes, &stored, &object, replaced).await? {
         Write::Done(object) => {
             Tried::Done(versions::serve(state, resource, Arc::new(object)).await?.json(), false)
         }

@@ -178,29 +178,42 @@ impl Kv {
     ) -> Result<Outcome, KvError> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
-        self.guarded(key, expected, Op::RequestPut(put)).await
+        self.guarded([(key, expected, Op::RequestPut(put))]).await
+    }
+
+    /// Puts all values in one transaction if each key is still at its revision. `Differs` is about the first key,
+    /// also when another one has changed.
+    pub(super) async fn put_all(&self, puts: Vec<(String, Bytes, i64)>) -> Result<Outcome, KvError> {
+        let step = |(key, value, expected): (String, Bytes, i64)| {
+            let key = Bytes::from(key);
+            (key.clone(), expected, Op::RequestPut(PutRequest { key, value, ..Default::default() }))
+        };
+        self.guarded(puts.into_iter().map(step)).await
     }
 
     /// Deletes a key if it is still at revision `expected`.
     pub(crate) async fn delete(&self, key: &str, expected: i64) -> Result<Outcome, KvError> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
-        self.guarded(key, expected, Op::RequestDeleteRange(delete)).await
+        self.guarded([(key, expected, Op::RequestDeleteRange(delete))]).await
     }
 
-    async fn guarded(&self, key: Bytes, expected: i64, action: Op) -> Result<Outcome, KvError> {
-        let read = RangeRequest { key: key.clone(), ..Default::default() };
-        let request = TxnRequest {
-            compare: vec![Compare {
+    async fn guarded(&self, steps: impl IntoIterator<Item = (Bytes, i64, Op)>) -> Result<Outcome, KvError> {
+        let mut request = TxnRequest::default();
+        for (key, expected, action) in steps {
+            if request.failure.is_empty() {
+                let read = RangeRequest { key: key.clone(), ..Default::default() };
+                request.failure = vec![RequestOp { request: Some(Op::RequestRange(read)) }];
+            }
+            request.compare.push(Compare {
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Mod.into(),
                 key,
                 target_union: Some(TargetUnion::ModRevision(expected)),
                 ..Default::default()
-            }],
-            success: vec![RequestOp { request: Some(action) }],
-            failure: vec![RequestOp { request: Some(Op::RequestRange(read)) }],
-        };
+            });
+            request.success.push(RequestOp { request: Some(action) });
+        }
         let mut answer = self.kv().txn(request).await?.into_inner();
         if answer.succeeded {
             return Ok(Outcome::Written(revision(answer.header)));

@@ -84,11 +84,19 @@ impl Store {
         object: &Value,
         revision: i64,
     ) -> Result<Write, Error> {
-        let metadata = &object["metadata"];
-        let (namespace, name) = (
-            metadata["namespace"].as_str().unwrap_or_default(),
-            metadata["name"].as_str().unwrap_or_default(),
-        );
+        self.write_with(resource, object, revision, &[]).await
+    }
+
+    /// Stores an object and `others`, each at its revision, all or none. If only one of the others has changed,
+    /// the result is `Stale` with the object still at `revision`. Not for events: they would not expire.
+    pub(crate) async fn write_with(
+        &self,
+        resource: &Resource,
+        object: &Value,
+        revision: i64,
+        others: &[(&Resource, Value, i64)],
+    ) -> Result<Write, Error> {
+        let (namespace, name) = names(object);
         if api::depth(object) > MAX_DEPTH {
             return Err(Error::BadRequest("the object is nested too deeply".to_owned()));
         }
@@ -97,7 +105,18 @@ impl Store {
         let lease = if is_event { self.kv.lease(EVENT_LIFE).await? } else { 0 };
         let key = self.key(resource, namespace, name);
         let sealed = self.encryption.seal(resource, &key, text.clone())?;
-        let outcome = self.kv.put(&key, sealed, revision, lease).await?;
+        let outcome = if others.is_empty() {
+            self.kv.put(&key, sealed, revision, lease).await?
+        } else {
+            let mut puts = vec![(key, sealed, revision)];
+            for (resource, other, revision) in others {
+                let (namespace, name) = names(other);
+                let key = self.key(resource, namespace, name);
+                let sealed = self.encryption.seal(resource, &key, encode(other).into())?;
+                puts.push((key, sealed, *revision));
+            }
+            self.kv.put_all(puts).await?
+        };
         match outcome {
             Outcome::Written(revision) => Object::from_stored(namespace, name, revision, &text)
                 .map(Write::Done)
@@ -140,16 +159,20 @@ impl Store {
         name: &str,
         change: impl Fn(&mut Value) -> Result<(), Error>,
     ) -> Result<Option<Object>, Error> {
-        let api_version = resource.api_version();
         self.edit(resource, namespace, name, |object| {
-            let (old, time) = (object.clone(), crate::handle::now());
+            let old = object.clone();
             change(object)?;
-            let manager =
-                Manager { name: "kube-apiserver", api_version: &api_version, subresource, time: &time };
-            api::apply::track_update(&resource.schema, Some(&old), object, &manager);
+            Self::own_change(resource, subresource, &old, object);
             Ok(())
         })
         .await
+    }
+
+    /// Records in managedFields that the server itself made a change.
+    pub(crate) fn own_change(resource: &Resource, subresource: &str, old: &Value, new: &mut Value) {
+        let (api_version, time) = (resource.api_version(), crate::handle::now());
+        let manager = Manager { name: "kube-apiserver", api_version: &api_version, subresource, time: &time };
+        api::apply::track_update(&resource.schema, Some(old), new, &manager);
     }
 
     async fn read(
@@ -174,6 +197,11 @@ impl Store {
             }
         }
     }
+}
+
+fn names(object: &Value) -> (&str, &str) {
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+    (text("namespace"), text("name"))
 }
 
 /// The object in a record, by the keys that are at hand.
