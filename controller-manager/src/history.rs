@@ -181,36 +181,7 @@ pub(crate) fn surplus(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
-
-    fn check<O: Object>(recording: &str, label: &str, template: impl Fn(&O) -> PodTemplateSpec) {
-        let recording = Recording::read(recording);
-        let owner = &recording.versions::<O>()[0].1;
-        let recorded = &recording.versions::<ControllerRevision>()[0].1;
-        let made = plan(&**owner, &template(owner), None, label, Vec::new()).current;
-        let anonymous = |revision: &ControllerRevision| {
-            let mut revision = revision.clone();
-            let hash = revision.metadata.labels.as_mut().unwrap().remove(label).unwrap();
-            assert_eq!(revision.name(), format!("{}-{hash}", owner.name()));
-            (
-                revision.data,
-                revision.revision,
-                revision.metadata.labels,
-                revision.metadata.owner_references,
-                revision.metadata.annotations,
-            )
-        };
-        assert_eq!(anonymous(&made), anonymous(recorded));
-    }
-
-    #[test]
-    fn revisions_are_those_of_the_recordings() {
-        check::<DaemonSet>("daemonset", "controller-revision-hash", |set| set.spec.clone().unwrap().template);
-        check::<StatefulSet>("statefulset-ordered", "controller.kubernetes.io/hash", |set| {
-            set.spec.clone().unwrap().template
-        });
-    }
 
     #[test]
     fn a_template_that_comes_back_gets_the_newest_number() {
@@ -223,5 +194,59 @@ mod tests {
         let back = plan(&owner, &template, None, "hash", vec![second.clone(), first.clone()]);
         assert_eq!((back.current.name(), back.current.revision, back.is_changed), (first.name(), 3, true));
         assert_eq!(super::template(&second).unwrap().spec.unwrap().host_network, Some(true));
+    }
+
+    #[test]
+    fn a_revision_holds_the_patch_that_restores_its_template() {
+        let owner: StatefulSet =
+            serde_json::from_value(json!({"metadata": {"name": "db", "uid": "u"}})).unwrap();
+        let metadata = json!({"labels": {"app": "db"}});
+        let template = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+        let made = plan(&owner, &template, None, "hash", Vec::new()).current;
+        assert_eq!(
+            json!(made.data),
+            json!({"spec": {"template": {"$patch": "replace", "metadata": metadata}}})
+        );
+        assert_eq!(
+            json!(made.metadata.labels),
+            json!({"app": "db", "hash": made.name().strip_prefix("db-")})
+        );
+        assert_eq!(made.controller().unwrap().uid, "u");
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        fn check<O: Object>(recording: &str, label: &str, template: impl Fn(&O) -> PodTemplateSpec) {
+            let recording = Recording::read(recording);
+            let owner = &recording.versions::<O>()[0].1;
+            let recorded = &recording.versions::<ControllerRevision>()[0].1;
+            let made = plan(&**owner, &template(owner), None, label, Vec::new()).current;
+            let anonymous = |revision: &ControllerRevision| {
+                let mut revision = revision.clone();
+                let hash = revision.metadata.labels.as_mut().unwrap().remove(label).unwrap();
+                assert_eq!(revision.name(), format!("{}-{hash}", owner.name()));
+                (
+                    revision.data,
+                    revision.revision,
+                    revision.metadata.labels,
+                    revision.metadata.owner_references,
+                    revision.metadata.annotations,
+                )
+            };
+            assert_eq!(anonymous(&made), anonymous(recorded));
+        }
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn revisions_are_those_of_the_recordings() {
+            check::<DaemonSet>("daemonset", "controller-revision-hash", |set| {
+                set.spec.clone().unwrap().template
+            });
+            check::<StatefulSet>("statefulset-ordered", "controller.kubernetes.io/hash", |set| {
+                set.spec.clone().unwrap().template
+            });
+        }
     }
 }

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 /// A file of the reference data.
 pub(crate) fn reference(name: &str) -> Vec<u8> {
-    let beside = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../shared/reference");
-    let path = std::env::var_os("WINDLASS_REFERENCE").map_or(beside, PathBuf::from).join(name);
+    let directory = std::env::var_os("WINDLASS_RECORDINGS").expect("WINDLASS_RECORDINGS is not set");
+    let path = PathBuf::from(directory).join("reference").join(name);
     std::fs::read(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
 }
 
@@ -27,6 +27,7 @@ impl Recording {
         let text = reference(&format!("behaviour/{name}.json"));
         let mut recording: Value = serde_json::from_slice(&text).unwrap();
         let Value::Array(watched) = recording["watched"].take() else { panic!("no events") };
+        assert!(!watched.is_empty(), "{name} has no events");
         let mut watched = watched;
         watched.sort_by_key(|event| {
             event["object"]["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap()

@@ -287,30 +287,7 @@ fn failed(budget: &PodDisruptionBudget, error: &Error, now: Timestamp) -> PodDis
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use serde_json::json;
-
-    #[test]
-    fn statuses_are_those_of_the_recording() {
-        let recording = Recording::read("pdb-and-hpa");
-        let versions = recording.versions::<PodDisruptionBudget>();
-        let timeless = |mut status: PodDisruptionBudgetStatus| {
-            for condition in status.conditions.iter_mut().flatten() {
-                condition.last_transition_time = Timestamp::UNIX_EPOCH.into();
-            }
-            status
-        };
-        assert!(versions.len() > 5);
-        for pair in versions.windows(2) {
-            let ((_, before), (at, after)) = (&pair[0], &pair[1]);
-            let recorded = timeless(after.status.clone().unwrap());
-            let fits = recording
-                .states::<Pod>(*at, 4)
-                .iter()
-                .any(|pods| timeless(plan(before, pods, 0, Timestamp::now()).0) == recorded);
-            assert!(fits, "no state of the pods explains {recorded:?}");
-        }
-    }
 
     #[test]
     fn evicted_pods_do_not_count_until_they_are_given_up() {
@@ -331,5 +308,46 @@ mod tests {
         };
         assert_eq!(allowed("2026-01-01T00:01:00Z"), ([1, 2, 1], Some(Duration::from_secs(60))));
         assert_eq!(allowed("2026-01-01T00:03:00Z"), ([1, 3, 2], None));
+    }
+
+    #[test]
+    fn only_ready_pods_beyond_the_minimum_may_be_disrupted() {
+        let budget = serde_json::from_value(json!({"spec": {"minAvailable": 1}})).unwrap();
+        for (second, allowed, reason) in [("True", 1, "SufficientPods"), ("False", 0, "InsufficientPods")] {
+            let pods = ["True", second]
+                .map(|ready| json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}}));
+            let pods = pods.map(|pod| serde_json::from_value(pod).unwrap());
+            let (status, _) = plan(&budget, &pods, 0, Timestamp::UNIX_EPOCH);
+            assert_eq!((status.expected_pods, status.disruptions_allowed), (Some(2), Some(allowed)));
+            assert_eq!(status.conditions.unwrap()[0].reason, reason);
+        }
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn statuses_are_those_of_the_recording() {
+            let recording = Recording::read("pdb-and-hpa");
+            let versions = recording.versions::<PodDisruptionBudget>();
+            let timeless = |mut status: PodDisruptionBudgetStatus| {
+                for condition in status.conditions.iter_mut().flatten() {
+                    condition.last_transition_time = Timestamp::UNIX_EPOCH.into();
+                }
+                status
+            };
+            assert!(versions.len() > 5);
+            for pair in versions.windows(2) {
+                let ((_, before), (at, after)) = (&pair[0], &pair[1]);
+                let recorded = timeless(after.status.clone().unwrap());
+                let fits = recording
+                    .states::<Pod>(*at, 4)
+                    .iter()
+                    .any(|pods| timeless(plan(before, pods, 0, Timestamp::now()).0) == recorded);
+                assert!(fits, "no state of the pods explains {recorded:?}");
+            }
+        }
     }
 }

@@ -156,16 +156,33 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
+    use serde_json::json;
 
     #[test]
-    fn statuses_are_those_of_the_recording() {
-        let recording = Recording::read("quota");
-        let quotas = recording.versions::<ResourceQuota>();
-        let pod = &recording.versions::<Pod>()[0].1;
-        let maps = || std::iter::repeat_n(quota::object("", "configmaps"), 2);
-        let with_pod = plan(&quotas[0].1, maps().chain([quota::pod(pod, Timestamp::now())]));
-        assert_eq!(Some(plan(&quotas[0].1, maps())), quotas[1].1.status);
-        assert_eq!(Some(with_pod), quotas[2].1.status);
+    fn the_status_sums_what_is_limited_in_the_notation_of_the_limit() {
+        let hard = json!({"requests.memory": "1Gi", "pods": "5", "secrets": "1"});
+        let quota = serde_json::from_value(json!({"spec": {"hard": hard}})).unwrap();
+        let container = json!({"name": "c", "resources": {"requests": {"memory": "128Mi", "cpu": "1"}}});
+        let pod = serde_json::from_value(json!({"spec": {"containers": [container]}})).unwrap();
+        let status = plan(&quota, std::iter::repeat_n(quota::pod(&pod, Timestamp::UNIX_EPOCH), 2));
+        let used = json!({"requests.memory": "256Mi", "pods": "2", "secrets": "0"});
+        assert_eq!(json!(status), json!({"hard": hard, "used": used}));
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn statuses_are_those_of_the_recording() {
+            let recording = Recording::read("quota");
+            let quotas = recording.versions::<ResourceQuota>();
+            let pod = &recording.versions::<Pod>()[0].1;
+            let maps = || std::iter::repeat_n(quota::object("", "configmaps"), 2);
+            let with_pod = plan(&quotas[0].1, maps().chain([quota::pod(pod, Timestamp::now())]));
+            assert_eq!(Some(plan(&quotas[0].1, maps())), quotas[1].1.status);
+            assert_eq!(Some(with_pod), quotas[2].1.status);
+        }
     }
 }

@@ -216,27 +216,7 @@ pub(super) fn started(mut status: CronJobStatus, job: &Job, time: Timestamp) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use serde_json::json;
-
-    #[test]
-    fn one_run_is_as_recorded() {
-        let recording = Recording::read("cronjob");
-        let (crons, jobs) = (recording.versions::<CronJob>(), recording.versions::<Job>());
-        let due = plan(&crons[0].1, &[], "2026-11-21T01:25:00.1Z".parse().unwrap());
-        let (made, time) = due.create.unwrap();
-        let recorded = &jobs[0].1;
-        assert_eq!(made.metadata.name, recorded.metadata.name);
-        assert_eq!(made.metadata.annotations, recorded.metadata.annotations);
-        assert_eq!(made.metadata.owner_references, recorded.metadata.owner_references);
-        assert_eq!(Some(started(due.status, recorded, time)), crons[1].1.status);
-        let done =
-            plan(&crons[1].1, &[jobs.last().unwrap().1.clone()], "2026-11-21T01:25:04Z".parse().unwrap());
-        assert_eq!(Some(done.status), crons[2].1.status);
-        assert!(done.create.is_none() && done.wait > Some(Duration::from_secs(55)));
-        let told = recording.told("cronjob-controller");
-        assert_eq!(format!("{}: {}", done.told[0].1, done.told[0].2), told[1]);
-    }
 
     fn cron(spec: serde_json::Value) -> CronJob {
         let mut whole = json!({"schedule": "*/10 * * * *", "jobTemplate": {}});
@@ -276,5 +256,41 @@ mod tests {
         assert_eq!(due(json!({"startingDeadlineSeconds": 60})), None);
         assert_eq!(due(json!({"suspend": true})), None);
         assert_eq!(due(json!({"schedule": "0 3 * * 1-5"})).as_deref(), Some("2026-02-27T03:00:00Z"));
+    }
+
+    #[test]
+    fn a_job_is_named_for_its_minute_and_runs_once() {
+        let (mut cron, now) = (cron(json!({})), "2026-01-01T00:10:01Z".parse().unwrap());
+        let due = plan(&cron, &[], now);
+        let (job, time) = due.create.unwrap();
+        assert_eq!((job.name(), job.controller().unwrap().uid.as_str()), ("c-29453770", "c"));
+        cron.status = Some(started(due.status, &job, time));
+        assert_eq!(json!(cron.status)["lastScheduleTime"], "2026-01-01T00:10:00Z");
+        assert!(plan(&cron, &[Arc::new(job)], now).create.is_none());
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn one_run_is_as_recorded() {
+            let recording = Recording::read("cronjob");
+            let (crons, jobs) = (recording.versions::<CronJob>(), recording.versions::<Job>());
+            let due = plan(&crons[0].1, &[], "2026-11-21T01:25:00.1Z".parse().unwrap());
+            let (made, time) = due.create.unwrap();
+            let recorded = &jobs[0].1;
+            assert_eq!(made.metadata.name, recorded.metadata.name);
+            assert_eq!(made.metadata.annotations, recorded.metadata.annotations);
+            assert_eq!(made.metadata.owner_references, recorded.metadata.owner_references);
+            assert_eq!(Some(started(due.status, recorded, time)), crons[1].1.status);
+            let done =
+                plan(&crons[1].1, &[jobs.last().unwrap().1.clone()], "2026-11-21T01:25:04Z".parse().unwrap());
+            assert_eq!(Some(done.status), crons[2].1.status);
+            assert!(done.create.is_none() && done.wait > Some(Duration::from_secs(55)));
+            let told = recording.told("cronjob-controller");
+            assert_eq!(format!("{}: {}", done.told[0].1, done.told[0].2), told[1]);
+        }
     }
 }

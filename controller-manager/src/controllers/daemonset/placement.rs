@@ -135,22 +135,7 @@ pub(super) fn node_of(pod: &Pod) -> Option<&str> {
 mod tests {
     use super::*;
     use crate::pods;
-    use crate::recording::Recording;
     use serde_json::json;
-
-    #[test]
-    fn pods_are_made_as_recorded() {
-        let recording = Recording::read("daemonset");
-        let set = &recording.versions::<DaemonSet>()[0].1;
-        let recorded = &recording.versions::<Pod>()[0].1;
-        let hash = &recorded.metadata.labels.as_ref().unwrap()[HASH_LABEL];
-        let mut made = pods::from_template(&template(set, hash), set.controller_reference(), set.namespace());
-        bind(made.spec.as_mut().unwrap(), node_of(recorded).unwrap());
-        assert_eq!(made.metadata.labels, recorded.metadata.labels);
-        assert_eq!(made.metadata.generate_name, recorded.metadata.generate_name);
-        let (made, recorded) = (made.spec.unwrap(), recorded.spec.clone().unwrap());
-        assert_eq!((made.affinity, made.tolerations), (recorded.affinity, recorded.tolerations));
-    }
 
     #[test]
     fn taints_keep_new_pods_out_or_drive_old_ones_away() {
@@ -162,5 +147,38 @@ mod tests {
         assert_eq!(fit(&spec, &node(NOT_READY, NO_EXECUTE)), Fit::Runs);
         assert_eq!(fit(&spec, &node("gpu", NO_SCHEDULE)), Fit::Keeps);
         assert_eq!(fit(&spec, &node("gpu", NO_EXECUTE)), Fit::Never);
+    }
+
+    #[test]
+    fn a_pod_carries_its_revision_and_is_tied_to_its_node_by_affinity() {
+        let mut made = template(&DaemonSet::default(), "h");
+        bind(made.spec.get_or_insert_default(), "n1");
+        let made = json!(made);
+        assert_eq!(made["metadata"]["labels"][HASH_LABEL], "h");
+        let required =
+            &made["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+        let field = json!({"key": "metadata.name", "operator": "In", "values": ["n1"]});
+        assert_eq!(required["nodeSelectorTerms"], json!([{"matchFields": [field]}]));
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn pods_are_made_as_recorded() {
+            let recording = Recording::read("daemonset");
+            let set = &recording.versions::<DaemonSet>()[0].1;
+            let recorded = &recording.versions::<Pod>()[0].1;
+            let hash = &recorded.metadata.labels.as_ref().unwrap()[HASH_LABEL];
+            let mut made =
+                pods::from_template(&template(set, hash), set.controller_reference(), set.namespace());
+            bind(made.spec.as_mut().unwrap(), node_of(recorded).unwrap());
+            assert_eq!(made.metadata.labels, recorded.metadata.labels);
+            assert_eq!(made.metadata.generate_name, recorded.metadata.generate_name);
+            let (made, recorded) = (made.spec.unwrap(), recorded.spec.clone().unwrap());
+            assert_eq!((made.affinity, made.tolerations), (recorded.affinity, recorded.tolerations));
+        }
     }
 }

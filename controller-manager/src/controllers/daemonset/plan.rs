@@ -172,29 +172,56 @@ pub(super) fn status(world: &World<'_>) -> DaemonSetStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use serde_json::json;
 
     #[test]
-    fn statuses_are_those_of_the_recording() {
-        let recording = Recording::read("daemonset");
-        let nodes = ["n1", "n2"].map(|name| {
-            Arc::new(serde_json::from_value::<Node>(json!({"metadata": {"name": name}})).unwrap())
+    fn the_status_counts_nodes_by_the_state_of_their_pod() {
+        let nodes = ["n1", "n2", "n3"]
+            .map(|name| serde_json::from_value(json!({"metadata": {"name": name}})).unwrap());
+        let pods = [("n1", "old", "True"), ("n2", "new", "False")].map(|(node, hash, ready)| {
+            let pod = json!({
+                "metadata": {"labels": {"controller-revision-hash": hash}},
+                "spec": {"nodeName": node, "containers": []},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            });
+            serde_json::from_value(pod).unwrap()
         });
-        let mut seen = 0;
-        for (at, set) in recording.versions::<DaemonSet>() {
-            let recorded = set.status.clone().unwrap();
-            if recorded.observed_generation.is_none() {
-                continue;
+        let set = DaemonSet::default();
+        let world = World::new(&set, "new", &nodes, &pods, Timestamp::UNIX_EPOCH);
+        let expected = json!({
+            "desiredNumberScheduled": 3, "currentNumberScheduled": 2, "updatedNumberScheduled": 1,
+            "numberReady": 1, "numberAvailable": 1, "numberUnavailable": 2, "numberMisscheduled": 0,
+        });
+        assert_eq!(json!(status(&world)), expected);
+        assert_eq!(plan(&world).create, ["n3"]);
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn statuses_are_those_of_the_recording() {
+            let recording = Recording::read("daemonset");
+            let nodes = ["n1", "n2"].map(|name| {
+                Arc::new(serde_json::from_value::<Node>(json!({"metadata": {"name": name}})).unwrap())
+            });
+            let mut seen = 0;
+            for (at, set) in recording.versions::<DaemonSet>() {
+                let recorded = set.status.clone().unwrap();
+                if recorded.observed_generation.is_none() {
+                    continue;
+                }
+                let hash = &recording.versions::<Pod>()[0].1.metadata.labels.as_ref().unwrap()["controller-revision-hash"].clone();
+                let fits = recording
+                    .states::<Pod>(at, 4)
+                    .iter()
+                    .any(|pods| status(&World::new(&set, hash, &nodes, pods, Timestamp::now())) == recorded);
+                assert!(fits, "no state of the pods explains {recorded:?}");
+                seen += 1;
             }
-            let hash = &recording.versions::<Pod>()[0].1.metadata.labels.as_ref().unwrap()["controller-revision-hash"].clone();
-            let fits = recording
-                .states::<Pod>(at, 4)
-                .iter()
-                .any(|pods| status(&World::new(&set, hash, &nodes, pods, Timestamp::now())) == recorded);
-            assert!(fits, "no state of the pods explains {recorded:?}");
-            seen += 1;
+            assert_eq!(seen, 4);
         }
-        assert_eq!(seen, 4);
     }
 }

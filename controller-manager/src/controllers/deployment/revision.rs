@@ -150,31 +150,7 @@ pub(super) fn note_size(set: &mut ReplicaSet, limits: Limits) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
-
-    #[test]
-    fn finds_the_set_of_each_revision_and_makes_it_as_upstream_does() {
-        let recording = Recording::read("deployment-rollout");
-        let (deployments, sets) = (recording.versions::<Deployment>(), recording.versions::<ReplicaSet>());
-        let deployment = &deployments[0].1;
-        let created = &sets[0].1;
-        let all: Vec<_> = recording.states::<ReplicaSet>(usize::MAX, 0).remove(0);
-        assert_eq!(all[find(deployment, &all).unwrap()].name(), created.name());
-        let last = &deployments.last().unwrap().1;
-        assert_ne!(find(last, &all), find(deployment, &all));
-
-        let mut made = new_set(deployment, 1);
-        let hash = made.metadata.labels.as_ref().unwrap()[HASH_LABEL].clone();
-        let text = serde_json::to_string(&made)
-            .unwrap()
-            .replace(&hash, &created.metadata.labels.as_ref().unwrap()[HASH_LABEL]);
-        made = serde_json::from_str(&text).unwrap();
-        made.spec.as_mut().unwrap().replicas = Some(3);
-        assert_eq!(made.spec, created.spec);
-        assert_eq!(made.metadata.name, created.metadata.name);
-        assert_eq!(made.metadata.annotations, created.metadata.annotations);
-        assert_eq!(made.metadata.owner_references, created.metadata.owner_references);
-    }
+    use serde_json::json;
 
     #[test]
     fn a_set_that_comes_back_keeps_its_earlier_revisions() {
@@ -188,5 +164,48 @@ mod tests {
             (annotation(&set, REVISION), annotation(&set, REVISION_HISTORY)),
             (Some("5"), Some("1,3"))
         );
+    }
+
+    #[test]
+    fn a_set_selects_its_hash_and_is_found_by_its_template() {
+        let deployments = ["1", "2"].map(|version| {
+            let spec = json!({"template": {"metadata": {"labels": {"version": version}}}});
+            serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": spec})).unwrap()
+        });
+        let sets = deployments.each_ref().map(|deployment| std::sync::Arc::new(new_set(deployment, 1)));
+        assert_eq!(deployments.map(|deployment| find(&deployment, &sets)), [Some(0), Some(1)]);
+        let hash = sets[0].name().strip_prefix("web-").unwrap();
+        assert_eq!(json!(sets[0].spec)["selector"]["matchLabels"][HASH_LABEL], hash);
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn finds_the_set_of_each_revision_and_makes_it_as_upstream_does() {
+            let recording = Recording::read("deployment-rollout");
+            let (deployments, sets) =
+                (recording.versions::<Deployment>(), recording.versions::<ReplicaSet>());
+            let deployment = &deployments[0].1;
+            let created = &sets[0].1;
+            let all: Vec<_> = recording.states::<ReplicaSet>(usize::MAX, 0).remove(0);
+            assert_eq!(all[find(deployment, &all).unwrap()].name(), created.name());
+            let last = &deployments.last().unwrap().1;
+            assert_ne!(find(last, &all), find(deployment, &all));
+
+            let mut made = new_set(deployment, 1);
+            let hash = made.metadata.labels.as_ref().unwrap()[HASH_LABEL].clone();
+            let text = serde_json::to_string(&made)
+                .unwrap()
+                .replace(&hash, &created.metadata.labels.as_ref().unwrap()[HASH_LABEL]);
+            made = serde_json::from_str(&text).unwrap();
+            made.spec.as_mut().unwrap().replicas = Some(3);
+            assert_eq!(made.spec, created.spec);
+            assert_eq!(made.metadata.name, created.metadata.name);
+            assert_eq!(made.metadata.annotations, created.metadata.annotations);
+            assert_eq!(made.metadata.owner_references, created.metadata.owner_references);
+        }
     }
 }

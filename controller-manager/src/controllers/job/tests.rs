@@ -6,68 +6,132 @@ use serde_json::Value;
 use super::plan::plan;
 use super::track::track;
 use super::*;
-use crate::recording::Recording;
 
-fn without_times(status: &JobStatus) -> Value {
-    let mut status = serde_json::to_value(status).unwrap();
-    for name in ["startTime", "completionTime"] {
-        status[name] = status[name].is_string().into();
-    }
-    // Upstream lists pods in no order.
-    for uids in status["uncountedTerminatedPods"].as_object_mut().into_iter().flatten() {
-        uids.1.as_array_mut().unwrap().sort_by_key(Value::to_string);
-    }
-    for condition in status["conditions"].as_array_mut().into_iter().flatten() {
-        condition["lastProbeTime"].take();
-        condition["lastTransitionTime"].take();
-    }
-    status
+fn job(mut spec: Value) -> Job {
+    spec["template"] = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c"}]}});
+    serde_json::from_value(json!({"metadata": {"name": "j", "uid": "j"}, "spec": spec})).unwrap()
 }
 
-/// Each status that upstream wrote follows from the one before it and the pods of that moment, or of
-/// a moment before.
+/// Runs a job to its end, a minute a round; its pods reach `phase` at once. Returns the final status.
+fn run(spec: Value, phase: &str) -> Value {
+    let (mut job, mut pods) = (job(spec), Vec::<Arc<Pod>>::new());
+    for minute in 0..20 {
+        let world = World::new(&job, pods.clone(), Timestamp::from_second(minute * 60).unwrap()).unwrap();
+        let plan = plan(&world);
+        let tracked = track(&world, &plan, plan.create.len());
+        if tracked.is_over {
+            assert!(!pods.iter().any(|pod| is_tracked(pod)));
+            return json!(tracked.status);
+        }
+        pods.retain(|pod| !plan.delete.contains(pod));
+        for pod in pods.iter_mut().filter(|pod| tracked.release.contains(pod)) {
+            Arc::make_mut(pod).metadata.finalizers = None;
+        }
+        for slot in plan.create {
+            let mut pod = world.new_pod(slot);
+            pod.metadata.uid = Some(pods.len().to_string());
+            pod.status.get_or_insert_default().phase = Some(phase.to_owned());
+            pods.push(Arc::new(pod));
+        }
+        job.status = Some(tracked.status);
+    }
+    panic!("the job does not end: {:?}", job.status);
+}
+
 #[test]
-fn statuses_are_those_of_the_recordings() {
-    for (name, least) in [("job-complete", 9), ("job-fails", 8), ("job-deadline", 5), ("job-indexed", 4)] {
-        let recording = Recording::read(name);
-        let versions = recording.versions::<Job>();
-        assert!(versions.len() > least, "{name}");
-        for pair in versions.windows(2) {
-            let ((_, before), (at, after)) = (&pair[0], &pair[1]);
-            let recorded = without_times(after.status.as_ref().unwrap());
-            let mut planned = Vec::new();
-            for pods in recording.states::<Pod>(*at, 8) {
-                let world = World::new(before, pods, recording.time(*at)).unwrap();
-                let plan = plan(&world);
-                planned.push(without_times(&track(&world, &plan, plan.create.len()).status));
+fn a_job_ends_with_each_pod_counted_once() {
+    for (spec, phase, count, reason) in [
+        (json!({"completions": 3, "parallelism": 2}), "Succeeded", 3, "CompletionsReached"),
+        (json!({"completions": 3, "completionMode": "Indexed"}), "Succeeded", 3, "CompletionsReached"),
+        (json!({"backoffLimit": 1}), "Failed", 2, "BackoffLimitExceeded"),
+        (json!({"activeDeadlineSeconds": 100}), "Running", 1, "DeadlineExceeded"),
+    ] {
+        let status = run(spec, phase);
+        let (field, end) =
+            if phase == "Succeeded" { ("succeeded", "Complete") } else { ("failed", "Failed") };
+        let last = &status["conditions"][1];
+        assert_eq!(json!([status[field], last["type"], last["reason"]]), json!([count, end, reason]));
+    }
+}
+
+#[test]
+fn an_indexed_pod_knows_its_index() {
+    let job = job(json!({"completions": 2, "parallelism": 2, "completionMode": "Indexed"}));
+    let world = World::new(&job, Vec::new(), Timestamp::UNIX_EPOCH).unwrap();
+    let pod = json!(world.new_pod(plan(&world).create[1]));
+    assert_eq!(pod["metadata"]["labels"]["batch.kubernetes.io/job-completion-index"], "1");
+    assert_eq!(pod["spec"]["hostname"], "j-1");
+    assert_eq!(pod["spec"]["containers"][0]["env"][0]["name"], "JOB_COMPLETION_INDEX");
+}
+
+mod recorded {
+    use super::*;
+    use crate::recording::Recording;
+
+    fn without_times(status: &JobStatus) -> Value {
+        let mut status = serde_json::to_value(status).unwrap();
+        for name in ["startTime", "completionTime"] {
+            status[name] = status[name].is_string().into();
+        }
+        // Upstream lists pods in no order.
+        for uids in status["uncountedTerminatedPods"].as_object_mut().into_iter().flatten() {
+            uids.1.as_array_mut().unwrap().sort_by_key(Value::to_string);
+        }
+        for condition in status["conditions"].as_array_mut().into_iter().flatten() {
+            condition["lastProbeTime"].take();
+            condition["lastTransitionTime"].take();
+        }
+        status
+    }
+
+    /// Each status that upstream wrote follows from the one before it and the pods of that moment, or of
+    /// a moment before.
+    #[test]
+    #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+    fn statuses_are_those_of_the_recordings() {
+        for (name, least) in [("job-complete", 9), ("job-fails", 8), ("job-deadline", 5), ("job-indexed", 4)]
+        {
+            let recording = Recording::read(name);
+            let versions = recording.versions::<Job>();
+            assert!(versions.len() > least, "{name}");
+            for pair in versions.windows(2) {
+                let ((_, before), (at, after)) = (&pair[0], &pair[1]);
+                let recorded = without_times(after.status.as_ref().unwrap());
+                let mut planned = Vec::new();
+                for pods in recording.states::<Pod>(*at, 8) {
+                    let world = World::new(before, pods, recording.time(*at)).unwrap();
+                    let plan = plan(&world);
+                    planned.push(without_times(&track(&world, &plan, plan.create.len()).status));
+                }
+                assert!(
+                    planned.contains(&recorded),
+                    "{name}: nothing planned at event {at} is {recorded:#}, but {planned:#?}"
+                );
             }
-            assert!(
-                planned.contains(&recorded),
-                "{name}: nothing planned at event {at} is {recorded:#}, but {planned:#?}"
-            );
         }
     }
-}
 
-#[test]
-fn pods_are_made_as_recorded() {
-    let recording = Recording::read("job-indexed");
-    let job = &recording.versions::<Job>()[0].1;
-    let world = World::new(job, Vec::new(), Timestamp::now()).unwrap();
-    let made: Vec<_> = plan(&world).create.into_iter().map(|slot| world.new_pod(slot)).collect();
-    let recorded = recording.versions::<Pod>();
-    assert_eq!(made.len(), 3);
-    for pod in made {
-        let prefix = pod.metadata.generate_name.clone().unwrap();
-        let (_, twin) = recorded.iter().find(|(_, one)| one.name().starts_with(&prefix)).unwrap();
-        assert_eq!(pod.metadata.labels, twin.metadata.labels);
-        assert_eq!(pod.metadata.annotations, twin.metadata.annotations);
-        assert_eq!(pod.metadata.finalizers, twin.metadata.finalizers);
-        let (made, twin) = (pod.spec.unwrap(), twin.spec.as_ref().unwrap());
-        assert_eq!(made.hostname, twin.hostname);
-        assert_eq!(
-            made.containers[0].env.as_ref().unwrap()[0].name,
-            twin.containers[0].env.as_ref().unwrap()[0].name
-        );
+    #[test]
+    #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+    fn pods_are_made_as_recorded() {
+        let recording = Recording::read("job-indexed");
+        let job = &recording.versions::<Job>()[0].1;
+        let world = World::new(job, Vec::new(), Timestamp::now()).unwrap();
+        let made: Vec<_> = plan(&world).create.into_iter().map(|slot| world.new_pod(slot)).collect();
+        let recorded = recording.versions::<Pod>();
+        assert_eq!(made.len(), 3);
+        for pod in made {
+            let prefix = pod.metadata.generate_name.clone().unwrap();
+            let (_, twin) = recorded.iter().find(|(_, one)| one.name().starts_with(&prefix)).unwrap();
+            assert_eq!(pod.metadata.labels, twin.metadata.labels);
+            assert_eq!(pod.metadata.annotations, twin.metadata.annotations);
+            assert_eq!(pod.metadata.finalizers, twin.metadata.finalizers);
+            let (made, twin) = (pod.spec.unwrap(), twin.spec.as_ref().unwrap());
+            assert_eq!(made.hostname, twin.hostname);
+            assert_eq!(
+                made.containers[0].env.as_ref().unwrap()[0].name,
+                twin.containers[0].env.as_ref().unwrap()[0].name
+            );
+        }
     }
 }

@@ -70,32 +70,53 @@ pub(super) fn next_look(active: &[Arc<Pod>], min_ready_seconds: i32, now: Timest
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use k8s_openapi::api::apps::v1::ReplicaSet;
+    use serde_json::json;
 
-    /// Each status that upstream wrote follows from the pods as they were then, or from those of a
-    /// moment before: its caches lag as ours do.
     #[test]
-    fn statuses_are_those_of_the_recorded_rollout() {
-        let recording = Recording::read("deployment-rollout");
-        let mut seen = 0;
-        for (at, set) in recording.versions::<ReplicaSet>() {
-            let recorded = set.status.clone().unwrap_or_default();
-            if recorded.observed_generation.is_none() {
-                continue;
+    fn a_ready_pod_is_available_after_min_ready_seconds() {
+        let spec = json!({"replicas": 3, "minReadySeconds": 30, "selector": {}, "template": {}});
+        let set: ReplicaSet = serde_json::from_value(json!({"spec": spec})).unwrap();
+        let time = |second| Timestamp::from_second(second).unwrap();
+        let pods = [("True", 0), ("True", 50), ("False", 0)].map(|(ready, since)| {
+            let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": time(since)});
+            serde_json::from_value(json!({"status": {"conditions": [condition]}})).unwrap()
+        });
+        let status = status(&set, &set.wanted().unwrap(), &pods, 1, None, time(60));
+        let counts = [status.ready_replicas, status.available_replicas, status.terminating_replicas];
+        assert_eq!((status.replicas, counts), (3, [Some(2), Some(1), Some(1)]));
+        assert_eq!(next_look(&pods, 30, time(60)), Next::After(std::time::Duration::from_secs(20)));
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        /// Each status that upstream wrote follows from the pods as they were then, or from those of a
+        /// moment before: its caches lag as ours do.
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn statuses_are_those_of_the_recorded_rollout() {
+            let recording = Recording::read("deployment-rollout");
+            let mut seen = 0;
+            for (at, set) in recording.versions::<ReplicaSet>() {
+                let recorded = set.status.clone().unwrap_or_default();
+                if recorded.observed_generation.is_none() {
+                    continue;
+                }
+                let fits = recording.states::<Pod>(at, 9).iter().any(|pods| {
+                    let wanted = set.wanted().unwrap();
+                    let mine = pods.iter().filter(|pod| wanted.selects(pod)).cloned();
+                    let (active, rest): (Vec<_>, Vec<_>) = mine.partition(|pod| pods::is_active(pod));
+                    let terminating = rest.iter().filter(|pod| !pods::is_finished(pod)).count();
+                    let mut status = status(&*set, &wanted, &active, terminating, None, Timestamp::now());
+                    status.observed_generation = recorded.observed_generation;
+                    status == recorded
+                });
+                assert!(fits, "no state of the pods around event {at} explains {recorded:?}");
+                seen += 1;
             }
-            let fits = recording.states::<Pod>(at, 9).iter().any(|pods| {
-                let wanted = set.wanted().unwrap();
-                let mine = pods.iter().filter(|pod| wanted.selects(pod)).cloned();
-                let (active, rest): (Vec<_>, Vec<_>) = mine.partition(|pod| pods::is_active(pod));
-                let terminating = rest.iter().filter(|pod| !pods::is_finished(pod)).count();
-                let mut status = status(&*set, &wanted, &active, terminating, None, Timestamp::now());
-                status.observed_generation = recorded.observed_generation;
-                status == recorded
-            });
-            assert!(fits, "no state of the pods around event {at} explains {recorded:?}");
-            seen += 1;
+            assert!(seen > 10);
         }
-        assert!(seen > 10);
     }
 }

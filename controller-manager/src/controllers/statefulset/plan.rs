@@ -207,31 +207,7 @@ pub(super) fn status(world: &World<'_>, collisions: i32) -> StatefulSetStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use serde_json::{Value, json};
-
-    #[test]
-    fn statuses_are_those_of_the_recording() {
-        let recording = Recording::read("statefulset-ordered");
-        let revision = &recording.versions::<ControllerRevision>()[0].1;
-        let mut seen = 0;
-        for (at, set) in recording.versions::<StatefulSet>() {
-            let recorded = set.status.clone().unwrap();
-            if recorded.observed_generation.is_none() {
-                continue;
-            }
-            let fits = recording.states::<Pod>(at, 4).into_iter().any(|pods| {
-                let pods =
-                    pods.into_iter().map(|pod| (identity::ordinal(&set, &pod).unwrap(), pod)).collect();
-                let world =
-                    World { set: &set, current: revision, update: revision, pods, now: Timestamp::now() };
-                status(&world, 0) == recorded
-            });
-            assert!(fits, "no state of the pods explains {recorded:?}");
-            seen += 1;
-        }
-        assert!(seen > 5);
-    }
 
     struct Play {
         set: StatefulSet,
@@ -327,5 +303,50 @@ mod tests {
         play.rounds("old", "");
         assert_eq!(play.rounds("new", "s-1"), ["-2", "+2:new", "-1", "+1:new"]);
         assert_eq!(play.rounds("old", ""), ["-1", "+1:old", "-2", "+2:old"]);
+    }
+
+    #[test]
+    fn the_update_becomes_the_current_revision_when_all_its_pods_are_ready() {
+        let [current, update] =
+            ["old", "new"].map(|name| serde_json::from_value(json!({"metadata": {"name": name}})).unwrap());
+        for (broken, expected) in [("s-2", json!(["old", 2, 1, 2])), ("", json!(["new", 3, 3, 3]))] {
+            let mut play = Play::new(json!({}));
+            play.rounds("old", "");
+            play.rounds("new", broken);
+            let (set, pods, now) = (&play.set, play.pods, Timestamp::UNIX_EPOCH);
+            let it = status(&World { set, current: &current, update: &update, pods, now }, 0);
+            let found =
+                json!([it.current_revision, it.current_replicas, it.updated_replicas, it.ready_replicas]);
+            assert_eq!(found, expected);
+        }
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn statuses_are_those_of_the_recording() {
+            let recording = Recording::read("statefulset-ordered");
+            let revision = &recording.versions::<ControllerRevision>()[0].1;
+            let mut seen = 0;
+            for (at, set) in recording.versions::<StatefulSet>() {
+                let recorded = set.status.clone().unwrap();
+                if recorded.observed_generation.is_none() {
+                    continue;
+                }
+                let fits = recording.states::<Pod>(at, 4).into_iter().any(|pods| {
+                    let pods =
+                        pods.into_iter().map(|pod| (identity::ordinal(&set, &pod).unwrap(), pod)).collect();
+                    let world =
+                        World { set: &set, current: revision, update: revision, pods, now: Timestamp::now() };
+                    status(&world, 0) == recorded
+                });
+                assert!(fits, "no state of the pods explains {recorded:?}");
+                seen += 1;
+            }
+            assert!(seen > 5);
+        }
     }
 }

@@ -207,41 +207,8 @@ pub(super) fn phase(volume: &PersistentVolume, claim: Option<&PersistentVolumeCl
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::Recording;
     use api::volume::SELECTED_NODE;
     use serde_json::json;
-
-    #[test]
-    fn a_claim_is_bound_as_recorded() {
-        let recording = Recording::read("pvc-pending-and-bound");
-        let versions = recording.versions::<PersistentVolumeClaim>();
-        let of = |name: &str| {
-            versions
-                .iter()
-                .filter(|(_, claim)| claim.name() == name)
-                .map(|(_, claim)| claim.clone())
-                .collect::<Vec<_>>()
-        };
-        let volume = json!({
-            "metadata": {"name": "beh-pv"},
-            "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "manual", "volumeMode": "Filesystem"},
-        });
-        let volumes = [Arc::new(serde_json::from_value::<PersistentVolume>(volume).unwrap())];
-        let (ok, wait) = (of("ok"), of("wait"));
-        let plan = claim(&ok[0], &volumes, None, &|_| true);
-        let made = plan.claim.unwrap();
-        assert_eq!((&made.spec, &made.metadata.annotations), (&ok[1].spec, &ok[1].metadata.annotations));
-        assert_eq!(Some(&plan.status), ok[2].status.as_ref());
-        let tied = Arc::new(plan.volume.unwrap());
-        assert_eq!(phase(&tied, Some(&ok[0])), "Bound");
-        assert_eq!(phase(&tied, None), "Released");
-        let again = claim(&ok[2], &[tied], None, &|_| true);
-        assert!(
-            again.volume.is_none() && again.claim.is_none() && Some(&again.status) == ok[2].status.as_ref()
-        );
-        let told = claim(&wait[0], &volumes, None, &|_| true).told.unwrap();
-        assert!(recording.told("persistentvolume-controller").contains(&format!("{}: {}", told.1, told.2)));
-    }
 
     #[test]
     fn a_class_with_a_provisioner_is_asked_for_a_volume() {
@@ -283,5 +250,47 @@ mod tests {
         assert!(is_bound(&bound) && unreserved(&volume, &bound).is_none());
         assert_eq!((phase(&volume, Some(&bound)), phase(&volume, None)), ("Bound", "Released"));
         assert_eq!(phase(&unreserved(&second.volume.unwrap(), &bound).unwrap(), None), "Available");
+    }
+
+    mod recorded {
+        use super::*;
+        use crate::recording::Recording;
+
+        #[test]
+        #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+        fn a_claim_is_bound_as_recorded() {
+            let recording = Recording::read("pvc-pending-and-bound");
+            let versions = recording.versions::<PersistentVolumeClaim>();
+            let of = |name: &str| {
+                versions
+                    .iter()
+                    .filter(|(_, claim)| claim.name() == name)
+                    .map(|(_, claim)| claim.clone())
+                    .collect::<Vec<_>>()
+            };
+            let volume = json!({
+                "metadata": {"name": "beh-pv"},
+                "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "manual", "volumeMode": "Filesystem"},
+            });
+            let volumes = [Arc::new(serde_json::from_value::<PersistentVolume>(volume).unwrap())];
+            let (ok, wait) = (of("ok"), of("wait"));
+            let plan = claim(&ok[0], &volumes, None, &|_| true);
+            let made = plan.claim.unwrap();
+            assert_eq!((&made.spec, &made.metadata.annotations), (&ok[1].spec, &ok[1].metadata.annotations));
+            assert_eq!(Some(&plan.status), ok[2].status.as_ref());
+            let tied = Arc::new(plan.volume.unwrap());
+            assert_eq!(phase(&tied, Some(&ok[0])), "Bound");
+            assert_eq!(phase(&tied, None), "Released");
+            let again = claim(&ok[2], &[tied], None, &|_| true);
+            assert!(
+                again.volume.is_none()
+                    && again.claim.is_none()
+                    && Some(&again.status) == ok[2].status.as_ref()
+            );
+            let told = claim(&wait[0], &volumes, None, &|_| true).told.unwrap();
+            assert!(
+                recording.told("persistentvolume-controller").contains(&format!("{}: {}", told.1, told.2))
+            );
+        }
     }
 }

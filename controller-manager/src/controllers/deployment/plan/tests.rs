@@ -1,70 +1,8 @@
 //! Rollouts step by step, and what the recordings say of them.
 
 use super::*;
-use crate::recording::Recording;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
-
-fn without_times(deployment: &Deployment) -> DeploymentStatus {
-    let mut status = deployment.status.clone().unwrap_or_default();
-    for condition in status.conditions.iter_mut().flatten() {
-        condition.last_update_time = None;
-        condition.last_transition_time = None;
-    }
-    status
-}
-
-fn last_update(deployment: &Deployment) -> Timestamp {
-    let conditions = deployment.status.iter().filter_map(|status| status.conditions.as_ref()).flatten();
-    conditions
-        .filter_map(|condition| condition.last_update_time.as_ref())
-        .map(|time| time.0)
-        .max()
-        .unwrap_or_default()
-}
-
-/// Each status that upstream wrote follows from the version before it and the replica sets of that
-/// moment, or of a moment before.
-#[test]
-fn statuses_are_those_of_the_recordings() {
-    for (name, least) in [("deployment-rollout", 12), ("deployment-progress-deadline", 4)] {
-        let recording = Recording::read(name);
-        let versions = recording.versions::<Deployment>();
-        let mut explained = 0;
-        for pair in versions.windows(2) {
-            let ((_, before), (at, after)) = (&pair[0], &pair[1]);
-            if before.metadata.generation != after.metadata.generation {
-                continue;
-            }
-            let mut planned = Vec::new();
-            for sets in recording.states::<ReplicaSet>(*at, 4) {
-                let actions = plan(before, sets, &HashMap::new(), last_update(after)).actions;
-                planned.extend(actions.into_iter().filter_map(|action| match action {
-                    Action::Status(deployment) => {
-                        Some((without_times(&deployment), deployment.metadata.annotations))
-                    }
-                    _ => None,
-                }));
-            }
-            // Names of replica sets are ours while they are not yet created.
-            let text = |status: &DeploymentStatus| serde_json::to_string(status).unwrap();
-            let same = |status: &DeploymentStatus| {
-                let is_creation = text(status).contains("Created new replica set");
-                text(status) == text(&without_times(after))
-                    || is_creation && text(status).len() == text(&without_times(after)).len()
-            };
-            let fits =
-                planned.iter().any(|(status, notes)| same(status) && *notes == after.metadata.annotations);
-            assert!(
-                fits,
-                "{name}: nothing planned at event {at} is {:#?}, but {planned:#?}",
-                without_times(after)
-            );
-            explained += 1;
-        }
-        assert!(explained >= least, "{name}: {explained}");
-    }
-}
 
 struct World {
     deployment: Deployment,
@@ -185,27 +123,6 @@ fn rolls_within_its_limits_and_reports_success() {
     }
 }
 
-/// The order of the recorded rollout: three pods, one more allowed, none may be missing.
-#[test]
-fn scales_step_by_step_as_recorded() {
-    let recorded = Recording::read("deployment-rollout").told("deployment-controller");
-    let mut names: Vec<String> = Vec::new();
-    let steps = recorded.iter().map(|text| {
-        let words: Vec<_> = text.split(' ').collect();
-        let at = names.iter().position(|name| name == words[5]).unwrap_or_else(|| {
-            names.push(words[5].to_owned());
-            names.len() - 1
-        });
-        format!("{at} {}-{}", words[7], words[9])
-    });
-    let steps: Vec<_> = steps.collect();
-    let mut world = World::new(3, "25%", "25%");
-    world.settle("");
-    world.set_image("a:2");
-    world.settle("");
-    assert_eq!(world.told, steps);
-}
-
 #[test]
 fn a_broken_rollout_stops_and_undo_brings_back_the_old_set() {
     let mut world = World::new(4, "1", "1");
@@ -262,4 +179,114 @@ fn old_revisions_beyond_the_limit_go_and_a_pause_stops_the_rollout() {
     assert_eq!(world.sets.iter().map(replicas).collect::<Vec<_>>(), [1]);
     let status = serde_json::to_string(&world.deployment.status).unwrap();
     assert!(status.contains("Deployment is paused"), "{status}");
+}
+
+#[test]
+fn with_one_spare_pod_the_sets_scale_in_turns() {
+    let mut world = World::new(2, "1", "0");
+    world.settle("");
+    world.set_image("a:2");
+    world.settle("");
+    assert_eq!(world.told, ["0 0-2", "1 0-1", "0 2-1", "1 1-2", "0 1-0"]);
+}
+
+#[test]
+fn a_rollout_without_progress_exceeds_its_deadline() {
+    let mut world = World::new(1, "1", "0");
+    world.settle("a:1");
+    for (second, is_exceeded) in [(599, false), (602, true)] {
+        let sets = world.sets.iter().cloned().map(Arc::new).collect();
+        let plan = plan(&world.deployment, sets, &HashMap::new(), Timestamp::from_second(second).unwrap());
+        assert_eq!(format!("{:?}", plan.actions).contains("ProgressDeadlineExceeded"), is_exceeded);
+    }
+}
+
+mod recorded {
+    use super::*;
+    use crate::recording::Recording;
+
+    fn without_times(deployment: &Deployment) -> DeploymentStatus {
+        let mut status = deployment.status.clone().unwrap_or_default();
+        for condition in status.conditions.iter_mut().flatten() {
+            condition.last_update_time = None;
+            condition.last_transition_time = None;
+        }
+        status
+    }
+
+    fn last_update(deployment: &Deployment) -> Timestamp {
+        let conditions = deployment.status.iter().filter_map(|status| status.conditions.as_ref()).flatten();
+        conditions
+            .filter_map(|condition| condition.last_update_time.as_ref())
+            .map(|time| time.0)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Each status that upstream wrote follows from the version before it and the replica sets of that
+    /// moment, or of a moment before.
+    #[test]
+    #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+    fn statuses_are_those_of_the_recordings() {
+        for (name, least) in [("deployment-rollout", 12), ("deployment-progress-deadline", 4)] {
+            let recording = Recording::read(name);
+            let versions = recording.versions::<Deployment>();
+            let mut explained = 0;
+            for pair in versions.windows(2) {
+                let ((_, before), (at, after)) = (&pair[0], &pair[1]);
+                if before.metadata.generation != after.metadata.generation {
+                    continue;
+                }
+                let mut planned = Vec::new();
+                for sets in recording.states::<ReplicaSet>(*at, 4) {
+                    let actions = plan(before, sets, &HashMap::new(), last_update(after)).actions;
+                    planned.extend(actions.into_iter().filter_map(|action| match action {
+                        Action::Status(deployment) => {
+                            Some((without_times(&deployment), deployment.metadata.annotations))
+                        }
+                        _ => None,
+                    }));
+                }
+                // Names of replica sets are ours while they are not yet created.
+                let text = |status: &DeploymentStatus| serde_json::to_string(status).unwrap();
+                let same = |status: &DeploymentStatus| {
+                    let is_creation = text(status).contains("Created new replica set");
+                    text(status) == text(&without_times(after))
+                        || is_creation && text(status).len() == text(&without_times(after)).len()
+                };
+                let fits = planned
+                    .iter()
+                    .any(|(status, notes)| same(status) && *notes == after.metadata.annotations);
+                assert!(
+                    fits,
+                    "{name}: nothing planned at event {at} is {:#?}, but {planned:#?}",
+                    without_times(after)
+                );
+                explained += 1;
+            }
+            assert!(explained >= least, "{name}: {explained}");
+        }
+    }
+
+    /// The order of the recorded rollout: three pods, one more allowed, none may be missing.
+    #[test]
+    #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
+    fn scales_step_by_step_as_recorded() {
+        let recorded = Recording::read("deployment-rollout").told("deployment-controller");
+        let mut names: Vec<String> = Vec::new();
+        let steps = recorded.iter().map(|text| {
+            let words: Vec<_> = text.split(' ').collect();
+            let at = names.iter().position(|name| name == words[5]).unwrap_or_else(|| {
+                names.push(words[5].to_owned());
+                names.len() - 1
+            });
+            format!("{at} {}-{}", words[7], words[9])
+        });
+        let steps: Vec<_> = steps.collect();
+        let mut world = World::new(3, "25%", "25%");
+        world.settle("");
+        world.set_image("a:2");
+        world.settle("");
+        assert_eq!(world.told, steps);
+    }
 }
