@@ -23,14 +23,28 @@ impl ApiResource {
     }
 }
 
-/// Asks the server. Groups whose own server does not answer are left out.
+/// What the server's discovery documents say.
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    pub(crate) resources: Vec<ApiResource>,
+    /// Group versions, as `metrics.k8s.io/v1beta1`, whose server is down: their resources are not known for sure.
+    pub(crate) stale: Vec<String>,
+}
+
+/// The resources that are known, for callers to whom a missing one does no harm.
 pub(crate) async fn resources(client: &Client) -> Result<Vec<ApiResource>, Error> {
-    let mut found = Vec::new();
+    Ok(discover(client).await?.resources)
+}
+
+/// Reads the aggregated discovery documents.
+pub(crate) async fn discover(client: &Client) -> Result<Discovery, Error> {
+    let mut found = Discovery::default();
     for path in ["/api", "/apis"] {
         let document = client.document(path, AGGREGATED).await?;
-        found.extend(
-            parse(&document).map_err(|error| Error::Protocol(format!("discovery at {path}: {error}")))?,
-        );
+        let part =
+            parse(&document).map_err(|error| Error::Protocol(format!("discovery at {path}: {error}")))?;
+        found.resources.extend(part.resources);
+        found.stale.extend(part.stale);
     }
     Ok(found)
 }
@@ -58,6 +72,8 @@ struct Named {
 struct Version {
     version: String,
     #[serde(default)]
+    freshness: String,
+    #[serde(default)]
     resources: Vec<Resource>,
 }
 
@@ -78,13 +94,17 @@ struct Kind {
     kind: String,
 }
 
-fn parse(document: &[u8]) -> Result<Vec<ApiResource>, serde_json::Error> {
+fn parse(document: &[u8]) -> Result<Discovery, serde_json::Error> {
     let groups: Groups = serde_json::from_slice(document)?;
     let mut found = Vec::<ApiResource>::new();
+    let mut stale = Vec::new();
     for group in groups.items {
         let first = found.len();
         // The preferred version comes first; later ones only add what it does not have.
         for version in group.versions {
+            if version.freshness == "Stale" {
+                stale.push(format!("{}/{}", group.metadata.name, version.version));
+            }
             for resource in version.resources {
                 if found[first..].iter().any(|known| known.target.resource == resource.resource) {
                     continue;
@@ -105,18 +125,40 @@ fn parse(document: &[u8]) -> Result<Vec<ApiResource>, serde_json::Error> {
             }
         }
     }
-    Ok(found)
+    Ok(Discovery { resources: found, stale })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_preferred_version_wins_and_stale_versions_are_named() {
+        let [a, b] = ["as", "bs"].map(|name| json!({"resource": name, "scope": "Namespaced"}));
+        let versions = json!([
+            {"version": "v3", "freshness": "Current", "resources": [a]},
+            {"version": "v2", "freshness": "Current", "resources": [a, b]},
+            {"version": "v1", "freshness": "Stale"},
+        ]);
+        let document = json!({"items": [{"metadata": {"name": "g"}, "versions": versions}]});
+        let found = parse(document.to_string().as_bytes()).unwrap();
+        let paths: Vec<_> = found.resources.iter().map(|one| one.target.path()).collect();
+        assert_eq!(paths, ["/apis/g/v3/as", "/apis/g/v2/bs"]);
+        assert_eq!(found.stale, ["g/v1"]);
+    }
+}
+
+#[cfg(test)]
+mod recorded {
+    use super::*;
     use crate::recording;
 
     #[test]
+    #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
     fn each_resource_is_found_once_in_its_preferred_version() {
         let document = recording::reference("discovery-aggregated-v2.json");
-        let found = parse(&document).unwrap();
+        let found = parse(&document).unwrap().resources;
         let of = |name: &str| found.iter().filter(|one| one.target.resource == name).collect::<Vec<_>>();
         let [autoscalers] = of("horizontalpodautoscalers")[..] else { panic!("not once") };
         assert_eq!(

@@ -8,15 +8,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Api, Client, DeleteRequest, Error, Key, ListOptions, Next, Object, Raw, Target, WorkQueue};
+use client::{Api, Client, DeleteRequest, Error, Key, Next, Object, Target, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
 use serde::Deserialize;
 
 use self::conditions::Remains;
 use crate::batch;
-use crate::discovery::{self, ApiResource};
+use crate::controllers::live;
+use crate::discovery::{self, ApiResource, Discovery};
 use crate::setup::{Caches, Setup};
 
 const WORKERS: usize = 4;
@@ -69,7 +70,7 @@ struct Partial {
 
 impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, Error> {
-        let Some(namespace) = self.caches.namespaces.get(key).filter(|it| it.is_terminating()) else {
+        let Some(namespace) = self.api.get(key).await?.filter(|it| it.is_terminating()) else {
             return Ok(Next::Wait);
         };
         let finalizers =
@@ -77,7 +78,7 @@ impl Controller {
         if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
             return Ok(Next::Wait);
         }
-        let remains = self.empty(&key.name).await;
+        let remains = self.empty(&namespace).await;
         let mut status = namespace.status.clone().unwrap_or_default();
         let changed = conditions::update(&mut status.conditions, &remains, Timestamp::now());
         let current = if changed || status.phase.as_deref() != Some("Terminating") {
@@ -111,10 +112,10 @@ impl Controller {
     }
 
     /// Deletes what it can and answers what is left.
-    async fn empty(&self, namespace: &str) -> Remains {
+    async fn empty(&self, namespace: &Namespace) -> Remains {
         let mut remains = Remains::default();
-        let mut resources = match discovery::resources(&self.client).await {
-            Ok(resources) => resources,
+        let Discovery { mut resources, stale } = match discovery::discover(&self.client).await {
+            Ok(found) => found,
             Err(error) => {
                 remains.discovery = Some(error.to_string());
                 return remains;
@@ -127,8 +128,8 @@ impl Controller {
             |resource: &ApiResource| resource.target.group.is_empty() && resource.target.resource == "pods";
         resources.sort_by_key(|resource| !is_pod(resource));
         for resource in resources {
-            let target = resource.target.in_namespace(namespace);
-            if let Err(error) = self.empty_one(&target, &mut seen, &mut remains).await {
+            let target = resource.target.in_namespace(namespace.name());
+            if let Err(error) = self.empty_one(namespace, &target, &mut seen, &mut remains).await {
                 remains.failures.push(error.to_string());
             }
             if target.resource == "pods" && !remains.is_empty() {
@@ -136,11 +137,16 @@ impl Controller {
                 break;
             }
         }
+        if !stale.is_empty() {
+            let (count, names) = (stale.len(), stale.join(", "));
+            remains.discovery = Some(format!("Discovery failed for some groups, {count} failing: {names}"));
+        }
         remains
     }
 
     async fn empty_one(
         &self,
+        namespace: &Namespace,
         target: &Target,
         seen: &mut BTreeSet<String>,
         remains: &mut Remains,
@@ -152,6 +158,8 @@ impl Controller {
             return Ok(());
         }
         seen.extend(items.iter().filter_map(|item| item.uid.clone()));
+        // A namespace that still exists after the list is the one that these objects belong to.
+        live::confirm(&self.api, namespace).await?;
         let doomed = items.iter().filter(|item| item.deletion_timestamp.is_none());
         batch::all(doomed.map(|item| self.delete(target, item))).await?;
         for item in self.list(target).await? {
@@ -161,22 +169,21 @@ impl Controller {
     }
 
     async fn list(&self, target: &Target) -> Result<Vec<ObjectMeta>, Error> {
-        let page = match self.client.list(target, &ListOptions::default()).await {
+        let mut items = Vec::new();
+        match live::scan(&self.client, target, "", |Partial { metadata }| items.push(metadata)).await {
             // The resource went away since discovery.
-            Err(error) if error.is_not_found() || error.code() == Some(405) => return Ok(Vec::new()),
-            page => page?,
-        };
-        let parse = |json: &Raw| serde_json::from_slice::<Partial>(json).map(|partial| partial.metadata);
-        page.items
-            .iter()
-            .map(|json| parse(json).map_err(|error| Error::Protocol(error.to_string())))
-            .collect()
+            Err(error) if error.is_not_found() || error.code() == Some(405) => Ok(Vec::new()),
+            result => result.map(|()| items),
+        }
     }
 
     async fn delete(&self, target: &Target, item: &ObjectMeta) -> Result<(), Error> {
         let target = target.clone().named(item.name.as_deref().unwrap_or_default());
-        let options =
-            DeleteOptions { propagation_policy: Some("Background".to_owned()), ..Default::default() };
+        let options = DeleteOptions {
+            preconditions: Some(Preconditions { uid: item.uid.clone(), resource_version: None }),
+            propagation_policy: Some("Background".to_owned()),
+            ..Default::default()
+        };
         match self.client.delete(&target, &DeleteRequest { options: Some(options) }).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
