@@ -22,7 +22,8 @@ pub(crate) struct Flags {
     pub(crate) ops: OpsArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
-    /// Controllers to run: * is all, name one to run it, -name to leave it out.
+    /// Controllers to run: * is all but service-ca-certificate-publisher-controller; name one to run it, -name to
+    /// leave it out.
     #[arg(long, value_delimiter = ',', default_value = "*", allow_hyphen_values = true)]
     pub(crate) controllers: Vec<String>,
     /// Act only while holding the lease kube-system/kube-controller-manager.

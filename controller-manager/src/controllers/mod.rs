@@ -79,6 +79,9 @@ const ALL: &[Controller] = &[
     Controller { name: "volumeattributesclass-protection-controller", add: volumes::add_class_protection },
 ];
 
+/// Controllers that `*` leaves out; they run only when named.
+const OPT_IN: [&str; 1] = ["service-ca-certificate-publisher-controller"];
+
 /// The controllers that `--controllers` asks for.
 pub(crate) fn select(wanted: &[String]) -> anyhow::Result<Vec<&'static Controller>> {
     for name in wanted.iter().map(|name| name.trim_start_matches('-')).filter(|name| *name != "*") {
@@ -88,7 +91,8 @@ pub(crate) fn select(wanted: &[String]) -> anyhow::Result<Vec<&'static Controlle
         }
     }
     let has = |name: &str| wanted.iter().any(|one| one == name);
-    let is_wanted = |name: &str| has(name) || has("*") && !has(&format!("-{name}"));
+    let is_wanted =
+        |name: &str| has(name) || has("*") && !OPT_IN.contains(&name) && !has(&format!("-{name}"));
     Ok(ALL.iter().filter(|controller| is_wanted(controller.name)).collect())
 }
 
@@ -104,7 +108,9 @@ mod tests {
         };
         assert_eq!(names(&["deployment-controller"]).unwrap(), ["deployment-controller"]);
         let rest = names(&["*", "-deployment-controller"]).unwrap();
-        assert!(rest.len() == ALL.len() - 1 && !rest.contains(&"deployment-controller"));
+        assert!(rest.len() == ALL.len() - 2 && !rest.contains(&"deployment-controller"));
+        let publisher = "service-ca-certificate-publisher-controller";
+        assert!(!rest.contains(&publisher) && names(&["*", publisher]).unwrap().contains(&publisher));
         assert!(names(&["*", "-deploymant"]).unwrap_err().to_string().contains("deploymant"));
     }
 }

@@ -15,7 +15,7 @@ use crate::setup::{Informers, Setup};
 
 const WORKERS: usize = 2;
 
-/// A config map with a certificate, which every pod's token volume shows.
+/// A config map with a certificate, for pods to mount.
 struct Authority {
     map: &'static str,
     key: &'static str,
