@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser};
-use client::kubeconfig::KubeconfigArgs;
+use client::kubeconfig::{Kubeconfig, KubeconfigArgs};
 use ipnet::IpNet;
 use process::flags::duration;
 use process::{OpsArgs, logging::LogArgs};
@@ -48,8 +48,9 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "40s", value_parser = duration)]
     pub(crate) node_monitor_grace_period: Duration,
     /// Certificate authority that is published to every namespace for clients of the API server.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) root_ca_file: Option<PathBuf>,
+    /// Defaults to the kubeconfig's CA.
+    #[arg(long = "root-ca-file", value_name = "FILE", value_parser = certificates)]
+    root_ca: Option<String>,
     /// Certificate of the authority that signs approved certificate requests. Without it nobody signs.
     #[arg(long, value_name = "FILE", requires = "cluster_signing_key_file")]
     pub(crate) cluster_signing_cert_file: Option<PathBuf>,
@@ -65,6 +66,23 @@ pub(crate) struct Flags {
     /// Finished pods that may exist before the oldest are deleted; 0 keeps all.
     #[arg(long, default_value_t = 12_500)]
     pub(crate) terminated_pod_gc_threshold: usize,
+}
+
+impl Flags {
+    /// The PEM bundle by which pods verify the API server.
+    pub(crate) fn root_ca(&self) -> Option<String> {
+        self.root_ca.clone().or_else(|| {
+            // The client was built from this file, and reported any error in it.
+            let config = Kubeconfig::read(&self.api.kubeconfig).ok()?.config(None).ok()?;
+            String::from_utf8(config.ca).ok().filter(|ca| !ca.is_empty())
+        })
+    }
+}
+
+fn certificates(path: &str) -> anyhow::Result<String> {
+    let pem = std::fs::read_to_string(path)?;
+    process::tls::certificates(pem.as_bytes())?;
+    Ok(pem)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use client::{Api, Cache, Change, Error, Key, Next, Object, WorkQueue};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use tracing::error;
+use tracing::warn;
 
 use crate::setup::{Informers, Setup};
 
@@ -76,12 +76,11 @@ fn publish(
     cache: Cache<ConfigMap>,
     told: fn(&mut Informers, Tell),
 ) {
-    let Some(path) = setup.flags.root_ca_file.clone() else { return };
-    let certificate = match std::fs::read_to_string(&path) {
-        Ok(certificate) => certificate,
-        Err(error) => {
-            return error!(path = %path.display(), %error, "cannot read --root-ca-file; pods will not find it");
-        }
+    let Some(certificate) = setup.flags.root_ca() else {
+        return warn!(
+            controller,
+            "nothing to publish: the kubeconfig has no CA and --root-ca-file is not set"
+        );
     };
     let wanted = move |namespace: &str, current: Option<&ConfigMap>| {
         authority.wanted(&certificate, namespace, current)
