@@ -61,6 +61,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "8760h", value_parser = duration)]
     pub(crate) cluster_signing_duration: Duration,
     /// Addresses for services of type LoadBalancer: a CIDR or FIRST-LAST. Without it they stay pending.
+    /// For dual-stack Services, an IPv4 and an IPv6 range, comma-separated.
     #[arg(long, value_name = "RANGE")]
     pub(crate) load_balancer_range: Option<AddressRange>,
     /// Finished pods that may exist before the oldest are deleted; 0 keeps all.
