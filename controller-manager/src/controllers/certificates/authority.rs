@@ -9,6 +9,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose as Extended, IsCa, Issuer, KeyPair, KeyUsagePurpose as Basic, SerialNumber,
 };
 
+use super::der;
 use super::request::Request;
 
 /// Certificates are valid a little earlier, for clocks that are behind.
@@ -17,6 +18,8 @@ const BACKDATE: i64 = 5 * 60;
 const SHORT: i64 = 8 * 3600;
 /// Nobody gets less than this.
 const LEAST: i64 = 10 * 60;
+/// Position of the subject in a version 3 TBSCertificate (RFC 5280, 4.1).
+const SUBJECT: usize = 5;
 
 /// PEM texts of an authority, and how long its certificates last at most.
 pub(super) struct Authority {
@@ -47,15 +50,18 @@ impl Authority {
         let date = |seconds: i64| {
             rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
         };
-        let mut signed = request.params;
-        let params = &mut signed.params;
+        let mut params = rcgen::CertificateParams::default();
+        params.subject_alt_names = request.names;
+        if der::fields(&request.subject)?.is_empty() {
+            // Makes the alternative names critical (RFC 5280, 4.2.1.6).
+            params.distinguished_name = rcgen::DistinguishedName::new();
+        }
         (params.not_before, params.not_after) = (date(now - BACKDATE), date(until.min(end)));
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         let mut serial = rand::random::<[u8; 16]>();
         serial[0] = serial[0] & 0x3f | 0x40; // positive, and of full length
         params.serial_number = Some(SerialNumber::from_slice(&serial));
-        (params.key_usages, params.extended_key_usages) = (Vec::new(), Vec::new());
         for usage in usages {
             match purpose(usage).with_context(|| format!("unrecognized usage {usage:?}"))? {
                 Purpose::Basic(one) if !params.key_usages.contains(&one) => params.key_usages.push(one),
@@ -67,7 +73,8 @@ impl Authority {
         }
         let key = tls::private_key(self.key.as_bytes()).context("the authority's key is not readable")?;
         let key = KeyPair::try_from(&key).context("the authority's key is of an unknown kind")?;
-        Ok(signed.signed_by(&Issuer::from_ca_cert_pem(&self.certificate, key)?)?.pem())
+        let draft = params.signed_by(&request.key, &Issuer::from_ca_cert_pem(&self.certificate, &key)?)?;
+        Ok(der::pem("CERTIFICATE", &der::with_field(draft.der(), SUBJECT, request.subject, &key)?))
     }
 }
 

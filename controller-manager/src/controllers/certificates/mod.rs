@@ -4,6 +4,7 @@
 //! Reads certificate signing requests.
 
 mod authority;
+mod der;
 mod request;
 
 use std::path::PathBuf;

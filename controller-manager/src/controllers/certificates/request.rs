@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use rcgen::{CertificateSigningRequestParams, SanType};
+use rcgen::{SanType, SubjectPublicKeyInfo};
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::FromDer;
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension};
 
 pub(super) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
@@ -19,8 +19,10 @@ const NODE_USER: &str = "system:node:";
 pub(super) struct Request {
     pub(super) common_name: String,
     organizations: Vec<String>,
-    /// The subject, names and key, ready to be signed.
-    pub(super) params: CertificateSigningRequestParams,
+    /// The subject in DER, as it was sent.
+    pub(super) subject: Vec<u8>,
+    pub(super) names: Vec<SanType>,
+    pub(super) key: SubjectPublicKeyInfo,
 }
 
 impl Request {
@@ -33,20 +35,34 @@ impl Request {
         let (_, request) =
             X509CertificationRequest::from_der(&pem.contents).map_err(|error| error.to_string())?;
         let subject = &request.certification_request_info.subject;
-        // What signs below keeps one attribute of a type: better none than half of them.
-        let types: BTreeSet<_> =
-            subject.iter_attributes().map(|one| one.attr_type().to_id_string()).collect();
-        if subject.iter().any(|part| part.iter().count() != 1) || types.len() != subject.iter().count() {
-            return Err("a subject with several attributes of one type is not supported".to_owned());
+        request.verify_signature().map_err(|error| error.to_string())?;
+        // The approver and an authenticator might each take another one for the user's name.
+        if subject.iter_common_name().count() > 1 {
+            return Err("the subject has several common names".to_owned());
         }
         let text = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
             attribute.as_str().map(str::to_owned).unwrap_or_default()
         };
         let common_name = subject.iter_common_name().map(text).next().unwrap_or_default();
         let organizations = subject.iter_organization().map(text).collect();
-        let params = CertificateSigningRequestParams::from_der(&pem.contents.as_slice().into())
+        let key = SubjectPublicKeyInfo::from_der(request.certification_request_info.subject_pki.raw)
             .map_err(|error| error.to_string())?;
-        Ok(Self { common_name, organizations, params })
+        let mut names = Vec::new();
+        // Kubernetes signers honour this extension alone; usages come from the request's spec.
+        for extension in request.requested_extensions().into_iter().flatten() {
+            match extension {
+                ParsedExtension::SubjectAlternativeName(list) => {
+                    for name in &list.general_names {
+                        names.push(
+                            alt_name(name).ok_or_else(|| format!("unsupported subjectAltName {name}"))?,
+                        );
+                    }
+                }
+                ParsedExtension::ParseError { error } => return Err(format!("malformed extension: {error}")),
+                _ => {}
+            }
+        }
+        Ok(Self { common_name, organizations, subject: subject.as_raw().to_vec(), names, key })
     }
 
     /// Whether the signer may sign this for these usages, or why not. `None` for a foreign signer.
@@ -75,7 +91,7 @@ impl Request {
     fn check_kubelet_serving(&self, usages: &[String]) -> Result<(), String> {
         self.check_organization()?;
         let is_host = |name: &SanType| matches!(name, SanType::DnsName(_) | SanType::IpAddress(_));
-        if !self.params.params.subject_alt_names.iter().any(is_host) {
+        if !self.names.iter().any(is_host) {
             return Err("DNS or IP subjectAltName is required".to_owned());
         }
         self.check_names(|name| match name {
@@ -98,9 +114,26 @@ impl Request {
     }
 
     fn check_names(&self, fault: impl Fn(&SanType) -> Option<&'static str>) -> Result<(), String> {
-        let found = self.params.params.subject_alt_names.iter().find_map(fault);
+        let found = self.names.iter().find_map(fault);
         found.map_or(Ok(()), |fault| Err(fault.to_owned()))
     }
+}
+
+fn alt_name(name: &GeneralName<'_>) -> Option<SanType> {
+    Some(match *name {
+        GeneralName::DNSName(name) => SanType::DnsName(name.try_into().ok()?),
+        GeneralName::RFC822Name(name) => SanType::Rfc822Name(name.try_into().ok()?),
+        GeneralName::URI(name) => SanType::URI(name.try_into().ok()?),
+        GeneralName::IPAddress(&[a, b, c, d]) => SanType::IpAddress([a, b, c, d].into()),
+        GeneralName::IPAddress(bytes) => SanType::IpAddress(<[u8; 16]>::try_from(bytes).ok()?.into()),
+        GeneralName::OtherName(ref oid, value) => {
+            let text = yasna::parse_der(value, |it| {
+                it.read_tagged(yasna::Tag::context(0), |it| it.read_utf8string())
+            });
+            SanType::OtherName((oid.iter()?.collect(), text.ok()?.into()))
+        }
+        _ => return None,
+    })
 }
 
 fn check_client(usages: &[String]) -> Result<(), String> {

@@ -126,3 +126,36 @@ fn old_requests_go() {
         assert_eq!(is_old(&object("", "x/y", &[], status.clone()), now), gone, "{status} {hours}");
     }
 }
+
+/// A request whose subject has these sets of attributes: the last arc of the type, and the value.
+fn with_subject(sets: &[&[(u8, &str)]]) -> Result<Request, String> {
+    let tagged = |tag: u8, content: &[u8]| [&[tag, content.len() as u8], content].concat();
+    let attribute = |(arc, text): &(u8, &str)| {
+        tagged(0x30, &[tagged(6, &[0x55, 4, *arc]), tagged(12, text.as_bytes())].concat())
+    };
+    let sets = sets.iter().flat_map(|set| tagged(0x31, &Vec::from_iter(set.iter().flat_map(attribute))));
+    let key = KeyPair::generate().unwrap();
+    let draft = CertificateParams::default().serialize_request(&key).unwrap();
+    let signed = der::with_field(draft.der(), 1, tagged(0x30, &Vec::from_iter(sets)), &key).unwrap();
+    Request::read(der::pem("CERTIFICATE REQUEST", &signed).as_bytes())
+}
+
+#[test]
+fn a_user_may_have_several_groups_but_one_name() {
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::default().self_signed(&key).unwrap().pem();
+    let authority = Authority { certificate, key: key.serialize_pem(), longest: Duration::from_secs(3600) };
+    let (dev, ops, jane) = ((10, "dev"), (10, "ops"), (3, "jane"));
+    // OpenSSL writes the first form, Go the second.
+    for (request, subject) in [
+        (with_subject(&[&[dev], &[ops], &[jane]]), "O=dev, O=ops, CN=jane"),
+        (with_subject(&[&[dev, ops], &[jane]]), "O=dev + O=ops, CN=jane"),
+    ] {
+        let signed = authority.sign(request.unwrap(), &[], None, Timestamp::UNIX_EPOCH).unwrap();
+        let (_, pem) = parse_x509_pem(signed.as_bytes()).unwrap();
+        assert_eq!(pem.parse_x509().unwrap().subject().to_string(), subject);
+    }
+    assert!(with_subject(&[&[jane], &[(3, "joe")]]).is_err());
+    let node = with_subject(&[&[(10, "system:nodes")], &[ops], &[(3, "system:node:n")]]).unwrap();
+    assert!(node.check(request::KUBELET_CLIENT, &NODE_USAGES.map(String::from)).unwrap().is_err());
+}
