@@ -10,6 +10,7 @@ use process::flags::duration;
 use process::{OpsArgs, logging::LogArgs};
 
 use crate::controllers::loadbalancer::AddressRange;
+use crate::controllers::token_secrets::Signer;
 
 /// Runs the controllers that bring the cluster's state to what its objects ask for: workloads,
 /// endpoints, nodes, namespaces, garbage collection and the rest.
@@ -51,6 +52,10 @@ pub(crate) struct Flags {
     /// Defaults to the kubeconfig's CA.
     #[arg(long = "root-ca-file", value_name = "FILE", value_parser = certificates)]
     root_ca: Option<String>,
+    /// Private key that signs the tokens in Secrets of type kubernetes.io/service-account-token. The API server
+    /// must have its public key. Without it such Secrets stay empty.
+    #[arg(long = "service-account-private-key-file", value_name = "FILE", value_parser = Signer::read)]
+    pub(crate) token_signer: Option<Signer>,
     /// Certificate of the authority that signs approved certificate requests. Without it nobody signs.
     #[arg(long, value_name = "FILE", requires = "cluster_signing_key_file")]
     pub(crate) cluster_signing_cert_file: Option<PathBuf>,
@@ -100,5 +105,13 @@ mod tests {
         ]);
         assert_eq!(flags.controllers, ["*", "-job-controller"]);
         assert!(!flags.leader_elect);
+    }
+
+    #[test]
+    fn a_file_without_a_key_or_certificate_is_rejected_at_startup() {
+        for flag in ["--root-ca-file", "--service-account-private-key-file"] {
+            let error = Flags::try_parse_from(["cm", "--kubeconfig=x", flag, "/dev/null"]).unwrap_err();
+            assert_eq!(error.kind(), clap::error::ErrorKind::ValueValidation, "{flag}");
+        }
     }
 }

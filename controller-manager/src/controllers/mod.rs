@@ -3,6 +3,7 @@
 
 pub(crate) mod live;
 pub(crate) mod loadbalancer;
+pub(crate) mod token_secrets;
 
 mod certificates;
 mod cronjob;
@@ -71,6 +72,7 @@ const ALL: &[Controller] = &[
         add: namespace_defaults::add_service_ca,
     },
     Controller { name: "serviceaccount-controller", add: namespace_defaults::add_service_accounts },
+    Controller { name: "serviceaccount-token-controller", add: token_secrets::add },
     Controller { name: "service-lb-controller", add: loadbalancer::add },
     Controller { name: "statefulset-controller", add: statefulset::add },
     Controller { name: "taint-eviction-controller", add: taint_eviction::add },

@@ -110,6 +110,18 @@ pub(crate) fn start(lab: &Lab, name: &str) -> Result<()> {
 /// starts the new ones. What the services look after goes on.
 pub(crate) fn renew(lab: &Lab) -> Result<()> {
     for machine in survey(lab) {
+        let wanted = lab.machine(&machine.name).map(|node| services(&lab.cluster, node, &lab.programs));
+        for service in wanted.unwrap_or_default() {
+            let pid = machine.services.iter().find(|one| one.name == service.name).and_then(|one| one.pid);
+            if let Some(flag) = pid.and_then(|pid| missing_argument(pid, &service.arguments)) {
+                // An init keeps the flags that it booted with, and a reboot would end the node's containers.
+                let (node, command) = (&machine.name, format!("wladm lab --name {} node", lab.name));
+                eprintln!(
+                    "The {} of {node} gets {flag} at the next boot: {command} stop {node}; {command} start {node}",
+                    service.name
+                );
+            }
+        }
         // Those that need others first, one after the other, so that each can say goodbye.
         for process in machine.services.iter().rev().filter_map(|service| Process::of(service.pid?)) {
             let program = fs::read_link(format!("/proc/{}/exe", process.pid)).unwrap_or_default();
@@ -120,6 +132,11 @@ pub(crate) fn renew(lab: &Lab) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn missing_argument(pid: i32, wanted: &[String]) -> Option<&String> {
+    let given = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok().filter(|given| !given.is_empty())?;
+    wanted.iter().find(|argument| !given.split('\0').any(|one| one == *argument))
 }
 
 /// Ends a machine as a power cut does, and waits until nothing of it is left but its disk.
@@ -149,6 +166,8 @@ pub(crate) fn boot(lab: &Lab, name: &str) -> Result<()> {
         Plan { services, logs: folder.join("log"), report: folder.join("report.json"), is_node: false }
     } else {
         let machine = lab.machine(name)?;
+        // This starts a process, and the first one after `unshare` must be the init.
+        let mut services = services(&lab.cluster, machine, &lab.programs);
         move_network(lab, machine)?;
         unshare(
             NAMESPACES
@@ -161,7 +180,6 @@ pub(crate) fn boot(lab: &Lab, name: &str) -> Result<()> {
         sethostname(name)?;
         let folder = lab.machine_folder(name);
         mounts::raise(&View { root: folder.join("root"), work: folder.join("work") }, &group)?;
-        let mut services = services(&lab.cluster, machine, &lab.programs);
         if lab.partial {
             services.retain(|one| !one.program.is_absolute() || one.program.exists());
         }

@@ -1,7 +1,8 @@
 //! Which programs a node runs, and with which flags.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use super::{
     API_PORT, CONTAINERD_SOCKET, Cluster, Condition, FRONT_PROXY, Machine, PAUSE_ARCHIVE, Programs, Service,
@@ -135,7 +136,7 @@ fn scheduler(programs: &Programs) -> Service {
 }
 
 fn controller_manager(cluster: &Cluster, programs: &Programs) -> Service {
-    service(
+    let mut service = service(
         "controller-manager",
         programs.folder.join("windlass-controller-manager"),
         &[
@@ -148,7 +149,18 @@ fn controller_manager(cluster: &Cluster, programs: &Programs) -> Service {
             ("load-balancer-range", &cluster.load_balancer_range),
             ("node-monitor-grace-period", &format!("{}s", cluster.node_grace_seconds)),
         ],
-    )
+    );
+    // A lab keeps its directory of binaries, which may be older than wladm.
+    let flag = "--service-account-private-key-file";
+    if !lacks_flag(&service.program, flag) {
+        service.arguments.push(format!("{flag}={}", pki("sa.key")));
+    }
+    service
+}
+
+fn lacks_flag(binary: &Path, flag: &str) -> bool {
+    let help = Command::new(binary).arg("--help").output();
+    help.is_ok_and(|help| !String::from_utf8_lossy(&help.stdout).contains(flag))
 }
 
 fn kubelet(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Service {

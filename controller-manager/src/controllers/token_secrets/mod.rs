@@ -1,0 +1,154 @@
+//! Secrets of type `kubernetes.io/service-account-token`: fills in token, namespace and CA, and deletes those
+//! whose service account is gone.
+//!
+//! Reads Secrets of that type and their service accounts.
+
+mod signer;
+
+use std::sync::Arc;
+
+use client::{Api, Cache, Error, EventType, Informer, Key, Next, Object, Recorder, WorkQueue, reference};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+
+pub(crate) use self::signer::Signer;
+use crate::controllers::live;
+use crate::setup::Setup;
+
+const NAME: &str = "serviceaccount-token-controller";
+const WORKERS: usize = 2;
+const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+
+/// Adds the controller.
+pub(super) fn add(setup: &mut Setup) {
+    let (queue, deleted) = (WorkQueue::new(), WorkQueue::new());
+    let (changed, gone) = (queue.clone(), deleted.clone());
+    let mut informer =
+        Informer::<Secret>::new(&setup.client).fields("type=kubernetes.io/service-account-token");
+    informer
+        .tell(move |change| if change.new.is_some() { &changed } else { &gone }.add(change.object().key()));
+    let (changed, secrets) = (queue.clone(), informer.cache());
+    setup.informers.service_accounts.tell(move |change| {
+        let account = change.object();
+        for secret in secrets.in_namespace(account.namespace()) {
+            if annotation(&secret, ACCOUNT_NAME) == Some(account.name()) {
+                changed.add(secret.key());
+            }
+        }
+    });
+    let controller = Arc::new(Controller {
+        secrets: setup.client.api(),
+        accounts: setup.client.api(),
+        cache: informer.cache(),
+        cached_accounts: setup.caches.service_accounts.clone(),
+        signer: setup.flags.token_signer.clone(),
+        ca: setup.flags.root_ca(),
+        recorder: setup.recorder(NAME),
+    });
+    let (drain, unlinker) = (setup.drain.clone(), controller.clone());
+    setup.when_synced(move || drop(informer.start(&drain)));
+    setup.run(NAME, WORKERS, &queue, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync(&key).await.map(|()| Next::Wait) }
+    });
+    setup.run("serviceaccount-token-references", 1, &deleted, move |key| {
+        let controller = unlinker.clone();
+        async move { controller.unlink(&key).await.map(|()| Next::Wait) }
+    });
+}
+
+fn annotation<'a>(secret: &'a Secret, name: &str) -> Option<&'a str> {
+    secret.metadata.annotations.as_ref()?.get(name).map(String::as_str).filter(|value| !value.is_empty())
+}
+
+fn has(secret: &Secret, key: &str) -> bool {
+    secret.data.as_ref().and_then(|data| data.get(key)).is_some_and(|value| !value.0.is_empty())
+}
+
+/// The Secret as it should be. A token that it already has is kept.
+fn filled(
+    secret: &Secret,
+    account: &ServiceAccount,
+    signer: &Signer,
+    ca: Option<&str>,
+) -> Result<Secret, Error> {
+    let mut filled = secret.clone();
+    let data = filled.data.get_or_insert_default();
+    let mut set = |key: &str, value: &str| data.insert(key.to_owned(), ByteString(value.into()));
+    if !has(secret, "token") {
+        set("token", &signer.token(account, secret.name())?);
+    }
+    if !has(secret, "namespace") {
+        set("namespace", secret.namespace());
+    }
+    if let Some(ca) = ca {
+        set("ca.crt", ca);
+    }
+    filled
+        .metadata
+        .annotations
+        .get_or_insert_default()
+        .insert(ACCOUNT_UID.to_owned(), account.uid().to_owned());
+    Ok(filled)
+}
+
+struct Controller {
+    secrets: Api<Secret>,
+    accounts: Api<ServiceAccount>,
+    cache: Cache<Secret>,
+    cached_accounts: Cache<ServiceAccount>,
+    signer: Option<Signer>,
+    ca: Option<String>,
+    recorder: Recorder,
+}
+
+impl Controller {
+    async fn sync(&self, key: &Key) -> Result<(), Error> {
+        let Some(secret) = self.cache.get(key).filter(|secret| !secret.is_terminating()) else {
+            return Ok(());
+        };
+        let Some(name) = annotation(&secret, ACCOUNT_NAME) else { return Ok(()) };
+        let warn = |message: &str| {
+            self.recorder.event(reference(&*secret), EventType::Warning, "TokenNotIssued", message)
+        };
+        let Some(signer) = &self.signer else {
+            if !has(&secret, "token") {
+                warn("the controller manager runs without --service-account-private-key-file");
+            }
+            return Ok(());
+        };
+        let account = self.accounts.get(&Key::new(&key.namespace, name)).await?;
+        let is_meant = |account: &ServiceAccount| {
+            annotation(&secret, ACCOUNT_UID).is_none_or(|uid| uid == account.uid())
+        };
+        let Some(account) = account.filter(is_meant) else {
+            self.secrets.delete_with(key, live::if_unchanged(&*secret)).await?;
+            if !has(&secret, "token") {
+                warn(&format!("deleted, since its service account {name:?} does not exist"));
+            }
+            return Ok(());
+        };
+        let filled = filled(&secret, &account, signer, self.ca.as_deref())?;
+        if filled.data != secret.data && secret.immutable == Some(true) {
+            warn("the Secret is immutable, so its data cannot be filled in");
+        } else if filled != *secret {
+            self.cache.observe(&self.secrets.update(&filled).await?);
+        }
+        Ok(())
+    }
+
+    /// Removes a deleted token Secret from the `secrets` of the accounts that list it.
+    async fn unlink(&self, secret: &Key) -> Result<(), Error> {
+        for account in self.cached_accounts.in_namespace(&secret.namespace) {
+            let mut updated = ServiceAccount::clone(&account);
+            if let Some(listed) = &mut updated.secrets {
+                listed.retain(|listed| listed.name.as_ref() != Some(&secret.name));
+            }
+            if updated != *account && self.secrets.get(secret).await?.is_none() {
+                self.cached_accounts.observe(&self.accounts.update(&updated).await?);
+            }
+        }
+        Ok(())
+    }
+}
