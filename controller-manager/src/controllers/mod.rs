@@ -24,6 +24,8 @@ mod pod_gc;
 mod replicaset;
 mod resource_quota;
 mod role_aggregation;
+#[cfg(test)]
+mod stale_caches;
 mod statefulset;
 mod taint_eviction;
 mod token_cleaner;

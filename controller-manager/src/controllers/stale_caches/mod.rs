@@ -1,0 +1,191 @@
+//! Each destructive step happens when the cache is right, and does not when the live state has moved on.
+
+mod server;
+
+use serde_json::{Value, json};
+
+use self::server::writes;
+
+const PAST: &str = "2020-01-01T00:00:00Z";
+const UNPROTECT: &str = "$deleteFromPrimitiveList/finalizers";
+
+/// An object whose UID is its name.
+fn object(kind: &str, name: &str, mut object: Value) -> Value {
+    object["kind"] = json!(kind);
+    let meta = &mut object["metadata"];
+    (meta["name"], meta["uid"], meta["resourceVersion"]) = (json!(name), json!(name), json!("1"));
+    if !matches!(kind, "Node" | "Namespace" | "PersistentVolume") {
+        meta["namespace"] = json!("ns");
+    }
+    object
+}
+
+fn with(object: &Value, path: &str, value: Value) -> Value {
+    let mut object = object.clone();
+    *path.split('.').fold(&mut object, |part, field| &mut part[field]) = value;
+    object
+}
+
+/// A later version of the object.
+fn changed(object: &Value, path: &str, value: Value) -> Value {
+    with(&with(object, path, value), "metadata.resourceVersion", json!("2"))
+}
+
+fn recreated(object: &Value) -> Value {
+    changed(object, "metadata.uid", json!("other"))
+}
+
+fn deleted(object: &Value, finalizer: &str) -> Value {
+    with(&with(object, "metadata.finalizers", json!([finalizer])), "metadata.deletionTimestamp", json!(PAST))
+}
+
+/// A workload named `w`.
+fn workload(kind: &str, mut spec: Value) -> Value {
+    (spec["selector"], spec["template"]) = (json!({"matchLabels": {"app": "w"}}), json!({}));
+    object(kind, "w", json!({"spec": spec}))
+}
+
+/// A ready pod of that workload, on node `n`.
+fn pod(name: &str, kind: &str) -> Value {
+    let version = if kind == "Job" { "batch/v1" } else { "apps/v1" };
+    let owner = json!({"apiVersion": version, "kind": kind, "name": "w", "uid": "w", "controller": true});
+    let labels = json!({
+        "app": "w",
+        "statefulset.kubernetes.io/pod-name": name,
+        "apps.kubernetes.io/pod-index": name.trim_start_matches("w-"),
+    });
+    let pod = json!({
+        "metadata": {"labels": labels, "ownerReferences": [owner]},
+        "spec": {"nodeName": "n", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]},
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+    });
+    object("Pod", name, pod)
+}
+
+/// The controller takes `step` in the cached state, but not if the live state is `live`.
+async fn guarded(controller: &str, step: &str, cached: Value, live: Value) {
+    let (cached, live) = (cached.as_array().unwrap(), live.as_array().unwrap());
+    let fresh = writes(controller, cached, cached).await;
+    assert!(fresh.contains(step), "{controller}: no {step} in\n{fresh}");
+    let stale = writes(controller, cached, live).await;
+    assert!(!stale.contains(step), "{controller}: {step} in\n{stale}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn workloads_delete_no_pod_for_an_outdated_spec_or_owner() {
+    for (kind, spec) in [
+        ("ReplicaSet", json!({"replicas": 0})),
+        ("StatefulSet", json!({"replicas": 0})),
+        ("DaemonSet", json!({})),
+        ("Job", json!({"suspend": true})),
+    ] {
+        let (owner, pod, node) = (workload(kind, spec), pod("w-0", kind), object("Node", "n", json!({})));
+        for live in [
+            json!([changed(&owner, "metadata.generation", json!(2)), pod, node]),
+            json!([owner, changed(&pod, "metadata.ownerReferences", json!([])), node]),
+        ] {
+            guarded(&kind.to_lowercase(), "DELETE pods", json!([owner, pod, node]), live).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollout_waits_for_a_pod_that_only_the_cache_still_has() {
+    let set = workload("StatefulSet", json!({"replicas": 2, "podManagementPolicy": "Parallel"}));
+    let [first, second] = ["w-0", "w-1"].map(|name| pod(name, "StatefulSet"));
+    guarded("statefulset", "DELETE pods", json!([set, first, second]), json!([set, second])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_uncached_claim_is_given_to_its_pod_before_that_is_scaled_away() {
+    let spec = json!({
+        "replicas": 0,
+        "volumeClaimTemplates": [{"metadata": {"name": "v"}}],
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"},
+    });
+    let claim = object("PersistentVolumeClaim", "v-w-0", json!({}));
+    let live = [workload("StatefulSet", spec), pod("w-0", "StatefulSet"), claim];
+    let writes = writes("statefulset", &live[..2], &live).await;
+    assert!(writes.split_once("DELETE pods").unwrap().0.contains("WRITE persistentvolumeclaims"), "{writes}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn orphaned_revisions_are_adopted_by_a_live_owner() {
+    let revision = object("ControllerRevision", "r", json!({"metadata": {"labels": {"app": "w"}}}));
+    for kind in ["StatefulSet", "DaemonSet"] {
+        let cached = json!([workload(kind, json!({})), revision]);
+        guarded(&kind.to_lowercase(), "WRITE controllerrevisions", cached, json!([revision])).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_untracked_only_if_its_job_is_gone() {
+    let (job, pod) =
+        (workload("Job", json!({})), deleted(&pod("p", "Job"), "batch.kubernetes.io/job-tracking"));
+    guarded("job", UNPROTECT, json!([pod]), json!([pod, job])).await;
+    guarded("job", UNPROTECT, json!([pod, recreated(&job)]), json!([pod, job])).await;
+    let orphan = with(&pod, "metadata.ownerReferences", json!([]));
+    guarded("job", UNPROTECT, json!([orphan]), json!([recreated(&pod)])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recount_keeps_the_charge_of_an_uncached_pod() {
+    let one = json!({"pods": "1"});
+    let quota =
+        object("ResourceQuota", "q", json!({"spec": {"hard": one}, "status": {"hard": one, "used": one}}));
+    guarded("resourcequota", r#""pods":"0""#, json!([quota]), json!([quota, pod("p", "Job")])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn volumes_and_claims_in_use_are_kept() {
+    let claim = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}});
+    let claim = with(&object("PersistentVolumeClaim", "c", claim), "spec.volumeName", json!("v"));
+    let bound = json!({"spec": {"claimRef": {"namespace": "ns", "name": "c", "uid": "c"}}});
+    let volume = object("PersistentVolume", "v", bound);
+    let binder = "persistentvolume-binder";
+    guarded(binder, "Released", json!([volume, recreated(&claim)]), json!([volume, claim])).await;
+    guarded(binder, "Lost", json!([claim]), json!([volume, claim])).await;
+    let volume = deleted(&volume, "kubernetes.io/pv-protection");
+    guarded("persistentvolume-protection", UNPROTECT, json!([volume]), json!([volume, claim])).await;
+    let claim = deleted(&claim, "kubernetes.io/pvc-protection");
+    for live in [json!([recreated(&claim)]), json!([claim, pod("p", "Job")])] {
+        guarded("persistentvolumeclaim-protection", UNPROTECT, json!([claim]), live).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_is_not_emptied_once_recreated_nor_finalized_while_an_api_is_down() {
+    let active = object("Namespace", "ns", json!({"spec": {"finalizers": ["kubernetes"]}}));
+    let (going, pod) = (with(&active, "metadata.deletionTimestamp", json!(PAST)), pod("p", "Job"));
+    guarded("namespace", "DELETE pods", json!([going, pod]), json!([recreated(&active), pod])).await;
+    let down = object("APIService", "down", json!({}));
+    guarded("namespace", "namespaces/ns finalize", json!([going]), json!([going, down])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_pod_is_evicted_for_a_taint_that_is_gone_or_tolerated() {
+    let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+    let (node, pod) = (object("Node", "n", json!({"spec": {"taints": [taint]}})), pod("p", "Job"));
+    let healed = changed(&node, "spec.taints", json!([]));
+    let tolerant = changed(&pod, "spec.tolerations", json!([{"operator": "Exists"}]));
+    for live in [json!([healed, pod]), json!([node, tolerant])] {
+        guarded("taint-eviction", "DELETE pods", json!([node, pod]), live).await;
+    }
+    let pod = deleted(&pod, "example.com/hold");
+    guarded("pod-garbage-collector", "DELETE pods", json!([node, pod]), json!([healed, pod])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_renews_its_lease_stays_ready() {
+    let node = object("Node", "n", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+    let lease = with(&object("Lease", "n", json!({})), "metadata.namespace", json!("kube-node-lease"));
+    let renewed = changed(&lease, "spec.renewTime", json!(PAST));
+    guarded("node-lifecycle", "NodeStatusUnknown", json!([node, lease]), json!([node, renewed])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_uncached_dependent_is_orphaned_before_its_owner_goes() {
+    let live = [deleted(&workload("ReplicaSet", json!({})), "orphan"), pod("p", "ReplicaSet")];
+    let writes = writes("garbage-collector", &live[..1], &live).await;
+    assert!(writes.split_once("WRITE replicasets").unwrap().0.contains("WRITE pods/p"), "{writes}");
+}

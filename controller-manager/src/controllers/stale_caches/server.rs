@@ -1,0 +1,109 @@
+//! An API server whose watches have stalled: caches hold one state for ever, and reads see another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use client::transport::{EventStream, Transport, Write};
+use client::{Client, Error, ListOptions, Page, Raw, Target, WriteOptions};
+use futures_util::future::{BoxFuture, pending, ready};
+use parking_lot::Mutex;
+use process::Drain;
+use serde_json::{Value, json};
+
+use crate::flags::Flags;
+use crate::setup::Setup;
+
+type Response<T> = BoxFuture<'static, Result<T, Error>>;
+
+/// Runs one controller for a minute of paused time. Returns the writes whose preconditions held, a line each,
+/// as `DELETE pods/p` and the body. They are not applied.
+pub(super) async fn writes(controller: &str, cached: &[Value], live: &[Value]) -> String {
+    let server = Arc::new(Server { objects: Mutex::new(cached.to_vec()), writes: Mutex::default() });
+    let (drain, flags) = (Drain::new(), Flags::parse_from(["test", "--kubeconfig=none"]));
+    let mut setup = Setup::new(Client::over(server.clone()).unwrap(), flags, drain.clone());
+    let (changing, live) = (server.clone(), live.to_vec());
+    setup.when_synced(move || *changing.objects.lock() = live);
+    (crate::controllers::select(&[format!("{controller}-controller")]).unwrap()[0].add)(&mut setup);
+    setup.start().await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    drain.begin();
+    server.writes.lock().join("\n")
+}
+
+#[derive(Debug)]
+struct Server {
+    objects: Mutex<Vec<Value>>,
+    writes: Mutex<Vec<String>>,
+}
+
+fn failure(code: u16, reason: &str, target: &Target) -> Error {
+    let status = json!({"code": code, "reason": reason, "details": {"name": target.name}});
+    Error::Api(serde_json::from_value(status).unwrap())
+}
+
+fn raw(value: Value) -> Raw {
+    value.to_string().into()
+}
+
+impl Server {
+    fn all(&self, resource: &str) -> Vec<Value> {
+        let is_of = |object: &&Value| object["kind"].as_str().unwrap().to_lowercase() + "s" == resource;
+        self.objects.lock().iter().filter(is_of).cloned().collect()
+    }
+
+    fn find(&self, target: &Target) -> Result<Value, Error> {
+        let found = self.all(&target.resource).into_iter().find(|it| it["metadata"]["name"] == *target.name);
+        found.ok_or_else(|| failure(404, "NotFound", target))
+    }
+
+    fn record(&self, target: &Target, write: Write) -> Result<Raw, Error> {
+        let (verb, body, guard): (_, Value, _) = match write {
+            Write::Create(body) => return Ok(body),
+            Write::Update(body) | Write::Patch(_, body) => {
+                ("WRITE", serde_json::from_slice(&body).unwrap(), "metadata")
+            }
+            Write::Delete(request) => ("DELETE", json!(request.options), "preconditions"),
+        };
+        let stored = self.find(target)?;
+        let holds = |field: &str| body[guard][field] == stored["metadata"][field];
+        // A write without a UID is rejected too, so that the test that expects it fails.
+        if !holds("uid") || body[guard]["resourceVersion"].is_string() && !holds("resourceVersion") {
+            return Err(failure(409, "Conflict", target));
+        }
+        self.writes
+            .lock()
+            .push(format!("{verb} {}/{} {} {body}", target.resource, target.name, target.subresource));
+        Ok(raw(stored))
+    }
+}
+
+impl Transport for Server {
+    fn get(&self, target: &Target) -> Response<Raw> {
+        Box::pin(ready(self.find(target).map(raw)))
+    }
+
+    fn list(&self, target: &Target, _: &ListOptions) -> Response<Page> {
+        let items = self.all(&target.resource).into_iter().map(raw).collect();
+        Box::pin(ready(Ok(Page { items, resource_version: "1".to_owned(), continue_token: String::new() })))
+    }
+
+    fn watch(&self, _: &Target, _: &ListOptions) -> Response<EventStream> {
+        Box::pin(pending())
+    }
+
+    fn write(&self, target: &Target, write: Write, _: &WriteOptions<'_>) -> Response<Raw> {
+        Box::pin(ready(self.record(target, write)))
+    }
+
+    /// Serves pods, and a stale group if there is an APIService.
+    fn document(&self, path: &str, _: &str) -> Response<Raw> {
+        let pods = json!({"resource": "pods", "scope": "Namespaced", "verbs": ["list", "watch", "delete"]});
+        let versions = match path {
+            "/api" => json!([{"version": "v1", "resources": [pods]}]),
+            _ if self.all("apiservices").is_empty() => json!([]),
+            _ => json!([{"version": "v1", "freshness": "Stale"}]),
+        };
+        Box::pin(ready(Ok(raw(json!({"items": [{"versions": versions}]})))))
+    }
+}
