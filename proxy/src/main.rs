@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::Parser;
 use client::kubeconfig::KubeconfigArgs;
 use ipnet::IpNet;
 use process::health::Check;
@@ -27,7 +27,7 @@ use windlass_proxy::{balancer, cleanup, netlink, sysctl};
 #[command(name = "windlass-proxy", version)]
 struct Flags {
     #[command(flatten)]
-    api: Option<KubeconfigArgs>,
+    api: KubeconfigArgs,
     /// Name of this node's object, if it is not the host name.
     #[arg(long, value_name = "NAME")]
     hostname_override: Option<String>,
@@ -72,17 +72,14 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // The one thing that needs no API server.
-    let command = Flags::command()
-        .mut_arg("kubeconfig", |argument| argument.required(false).required_unless_present("cleanup"));
-    let flags = Flags::from_arg_matches(&command.get_matches())?;
+    let flags = Flags::parse();
     logging::init(&flags.log);
     if flags.cleanup {
         return cleanup::cleanup(&flags.cni_conf_dir);
     }
     let (drain, health) = (Drain::new(), Health::new());
     flags.ops.serve(OPS, health.clone(), &drain).await?;
-    let client = flags.api.context("--kubeconfig is required")?.client("windlass-proxy")?;
+    let client = flags.api.client("windlass-proxy")?;
     let node = match flags.hostname_override {
         Some(name) => name,
         None => nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
