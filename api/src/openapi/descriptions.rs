@@ -1,5 +1,7 @@
 //! What types and fields mean, and which must be there: from `k8s-openapi`.
 
+use std::collections::HashMap;
+
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
 
@@ -9,6 +11,17 @@ pub(super) fn of<'a>(packages: impl Iterator<Item = &'a str>) -> Map<String, Val
     packages.for_each(|package| visit(package, &mut generator));
     visit("meta.v1", &mut generator);
     generator.take_definitions(false)
+}
+
+/// The descriptions of fields named as `core.v1.PodSpec.nodeName`. An unknown field has no entry.
+pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = &'a str> + Clone) -> HashMap<&'a str, String> {
+    let schemas = of(fields.clone().filter_map(|field| field.rsplitn(3, '.').nth(2)));
+    let describe = |field: &'a str| {
+        let (owner, property) = field.rsplit_once('.')?;
+        let (_, schema) = schemas.iter().find(|(name, _)| name.ends_with(owner))?;
+        Some((field, schema["properties"][property]["description"].as_str()?.to_owned()))
+    };
+    fields.filter_map(describe).collect()
 }
 
 macro_rules! visit {

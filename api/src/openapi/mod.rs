@@ -5,7 +5,7 @@
 
 mod binary;
 mod components;
-mod descriptions;
+pub(crate) mod descriptions;
 mod operations;
 mod parameters;
 mod paths;

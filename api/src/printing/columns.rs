@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::text::Now;
 use super::{Cell, Column, cells};
+use crate::openapi::descriptions;
 
 /// A function of what stands at a path.
 #[derive(Clone, Copy, Debug)]
@@ -18,21 +19,19 @@ pub struct Source {
     otherwise: &'static str,
 }
 
-const NAME: &str = "Name must be unique within a namespace. Is required when creating resources, although \
-some resources may allow a client to request the generation of an appropriate name automatically. Name is \
-primarily intended for creation idempotence and configuration definition. Cannot be updated. More info: \
-https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names";
+const TABLE: &str = include_str!("columns.txt");
+const NAME: &str = "meta.v1.ObjectMeta.name";
+const CREATED: &str = "meta.v1.ObjectMeta.creationTimestamp";
 
-const CREATED: &str = "CreationTimestamp is a timestamp representing the server time when this object was \
-created. It is not guaranteed to be set in happens-before order across separate operations. Clients may not \
-set this value. It is represented in RFC3339 form and is in UTC.\n\nPopulated by the system. Read-only. Null \
-for lists. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";
+static DESCRIPTIONS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
+    let fields = TABLE.lines().filter_map(|line| line.split(" | ").nth(2));
+    descriptions::of_fields(fields.chain([NAME, CREATED]))
+});
 
 static BUILTIN: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| {
     let mut kinds: HashMap<&str, Vec<Column>> = HashMap::new();
     let mut kind = "";
-    for line in include_str!("columns.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
-    {
+    for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.strip_prefix("  ") {
             None => kind = line,
             Some(line) => kinds.entry(kind).or_default().push(column(line)),
@@ -60,23 +59,27 @@ pub(super) fn name() -> Column {
     Column { format: "name".into(), ..shown("Name", source("text(metadata.name)"), NAME) }
 }
 
-fn shown(name: &'static str, source: Source, description: &'static str) -> Column {
+fn description(field: &str) -> &'static str {
+    DESCRIPTIONS.get(field).map_or("", String::as_str)
+}
+
+fn shown(name: &'static str, source: Source, field: &'static str) -> Column {
     Column {
         name: name.into(),
         kind: "string".into(),
         format: "".into(),
-        description: description.into(),
+        description: description(field).into(),
         priority: 0,
         cell: Cell::Computed(source),
     }
 }
 
-/// `+Heading:type | function(path) or text | Meaning`.
+/// `+Heading:type | function(path) or text | group.version.Type.field`.
 fn column(line: &'static str) -> Column {
     let mut parts = line.splitn(3, " | ");
     let heading = parts.next().unwrap_or_default();
     let own = parts.next().map(source);
-    let meaning = parts.next().unwrap_or_default();
+    let field = parts.next().unwrap_or_default();
     let (wide, heading) = heading.strip_prefix('+').map_or((false, heading), |rest| (true, rest));
     let (heading, kind) = heading.split_once(':').unwrap_or((heading, "string"));
     let age = || source("age(metadata.creationTimestamp) or <unknown>");
@@ -90,8 +93,8 @@ fn column(line: &'static str) -> Column {
     if let Some(own) = own {
         column.cell = Cell::Computed(own);
     }
-    if !meaning.is_empty() {
-        column.description = meaning.replace("\\n", "\n").into();
+    if !field.is_empty() {
+        column.description = description(field).into();
     }
     match kind {
         "name" => column.format = "name".into(),
@@ -128,6 +131,18 @@ impl Source {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_column_has_the_description_of_its_field() {
+        for (kind, columns) in &*BUILTIN {
+            for column in columns {
+                assert_eq!(column.name.is_empty(), column.description.is_empty(), "{kind}: {}", column.name);
+            }
+        }
+        let spec = schemars::schema_for!(k8s_openapi::api::core::v1::PodSpec).to_value();
+        let node = of("Pod").iter().find(|column| column.name == "Node").unwrap();
+        assert_eq!(spec["properties"]["nodeName"]["description"], *node.description);
+    }
 
     #[test]
     fn every_source_is_a_function() {
