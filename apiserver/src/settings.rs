@@ -236,9 +236,9 @@ pub(crate) struct AuthorizationArgs {
     /// Let containers run privileged.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) allow_privileged: bool,
-    /// Mount the config map `openshift-service-ca.crt` beside the service-account token into pods. Turn it off
-    /// when the controller manager is one that does not publish it.
-    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    /// Also project the ConfigMap `openshift-service-ca.crt` into each pod's token volume. Needs
+    /// `--controllers=*,service-ca-certificate-publisher-controller` on the controller manager.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) service_account_service_ca: bool,
 }
 

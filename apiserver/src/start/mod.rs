@@ -5,6 +5,7 @@ mod endpoints;
 mod flows;
 mod identity;
 mod objects;
+mod retired_roles;
 mod roles;
 mod trust;
 
@@ -54,6 +55,7 @@ pub(crate) async fn run(state: Arc<State>) {
         ready.fail(why.to_string());
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+    retired_roles::start(&state).await;
     endpoints::refresh(&state).await;
     info!("ready");
     ready.pass();

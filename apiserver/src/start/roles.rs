@@ -11,7 +11,7 @@ use crate::handle;
 use crate::request::{Request, Verb};
 use crate::state::State;
 
-const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+pub(super) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// Creates missing objects, and adds missing rules and subjects to those that allow it.
 pub(super) async fn reconcile(state: &Arc<State>) -> Result<(), Error> {
