@@ -25,6 +25,8 @@ impl Lab {
     pub fn open() -> Result<Self> {
         let kubeconfig = std::env::var(KUBECONFIG)
             .with_context(|| format!("{KUBECONFIG} is not set: run ./deploy/test"))?;
+        // Without the file, kubectl would talk to its default server.
+        ensure!(Path::new(&kubeconfig).is_file(), "{kubeconfig} does not exist: the lab is not up");
         Ok(Self {
             kubeconfig: kubeconfig.into(),
             name: std::env::var(NAME).unwrap_or_else(|_| "lab".to_owned()),

@@ -65,6 +65,16 @@ impl ApiServer {
 
     /// The same with flags of its own, each as `--name=value`.
     pub fn start_with(store: Store, flags: &[&str]) -> Result<Self> {
+        Self::store_alone(store, &[])?.serve(flags)?.ready()
+    }
+
+    /// Starts both processes on the contents of a snapshot of our store.
+    pub fn restore(snapshot: &Path) -> Result<Self> {
+        let flag = format!("--initial-snapshot={}", snapshot.display());
+        Self::store_alone(Store::Windlass, &[&flag])?.serve(&[])?.ready()
+    }
+
+    fn store_alone(store: Store, flags: &[&str]) -> Result<Self> {
         let [client, peer, metrics] = [free_port()?, free_port()?, free_port()?];
         let at = |port: u16| format!("http://127.0.0.1:{port}");
         let mut server = Self::new(at(client))?;
@@ -77,6 +87,7 @@ impl ApiServer {
             Command::new(program)
                 .args(["--name", "one", "--data-dir"])
                 .arg(path.join("data"))
+                .args(flags)
                 .args(["--listen-client-urls", &at(client), "--advertise-client-urls", &at(client)])
                 .args(["--listen-peer-urls", &at(peer), "--initial-advertise-peer-urls", &at(peer)])
                 .args([
@@ -87,7 +98,7 @@ impl ApiServer {
                 ]),
             "store",
         )?;
-        server.serve(flags)?.ready()
+        Ok(server)
     }
 
     /// Another API server on the same store; it may not be ready yet.

@@ -1,6 +1,5 @@
 //! Plays the recorded workloads on the lab and compares what happens with what the reference did.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,27 +9,18 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
 use windlass_tests::behaviour::{Recording, Seen, differences};
+use windlass_tests::golden::scenarios;
 use windlass_tests::lab::{Lab, PATIENCE};
+use windlass_tests::recordings;
 
 /// Workloads played at a time: more only slow each other down.
 const AT_ONCE: usize = 8;
-/// How often a workload that differs is played again, by itself: on a busy machine things happen in other orders.
-const AGAIN: usize = 2;
-/// How long nothing new may happen before a workload counts as settled. Schedules have whole minutes.
-const QUIET: Duration = Duration::from_secs(70);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
 async fn workloads_behave_as_recorded() -> Result<()> {
     let client = Lab::open()?.client()?;
-    let folder = reference().join("behaviour");
-    let mut paths: Vec<_> = folder
-        .read_dir()
-        .with_context(|| format!("no {}", folder.display()))?
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
-    paths.retain(|path| path.extension().is_some_and(|end| end == "json"));
-    paths.sort();
+    let paths = scenarios(&recordings("reference/behaviour")?)?;
     let places = Arc::new(Semaphore::new(AT_ONCE));
     let wanted = std::env::var("WINDLASS_TEST_CASE").unwrap_or_default();
     let mut cases = Vec::new();
@@ -47,21 +37,9 @@ async fn workloads_behave_as_recorded() -> Result<()> {
         }));
     }
     let (count, mut failed) = (cases.len(), Vec::new());
-    let mut again = Vec::new();
+    anyhow::ensure!(count > 0, "no recorded workload matches {wanted:?}");
     for case in cases {
-        let (recording, outcome) = case.await??;
-        if !outcome.is_empty() {
-            again.push(recording);
-        }
-    }
-    for recording in again {
-        let mut different = Vec::new();
-        for _ in 0..AGAIN {
-            different = outcome(&client, &recording).await;
-            if different.is_empty() {
-                break;
-            }
-        }
+        let (recording, different) = case.await??;
         failed.extend(different.into_iter().map(|difference| format!("{}: {difference}", recording.name)));
     }
     if failed.is_empty() {
@@ -80,11 +58,6 @@ async fn outcome(client: &Client, recording: &Recording) -> Vec<String> {
         _ => eprintln!("{}: different\n    {}", recording.name, different.join("\n    ")),
     }
     different
-}
-
-fn reference() -> PathBuf {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/reference");
-    std::env::var("WINDLASS_REFERENCE").map_or(beside, PathBuf::from)
 }
 
 /// Where objects of a kind live.
@@ -128,7 +101,7 @@ async fn play(client: &Client, recording: &Recording) -> Result<Vec<String>> {
     for kind in kinds {
         let collection = target(kind)?.in_namespace(&namespace);
         let options = ListOptions {
-            resource_version: answered(|| client.list(&collection, &everything)).await?.resource_version,
+            resource_version: client.list(&collection, &everything).await?.resource_version,
             ..Default::default()
         };
         watches.push(tokio::spawn(watch(client.clone(), collection, options, sender.clone())));
@@ -158,31 +131,17 @@ async fn play(client: &Client, recording: &Recording) -> Result<Vec<String>> {
 
 /// Collects observations until ours is as the recording, or too late.
 async fn follow(recorded: &[Seen], ours: &mut Vec<Seen>, news: &mut mpsc::Receiver<Seen>) -> Vec<String> {
-    let (begun, mut last) = (Instant::now(), Instant::now());
+    let begun = Instant::now();
     loop {
         let different = differences(recorded, ours);
-        if different.is_empty() || begun.elapsed() > PATIENCE || last.elapsed() > QUIET {
+        if different.is_empty() || begun.elapsed() > PATIENCE {
             return different;
         }
         if let Ok(Some(seen)) = tokio::time::timeout(Duration::from_secs(1), news.recv()).await {
-            last = Instant::now();
             ours.push(seen);
             while let Ok(seen) = news.try_recv() {
                 ours.push(seen);
             }
-        }
-    }
-}
-
-/// Calls until the server answers: one that is started anew is no difference in behaviour.
-async fn answered<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
-    let begun = Instant::now();
-    loop {
-        match call().await {
-            Err(Error::Unreachable(_)) if begun.elapsed() < PATIENCE => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            result => return result,
         }
     }
 }
@@ -194,7 +153,7 @@ async fn watch(
     sender: mpsc::Sender<Seen>,
 ) -> Result<()> {
     loop {
-        let mut events = answered(|| client.watch(&target, &options)).await?;
+        let mut events = client.watch(&target, &options).await?;
         // A broken stream is taken up where it ended.
         while let Some(Ok(event)) = events.next().await {
             let object: Value = serde_json::from_slice(&event.object)?;
@@ -222,11 +181,7 @@ async fn prepare(client: &Client, namespace: &str) -> Result<()> {
         anyhow::ensure!(begun.elapsed() < PATIENCE, "cannot create {namespace}: {error}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    for (resource, name) in [
-        ("serviceaccounts", "default"),
-        ("configmaps", "kube-root-ca.crt"),
-        ("configmaps", "openshift-service-ca.crt"),
-    ] {
+    for (resource, name) in [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")] {
         let wanted = Target { version: "v1".into(), resource: resource.into(), ..Target::default() };
         let wanted = wanted.in_namespace(namespace).named(name);
         while let Err(error) = client.get(&wanted).await {
@@ -248,7 +203,7 @@ async fn create(client: &Client, namespace: &str, manifest: &Value) -> Result<()
     let collection = if is_cluster_wide { collection } else { collection.in_namespace(namespace) };
     let (begun, options) = (Instant::now(), WriteOptions::default());
     loop {
-        match answered(|| client.create(&collection, manifest.to_string().into(), &options)).await {
+        match client.create(&collection, manifest.to_string().into(), &options).await {
             // What an earlier run left is on its way out.
             Err(error) if error.is_already_exists() && begun.elapsed() < PATIENCE => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
@@ -290,7 +245,7 @@ async fn clean_up(client: &Client, namespace: &str, recording: &Recording) -> Re
     let namespaces = Target { version: "v1".into(), resource: "namespaces".into(), ..Target::default() };
     let namespace = namespaces.named(namespace);
     let request = DeleteRequest::default();
-    answered(|| client.delete(&namespace, &request)).await?;
+    client.delete(&namespace, &request).await?;
     for manifest in recording.manifests.iter().filter(|manifest| manifest["kind"] == "PersistentVolume") {
         let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
         match client.delete(&target("PersistentVolume")?.named(name), &DeleteRequest::default()).await {

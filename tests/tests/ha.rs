@@ -12,7 +12,9 @@ fn any_control_plane_may_be_lost() -> Result<()> {
         lab.kubectl(&format!("create configmap before-{lost}"))?;
         lab.wladm(&format!("node stop cp{lost}"))?;
         // The first calls may still find the lost one; after that everything must work.
-        eventually("writes without it", || lab.kubectl(&format!("create configmap without-{lost}")))?;
+        // Applied, not created: a write that failed may have happened.
+        let map = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: without-{lost}}}}}");
+        eventually("writes without it", || lab.apply("default", &map))?;
         for name in [format!("before-{lost}"), format!("without-{lost}")] {
             eventually("reads without it", || lab.kubectl(&format!("get configmap {name}")))?;
         }

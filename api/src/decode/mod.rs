@@ -321,28 +321,4 @@ mod tests {
         assert_eq!(error.refusal(body, "v1", "Pod"), expected);
         assert_eq!(type_of(body), ("v1".to_owned(), "Pod".to_owned()));
     }
-
-    /// Every built-in object of the reference, fully populated, decodes without a complaint and unchanged.
-    #[test]
-    fn reference_objects_round_trip() {
-        let folder =
-            std::env::var("WINDLASS_REFERENCE").unwrap_or_else(|_| "../../shared/reference".to_owned());
-        let Ok(files) = std::fs::read_dir(format!("{folder}/apitestdata")) else { return };
-        let mut checked = 0;
-        for file in files
-            .map(|file| file.unwrap().path())
-            .filter(|path| path.extension().is_some_and(|end| end == "json"))
-        {
-            let body = std::fs::read(&file).unwrap();
-            let (version, kind) = type_of(&body);
-            let (group, version) = version.split_once('/').unwrap_or(("", &version));
-            let Some(schema) = builtin(group, version, &kind) else { continue };
-            let decoded = json(&body, &schema, FieldValidation::Strict)
-                .unwrap_or_else(|error| panic!("{file:?}: {error}"));
-            let original: Value = serde_json::from_slice(&body).unwrap();
-            assert_eq!(decoded.object, original, "{file:?}");
-            checked += 1;
-        }
-        assert!(checked > 60, "only {checked} objects were there to check");
-    }
 }

@@ -1,10 +1,7 @@
 //! Plays recorded creations through the pure rules and compares with upstream's answers: the
 //! defaults of accepted objects, the faults of refused ones.
 
-// A recording that cannot be read is a failed test.
-#![allow(clippy::unwrap_used)]
-
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 use windlass_api::decode::{self, Blanks, FieldValidation};
@@ -34,15 +31,12 @@ struct Creation {
 }
 
 fn recordings(topic: &str) -> Vec<Creation> {
-    let shared = std::env::var_os("WINDLASS_REFERENCE").map(PathBuf::from);
-    let reference =
-        shared.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/reference"));
-    let Ok(files) = std::fs::read_dir(reference.with_file_name("golden").join(topic)) else {
-        return Vec::new();
-    };
+    let files = std::fs::read_dir(crate::path("golden").join(topic)).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     files.sort();
-    files.iter().flat_map(|file| creations(file)).collect()
+    let found: Vec<_> = files.iter().flat_map(|file| creations(file)).collect();
+    assert!(!found.is_empty(), "no recorded creation in {topic}");
+    found
 }
 
 fn creations(file: &Path) -> Vec<Creation> {
@@ -150,6 +144,7 @@ fn without_additions(mut object: Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
 fn defaults_are_upstreams() {
     let mut wrong = Vec::new();
     for creation in recordings("defaulting").into_iter().filter(|creation| creation.answer["status"] == 201) {
@@ -183,6 +178,7 @@ fn difference(path: &str, own: &Value, upstreams: &Value, report: &mut dyn FnMut
 }
 
 #[test]
+#[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
 fn faults_are_upstreams() {
     let (mut wrong, mut right) = (Vec::new(), 0);
     for creation in recordings("validation")
