@@ -9,10 +9,11 @@ use thiserror::Error;
 use tonic::Status;
 
 use crate::engine::{Engine, EngineError};
+use crate::format::{self, NewerFormat};
 use crate::shared::Shared;
 use crate::state::{State, StateError, StateLoad};
 
-const MAGIC: &[u8; 8] = b"wlsnap01";
+const MAGIC: &[u8; 8] = &format::SNAPSHOT.magic();
 /// etcd's tools expect the sum after a whole number of these.
 const PAGE: usize = 512;
 /// Bytes of the sum.
@@ -35,6 +36,8 @@ pub(crate) enum RestoreError {
     Read(#[from] std::io::Error),
     #[error("this is not a snapshot of this store; one that etcd made cannot be used")]
     Foreign,
+    #[error(transparent)]
+    Newer(#[from] NewerFormat),
     #[error("the snapshot is damaged: its checksum does not match")]
     Damaged,
     #[error("the snapshot cannot be used")]
@@ -44,6 +47,7 @@ pub(crate) enum RestoreError {
 /// Reads a snapshot back: the state, and the sum that tells it from other snapshots.
 pub(crate) fn read(path: &Path) -> Result<(State, String), RestoreError> {
     let bytes = Bytes::from(std::fs::read(path)?);
+    format::SNAPSHOT.check_magic(&bytes)?;
     let content =
         bytes.len().checked_sub(SUM).filter(|_| bytes.starts_with(MAGIC)).ok_or(RestoreError::Foreign)?;
     let sum = Sha256::digest(&bytes[..content]);

@@ -1,7 +1,6 @@
 //! A member's first start, and its return.
 
 use std::fs::{self, File, TryLockError};
-use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::backup;
 use crate::config::{ClusterState, Config, texts};
-use crate::disk::{Disk, REPLACE_MEMBER, RealDisk};
+use crate::disk::{self, Disk, REPLACE_MEMBER, RealDisk};
 use crate::engine::Engine;
 use crate::raft::{Configuration, Position, Recovered, Recovery};
 use crate::rpc::channel;
@@ -246,13 +245,6 @@ fn read_identity(path: &Path) -> anyhow::Result<Identity> {
 }
 
 fn write_identity(path: &Path, identity: &Identity) -> anyhow::Result<()> {
-    let part = path.with_extension("part");
-    let mut file = File::create(&part).with_context(|| format!("cannot create {}", part.display()))?;
-    file.write_all(&serde_json::to_vec(identity)?)?;
-    file.sync_all()?;
-    fs::rename(&part, path)?;
-    if let Some(directory) = path.parent() {
-        RealDisk.sync_directory(directory)?;
-    }
-    Ok(())
+    disk::replace_file(path, &serde_json::to_vec(identity)?)
+        .with_context(|| format!("cannot write {}", path.display()))
 }

@@ -11,6 +11,7 @@ mod compaction;
 mod config;
 mod disk;
 mod engine;
+mod format;
 mod housekeeping;
 mod leases;
 mod member;

@@ -21,6 +21,7 @@ use crate::compaction::Compactor;
 use crate::config::{Config, texts};
 use crate::disk::REPLACE_MEMBER;
 use crate::engine::{self, Engine};
+use crate::format;
 use crate::housekeeping::{self, Inbox, Orders};
 use crate::metrics::{self, METRICS};
 use crate::raft::{self, Driver, DriverError, Input, Network, Node, Role, Settings};
@@ -63,7 +64,9 @@ impl Member {
         check_cipher_suites(config)?;
         let directory = config.data_dir();
         let locks = bootstrap::lock_directories(config)?;
-        let engine: Arc<dyn Engine> = engine::open(config.engine, &directory.join("checkpoints"))?.into();
+        let checkpoints = directory.join("checkpoints");
+        format::check_directories(&config.wal_dir(), &checkpoints)?;
+        let engine: Arc<dyn Engine> = engine::open(config.engine, &checkpoints)?.into();
         let peer_tls = Security::of_peers(config).client()?;
         let restored = bootstrap::restore(config, &*engine, peer_tls.as_ref()).await?;
         let identity = restored.identity;

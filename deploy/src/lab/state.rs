@@ -17,6 +17,8 @@ pub(crate) const WORKERS: u8 = 100;
 const FIRST_CONTROL_PLANE: u8 = 11;
 const FIRST_WORKER: u8 = 21;
 const BALANCED: (u8, u8) = (200, 250);
+/// The format of `lab.json` and of the directory around it.
+const FORMAT_VERSION: u64 = 1;
 
 /// A lab as `lab up` was asked for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,6 +45,14 @@ pub(crate) struct Lab {
     /// Where all this is kept; not part of the file.
     #[serde(skip)]
     pub folder: PathBuf,
+}
+
+/// `lab.json`. The first release wrote no version.
+#[derive(Serialize, Deserialize)]
+struct Versioned<T> {
+    version: Option<u64>,
+    #[serde(flatten)]
+    state: T,
 }
 
 /// What can be chosen about a new lab.
@@ -116,9 +126,16 @@ impl Lab {
             return Ok(None);
         }
         let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut lab: Self = serde_json::from_slice(&text).with_context(|| {
-            format!("{} is not from this version of wladm; `lab down` with the old one", path.display())
-        })?;
+        let damaged = || format!("{} is damaged", path.display());
+        let Versioned { version, state } = serde_json::from_slice(&text).with_context(damaged)?;
+        let version = version.unwrap_or(1);
+        ensure!(
+            version <= FORMAT_VERSION,
+            "{}: lab state version {version} is newer than this wladm supports (version {FORMAT_VERSION}); \
+             use the release that wrote it, or a later one",
+            path.display()
+        );
+        let mut lab: Self = serde_json::from_value(state).with_context(damaged)?;
         folder.clone_into(&mut lab.folder);
         Ok(Some(lab))
     }
@@ -133,7 +150,7 @@ impl Lab {
 
     /// Keeps it. The file appears whole or not at all.
     pub(crate) fn save(&self) -> Result<()> {
-        write_json(&self.folder.join("lab.json"), self)
+        write_json(&self.folder.join("lab.json"), &Versioned { version: Some(FORMAT_VERSION), state: self })
     }
 
     /// This machine's address in the lab.
@@ -195,6 +212,26 @@ mod tests {
             node_grace_seconds: 20,
         };
         Lab::plan("/lab".into(), "lab", wishes)
+    }
+
+    #[test]
+    fn state_of_the_first_release_opens_whole_and_a_newer_one_is_rejected_by_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, released) =
+            (directory.path().join("lab.json"), include_str!("../../testdata/lab-v1.json"));
+        fs::write(&path, released).unwrap();
+        Lab::open(directory.path()).unwrap().save().unwrap();
+        let mut expected: serde_json::Value = serde_json::from_str(released).unwrap();
+        expected["version"] = 1.into();
+        assert_eq!(expected, serde_json::from_slice::<serde_json::Value>(&fs::read(&path).unwrap()).unwrap());
+
+        for (text, why) in
+            [(r#"{"version": 2, "hosts": []}"#, "lab state version 2 is newer"), ("{", "is damaged")]
+        {
+            fs::write(&path, text).unwrap();
+            let error = Lab::open(directory.path()).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
     }
 
     #[test]

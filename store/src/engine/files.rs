@@ -8,8 +8,9 @@ use bytes::Bytes;
 
 use super::{Engine, EngineError, FrameSource, KEPT, StoredFrames};
 use crate::disk::{Disk, DiskFile};
+use crate::format;
 
-const MAGIC: &[u8; 8] = b"wlckpt01";
+const MAGIC: &[u8; 8] = &format::CHECKPOINT.magic();
 /// No frame is longer: a length above it is damage.
 const MAX_FRAME: usize = 1 << 30;
 

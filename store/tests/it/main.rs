@@ -8,6 +8,7 @@ mod crash;
 mod differential;
 mod etcd;
 mod faults;
+mod formats;
 mod hosts;
 mod limits;
 mod operating;

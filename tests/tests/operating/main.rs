@@ -8,3 +8,4 @@ mod identity;
 mod limits;
 mod several;
 mod surroundings;
+mod upgrade;

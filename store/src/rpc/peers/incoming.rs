@@ -15,8 +15,9 @@ use tracing::info;
 
 use super::super::raw::Raw;
 use super::transfer::store_checkpoint;
-use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, PROBE, SENDER, SERVICE};
+use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, PROBE, SENDER, SERVICE, VERSION};
 use crate::engine::Engine;
+use crate::format;
 use crate::metrics::METRICS;
 use crate::raft::{Input, MemberId};
 use crate::shared::Shared;
@@ -34,6 +35,14 @@ impl PeerService {
     }
 
     fn check<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        if let Some(version) = request.metadata().get(VERSION) {
+            let version = version.to_str().ok().and_then(|text| text.parse().ok());
+            let version =
+                version.ok_or_else(|| Status::invalid_argument(format!("{VERSION} is not a number")))?;
+            format::PEER_PROTOCOL
+                .check(version)
+                .map_err(|newer| Status::failed_precondition(newer.to_string()))?;
+        }
         let own = self.shared.identity.cluster.to_string();
         match request.metadata().get(CLUSTER).and_then(|value| value.to_str().ok()) {
             Some(cluster) if cluster == own => Ok(()),

@@ -22,5 +22,7 @@ const PROBE: &str = "/windlass.store.v1.Peer/Probe";
 const SENDER: &str = "x-member-id";
 /// Says which cluster the sender belongs to.
 const CLUSTER: &str = "x-cluster-id";
+/// The version of this protocol that the sender speaks; 1 if absent.
+const VERSION: &str = "x-peer-protocol";
 /// Largest message: one entry beyond the size at which messages are cut, and room.
 const MAX_MESSAGE: usize = 64 << 20;

@@ -22,8 +22,9 @@ use tracing::{debug, info, warn};
 
 use super::super::raw::Raw;
 use super::transfer::seal;
-use super::{CHECKPOINT, CLUSTER, MESSAGES, PROBE, SENDER, channel};
+use super::{CHECKPOINT, CLUSTER, MESSAGES, PROBE, SENDER, VERSION, channel};
 use crate::engine::Engine;
+use crate::format;
 use crate::metrics::METRICS;
 use crate::raft::{Envelope, Input, MemberId, Network};
 use crate::tls::PeerTls;
@@ -172,20 +173,21 @@ impl Line {
     /// Sends messages until the member is removed or this one stops.
     async fn talk(self, messages: mpsc::Receiver<Bytes>) {
         let messages = Arc::new(tokio::sync::Mutex::new(messages));
-        let mut reachable = true;
+        let mut failure = None;
         while !messages.lock().await.is_closed() {
             let stream = stream::unfold(messages.clone(), |messages| async move {
                 let message = messages.lock().await.recv().await;
                 message.map(|message| (message, messages))
             });
             if let Err(status) = self.call(MESSAGES, stream).await {
-                if std::mem::replace(&mut reachable, false) {
+                // A member that was down may come back and reject our version: log that, too.
+                if failure.replace(status.code()) != Some(status.code()) {
                     warn!(member = %format!("{:x}", self.member), %status, "a member cannot be reached");
                 }
                 self.failures.inc();
                 let _ = self.inputs.send(Input::Unreachable(self.member));
             } else {
-                reachable = true;
+                failure = None;
             }
             // Stale by the time it would arrive.
             while messages.lock().await.try_recv().is_ok() {}
@@ -218,6 +220,7 @@ impl Line {
         let mut request = Request::new(messages.fuse());
         request.metadata_mut().insert(CLUSTER, MetadataValue::from(self.cluster));
         request.metadata_mut().insert(SENDER, MetadataValue::from(self.own));
+        request.metadata_mut().insert(VERSION, MetadataValue::from(format::PEER_PROTOCOL.version));
         client
             .client_streaming(request, PathAndQuery::from_static(path), Raw)
             .await
