@@ -1,4 +1,4 @@
-//! Paths into a response body: `a.b`, `a["f:b"]`, `items[0].a`, `items[*].a`.
+//! Paths into a response body: `a.b`, `a["f:b"]`, `items[0].a`, `items[*].a`. Keys contain no dots.
 
 use serde_json::Value;
 
