@@ -1,5 +1,7 @@
 //! Sends the request of a step.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use serde_json::{Map, Value, json};
 
@@ -21,10 +23,11 @@ pub(super) fn send(server: &ApiServer, step: &Step) -> Result<Value> {
         ("--user-agent", "golden/1".to_owned()),
         ("--dump-header", head.path().display().to_string()),
     ];
-    let mut headers = step.headers.clone();
-    headers.entry("Accept".to_owned()).or_insert_with(|| "application/json".to_owned());
+    let mut headers: BTreeMap<_, _> =
+        step.headers.iter().map(|(name, value)| (name.to_lowercase(), value.clone())).collect();
+    headers.entry("accept".to_owned()).or_insert_with(|| "application/json".to_owned());
     if let Some(body) = step.raw.clone().or_else(|| step.body.as_ref().map(Value::to_string)) {
-        headers.entry("Content-Type".to_owned()).or_insert_with(|| "application/json".to_owned());
+        headers.entry("content-type".to_owned()).or_insert_with(|| "application/json".to_owned());
         options.push(("--data-raw", body));
     }
     options.extend(headers.iter().map(|(name, value)| ("--header", format!("{name}: {value}"))));
@@ -32,6 +35,7 @@ pub(super) fn send(server: &ApiServer, step: &Step) -> Result<Value> {
     let mut arguments = vec!["--path-as-is", "--globoff"];
     arguments.extend(options.iter().flat_map(|(option, value)| [*option, value]));
     let (status, body) = server.curl(&step.path, &arguments)?;
+    let body = if body == "" { Value::Null } else { body };
     Ok(json!({"status": status, "headers": compared_headers(&std::fs::read_to_string(head)?), "body": body}))
 }
 
