@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use client::{Cache, Change, Client, Informer, Key, Object};
+use client::{Cache, Change, Client, Informer, Key, ListOptions, Object};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
@@ -195,11 +195,11 @@ impl Cluster {
         self.shared.mark(|pending| pending.policies = true);
     }
 
-    /// Whether this node may not read policies, as with kube-proxy's permissions alone.
+    /// Whether this node may not list policies, as with kube-proxy's permissions alone.
     pub(crate) async fn policies_forbidden(&self) -> bool {
         let Some((client, _)) = &self.source else { return false };
-        let (policies, any) = (client.api::<NetworkPolicy>(), Key::new("default", "default"));
-        matches!(timeout(PATIENCE, policies.get(&any)).await, Ok(Err(error)) if error.code() == Some(403))
+        let (policies, one) = (client.api::<NetworkPolicy>(), ListOptions { limit: 1, ..Default::default() });
+        matches!(timeout(PATIENCE, policies.list("", &one)).await, Ok(Err(error)) if error.code() == Some(403))
     }
 
     /// Everything that network policies are decided from; `None` until it is known.
@@ -389,6 +389,32 @@ impl Index {
             .collect();
         for address in addresses_of(slice).difference(&kept) {
             self.forget(*address, service);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::http::StatusCode;
+    use axum::routing::get;
+
+    const EMPTY: &str = r#"{"metadata": {}, "items": []}"#;
+
+    #[tokio::test]
+    async fn policies_are_forbidden_only_if_they_cannot_be_listed() {
+        for status in [StatusCode::OK, StatusCode::FORBIDDEN] {
+            let list = get(move || async move { (status, if status.is_success() { EMPTY } else { "" }) });
+            let routes = axum::Router::new()
+                .route("/apis/networking.k8s.io/v1/networkpolicies", list)
+                .fallback(|| async { StatusCode::FORBIDDEN });
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let server = format!("http://{}", listener.local_addr().unwrap());
+            tokio::spawn(axum::serve(listener, routes).into_future());
+            let config = client::Config { server, protocol: client::Protocol::Rest, ..Default::default() };
+            let mut cluster = Cluster::of(vec![], vec![], vec![], vec![]);
+            cluster.source = Some((Client::new(&config).unwrap(), Drain::new()));
+            assert_eq!(cluster.policies_forbidden().await, status == StatusCode::FORBIDDEN);
         }
     }
 }
