@@ -94,6 +94,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_version_that_writes_a_regular_file_takes_over_from_the_link() {
+        let (directory, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let ranges = ["10.244.1.0/24".parse().unwrap()];
+        publish(directory.path(), &ranges, state.path()).unwrap();
+        remove(state.path()).unwrap();
+        write(directory.path(), &ranges, state.path()).unwrap();
+        assert!(directory.path().join(FILE).symlink_metadata().unwrap().is_file());
+    }
+
     // The fields are those of the CNI specification and of the plugins' documentation.
     #[test]
     fn a_dual_stack_node_gives_each_pod_one_address_of_each_family() {
