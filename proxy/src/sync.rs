@@ -24,6 +24,7 @@ use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Family, Kernel, NftError};
 use crate::pods::host_ports::UdpHostPorts;
+use crate::pods::links::Links;
 use crate::pods::{Nodes, attachments, cni};
 use crate::policy::gate::OpenLinks;
 use crate::policy::inherited;
@@ -66,7 +67,7 @@ pub struct NodeNetwork {
     fronts: KnownFronts,
     host_ports: UdpHostPorts,
     health: HealthPorts,
-    cni_results: Option<PathBuf>,
+    links: Option<Links>,
     /// The links that are open in the kernel; `None` until this run has installed the policies.
     open_links: Option<OpenLinks>,
     /// The runtime may have its CNI configuration: new pods would not escape a policy.
@@ -94,7 +95,7 @@ impl NodeNetwork {
             fronts: KnownFronts::default(),
             host_ports: UdpHostPorts::default(),
             health: HealthPorts::default(),
-            cni_results: None,
+            links: None,
             open_links: None,
             ready_for_pods: false,
             drain: drain.clone(),
@@ -107,7 +108,7 @@ impl NodeNetwork {
 
     /// Learns the addresses of new pods from the runtime's CNI cache, and not only from their statuses.
     pub fn with_cni_cache(mut self, directory: &Path) -> Self {
-        self.cni_results = Some(directory.join("results"));
+        self.links = Some(Links::new(directory.join("results")));
         self
     }
 
@@ -121,7 +122,7 @@ impl NodeNetwork {
         }
         let guard = balancer::guard(self.held.subscribe(), cluster.clone());
         drain.spawn_until_drain("load-balancer-addresses", guard);
-        if let Some(results) = self.cni_results.clone() {
+        if let Some(results) = self.links.as_ref().map(|links| links.results.clone()) {
             let cluster = cluster.clone();
             drain.spawn_until_drain("cni-cache", async move {
                 if let Err(error) = attachments::watch(results, || cluster.recheck_policies()).await {
@@ -160,7 +161,7 @@ impl NodeNetwork {
         let started = Instant::now();
         let mut pending = cluster.take_pending();
         if pending.policies || !self.begun {
-            self.read_attachments();
+            self.read_attachments(false);
         }
         metrics.queued();
         self.begun = true;
@@ -191,11 +192,12 @@ impl NodeNetwork {
     }
 
     /// Returns whether they changed.
-    fn read_attachments(&mut self) -> bool {
-        let Some(results) = &self.cni_results else { return false };
-        attachments::read(results)
-            .inspect_err(|error| warn!(path = %results.display(), %error, "cannot read the CNI cache"))
-            .is_ok_and(|found| self.rules.set_attachments(found))
+    fn read_attachments(&mut self, periodic: bool) -> bool {
+        let Some(links) = &mut self.links else { return false };
+        links
+            .read(&mut self.socket, periodic)
+            .inspect_err(|error| warn!(%error, "cannot read the routes to pods"))
+            .is_ok_and(|found| self.rules.set_attachments(Some(found)))
     }
 
     /// Returns true once, when the rules are complete enough for the runtime to attach pods.
@@ -207,7 +209,7 @@ impl NodeNetwork {
             if !cluster.policies_forbidden().await {
                 return false;
             }
-            warn!("NetworkPolicies are not enforced until the proxy has permission to read them");
+            warn!("no permission to list NetworkPolicies: only rules installed earlier apply, if any");
         }
         sysctl::tune_conntrack();
         self.ready_for_pods = true;
@@ -271,7 +273,7 @@ impl NodeNetwork {
         if !self.begun {
             return Ok(());
         }
-        if self.read_attachments() || !self.ready_for_pods {
+        if self.read_attachments(true) || !self.ready_for_pods {
             cluster.recheck_policies();
         }
         let (kernel, names) = (self.kernel.clone(), self.rules.names());

@@ -1,4 +1,4 @@
-//! Routes of the main table that carry our protocol number.
+//! Routes of the main table that carry our protocol number, and those to pods.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,6 +11,7 @@ const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
 const GET_ROUTE: u16 = 26;
 const DESTINATION: u16 = 1;
+const LINK: u16 = 4;
 const GATEWAY: u16 = 5;
 const METRIC: u16 = 6;
 const MAIN_TABLE: u8 = 254;
@@ -97,6 +98,21 @@ impl Socket {
                 None => Target::Nowhere,
             };
             Some(Route { to: IpNet::new(to, body[1]).ok()?, target })
+        });
+        Ok(routes.collect())
+    }
+
+    /// The single addresses that are routed straight to a link, each after the link's index.
+    pub(crate) fn host_routes(&mut self) -> io::Result<Vec<(u32, IpAddr)>> {
+        let responses = self.request(&Message::new(GET_ROUTE, DUMP, &[0; 12]))?;
+        let routes = responses.iter().filter(|(kind, _)| *kind == NEW_ROUTE).filter_map(|(_, body)| {
+            let rest = body.get(12..)?;
+            let to = address(attribute(rest, DESTINATION)?)?;
+            let link = u32::from_ne_bytes(attribute(rest, LINK)?.try_into().ok()?);
+            // The kernel adds such a route for the link's own IPv6 address.
+            let is_added = body[4] == MAIN_TABLE && body[5] != libc::RTPROT_KERNEL;
+            (is_added && body[1] == IpNet::from(to).prefix_len() && attribute(rest, GATEWAY).is_none())
+                .then_some((link, to))
         });
         Ok(routes.collect())
     }

@@ -16,7 +16,7 @@ use super::inotify::Inotify;
 pub(crate) const LINK_PREFIX: &str = "veth";
 
 /// One sandbox's connection to the pod network.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Attachment {
     pub link: String,
     pub namespace: String,
@@ -24,6 +24,13 @@ pub(crate) struct Attachment {
     /// Empty if the runtime passes none to its plugins.
     pub uid: String,
     pub addresses: Vec<IpAddr>,
+}
+
+impl Attachment {
+    /// Known from a route alone: its pod is the one whose status reports the address.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.name.is_empty()
+    }
 }
 
 /// libcni's `cniCacheV1`.

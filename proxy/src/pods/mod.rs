@@ -5,6 +5,7 @@ pub(crate) mod attachments;
 pub mod cni;
 pub(crate) mod host_ports;
 mod inotify;
+pub(crate) mod links;
 pub mod nodes;
 pub mod rules;
 

@@ -27,7 +27,7 @@ pub(crate) fn arm(ranges: &[IpNet], family: Family) -> Vec<Element> {
 pub(crate) struct Gate<'a> {
     observed: Observed,
     node: &'a str,
-    /// `None` if the runtime keeps no CNI results: then only a pod's status can open the gate.
+    /// `None` if the links are unknown: then only a pod's status can open the gate.
     attachments: Option<&'a [Attachment]>,
     local: Vec<Arc<PeerPod>>,
     /// Addresses of attached pods that another pod's status still reports.
@@ -44,7 +44,8 @@ impl<'a> Gate<'a> {
             let (lost, kept): (Vec<_>, Vec<_>) =
                 reported.partition(|address| others.iter().any(|one| one.addresses.contains(address)));
             reused.extend(lost);
-            *pod = Arc::new(pod.at(own.first().map_or(&kept, |one| &one.addresses)));
+            let own = own.into_iter().min_by_key(|one| one.is_anonymous());
+            *pod = Arc::new(pod.at(own.map_or(&kept, |one| &one.addresses)));
             local.push(pod.clone());
         }
         Self { observed, node, attachments, local, reused }
@@ -99,8 +100,9 @@ impl<'a> Gate<'a> {
             };
             let pod = self.local.iter().map(Arc::as_ref).find(|pod| pod.owns(attachment) && is_covered(pod));
             let mut policies = self.observed.policies.iter();
-            (pod.is_some() || policies.all(|one| one.namespace() != attachment.namespace))
-                .then_some((attachment, pod))
+            (pod.is_some()
+                || policies.all(|one| !attachment.is_anonymous() && one.namespace() != attachment.namespace))
+            .then_some((attachment, pod))
         })
     }
 }

@@ -121,6 +121,9 @@ impl PeerPod {
 
     /// Whether the attachment is this pod's, and not a namesake's.
     pub(super) fn owns(&self, attachment: &Attachment) -> bool {
+        if attachment.is_anonymous() {
+            return attachment.addresses.iter().any(|one| self.address(Family::of(*one)) == Some(*one));
+        }
         let mirrored = self.metadata.annotations.as_ref().and_then(|all| all.get(MIRROR));
         attachment.name == self.name()
             && attachment.namespace == self.home()

@@ -86,6 +86,11 @@ impl Lab {
         std::fs::write(results.join(link), entry.to_string()).unwrap();
     }
 
+    /// Deletes a link's cached CNI result.
+    pub(crate) fn delete_record(&self, link: &str) {
+        std::fs::remove_file(self.state.path().join("results").join(link)).unwrap();
+    }
+
     /// Whether the runtime would find a CNI configuration.
     pub(crate) fn is_configured(&self) -> bool {
         self.state.path().join("net.d/10-windlass.conflist").exists()

@@ -81,6 +81,39 @@ fn a_pod_without_an_object_waits_only_in_a_namespace_with_policies() {
 }
 
 #[test]
+fn running_pods_keep_their_network_and_their_policies_without_cache_entries() {
+    let text = [pod("a", "10.244.1.5"), pod("b", "10.244.1.6"), policy("b", DENY_ALL)].concat();
+    let lab = attached("uncached");
+    lab.ip("node", "addr add fd00:1::1/128 dev vetha nodad");
+    let mut running = lab.network();
+    lab.sync(&mut running, &cluster(&text), &METRICS);
+    lab.delete_record("vetha");
+    lab.delete_record("vethb");
+    for mut network in [running, lab.network()] {
+        lab.sync(&mut network, &cluster(&text), &METRICS);
+        assert_eq!(lab.answering("a", FAR, 1), ["far"]);
+        lab.assert_dropped(&[("a", B), ("b", FAR)]);
+    }
+}
+
+#[test]
+fn a_new_link_waits_for_its_cache_entry_and_then_for_a_status() {
+    let lab = attached("late");
+    let mut network = lab.network();
+    let with = |name, address| cluster(&(pod(name, address) + &policy("b", DENY_ALL)));
+    lab.sync(&mut network, &with("a", "10.244.1.5"), &METRICS);
+    lab.ip("node", "link delete vetha");
+    lab.wire("a", "vethnew", "10.244.1.5");
+    for state in [with("a", "10.244.1.5"), with("new", "")] {
+        lab.verify(&mut network, &state, &METRICS);
+        lab.sync(&mut network, &state, &METRICS);
+        lab.assert_dropped(&[("a", FAR)]);
+    }
+    lab.sync(&mut network, &with("new", "10.244.1.5"), &METRICS);
+    assert_eq!(lab.answering("a", FAR, 1), ["far"]);
+}
+
+#[test]
 fn a_reused_address_inherits_no_permission() {
     let lab = attached("reuse");
     let mut network = lab.network();
