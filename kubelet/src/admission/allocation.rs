@@ -16,7 +16,7 @@ use tracing::warn;
 use crate::container::resources;
 use crate::cri::message::{ContainerStatusRequest, LinuxContainerResources};
 use crate::cri::{Runtime, RuntimeError};
-use crate::pods::observed::{Life, Observed};
+use crate::pods::observed::Observed;
 use crate::pods::spec;
 
 /// The checkpoint in the pod's directory.
@@ -37,7 +37,14 @@ impl Allocation {
         Self { pod: pod_spec.resources.clone(), containers: containers(pod_spec).map(named).collect() }
     }
 
-    /// The spec's resources, corrected by those that the runtime reports for running containers.
+    /// What a pod without a sandbox is admitted with. One that has lost its sandbox keeps its checkpoint,
+    /// so that a resize that does not fit cannot get it rejected.
+    pub(super) fn to_admit(pod_spec: &PodSpec, directory: &Path) -> Self {
+        Self::load(directory).unwrap_or_else(|_| Self::of(pod_spec))
+    }
+
+    /// The spec's resources, corrected by those that the runtime reports. Exited containers count:
+    /// after a power cut, which can tear the checkpoint, there are no others.
     pub(super) async fn observe(
         runtime: &dyn Runtime,
         pod_spec: &PodSpec,
@@ -45,14 +52,15 @@ impl Allocation {
     ) -> Result<Self, RuntimeError> {
         let mut allocation = Self::of(pod_spec);
         for container in containers(pod_spec) {
-            let running = observed.latest(&container.name).filter(|one| one.life == Life::Running);
-            let Some(running) = running else { continue };
-            let request = ContainerStatusRequest { container_id: running.id.clone(), verbose: false };
+            let Some(latest) = observed.latest(&container.name) else { continue };
+            let request = ContainerStatusRequest { container_id: latest.id.clone(), verbose: false };
             let status = match runtime.container_status(request).await {
                 Err(error) if error.is_not_found() => continue,
                 response => response?.status,
             };
-            if let Some(actual) = status.and_then(|status| status.resources?.linux) {
+            let actual = status.and_then(|status| status.resources?.linux);
+            // Every container has shares: without them, zeros mean "not reported", not "no limit".
+            if let Some(actual) = actual.filter(|actual| actual.cpu_shares > 0) {
                 allocation.containers.insert(container.name.clone(), corrected(pod_spec, container, &actual));
             }
         }
@@ -128,7 +136,7 @@ fn corrected(
 ) -> ResourceRequirements {
     let desired = resources::of_container(pod_spec, container, 0);
     let mut own = container.resources.clone().unwrap_or_default();
-    if actual.cpu_shares > 0 && actual.cpu_shares != desired.cpu_shares {
+    if actual.cpu_shares != desired.cpu_shares {
         set(&mut own.requests, "cpu", Quantity::from_milli((actual.cpu_shares * 1000 + 1023) / 1024));
     }
     if actual.cpu_period > 0 && actual.cpu_quota.max(0) != desired.cpu_quota {
@@ -161,6 +169,20 @@ fn set(list: &mut Option<BTreeMap<String, Text>>, name: &str, amount: Quantity) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cri::Answer;
+    use crate::cri::message::{ContainerResources, ContainerStatus, ContainerStatusResponse};
+    use crate::pods::observed::{Instance, Life};
+
+    /// A runtime that reports these resources for every container.
+    struct Reports(LinuxContainerResources);
+
+    impl Runtime for Reports {
+        fn container_status(&self, _: ContainerStatusRequest) -> Answer<'_, ContainerStatusResponse> {
+            let resources = Some(ContainerResources { linux: Some(self.0.clone()), ..Default::default() });
+            let status = Some(ContainerStatus { resources, ..Default::default() });
+            Box::pin(std::future::ready(Ok(ContainerStatusResponse { status, ..Default::default() })))
+        }
+    }
 
     fn sized(cpu: [&str; 2], memory: [&str; 2]) -> PodSpec {
         let [requests, limits] = [0, 1].map(|side| json!({"cpu": cpu[side], "memory": memory[side]}));
@@ -188,6 +210,27 @@ mod tests {
                 old.containers[0].resources
             );
         }
+    }
+
+    #[tokio::test]
+    async fn an_exited_container_stands_in_for_a_lost_checkpoint() {
+        let (old, new) = (sized(["100m", "250m"], ["64Mi", "64Mi"]), sized(["1", "2"], ["1Gi", "1Gi"]));
+        let exited = Instance { life: Life::Exited, ..Instance::just_started("id", "c", "sandbox") };
+        let observed = Observed { containers: vec![exited], ..Observed::default() };
+        let actual = resources::of_container(&old, &old.containers[0], 0);
+        for (reported, expected) in [(actual, &old), (LinuxContainerResources::default(), &new)] {
+            let found = Allocation::observe(&Reports(reported), &new, &observed).await.unwrap();
+            assert_eq!(found, Allocation::of(expected));
+        }
+    }
+
+    #[test]
+    fn a_pod_is_admitted_again_without_its_pending_resize() {
+        let directory = tempfile::tempdir().unwrap();
+        let (old, new) = (sized(["1", "1"], ["1Gi", "1Gi"]), sized(["900", "900"], ["1Gi", "1Gi"]));
+        assert_eq!(Allocation::to_admit(&new, directory.path()), Allocation::of(&new));
+        Allocation::of(&old).save(directory.path());
+        assert_eq!(Allocation::to_admit(&new, directory.path()), Allocation::of(&old));
     }
 
     #[test]

@@ -101,7 +101,8 @@ impl Admission {
     }
 
     async fn admit(&mut self, shared: &Shared, pod: &Arc<Pod>) -> Result<Allocation, Rejection> {
-        let allocation = Allocation::of(spec::of(pod));
+        let directory = shared.settings.pod_folder(pod.uid());
+        let allocation = Allocation::to_admit(spec::of(pod), &directory);
         let published = pod.status.clone().unwrap_or_default();
         if pod.is_terminating() || status::is_final(published.phase.as_deref()) {
             return Ok(allocation);
@@ -117,14 +118,26 @@ impl Admission {
         }
         let node = read_node(shared, pod).await;
         if let Some(node) = &node {
-            predicates::placement(pod, node)?;
+            if static_pods::is_static(pod) {
+                predicates::static_placement(pod, node, shared.settings.labels())?;
+            } else {
+                predicates::placement(pod, node)?;
+            }
         }
         // Extended resources are known from the Node alone.
         let mut allocatable = node.and_then(|node| node.status?.allocatable).unwrap_or_default();
         allocatable.extend(shared.node.allocatable.clone());
-        shared.ledger.admit(pod, false, &allocatable)?;
+        if let Cow::Owned(allocated) = allocation.apply(pod) {
+            shared.ledger.admit(&Arc::new(allocated), false, &allocatable)?;
+            // Its resize is tried next, and must not take the place of a pod that is not counted yet.
+            if !static_pods::is_static(pod) {
+                shared.ledger.restored().await;
+            }
+        } else {
+            shared.ledger.admit(pod, false, &allocatable)?;
+        }
         self.support.resources = Some(allocatable.into_keys().collect());
-        allocation.save(&shared.settings.pod_folder(pod.uid()));
+        allocation.save(&directory);
         Ok(allocation)
     }
 

@@ -1,5 +1,7 @@
 //! Whether a pod suits this node. A pod that names its node has passed no scheduler.
 
+use std::collections::BTreeMap;
+
 use client::Object;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
@@ -22,8 +24,12 @@ pub(super) fn operating_system(pod: &Pod) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks the node selector, required node affinity and `NoExecute` taints.
+/// Checks the node selector, required node affinity and `NoExecute` taints. A pod that was admitted before
+/// passes: affinity is ignored during execution, and the taint eviction controller acts on new taints.
 pub(super) fn placement(pod: &Pod, node: &Node) -> Result<(), Rejection> {
+    if pod.status.as_ref().is_some_and(|status| status.start_time.is_some()) {
+        return Ok(());
+    }
     let failed = |name: &str, why: &str| Err(Rejection::new(name, format!("Predicate {name} failed: {why}")));
     let pod_spec = spec::of(pod);
     if !api::node::admits(pod_spec, node.name(), &node.metadata.labels.clone().unwrap_or_default()) {
@@ -36,6 +42,17 @@ pub(super) fn placement(pod: &Pod, node: &Node) -> Result<(), Rejection> {
         }
     }
     Ok(())
+}
+
+/// [`placement`] of a static pod, which may start before the kubelet has put its `--node-labels` on the Node.
+pub(super) fn static_placement(
+    pod: &Pod,
+    node: &Node,
+    labels: BTreeMap<String, String>,
+) -> Result<(), Rejection> {
+    let mut registered = node.clone();
+    registered.metadata.labels.get_or_insert_default().extend(labels);
+    placement(pod, node).or_else(|_| placement(pod, &registered))
 }
 
 /// Whether the pod relies on not getting the groups that its image lists.
@@ -78,6 +95,19 @@ mod tests {
             let rejection = operating_system(&pod).and_then(|()| placement(&pod, &node)).err();
             assert_eq!(rejection.map(|rejection| rejection.reason).as_deref(), expected, "{field}");
         }
+    }
+
+    #[test]
+    fn a_restart_rejects_no_pod_for_changed_labels() {
+        let node: Node = from_value(json!({"metadata": {"name": "n"}})).unwrap();
+        let pod = json!({"metadata": {}, "spec": {"containers": [], "nodeSelector": {"disk": "ssd"}}});
+        let mut pod: Pod = from_value(pod).unwrap();
+        let flag = |disk: &str| BTreeMap::from([("disk".to_owned(), disk.to_owned())]);
+        assert_eq!(static_placement(&pod, &node, flag("ssd")), Ok(()));
+        assert!(static_placement(&pod, &node, flag("hdd")).is_err());
+        assert!(placement(&pod, &node).is_err());
+        pod.status = from_value(json!({"startTime": "2026-01-01T00:00:00Z"})).unwrap();
+        assert_eq!(placement(&pod, &node), Ok(()));
     }
 
     #[test]
