@@ -132,7 +132,7 @@ impl Manifests {
 }
 
 /// The pods to run, by UID. A manifest that became invalid keeps its last pod; of several for one pod, the
-/// first by file name counts.
+/// first by [`precedence`] counts.
 fn read(
     files: &Files,
     parsed: &mut Parsed,
@@ -141,7 +141,9 @@ fn read(
 ) -> BTreeMap<String, Arc<Pod>> {
     parsed.retain(|path, _| files.contains_key(path));
     let mut wanted = BTreeMap::<String, Arc<Pod>>::new();
-    for path in files.keys() {
+    let mut paths: Vec<_> = files.keys().collect();
+    paths.sort_by_key(|path| precedence(path));
+    for path in paths {
         let text = std::fs::read(path).map_err(|error| error.to_string());
         match text.and_then(|text| parse(&text, path, node)) {
             Ok(pod) => _ = parsed.insert(path.clone(), Arc::new(pod)),
@@ -155,6 +157,13 @@ fn read(
         }
     }
     wanted
+}
+
+/// Sorts a manifest before its backup copies. The path is part of the UID, so a copy that won would replace
+/// the running pod and erase its `emptyDir` volumes.
+fn precedence(path: &Path) -> (bool, usize) {
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    (!matches!(extension, Some("yaml" | "yml" | "json")), path.as_os_str().len())
 }
 
 /// The manifests there are; without a folder there are none.
@@ -271,12 +280,27 @@ mod tests {
         assert_eq!(uids.len(), 1);
         std::fs::write(path("a.bak"), EXPORTED).unwrap();
         std::os::unix::fs::symlink("nowhere", path("b")).unwrap();
-        assert_eq!(look(), (uids.clone(), ["a.bak", "b"].map(path).into()));
+        assert_eq!(look(), (uids.clone(), ["b", "a.bak"].map(path).into()));
         std::fs::write(path(".target"), "spec: [").unwrap();
-        assert_eq!(look(), (uids, ["a", "a.bak", "b"].map(path).into()));
+        assert_eq!(look(), (uids, ["a", "b", "a.bak"].map(path).into()));
         for name in ["a", "a.bak"] {
             std::fs::remove_file(path(name)).unwrap();
         }
         assert!(look().0.is_empty());
+    }
+
+    #[test]
+    fn a_backup_copy_does_not_replace_the_running_pod() {
+        let directory = tempfile::tempdir().unwrap();
+        let add = |name: &str| {
+            std::fs::write(directory.path().join(name), EXPORTED).unwrap();
+            let wanted = read(&files(directory.path()).unwrap(), &mut Parsed::new(), "n1", |_, _| {});
+            wanted.into_keys().collect::<Vec<_>>()
+        };
+        let running = add("web.yaml");
+        assert_eq!(running.len(), 1);
+        for copy in ["web.bak", "#web.yaml#", "web-old.yaml", "web.yaml~"] {
+            assert_eq!(add(copy), running, "{copy}");
+        }
     }
 }
