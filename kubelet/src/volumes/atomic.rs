@@ -84,7 +84,9 @@ fn show(directory: &Path, data: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let (name, kind) = (entry.file_name(), entry.file_type()?);
-        if kind.is_symlink() && !entry.path().exists() {
+        // With Bidirectional propagation a nested volume is mounted here, and its links are the user's.
+        let is_ours = std::fs::read_link(entry.path()).is_ok_and(|target| target == data.join(&name));
+        if is_ours && !entry.path().exists() {
             std::fs::remove_file(entry.path())?;
         } else if kind.is_dir() && !name.as_encoded_bytes().starts_with(b"..") {
             show(&entry.path(), &Path::new("..").join(data).join(name))?;
@@ -137,5 +139,15 @@ mod tests {
         write(volume, &payload(&[]), None).unwrap();
         assert!(!volume.join("sub/b").is_symlink());
         assert!(volume.join("sub/point").is_dir() && volume.join("point").is_file());
+    }
+
+    #[test]
+    fn an_update_leaves_the_links_of_a_nested_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let link = root.path().join("point/current");
+        std::fs::create_dir(root.path().join("point")).unwrap();
+        symlink("/only/in/the/container", &link).unwrap();
+        write(root.path(), &payload(&[("a", "1")]), None).unwrap();
+        assert!(link.is_symlink());
     }
 }

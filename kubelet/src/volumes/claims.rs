@@ -40,14 +40,16 @@ pub(super) async fn open(
     // Goes with the pod's volumes. Once given, permissions are the containers' business.
     let given = folder.join("volumes/kubernetes.io~local-volume").join(volume);
     let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
-    if is_local && !read_only && !given.exists() {
+    // A reader that changed the group or the SELinux label would lock the writer out.
+    let is_managed = is_local && !read_only;
+    if is_managed && !given.exists() {
         give(&path, pod).await?;
         std::fs::create_dir_all(&given)
             .map_err(|error| format!("cannot create {}: {error}", given.display()))?;
     }
     let options = found.spec.and_then(|spec| spec.mount_options).unwrap_or_default();
     let ignored = (!options.is_empty()).then_some("the PersistentVolume's mountOptions are not applied");
-    Ok(Ready { path, read_only, relabel: is_local, ignored, ..Ready::default() })
+    Ok(Ready { path, read_only, relabel: is_managed, ignored, ..Ready::default() })
 }
 
 /// The volume that the claim has got.
