@@ -12,14 +12,17 @@ use serde::Deserialize;
 use super::name;
 use crate::cri::message::AuthConfig;
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+/// Go's JSON decoder accepts `null` and capitalized names, so Secrets that work elsewhere may have them.
+#[derive(Deserialize)]
 struct Login {
-    username: String,
-    password: String,
-    auth: String,
-    identitytoken: String,
-    registrytoken: String,
+    #[serde(alias = "Username")]
+    username: Option<String>,
+    #[serde(alias = "Password")]
+    password: Option<String>,
+    #[serde(alias = "Auth")]
+    auth: Option<String>,
+    identitytoken: Option<String>,
+    registrytoken: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -95,18 +98,18 @@ fn label_matches(pattern: &str, label: &str) -> bool {
 }
 
 fn auth(login: Login) -> AuthConfig {
-    let decoded = STANDARD_NO_PAD.decode(login.auth.replace(['=', '\r', '\n'], ""));
+    let decoded = STANDARD_NO_PAD.decode(login.auth.unwrap_or_default().replace(['=', '\r', '\n'], ""));
     let decoded = decoded.ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let (username, password) = match decoded.as_deref().and_then(|pair| pair.split_once(':')) {
         Some((username, password)) => (username.to_owned(), password.to_owned()),
-        None => (login.username, login.password),
+        None => (login.username.unwrap_or_default(), login.password.unwrap_or_default()),
     };
     // No `server_address`: containerd drops the credentials unless that is a URL with the exact host.
     AuthConfig {
         username,
         password,
-        identity_token: login.identitytoken,
-        registry_token: login.registrytoken,
+        identity_token: login.identitytoken.unwrap_or_default(),
+        registry_token: login.registrytoken.unwrap_or_default(),
         ..AuthConfig::default()
     }
 }
@@ -153,6 +156,14 @@ mod tests {
             let found = matching(&[Secret { data, ..Secret::default() }], image).pop().map(|one| one.auth);
             let auth = AuthConfig { username: "u".into(), password: "pw".into(), ..AuthConfig::default() };
             assert_eq!(found, fits.then_some(auth), "{address} for {image}");
+        }
+    }
+
+    #[test]
+    fn a_login_may_have_nulls_and_capitalized_names() {
+        for login in [r#"{"Username": "u", "Password": "pw"}"#, r#"{"username": null, "auth": "dTpwdw=="}"#] {
+            let found = auth(serde_json::from_str(login).unwrap());
+            assert_eq!([found.username, found.password], ["u", "pw"], "{login}");
         }
     }
 }
