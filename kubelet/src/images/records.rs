@@ -62,12 +62,16 @@ impl Records {
     }
 
     fn parse(json: &[u8]) -> io::Result<Self> {
-        let json: serde_json::Value = serde_json::from_slice(json)?;
+        let damaged = |error: serde_json::Error| {
+            let remedy = "Remove it to start; the images now on this node are then open to all pods";
+            io::Error::other(format!("it is damaged ({error}). {remedy}"))
+        };
+        let json: serde_json::Value = serde_json::from_slice(json).map_err(damaged)?;
         if let Some(version) = json["version"].as_u64().filter(|version| *version > VERSION) {
             let message = format!("it has format version {version}, and this kubelet reads up to {VERSION}");
             return Err(io::Error::other(message));
         }
-        Ok(serde_json::from_value(json)?)
+        serde_json::from_value(json).map_err(damaged)
     }
 
     /// Whether no image is private or about to be.
@@ -220,5 +224,18 @@ mod tests {
     #[test]
     fn a_newer_format_is_rejected_by_name() {
         assert!(Records::parse(br#"{"version": 2}"#).unwrap_err().to_string().contains("format version 2"));
+    }
+
+    #[test]
+    fn an_interrupted_write_is_harmless_and_damage_names_the_remedy() {
+        let root = tempfile::tempdir().unwrap();
+        let (file, new) = (root.path().join(FILE), root.path().join(format!("{FILE}.new")));
+        Records::open(root.path()).unwrap().begin(NAME, &[]).unwrap();
+        assert!(fs::read_to_string(&file).unwrap().contains(r#""version":1"#));
+        fs::write(&new, "{").unwrap();
+        assert!(!Records::open(root.path()).unwrap().allows(&image(), NAME, &[]));
+        fs::rename(new, file).unwrap();
+        let error = Records::open(root.path()).unwrap_err().to_string();
+        assert!(error.contains(FILE) && error.contains("Remove it"), "{error}");
     }
 }
