@@ -168,7 +168,7 @@ impl Reporter {
             if let Some(node) = self.client.api::<Node>().get(&key).await? {
                 return Ok(node);
             }
-            warn!("the node was deleted: restart the kubelet to register it again");
+            warn!("the node was deleted, or lost in a restore: restart the kubelet to register it again");
             tokio::time::sleep(self.settings.node_status_update_frequency).await;
         }
     }
@@ -235,13 +235,18 @@ impl Reporter {
         let addresses = addresses.chain([("Hostname", &self.facts.name)]);
         let addresses =
             addresses.map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address: address.clone() });
-        let image_disk = collect::filesystem(&*self.runtime).await.ok().flatten();
+        // Together, so that a hung runtime delays the report of it by one timeout only.
+        let (image_disk, runtime, images) = tokio::join!(
+            collect::filesystem(&*self.runtime),
+            self.runtime.status(StatusRequest::default()),
+            self.images()
+        );
+        let (image_disk, runtime) = (image_disk.ok().flatten(), runtime.unwrap_or_default());
         let pressure = Pressure::now(&self.settings.root_dir, image_disk, &self.settings.eviction_hard);
         let before = old.conditions.clone().unwrap_or_default();
         let health = self.facts.health.read().clone();
         let ours = conditions::all(&health, pressure, &before, Timestamp::now());
         let theirs = before.into_iter().filter(|one| !ours.iter().any(|own| own.type_ == one.type_));
-        let runtime = self.runtime.status(StatusRequest::default()).await.unwrap_or_default();
         let mut handlers: Vec<_> = runtime.runtime_handlers.into_iter().map(handler).collect();
         handlers.sort_by(|one, other| one.name.cmp(&other.name));
         NodeStatus {
@@ -253,7 +258,7 @@ impl Reporter {
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.settings.port) }),
             }),
-            images: self.images().await.or(old.images.clone()),
+            images: images.or(old.images.clone()),
             node_info: Some(machine::info(&self.facts.runtime, &self.facts.runtime_version)),
             runtime_handlers: (!handlers.is_empty()).then_some(handlers),
             features: runtime.features.map(|features| NodeFeatures {
