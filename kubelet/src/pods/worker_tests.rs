@@ -1,5 +1,7 @@
 //! Whole lives of pods, on a runtime and an API server in memory.
 
+#[path = "lifecycle_fixture.rs"]
+mod fixture;
 #[path = "lifecycle_tests.rs"]
 mod lifecycle;
 
@@ -36,7 +38,7 @@ struct Server {
     phases: Mutex<Vec<String>>,
     deleted: Mutex<Vec<String>>,
     /// The pod of a test that needs patches applied and watched.
-    stored: Mutex<Option<lifecycle::Stored>>,
+    stored: Mutex<Option<fixture::Stored>>,
 }
 
 impl Cluster for Server {
