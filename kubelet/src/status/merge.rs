@@ -1,10 +1,11 @@
 //! Our status against the one the API server has: what to write, as a strategic merge patch.
 
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{conditions, is_final};
+use super::{conditions, find, is_final, restart_all};
+use crate::pods::spec::{self, Role};
 use crate::static_pods;
 
 /// The status to store. Conditions of other writers are theirs, as the API server has them; and
@@ -13,6 +14,9 @@ use crate::static_pods;
 pub(crate) fn merged(pod: &Pod, ours: &PodStatus, may_run: bool) -> PodStatus {
     let api = pod.status.clone().unwrap_or_default();
     let mut status = ours.clone();
+    if let Some(pod_spec) = &pod.spec {
+        keep_final_states(pod_spec, &api, &mut status);
+    }
     let theirs = api.conditions.iter().flatten().filter(|condition| !conditions::is_ours(&condition.type_));
     let own = ours.conditions.iter().flatten().filter(|condition| conditions::is_ours(&condition.type_));
     status.conditions = Some(theirs.chain(own).cloned().collect());
@@ -33,6 +37,28 @@ pub(crate) fn merged(pod: &Pod, ours: &PodStatus, may_run: bool) -> PodStatus {
         status.message = api.message;
     }
     status
+}
+
+/// The API server rejects the whole status if a container that ended for good runs again, as an init
+/// container does in a new sandbox. Its stored result stays until there is a new one.
+fn keep_final_states(pod_spec: &PodSpec, stored: &PodStatus, status: &mut PodStatus) {
+    let lists = [
+        &mut status.init_container_statuses,
+        &mut status.container_statuses,
+        &mut status.ephemeral_container_statuses,
+    ];
+    for ours in lists.into_iter().flatten().flatten() {
+        if ours.state.as_ref().is_none_or(|state| state.terminated.is_none())
+            && let Some(old) = find(stored, &ours.name)
+            && let Some(exit) = old.state.as_ref().and_then(|state| state.terminated.as_ref())
+            && let Some((role, container)) = spec::find(pod_spec, &ours.name)
+            && (role == Role::Ephemeral
+                || !(restart_all::is_possible(pod_spec)
+                    || spec::restarts(&container, pod_spec, exit.exit_code)))
+        {
+            ours.clone_from(old);
+        }
+    }
 }
 
 /// The patch of the status subresource, of a pod or node, that turns `old` into `new`; `None` if they

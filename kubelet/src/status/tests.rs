@@ -188,3 +188,16 @@ fn recursive_read_only_is_what_the_runtime_reports() {
         ["Enabled", "Disabled"]
     );
 }
+
+#[test]
+fn an_init_container_that_runs_again_does_not_get_the_status_rejected() {
+    for (policy, state) in [("OnFailure", "terminated"), ("Always", "running")] {
+        let mut pod = with_init(policy);
+        let stored = first(&pod, &["b:running", "a:running", "i:0"]);
+        let ours = next(&pod, &stored, &["i:running"]);
+        pod.status = Some(stored);
+        let merged = merge::merged(&pod, &ours, true);
+        assert!(container(&merged, "i")["state"][state].is_object(), "{policy}");
+        assert!(summary(&merged, "Ready").starts_with("False"));
+    }
+}
