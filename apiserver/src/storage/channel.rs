@@ -100,6 +100,7 @@ mod tests {
     use process::server::Server;
 
     use super::*;
+    use crate::storage::connection::Probe;
 
     /// A member that says its name and the body again, with the status that the path names.
     async fn member(name: &'static str, drain: &Drain) -> String {
@@ -182,6 +183,17 @@ mod tests {
             let ended = tokio::time::timeout(CALL_TIMEOUT * 5, answer.into_body().collect()).await.unwrap();
             assert!(ended.unwrap_err().message().ends_with("given up"));
         }
+        assert_ne!(ask(&mut channel, "0").await.unwrap(), first);
+    }
+
+    #[tokio::test]
+    async fn a_probe_leaves_a_silent_member_before_the_call_timeout() {
+        let drain = Drain::new();
+        let mut channel = channel(&[member("0", &drain).await, member("1", &drain).await]).unwrap();
+        let first = ask(&mut channel, "0").await.unwrap();
+        let request = Request::post("/silent").extension(Probe).body(Body::empty()).unwrap();
+        let probe = async { channel.call(request).await?.into_body().collect().await };
+        tokio::time::timeout(CALL_TIMEOUT * 9 / 10, probe).await.unwrap().unwrap_err();
         assert_ne!(ask(&mut channel, "0").await.unwrap(), first);
     }
 

@@ -33,11 +33,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// etcd sends away who asks more often than every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than an election in the store, and well within the 10 s in which a leader must renew its Lease.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes of one answer that may be on their way, and of all.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Holders of a connection that carries a single call: its task, the channel, the watch and that call.
 const QUIET: usize = 4;
+
+/// Request extension of a read so cheap that a member which is slow with it is left for another.
+#[derive(Clone, Copy)]
+pub(super) struct Probe;
 
 /// Where a member listens.
 pub(super) struct Member {
@@ -159,9 +165,12 @@ impl Connection {
     pub(super) async fn call(
         self,
         request: Request<Body>,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<Response<Answer>, Status> {
         let (Self { mut sender, standing }, (mut head, body)) = (self, request.into_parts());
+        if standing.has_others && head.extensions.get::<Probe>().is_some() {
+            deadline = deadline.min(Instant::now() + PROBE_TIMEOUT);
+        }
         let mut uri = standing.uri.clone().into_parts();
         uri.path_and_query = head.uri.path_and_query().cloned();
         head.uri = Uri::from_parts(uri).expect("a member has scheme and host, a call has a path");

@@ -22,6 +22,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status, Streaming};
 
 use super::channel::Channel;
+use super::connection::Probe;
 use crate::settings::StoreArgs;
 use crate::tls;
 
@@ -151,7 +152,14 @@ impl Kv {
     /// The same with the ID of the cluster that has it.
     pub(super) async fn header(&self) -> Result<ResponseHeader, KvError> {
         let request = RangeRequest { key: Bytes::from_static(b"/"), count_only: true, ..Default::default() };
-        Ok(self.read(request).await?.header.unwrap_or_default())
+        // Every consistent read waits for this. Only the first try is short: all members may be slow.
+        let mut probe = tonic::Request::new(request.clone());
+        probe.extensions_mut().insert(Probe);
+        let response = match self.kv().range(probe).await {
+            Ok(response) => response.into_inner(),
+            Err(_) => self.read(request).await?,
+        };
+        Ok(response.header.unwrap_or_default())
     }
 
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, KvError> {

@@ -18,6 +18,9 @@ const DURATION: Duration = Duration::from_secs(15);
 /// A leader that cannot renew for this long steps down, before others may take over.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(2);
+/// One renewal that hangs, as in a store failover, must leave time for another.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
+const RETRY_FAILED_RENEWAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Candidate {
     leases: Api<Lease>,
@@ -54,9 +57,13 @@ impl Candidate {
     pub(super) async fn hold(&mut self) -> LeaderError {
         let reason = loop {
             let deadline = self.deadline;
-            tokio::time::sleep_until(deadline.min(Instant::now() + RETRY)).await;
-            if Instant::now() >= deadline || timeout_at(deadline, self.attempt()).await.is_err() {
+            let due = (deadline - RENEW_DEADLINE + RETRY).max(Instant::now() + RETRY_FAILED_RENEWAL);
+            tokio::time::sleep_until(deadline.min(due)).await;
+            if Instant::now() >= deadline {
                 break format!("not renewed for {} s", RENEW_DEADLINE.as_secs());
+            }
+            if timeout_at(deadline.min(Instant::now() + RENEW_TIMEOUT), self.attempt()).await.is_err() {
+                warn!(lease = %self.key, "a renewal of the lease timed out");
             }
             if let Some(holder) = self.rival() {
                 break format!("{holder} holds it");

@@ -87,3 +87,15 @@ async fn a_leader_that_sees_another_holder_fails_at_once() {
     assert!(matches!(leader.exit.await, Ok(Err(LeaderError::Lost { .. }))));
     assert_elapsed(begun, 2..=2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_outlives_a_renewal_that_gets_no_response() {
+    let mock = Mock::default();
+    let leader = elect(&mock).await;
+    mock.state().hangs = true;
+    sleep(5 * SECOND).await;
+    mock.state().hangs = false;
+    sleep(60 * SECOND).await;
+    assert!(!leader.exit.is_finished());
+    assert!((30..=32).contains(&mock.state().writes), "it renews every 2 s again");
+}
