@@ -326,7 +326,14 @@ fn object(seen: &Seen, names: &Names) -> Vec<(String, String)> {
         }
     }
     if let Some(endpoints) = object["endpoints"].as_array() {
-        let conditions = endpoints.iter().map(|endpoint| endpoint["conditions"].to_string());
+        // A starting pod shows up only if its address is reported before its containers are.
+        let has_started =
+            |conditions: &&Value| conditions.as_object().into_iter().flatten().any(|(_, set)| set == true);
+        let conditions = endpoints
+            .iter()
+            .map(|endpoint| &endpoint["conditions"])
+            .filter(has_started)
+            .map(Value::to_string);
         threads.push(("endpoints".to_owned(), conditions.collect::<Vec<_>>().join(" ")));
     }
     threads

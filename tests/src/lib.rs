@@ -5,6 +5,7 @@ pub mod golden;
 pub mod lab;
 pub mod script;
 pub mod server;
+pub mod timing;
 pub mod wire;
 
 use anyhow::Context;

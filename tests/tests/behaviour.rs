@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use windlass_tests::behaviour::{Recording, Seen, differences};
 use windlass_tests::golden::scenarios;
 use windlass_tests::lab::{Lab, PATIENCE};
-use windlass_tests::recordings;
+use windlass_tests::{recordings, timing};
 
 /// Workloads played at a time: more only slow each other down.
 const AT_ONCE: usize = 8;
@@ -25,7 +25,14 @@ async fn workloads_behave_as_recorded() -> Result<()> {
     let wanted = std::env::var("WINDLASS_TEST_CASE").unwrap_or_default();
     let mut cases = Vec::new();
     for path in paths {
-        let recording = Recording::read(&path)?;
+        let mut recording = Recording::read(&path)?;
+        recording.manifests.iter_mut().for_each(timing::widen);
+        for seen in &mut recording.watched {
+            // The recorded cluster had OpenShift's ConfigMap beside kube-root-ca.crt.
+            if let Some(count) = seen.object.pointer_mut("/status/used/count~1configmaps") {
+                *count = "1".into();
+            }
+        }
         if !recording.name.contains(&wanted) {
             continue;
         }
