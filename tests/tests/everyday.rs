@@ -155,3 +155,21 @@ fn wlctl_does_what_kubectl_does() -> Result<()> {
     lab.kubectl("delete namespace ours --wait=false")?;
     Ok(())
 }
+
+#[test]
+fn no_service_ca_is_published_and_a_pod_that_projects_a_kept_one_starts() -> Result<()> {
+    let lab = Lab::open()?;
+    lab.namespace("kept-ca")?;
+    let on = |arguments: &str| lab.kubectl(&format!("-n kept-ca {arguments}"));
+    eventually("the root CA alone", || expect(&on("get configmaps -o name")?, "configmap/kube-root-ca.crt"))?;
+    on("create configmap openshift-service-ca.crt --from-literal=service-ca.crt=kept")?;
+    let pod = format!(
+        "{{apiVersion: v1, kind: Pod, metadata: {{name: p}}, spec: {{terminationGracePeriodSeconds: 1, \
+         containers: [{{name: c, image: '{BUSYBOX}', command: [sleep, '3600'], volumeMounts: [{{name: v, mountPath: /v}}]}}], \
+         volumes: [{{name: v, projected: {{sources: [{{configMap: {{name: openshift-service-ca.crt}}}}]}}}}]}}}}"
+    );
+    lab.apply("kept-ca", &pod)?;
+    on("wait pod/p --for=condition=Ready --timeout=180s")?;
+    expect(&on("exec p -- cat /v/service-ca.crt")?, "kept")?;
+    lab.kubectl("delete namespace kept-ca --wait=false").map(drop)
+}
