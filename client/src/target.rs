@@ -79,6 +79,8 @@ impl Target {
 
     /// The request path, as `/apis/apps/v1/namespaces/default/deployments/web/scale`.
     pub fn path(&self) -> String {
+        // RBAC names may hold nearly any character, and `a?b` must not address `a`.
+        let segment = |name: &str| crate::rest::escape(name).replace("%3A", ":");
         let mut path = if self.group.is_empty() {
             format!("/api/{}", self.version)
         } else {
@@ -86,9 +88,9 @@ impl Target {
         };
         if !self.namespace.is_empty() {
             path.push_str("/namespaces/");
-            path.push_str(&self.namespace);
+            path.push_str(&segment(&self.namespace));
         }
-        for part in [&self.resource, &self.name, &self.subresource] {
+        for part in [&self.resource, &segment(&self.name), &self.subresource] {
             if !part.is_empty() {
                 path.push('/');
                 path.push_str(part);
@@ -174,6 +176,12 @@ impl PatchKind {
 mod tests {
     use super::*;
     use k8s_openapi::api::apps::v1::Deployment;
+
+    #[test]
+    fn a_name_stays_one_path_segment() {
+        let target = Target::of::<Deployment>().in_namespace("a/b").named("c:d e?f#g");
+        assert_eq!(target.path(), "/apis/apps/v1/namespaces/a%2Fb/deployments/c:d%20e%3Ff%23g");
+    }
 
     #[test]
     fn paths_are_those_of_the_kubernetes_api() {
