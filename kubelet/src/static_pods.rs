@@ -1,6 +1,8 @@
 //! Pods that run without the API server: each manifest in a folder is one. The API server shows them
 //! as mirror pods, which say how they are and cannot be changed.
 
+mod checkpoint;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -32,6 +34,11 @@ fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
 /// server also has a resourceVersion.
 pub(crate) fn is_static(pod: &Pod) -> bool {
     annotation(pod, SOURCE) == Some("file") && !is_mirror(pod) && pod.metadata.resource_version.is_none()
+}
+
+/// Whether the UID is a manifest's hash. Those from the API server have dashes.
+pub(crate) fn is_static_uid(uid: &str) -> bool {
+    uid.len() == 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Whether the pod only shows a static one.
@@ -73,15 +80,23 @@ type Parsed = BTreeMap<PathBuf, Arc<Pod>>;
 
 /// Keeps the pods of a folder running. The first look is done when this returns.
 pub(crate) fn start(pods: &Pods, folder: PathBuf, drain: &process::Drain) {
+    let parsed = checkpoint::load(&pods.shared().settings.root_dir).unwrap_or_else(|error| {
+        warn!(%error, "cannot read the checkpoint of static pods");
+        Parsed::new()
+    });
+    let saved: BTreeMap<_, _> = parsed.values().map(|pod| (pod.uid().to_owned(), pod.clone())).collect();
     let mut manifests = Manifests {
         pods: pods.clone(),
         folder,
-        files: Files::new(),
-        parsed: Parsed::new(),
-        wanted: BTreeMap::new(),
+        files: None,
+        parsed,
+        wanted: saved.clone(),
         running: BTreeMap::new(),
     };
     manifests.look();
+    for uid in saved.keys().filter(|uid| !manifests.wanted.contains_key(*uid)) {
+        pods.wish(uid, Wish::Remove(None));
+    }
     drain.spawn_until_drain("static pods", async move {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -93,7 +108,8 @@ pub(crate) fn start(pods: &Pods, folder: PathBuf, drain: &process::Drain) {
 struct Manifests {
     pods: Pods,
     folder: PathBuf,
-    files: Files,
+    /// `None` until the directory has been read.
+    files: Option<Files>,
     parsed: Parsed,
     /// The pods of the manifests by uid, which is the hash of their manifest.
     wanted: BTreeMap<String, Arc<Pod>>,
@@ -104,17 +120,18 @@ struct Manifests {
 impl Manifests {
     fn look(&mut self) {
         match files(&self.folder) {
-            Ok(files) if files != self.files => {
+            Ok(files) if Some(&files) != self.files.as_ref() => {
                 let shared = self.pods.shared();
                 self.wanted = read(&files, &mut self.parsed, &shared.node.name, |path, error| {
                     warn!(file = %path.display(), error, "left out a manifest");
                     let message = format!("Ignoring {}: {error}", path.display());
                     shared.events.of_node(&shared.node.name, "InvalidStaticPod", message);
                 });
-                self.files = files;
+                self.files = Some(files);
+                self.save();
             }
             Ok(_) => {}
-            Err(error) => return warn!(folder = %self.folder.display(), %error, "cannot read the manifests"),
+            Err(error) => warn!(folder = %self.folder.display(), %error, "cannot read the manifests"),
         }
         for (uid, pod) in self.running.extract_if(.., |uid, _| !self.wanted.contains_key(uid)) {
             info!(pod = %pod.key(), "static pod removed");
@@ -127,6 +144,16 @@ impl Manifests {
                 self.pods.wish(uid, Wish::Run(pod.clone()));
                 self.running.insert(uid.clone(), pod.clone());
             }
+        }
+        let all_known = self.files.as_ref().is_some_and(|files| files.len() == self.parsed.len());
+        self.pods.spare_static_orphans(!all_known);
+    }
+
+    fn save(&self) {
+        let wanted = self.parsed.iter().filter(|(_, pod)| self.wanted.contains_key(pod.uid()));
+        let wanted: Vec<_> = wanted.map(|(path, pod)| (path, &**pod)).collect();
+        if let Err(error) = checkpoint::save(&self.pods.shared().settings.root_dir, &wanted) {
+            warn!(%error, "cannot checkpoint the static pods");
         }
     }
 }

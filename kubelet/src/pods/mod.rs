@@ -25,6 +25,7 @@ mod worker;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::{Cache, Change, Key, Object};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -95,13 +96,14 @@ struct Handle {
 pub(crate) struct Pods {
     shared: Arc<Shared>,
     workers: Arc<Mutex<HashMap<String, Handle>>>,
+    spares_static_orphans: Arc<AtomicBool>,
     drain: Drain,
 }
 
 impl Pods {
     /// No pods yet.
     pub(crate) fn new(shared: Arc<Shared>, drain: &Drain) -> Self {
-        Self { shared, workers: Arc::default(), drain: drain.clone() }
+        Self { shared, workers: Arc::default(), spares_static_orphans: Arc::default(), drain: drain.clone() }
     }
 
     /// Takes a change from the watch of our pods.
@@ -188,6 +190,15 @@ impl Pods {
     pub(crate) fn is_leaving(&self, key: &Key) -> bool {
         let leaves = |wish: &Wish| matches!(wish, Wish::Remove(Some(pod)) if pod.key() == *key);
         self.workers.lock().values().any(|handle| leaves(&handle.wish.borrow()))
+    }
+
+    /// Sets whether unknown static pods are left alone, because an unreadable manifest may be theirs.
+    pub(crate) fn spare_static_orphans(&self, spare: bool) {
+        self.spares_static_orphans.store(spare, Ordering::SeqCst);
+    }
+
+    fn spares(&self, uid: &str) -> bool {
+        static_pods::is_static_uid(uid) && self.spares_static_orphans.load(Ordering::SeqCst)
     }
 
     /// Whether the pod has a worker.

@@ -39,7 +39,9 @@ pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
         timer.tick().await;
         let told = bound.synced().now_or_never().is_some();
         // The worker of a pod that we have just heard of may be a moment away.
-        let is_ours = |uid: &str| pods.knows(uid) || bound.list().iter().any(|pod| pod.uid() == uid);
+        let is_ours = |uid: &str| {
+            pods.spares(uid) || pods.knows(uid) || bound.list().iter().any(|pod| pod.uid() == uid)
+        };
         let began = Instant::now();
         let found = states(&pods).await;
         metrics::RELIST_SECONDS.observe(began.elapsed().as_secs_f64());

@@ -4,6 +4,8 @@
 mod fixture;
 #[path = "lifecycle_tests.rs"]
 mod lifecycle;
+#[path = "recovery_tests.rs"]
+mod recovery;
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

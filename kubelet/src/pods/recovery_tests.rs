@@ -1,0 +1,40 @@
+//! Pods through bad manifests, slow restarts and an unreadable Node, in paused time.
+
+use super::fixture::*;
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn bad_manifests_at_start_lose_nothing() {
+    const TEXT: &str =
+        "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: a, image: 'web:1'}]}";
+    for has_checkpoint in [true, false] {
+        let node = Node::new();
+        let directory = tempfile::tempdir().unwrap();
+        let manifest = directory.path().join("web.yaml");
+        let run = async |path: &std::path::Path| {
+            let pods = node.kubelet();
+            static_pods::start(&pods, path.to_owned(), &pods.drain);
+            pods.drain.spawn_until_drain("test", relist(pods.clone(), Cache::of([]), pods.drain.clone()));
+            pass(5).await;
+            pods.stop();
+            settle().await;
+            pods.list()
+        };
+        std::fs::write(&manifest, TEXT).unwrap();
+        let uid = run(directory.path()).await[0].metadata.uid.clone().unwrap();
+        let data = node.folder.path().join("pods").join(uid);
+        if !has_checkpoint {
+            std::fs::remove_file(node.folder.path().join("static-pods.v1.json")).unwrap();
+        }
+        std::fs::write(&manifest, "spec: [").unwrap();
+        // Not even root can list a file.
+        for path in [manifest.as_path(), directory.path()] {
+            assert_eq!(run(path).await.len(), usize::from(has_checkpoint));
+            assert_eq!(node.runtime.calls(), ["sandbox", "start a"]);
+            assert!(data.exists());
+        }
+        std::fs::remove_file(&manifest).unwrap();
+        run(directory.path()).await;
+        assert_eq!((node.called("remove sandbox"), data.exists()), (1, false));
+    }
+}
