@@ -70,7 +70,7 @@ impl Worker {
     async fn terminate(&mut self, pod: &Pod, observed: &Observed) -> Result<(), RuntimeError> {
         self.probes.only_readiness();
         let (shared, mut wishes) = (self.shared.clone(), self.wishes());
-        let in_flight = InFlight { names: Vec::new(), before: observed };
+        let in_flight = InFlight::new(Vec::new(), observed);
         loop {
             let (now, first) = (Instant::now(), self.kill_at.is_none());
             let kill_at = *self.kill_at.get_or_insert(now + stop::grace(pod));

@@ -28,7 +28,7 @@ impl Worker {
         plan: Plan,
     ) -> Result<(), RuntimeError> {
         let (shared, uninterruptible) = (self.shared.clone(), self.uninterruptible.clone());
-        let in_flight = InFlight { names: affected(pod, &plan), before: observed };
+        let in_flight = InFlight::new(affected(pod, &plan), observed);
         if plan.stop_pod {
             shared.events.normal(
                 pod,

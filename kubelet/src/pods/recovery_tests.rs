@@ -38,3 +38,23 @@ async fn bad_manifests_at_start_lose_nothing() {
         assert_eq!((node.called("remove sandbox"), data.exists()), (1, false));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_slow_replacement_shows_as_waiting() {
+    for policy in ["Always", "OnFailure"] {
+        let mut spec = single(json!({"lifecycle": {"postStart": exec("hook")}}));
+        spec["restartPolicy"] = policy.into();
+        let node = Node::running(spec).await;
+        let before = node.status("");
+        node.runtime.hold("exec hook", true);
+        node.edit(json!({"spec": single(json!({"image": "web:2"}))})).await;
+        pass(2).await;
+        assert_eq!(node.status(""), before);
+        pass(4).await;
+        assert_eq!(node.status("/containerStatuses/0/state/waiting/reason"), "ContainerCreating");
+        assert_eq!((node.is_ready(), node.status("/phase")), (false, "Running".into()));
+        node.runtime.hold("exec hook", false);
+        settle().await;
+        assert_eq!((node.is_ready(), node.status("/containerStatuses/0/restartCount")), (true, 1.into()));
+    }
+}

@@ -1,13 +1,15 @@
 //! Keeps a pod's status current, also while its worker waits for a pull, a hook or a grace period.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use tokio::time::Instant;
 use tracing::warn;
 
-use super::observed::Observed;
+use super::observed::{Instance, Life, Observed};
 use super::worker::Worker;
 use super::{Wish, interrupt};
 use crate::cri::RuntimeError;
@@ -16,20 +18,41 @@ use crate::status::publisher::Report;
 use crate::status::{self, terminations};
 
 const RETRY: SignedDuration = SignedDuration::from_secs(1);
+/// A restart within this time goes from running to running, as in Kubernetes.
+const QUICK_RESTART: Duration = Duration::from_secs(3);
 
 /// Containers that the worker is replacing or starting. They are reported as they were before: one
 /// is not running until its postStart hook has returned, and not finished between kill and restart.
 pub(super) struct InFlight<'a> {
-    pub(super) names: Vec<String>,
-    pub(super) before: &'a Observed,
+    names: Vec<String>,
+    before: &'a Observed,
+    first_exit_seen: OnceLock<Instant>,
 }
 
-impl InFlight<'_> {
-    /// A newer observation, with these containers as they were.
+impl<'a> InFlight<'a> {
+    pub(super) fn new(names: Vec<String>, before: &'a Observed) -> Self {
+        Self { names, before, first_exit_seen: OnceLock::new() }
+    }
+
+    fn instances(&self) -> impl Iterator<Item = &Instance> {
+        self.before.containers.iter().filter(|one| self.names.contains(&one.name))
+    }
+
+    /// A newer observation, with these containers as they were. After [`QUICK_RESTART`], one that was
+    /// killed shows as waiting for its replacement.
     pub(super) fn mask(&self, mut observed: Observed) -> Observed {
-        observed.containers.retain(|one| !self.names.contains(&one.name));
-        let before = self.before.containers.iter().filter(|one| self.names.contains(&one.name));
-        observed.containers.extend(before.cloned());
+        let hidden: Vec<_> =
+            observed.containers.extract_if(.., |one| self.names.contains(&one.name)).collect();
+        for before in self.instances() {
+            let now = hidden.iter().find(|one| one.id == before.id);
+            let was_killed = before.life == Life::Running && now.is_none_or(|one| one.life != Life::Running);
+            if was_killed && self.first_exit_seen.get_or_init(Instant::now).elapsed() >= QUICK_RESTART {
+                observed.containers.push(Instance { life: Life::Created, ..before.clone() });
+                observed.containers.extend(now.cloned());
+            } else {
+                observed.containers.push(before.clone());
+            }
+        }
         observed
     }
 }
@@ -107,6 +130,10 @@ impl Worker {
     async fn report_changes(&mut self, in_flight: &InFlight<'_>) -> Infallible {
         let (mut wishes, mut retry_at) = (self.wishes(), None);
         loop {
+            if in_flight.instances().any(|one| one.life == Life::Running) {
+                // No event marks the end of `QUICK_RESTART`.
+                retry_at = Some(Timestamp::now() + RETRY);
+            }
             tokio::select! {
                 Ok(()) = wishes.changed() => {}
                 () = self.wake.notified() => {}

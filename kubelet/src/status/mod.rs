@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::pods::observed::Observed;
+use crate::pods::observed::{Life, Observed};
 use crate::pods::plan::{Verdicts, sandbox_needed};
 use crate::pods::spec::{self, Role};
 
@@ -90,7 +90,9 @@ fn set_phase(facts: &Facts<'_>, status: &mut PodStatus) {
     }
     let pod_spec = spec::of(facts.pod);
     let mut phase = phase::phase(pod_spec, status, facts.ended, facts.observed.is_initialized(pod_spec));
-    if is_final(Some(phase)) && restart_all::is_due(facts) {
+    let mut latest = pod_spec.containers.iter().filter_map(|one| facts.observed.latest(&one.name));
+    let is_starting = !facts.ended && latest.any(|one| one.life == Life::Created);
+    if is_final(Some(phase)) && (is_starting || restart_all::is_due(facts)) {
         phase = facts.old.phase.as_deref().unwrap_or("Pending");
     }
     if facts.old.phase.as_deref() == Some(phase) {
