@@ -69,6 +69,13 @@ impl Fake {
         self.state.lock().containers.retain(|_, (_, one)| one.metadata.as_ref().unwrap().name != name);
     }
 
+    /// Moves every exit to this time.
+    pub(crate) fn backdate_exits(&self, time: jiff::Timestamp) {
+        for (_, container) in self.state.lock().containers.values_mut() {
+            container.finished_at = container.finished_at.min(time.as_nanosecond().try_into().unwrap());
+        }
+    }
+
     /// Records a call and waits while it is held.
     async fn call(&self, call: String) {
         self.state.lock().calls.push(call.clone());

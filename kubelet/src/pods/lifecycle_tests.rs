@@ -114,6 +114,7 @@ async fn the_active_deadline_interrupts_a_hook() {
 async fn the_active_deadline_spares_a_pod_that_succeeded() {
     let node = Node::running(single(json!({"restartPolicy": "Never"}))).await;
     node.runtime.exit("a", 0);
+    node.runtime.backdate_exits(LONG_AGO.parse().unwrap());
     node.restart(json!({"spec": {"activeDeadlineSeconds": 60}, "status": {"startTime": LONG_AGO}})).await;
     assert_eq!(node.status("/phase"), "Succeeded");
 }

@@ -121,6 +121,12 @@ impl Observed {
         self.containers.iter().find(|one| one.name == name)
     }
 
+    /// When the last init or main container exited. Sidecars do not count: they outlive the pod's work.
+    pub(crate) fn last_exit(&self, pod_spec: &PodSpec) -> Option<Timestamp> {
+        let init = spec::init(pod_spec).iter().filter(|one| !spec::is_sidecar(one));
+        init.chain(&pod_spec.containers).filter_map(|one| Some(self.latest(&one.name)?.finished_at)).max()
+    }
+
     /// Whether anything of the pod may still run.
     pub(crate) fn is_running(&self) -> bool {
         self.containers.iter().any(|one| matches!(one.life, Life::Running | Life::Unknown))

@@ -58,3 +58,14 @@ async fn only_a_slow_replacement_shows_as_waiting() {
         assert_eq!((node.is_ready(), node.status("/containerStatuses/0/restartCount")), (true, 1.into()));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_exceeded_deadline_survives_a_kubelet_restart() {
+    let node = Node::running(single(json!({"restartPolicy": "Never"}))).await;
+    node.runtime.hold("stop", true);
+    node.edit(json!({"spec": {"activeDeadlineSeconds": 0}})).await;
+    node.runtime.exit("a", 0);
+    assert_eq!(node.status("/phase"), "Running");
+    node.restart(json!({})).await;
+    assert_eq!([node.status("/phase"), node.status("/reason")], ["Failed", "DeadlineExceeded"]);
+}

@@ -173,8 +173,13 @@ impl Worker {
         let mut status = self.observe(pod, &observed);
         let start_time = status.start_time.as_ref().map_or_else(Timestamp::now, |time| time.0);
         let deadline = interrupt::active_deadline(pod, start_time);
-        let is_active = self.kill_at.is_none() && !is_final(status.phase.as_deref());
-        if is_active && deadline.is_some_and(|deadline| deadline <= Timestamp::now()) {
+        let active_until = if is_final(status.phase.as_deref()) {
+            observed.last_exit(spec::of(pod))
+        } else {
+            Some(Timestamp::now())
+        };
+        let is_late = deadline.zip(active_until).is_some_and(|(deadline, until)| deadline <= until);
+        if is_late && !is_over && self.kill_at.is_none() {
             self.shared.events.normal(pod, "DeadlineExceeded", status::DEADLINE);
             status::exceed_deadline(pod, &mut status, Timestamp::now());
         }
