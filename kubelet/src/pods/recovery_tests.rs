@@ -69,3 +69,17 @@ async fn an_exceeded_deadline_survives_a_kubelet_restart() {
     node.restart(json!({})).await;
     assert_eq!([node.status("/phase"), node.status("/reason")], ["Failed", "DeadlineExceeded"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_kill_follows_the_restart_policy_before_the_rules() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [0]}}]);
+    for (policy, starts_of_b) in [("Always", 1), ("Never", 2)] {
+        let fields =
+            json!({"restartPolicy": policy, "restartPolicyRules": rules, "livenessProbe": exec("alive")});
+        let node =
+            Node::running(json!({"containers": [container("a", fields), container("b", json!({}))]})).await;
+        node.runtime.fail("exec alive", true);
+        pass(35).await;
+        assert_eq!((node.called("start a"), node.called("start b")), (2, starts_of_b), "{policy}");
+    }
+}
