@@ -27,6 +27,7 @@ use allocation::Allocation;
 pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
 const NO_RESIZE: &str = "this node cannot resize a started pod; recreate the pod to change its resources";
 const RETRY: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a static pod waits for the Node: it may be the API server that would serve it.
 const STATIC_POD_WAIT: Duration = Duration::from_secs(2);
 
@@ -110,7 +111,8 @@ impl Admission {
         predicates::operating_system(pod)?;
         sysctls::check(spec::of(pod), &shared.settings.allowed_unsafe_sysctls)?;
         if predicates::needs_strict_groups(spec::of(pod)) {
-            let runtime = retry(pod, || shared.runtime.status(StatusRequest { verbose: false })).await;
+            let runtime =
+                retry(shared, pod, || shared.runtime.status(StatusRequest { verbose: false })).await;
             predicates::strict_groups(&runtime)?;
         }
         if published.start_time.is_none() && !static_pods::is_static(pod) {
@@ -190,7 +192,8 @@ async fn adopt(shared: &Shared, pod: &Pod, observed: &Observed) -> Allocation {
         Ok(allocation) => allocation,
         Err(error) => {
             info!(pod = %pod.key(), %error, "asking the runtime for the pod's resources");
-            let found = retry(pod, || Allocation::observe(&*shared.runtime, spec::of(pod), observed)).await;
+            let found =
+                retry(shared, pod, || Allocation::observe(&*shared.runtime, spec::of(pod), observed)).await;
             found.save(&directory);
             found
         }
@@ -207,7 +210,11 @@ async fn adopt(shared: &Shared, pod: &Pod, observed: &Observed) -> Allocation {
 
 /// The Node, read live: a rejection is final, so it must not rest on stale labels.
 async fn read_node(shared: &Shared, pod: &Pod) -> Option<Node> {
-    let read = retry(pod, || shared.ledger.node(&shared.node.name));
+    let read = retry(shared, pod, || async {
+        let node = tokio::time::timeout(NODE_TIMEOUT, shared.ledger.node(&shared.node.name)).await;
+        node.unwrap_or_else(|_| Err("timed out".to_owned()))
+            .map_err(|error| format!("cannot read the Node: {error}"))
+    });
     if !static_pods::is_static(pod) {
         return read.await;
     }
@@ -221,6 +228,7 @@ async fn read_node(shared: &Shared, pod: &Pod) -> Option<Node> {
 }
 
 async fn retry<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(
+    shared: &Shared,
     pod: &Pod,
     read: impl Fn() -> F,
 ) -> T {
@@ -230,6 +238,7 @@ async fn retry<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(
             Ok(found) => return found,
             Err(error) if !std::mem::replace(&mut logged, true) => {
                 warn!(pod = %pod.key(), %error, "cannot admit the pod yet");
+                shared.events.warning(pod, "AdmissionDelayed", format!("Cannot admit the pod yet: {error}"));
             }
             Err(_) => {}
         }

@@ -83,3 +83,21 @@ async fn a_probe_kill_follows_the_restart_policy_before_the_rules() {
         assert_eq!((node.called("start a"), node.called("start b")), (2, starts_of_b), "{policy}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_waits_for_the_node_says_so_and_can_be_deleted() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = format!("https://{}", silent.local_addr().unwrap());
+    let ca = rcgen::generate_simple_self_signed([]).unwrap().cert.pem().into_bytes();
+    let client = client::Client::new(&client::Config { server, ca, ..client::Config::default() }).unwrap();
+    let node = Node::new();
+    let mut pods = node.kubelet();
+    Arc::get_mut(&mut pods.shared).unwrap().ledger = Ledger::new(client, Cache::of([]));
+    node.create(pods, single(json!({}))).await;
+    pass(90).await;
+    assert_eq!(*node.events.lock(), ["AdmissionDelayed "]);
+    node.delete(30).await;
+    pass(5).await;
+    assert_eq!(*node.server.deleted.lock(), ["p"]);
+    assert!(node.runtime.calls().is_empty());
+}

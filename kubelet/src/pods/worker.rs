@@ -161,7 +161,13 @@ impl Worker {
             self.report(shown, false);
             return Ok(Next::Wait(None));
         }
-        let pod = &match self.admission.review(&self.shared, pod, &observed).await {
+        let reviewed = tokio::select! {
+            biased;
+            reviewed = self.admission.review(&self.shared, pod, &observed) => reviewed,
+            // A deletion must not wait for the Node.
+            Ok(()) = self.wish.changed() => return Ok(Next::Now),
+        };
+        let pod = &match reviewed {
             Ok(allocated) => allocated,
             Err(rejected) => {
                 self.ended = true;
