@@ -234,13 +234,16 @@ impl Cache {
         (contents.loaded, contents.waiting) = (0, Some(Vec::new()));
     }
 
-    /// A change in the store: a record without version is a deletion.
-    pub(super) fn change(&self, record: KeyValue) {
+    /// The changes of one revision; a record without version is a deletion. They share one lock, since a list
+    /// in between would carry the revision without the rest, and a watch from there would never get it.
+    pub(super) fn change_all(&self, records: impl IntoIterator<Item = KeyValue>) {
         let (mut contents, mut bells) = (self.contents.write(), Vec::new());
         if let Some(waiting) = &mut contents.waiting {
-            return waiting.push(record);
+            return waiting.extend(records);
         }
-        self.apply(&mut contents, record, &mut bells);
+        for record in records {
+            self.apply(&mut contents, record, &mut bells);
+        }
         self.tell(contents, &bells);
     }
 

@@ -295,12 +295,20 @@ impl Caches {
         let mut reached =
             if answer.events.is_empty() && !answer.created { revision(answer.header) } else { 0 };
         let events = answer.decoded().map_err(|error| KvError::Unavailable(error.to_string()))?;
-        for record in events.into_iter().filter_map(|event| event.kv) {
-            reached = record.mod_revision;
-            if let Some(cache) = self.holder(&record.key) {
-                self.store.encryption.fetch_key(&cache.resource, &record.value, KEY_WAIT).await;
-                cache.change(record);
+        let mut records = events.into_iter().filter_map(|event| event.kv).peekable();
+        while let Some(first) = records.next() {
+            reached = first.mod_revision;
+            let Some(cache) = self.holder(&first.key) else { continue };
+            let (prefix, mut batch) = (cache.prefix.as_bytes(), vec![first]);
+            while let Some(next) =
+                records.next_if(|next| next.mod_revision == reached && next.key.starts_with(prefix))
+            {
+                batch.push(next);
             }
+            for record in &batch {
+                self.store.encryption.fetch_key(&cache.resource, &record.value, KEY_WAIT).await;
+            }
+            cache.change_all(batch);
         }
         self.applied.send_if_modified(|applied| {
             let is_news = reached > *applied;

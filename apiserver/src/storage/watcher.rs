@@ -123,6 +123,12 @@ mod tests {
     use super::super::select::Scope;
     use super::*;
 
+    impl Cache {
+        pub(in crate::storage) fn change(&self, record: KeyValue) {
+            self.change_all([record]);
+        }
+    }
+
     fn pods() -> Arc<Cache> {
         let resource = api::resource::find("", "v1", "pods").unwrap().clone();
         let cache = Cache::new(resource, "/pods/".to_owned(), Arc::default());
@@ -209,6 +215,15 @@ mod tests {
 
         cache.fill(Default::default(), 4_000);
         assert_eq!((seen(node).await, seen(unbound).await), (None, None));
+    }
+
+    #[tokio::test]
+    async fn the_keys_of_one_revision_appear_together() {
+        let cache = pods();
+        let mut watcher = Watcher::from_revision(cache.clone(), selection("", ""), 1).unwrap();
+        let (before, records) = (cache.version(), ["a/x", "a/y"].map(|key| record(key, 2, Some("n1"))));
+        cache.change_all(records.into_iter().inspect(|_| assert_eq!(cache.version(), before)));
+        assert_eq!(seen(&mut watcher).await.unwrap(), [2, 2]);
     }
 
     #[test]
