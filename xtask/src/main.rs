@@ -25,6 +25,13 @@ enum Task {
         #[arg(long)]
         seconds: Option<u32>,
     },
+    /// Run the controllers and the scheduler under simulation: 10,000 seeds unless told otherwise.
+    #[command(disable_help_flag = true)]
+    Simulate {
+        /// Passed on to the simulation; `--help` lists them.
+        #[arg(allow_hyphen_values = true)]
+        flags: Vec<String>,
+    },
     /// Generate the Rust code of the .proto files anew.
     Proto,
 }
@@ -42,6 +49,10 @@ fn main() -> Result<()> {
         }
         Task::Tidy => tidy::check(root),
         Task::Fuzz { seconds } => fuzz::run(root, seconds),
+        Task::Simulate { flags } => cargo(
+            root,
+            format!("run --quiet --package windlass-simulation -- {}", flags.join(" ")).trim_end(),
+        ),
         #[cfg(feature = "proto")]
         Task::Proto => proto::generate(root),
         #[cfg(not(feature = "proto"))]

@@ -25,6 +25,16 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-controller-manager", &["windlass-api", "windlass-client", "windlass-process"]),
     ("windlass-kubelet", &["windlass-api", "windlass-client", "windlass-process", "windlass-proto"]),
     ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-process"]),
+    (
+        "windlass-simulation",
+        &[
+            "windlass-api",
+            "windlass-client",
+            "windlass-controller-manager",
+            "windlass-process",
+            "windlass-scheduler",
+        ],
+    ),
     ("wlctl", &["windlass-api", "windlass-client", "windlass-process"]),
     ("wladm", &["windlass-api", "windlass-client", "windlass-process"]),
     ("xtask", &[]),

@@ -1,0 +1,161 @@
+//! One seed from beginning to end, and what a scenario can do to the cluster as its user.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use client::PatchKind;
+use client::transport::Write;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use parking_lot::{Mutex, MutexGuard};
+use serde_json::Value;
+
+use crate::daemon::{self, Component};
+use crate::invariants::convergence;
+use crate::network::{Faults, LAG_MAX};
+use crate::object::Fields;
+use crate::random::{pause, pick};
+use crate::report::Report;
+use crate::scenarios::{Scenario, manifests};
+use crate::server::{Actor, Server, target_of};
+use crate::{host, kubelet};
+
+/// A converged cluster has not changed for so long: longer than any watch lags.
+const QUIET: Duration = Duration::from_millis(2 * LAG_MAX as u64);
+/// How long a cluster without faults may take to converge, in time and in writes.
+const CONVERGENCE_TIME: Duration = Duration::from_secs(10 * 60);
+const CONVERGENCE_WRITES: u64 = 2000;
+
+#[derive(Default)]
+struct Shared {
+    server: Mutex<Server>,
+    faults: Mutex<Option<Faults>>,
+    processes: AtomicU32,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Cluster(Arc<Shared>);
+
+/// Plays a scenario under faults, ends the faults and waits for convergence.
+pub(crate) async fn run(scenario: &'static Scenario, traces: bool) -> Report {
+    let cluster = Cluster::default();
+    cluster.server().report.traces = traces;
+    cluster.server().report.trace(format_args!("scenario {}", scenario.name));
+    for name in ["kube-system", manifests::NAMESPACE] {
+        cluster.create(&manifests::namespace(name));
+    }
+    for number in 0..scenario.nodes {
+        cluster.create(&manifests::node(number));
+    }
+    tokio::spawn(kubelet::run(cluster.clone()));
+    let (replicas, calm_max) =
+        if scenario.elects { (2, 20_000) } else { (1, pick(&[15_000, 60_000, 600_000])) };
+    for _ in 0..replicas {
+        tokio::spawn(daemon::supervise(cluster.clone(), scenario, Component::Controllers, calm_max));
+        if scenario.nodes > 0 {
+            tokio::spawn(daemon::supervise(cluster.clone(), scenario, Component::Scheduler, calm_max));
+        }
+    }
+    // The first processes start in peace, or many scenarios would be over before any cache is filled.
+    pause(100..200).await;
+    cluster.start_faults();
+    (scenario.play)(&cluster).await;
+    pause(0..10_000).await;
+    cluster.converge().await;
+    std::mem::take(&mut cluster.server().report)
+}
+
+impl Cluster {
+    pub(crate) fn server(&self) -> MutexGuard<'_, Server> {
+        self.0.server.try_lock().expect("there is one thread, and nobody waits while holding the server")
+    }
+
+    pub(crate) fn faults(&self) -> Faults {
+        self.0.faults.lock().unwrap_or_default()
+    }
+
+    pub(crate) fn has_faults(&self) -> bool {
+        self.0.faults.lock().is_some()
+    }
+
+    pub(crate) fn start_faults(&self) {
+        *self.0.faults.lock() = Some(Faults::random());
+    }
+
+    pub(crate) fn next_process(&self) -> u32 {
+        self.0.processes.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Ends the faults and waits until every object is as it should be and stays so.
+    pub(crate) async fn converge(&self) {
+        *self.0.faults.lock() = None;
+        self.server().report.trace("faults end");
+        let (began, writes) = (host::elapsed(), self.server().report.writes);
+        loop {
+            tokio::time::sleep(QUIET / 2).await;
+            let (now, mut server) = (host::elapsed(), self.server());
+            let result = if now - server.store.changed_at.max(began) < QUIET {
+                Err(("convergence", "the writes do not stop".to_owned()))
+            } else {
+                convergence::check(&server.store)
+            };
+            let Err((invariant, detail)) = result else { return };
+            if now - began > CONVERGENCE_TIME || server.report.writes - writes > CONVERGENCE_WRITES {
+                return server.report.violation(invariant, detail);
+            }
+        }
+    }
+
+    /// Returns whether the object was created: its name may be taken, its namespace gone or its quota used up.
+    pub(crate) fn create(&self, object: &Value) -> bool {
+        self.write(object, &Write::Create(object.to_string().into()))
+    }
+
+    /// Merges a patch into the object of this kind and name, if there is one.
+    pub(crate) fn patch(&self, object: &Value, patch: &Value) {
+        self.write(object, &Write::Patch(PatchKind::Merge, patch.to_string().into()));
+    }
+
+    /// Deletes the object of this kind and name, if there is one that is not terminating.
+    pub(crate) fn delete(&self, object: &Value, policy: &str) {
+        if self.get(object).is_some_and(|object| !object.is_terminating()) {
+            let options = DeleteOptions { propagation_policy: Some(policy.to_owned()), ..Default::default() };
+            self.write(object, &Write::Delete(client::DeleteRequest { options: Some(options) }));
+        }
+    }
+
+    /// Deletes an object and creates it again as soon as its name is free, if that is within some seconds.
+    pub(crate) async fn recreate(&self, object: &Value, policy: &str) {
+        self.delete(object, policy);
+        let mut history = self.server().store.history(object.kind());
+        let gone = async { while self.get(object).is_some() && history.changed().await.is_ok() {} };
+        if tokio::time::timeout(QUIET, gone).await.is_ok() && self.create(object) {
+            self.server().report.fault("recreation", object.title());
+        }
+    }
+
+    /// The stored object of this kind and name.
+    pub(crate) fn get(&self, object: &Value) -> Option<Value> {
+        self.server().store.get(object.kind(), object.namespace(), object.name()).cloned()
+    }
+
+    /// A random object of a kind.
+    pub(crate) fn any(&self, kind: &str) -> Option<Value> {
+        let server = self.server();
+        let all: Vec<_> = server.store.all(kind).collect();
+        (!all.is_empty()).then(|| pick(&all).clone())
+    }
+
+    pub(crate) fn delete_any(&self, kind: &str, policy: &str) {
+        if let Some(object) = self.any(kind) {
+            self.delete(&object, policy);
+        }
+    }
+
+    fn write(&self, object: &Value, write: &Write) -> bool {
+        match self.server().write(Actor::User, &target_of(object), write) {
+            Err(error) if error.code() == Some(422) => panic!("the scenario is invalid: {error}"),
+            result => result.is_ok(),
+        }
+    }
+}

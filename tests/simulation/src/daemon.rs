@@ -1,0 +1,84 @@
+//! The real controller manager and scheduler, under a supervisor that stops, kills and restarts them.
+
+use std::sync::Arc;
+
+use client::Client;
+use process::{Drain, Health};
+use windlass_controller_manager::ControllerManager;
+
+use crate::cluster::Cluster;
+use crate::network::{LATENCY_MAX, Link};
+use crate::random::{between, millis, pause};
+use crate::scenarios::Scenario;
+use crate::server::Actor;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Component {
+    Controllers,
+    Scheduler,
+}
+
+impl Component {
+    /// The name of its Lease in kube-system.
+    pub(crate) fn lease(self) -> &'static str {
+        match self {
+            Self::Controllers => "kube-controller-manager",
+            Self::Scheduler => "kube-scheduler",
+        }
+    }
+}
+
+/// Keeps one replica of a component running. While faults are on it is disturbed at intervals of up to
+/// `calm_max` milliseconds.
+pub(crate) async fn supervise(cluster: Cluster, scenario: &Scenario, component: Component, calm_max: u32) {
+    loop {
+        let link = Link::new(&cluster, Actor::Daemon(component, cluster.next_process()));
+        let client = Client::over(Arc::new(link.clone())).expect("a transport needs no configuration");
+        let drain = Drain::new();
+        let drain_limit = match component {
+            Component::Controllers => {
+                controller_manager(scenario).start(client, Health::new(), &drain);
+                windlass_controller_manager::DRAIN_LIMIT
+            }
+            Component::Scheduler => {
+                windlass_scheduler::start(client, scenario.elects, Health::new(), &drain);
+                windlass_scheduler::DRAIN_LIMIT
+            }
+        };
+        tokio::select! {
+            () = drain.begun() => {}
+            () = disturb(&cluster, &link, calm_max) => drain.begin(),
+        }
+        tokio::time::sleep(drain_limit).await;
+        link.close();
+        // Without an election, only this keeps the last requests of one process apart from the next one's.
+        pause(LATENCY_MAX..LATENCY_MAX + 500).await;
+    }
+}
+
+fn controller_manager(scenario: &Scenario) -> ControllerManager {
+    let names = scenario.controllers.iter().map(|name| format!("--controllers={name}-controller"));
+    let elects = format!("--leader-elect={}", scenario.elects);
+    let args = ["simulated", "--kubeconfig=unread", &elects].map(str::to_owned).into_iter().chain(names);
+    ControllerManager::from_args(args.map(Into::into)).expect("scenarios name controllers that exist")
+}
+
+/// Returns when the process is to end.
+async fn disturb(cluster: &Cluster, link: &Link, calm_max: u32) {
+    let note = |fault| cluster.server().report.fault(fault, format_args!("{:?}", link.actor));
+    loop {
+        pause(0..calm_max).await;
+        match between(0..4) {
+            _ if !cluster.has_faults() => {}
+            0 => {
+                note("partition");
+                link.partition(millis(1000..20_000));
+            }
+            1 => {
+                note("crash");
+                return link.close();
+            }
+            _ => return note("shutdown"),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Nothing that is alive is collected.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use serde_json::Value;
+
+use super::Verdict;
+use crate::daemon::Component;
+use crate::object::Fields;
+use crate::server::{Actor, Change, Store};
+
+pub(super) fn precondition(change: &Change, options: &DeleteOptions) -> Verdict {
+    let has_uid = options.preconditions.as_ref().is_some_and(|expected| expected.uid.is_some());
+    require!(has_uid, "{} was deleted by name alone", change.new.value.title());
+    Ok(())
+}
+
+/// A daemon deletes only what it manages, what has lost its owners, or what is in a terminating namespace.
+pub(super) fn deletion(store: &Store, actor: Actor, change: &Change, options: &DeleteOptions) -> Verdict {
+    let object = &change.new.value;
+    if matches!(actor, Actor::Daemon(Component::Scheduler, _)) {
+        return Ok(());
+    }
+    // The garbage collector and the namespace controller name a policy; a workload's own controller does not.
+    let is_managed = options.propagation_policy.is_none()
+        && match object.kind() {
+            "Pod" => !object.meta("generateName").is_null(),
+            kind => matches!(kind, "ReplicaSet" | "ControllerRevision" | "EndpointSlice"),
+        };
+    let is_going = |reference: &Value| {
+        store.by_uid(&reference["uid"]).is_none_or(|owner| owner.has_finalizer("foregroundDeletion"))
+    };
+    let is_garbage = !object.owners().is_empty() && object.owners().iter().all(is_going);
+    let is_swept = store.get("Namespace", "", object.namespace()).is_some_and(Fields::is_terminating);
+    require!(is_managed || is_garbage || is_swept, "{} was deleted while alive", object.title());
+    Ok(())
+}
+
+/// A volume is not released while its claim exists.
+pub(super) fn volume(store: &Store, change: &Change) -> Verdict {
+    let volume = &change.new.value;
+    if volume.status("phase") == "Released" {
+        let claim = store.by_uid(&volume.spec("claimRef")["uid"]);
+        require!(claim.is_none(), "{} was released while its claim exists", volume.title());
+    }
+    Ok(())
+}
+
+/// By owner's UID, the dependents that it had when it was deleted with the policy `Orphan`.
+#[derive(Default)]
+pub(super) struct Orphans(BTreeMap<String, Vec<Value>>);
+
+impl Orphans {
+    /// None of them refers to the owner when that goes, since it would be collected next.
+    pub(super) fn check(&mut self, store: &Store, change: &Change) -> Verdict {
+        let owner = &change.new.value;
+        if !owner.has_finalizer("orphan") {
+            return Ok(());
+        }
+        let dependents = || store.everything().filter(|one| one.is_owned_by(owner) && !one.is_terminating());
+        let promised = self.0.entry(owner.uid().to_owned());
+        let promised = promised.or_insert_with(|| dependents().map(|one| one.meta("uid").clone()).collect());
+        for left in dependents().filter(|_| change.is_removal) {
+            require!(
+                !promised.contains(left.meta("uid")),
+                "{} went without orphaning {}",
+                owner.title(),
+                left.title()
+            );
+        }
+        Ok(())
+    }
+}

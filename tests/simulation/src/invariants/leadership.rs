@@ -1,0 +1,36 @@
+//! No process writes after another has taken its lease, and none takes a lease that is still valid.
+
+use std::collections::BTreeMap;
+
+use super::Verdict;
+use crate::object::Fields;
+use crate::server::{Actor, Change};
+
+/// Who last acquired each lease.
+#[derive(Default)]
+pub(super) struct Leaders(BTreeMap<String, Actor>);
+
+impl Leaders {
+    pub(super) fn check(&mut self, actor: Actor, change: &Change) -> Verdict {
+        let new = &change.new.value;
+        if new.kind() != "Lease" {
+            if let Actor::Daemon(component, _) = actor
+                && let Some(leader) = self.0.get(component.lease())
+            {
+                require!(*leader == actor, "{actor:?} wrote {} while {leader:?} leads", new.title());
+            }
+            return Ok(());
+        }
+        let leader = self.0.insert(new.name().to_owned(), actor);
+        if let Some(old) = change.old.as_ref().filter(|_| leader != Some(actor)) {
+            let (lease, seconds) = (&old.value, old.value.spec("leaseDurationSeconds").number());
+            require!(
+                lease.spec("holderIdentity").text().is_empty()
+                    || lease.spec("renewTime").is_older_than(seconds),
+                "{actor:?} took {} within its holder's {seconds} s",
+                lease.title()
+            );
+        }
+        Ok(())
+    }
+}

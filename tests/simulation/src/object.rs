@@ -1,0 +1,128 @@
+//! Reading objects as JSON. The invariants share no predicate with the controllers that they judge.
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+
+/// Fields that are absent read as empty or zero.
+pub(crate) trait Fields {
+    fn value(&self) -> &Value;
+
+    fn text(&self) -> &str {
+        self.value().as_str().unwrap_or_default()
+    }
+
+    fn number(&self) -> usize {
+        self.value().as_u64().unwrap_or_default() as usize
+    }
+
+    fn items(&self) -> &[Value] {
+        self.value().as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn meta(&self, field: &str) -> &Value {
+        &self.value()["metadata"][field]
+    }
+
+    fn spec(&self, field: &str) -> &Value {
+        &self.value()["spec"][field]
+    }
+
+    fn status(&self, field: &str) -> &Value {
+        &self.value()["status"][field]
+    }
+
+    fn kind(&self) -> &str {
+        self.value()["kind"].text()
+    }
+
+    fn name(&self) -> &str {
+        self.meta("name").text()
+    }
+
+    fn namespace(&self) -> &str {
+        self.meta("namespace").text()
+    }
+
+    fn uid(&self) -> &str {
+        self.meta("uid").text()
+    }
+
+    /// As `Pod web-0`.
+    fn title(&self) -> String {
+        format!("{} {}", self.kind(), self.name())
+    }
+
+    fn owners(&self) -> &[Value] {
+        self.meta("ownerReferences").items()
+    }
+
+    fn is_owned_by(&self, owner: &Value) -> bool {
+        self.owners().iter().any(|reference| reference["uid"] == owner.uid())
+    }
+
+    fn has_finalizer(&self, finalizer: &str) -> bool {
+        self.meta("finalizers").items().iter().any(|one| one == finalizer)
+    }
+
+    fn is_terminating(&self) -> bool {
+        !self.meta("deletionTimestamp").is_null()
+    }
+
+    /// The condition of this type, if it is true.
+    fn condition(&self, kind: &str) -> Option<&Value> {
+        self.status("conditions").items().iter().find(|one| one["type"] == kind && one["status"] == "True")
+    }
+
+    /// Of a pod.
+    fn is_finished(&self) -> bool {
+        matches!(self.status("phase").text(), "Succeeded" | "Failed")
+    }
+
+    /// Of a pod.
+    fn is_available(&self, min_ready_seconds: usize) -> bool {
+        let ready = self.condition("Ready").filter(|_| !self.is_terminating());
+        ready.is_some_and(|ready| ready["lastTransitionTime"].is_older_than(min_ready_seconds))
+    }
+
+    /// Of a pod or a pod template.
+    fn image(&self) -> &str {
+        self.spec("containers")[0]["image"].text()
+    }
+
+    /// Of a timestamp.
+    fn is_older_than(&self, seconds: usize) -> bool {
+        let time: Timestamp = self.text().parse().expect("the server stores valid times");
+        time + SignedDuration::from_secs(seconds as i64) <= Timestamp::now()
+    }
+}
+
+impl Fields for Value {
+    fn value(&self) -> &Value {
+        self
+    }
+}
+
+/// The time so many seconds from now, as metadata writes it.
+pub(crate) fn time_in(seconds: i64) -> Value {
+    let time = Timestamp::from_second(Timestamp::now().as_second() + seconds);
+    time.expect("a grace period is short").to_string().into()
+}
+
+/// Sets a field of a map; null or an empty list removes it, as decoding would.
+pub(crate) fn set(map: &mut Value, field: &str, value: Value) {
+    if !value.is_null() && !value.as_array().is_some_and(Vec::is_empty) {
+        map[field] = value;
+    } else if let Some(map) = map.as_object_mut() {
+        map.remove(field);
+    }
+}
+
+/// Replaces a pod's condition of this type.
+pub(crate) fn set_condition(pod: &mut Value, kind: &str, status: &str) {
+    let mut conditions = pod.status("conditions").items().to_vec();
+    conditions.retain(|condition| condition["type"] != kind);
+    conditions.push(serde_json::json!({
+        "type": kind, "status": status, "lastProbeTime": null, "lastTransitionTime": time_in(0),
+    }));
+    pod["status"]["conditions"] = conditions.into();
+}

@@ -1,0 +1,54 @@
+//! Models of the admission plugins that controllers work with: namespace lifecycle, storage protection, quota.
+
+use client::Error;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::StatusCause;
+use serde_json::{Value, json};
+
+use super::{Actor, Server, rejection};
+use crate::object::Fields;
+
+impl Server {
+    /// Admits a new object, which the caller then stores.
+    pub(super) fn admit(&mut self, object: &mut Value) -> Result<(), Error> {
+        self.check_namespace(object.namespace())?;
+        match object.kind() {
+            "PersistentVolume" => object["metadata"]["finalizers"] = json!(["kubernetes.io/pv-protection"]),
+            "PersistentVolumeClaim" => {
+                object["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"])
+            }
+            "Pod" => self.charge(object)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_namespace(&self, name: &str) -> Result<(), Error> {
+        match self.store.get("Namespace", "", name) {
+            None if !name.is_empty() => Err(rejection(404, "NotFound", name, "no such namespace")),
+            Some(namespace) if namespace.is_terminating() => {
+                let mut error = rejection(403, "Forbidden", name, "the namespace is being terminated");
+                if let Error::Api(status) = &mut error {
+                    let cause =
+                        StatusCause { reason: Some("NamespaceTerminating".to_owned()), ..Default::default() };
+                    status.details.get_or_insert_default().causes = Some(vec![cause]);
+                }
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Goes by the quota's status alone, as the real plugin does: it is only as right as the controller's recount.
+    fn charge(&mut self, pod: &Value) -> Result<(), Error> {
+        let quota = self.store.all("ResourceQuota").find(|quota| quota.namespace() == pod.namespace());
+        let Some(mut quota) = quota.cloned() else { return Ok(()) };
+        match ["used", "hard"].map(|field| quota.status(field)["pods"].text().parse::<u32>()) {
+            [Ok(used), Ok(hard)] if used < hard => {
+                quota["status"]["used"]["pods"] = (used + 1).to_string().into()
+            }
+            _ => return Err(rejection(403, "Forbidden", quota.name(), "exceeded quota")),
+        }
+        self.put(Actor::Admission, quota);
+        Ok(())
+    }
+}
