@@ -2,16 +2,21 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use process::Drain;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::warn;
 
 use crate::contents::Contents;
 use crate::typed::decode;
 use crate::watcher::{Step, follow_with};
 use crate::{Client, Key, ListOptions, Object, Raw, RawKind, Target};
+
+/// How long a missed deletion waits to be reported. After a restore every new object looks like one until the
+/// watch has listed again, and reporting those at once would have controllers create in a loop.
+const MISSED_DELAY: Duration = Duration::from_secs(30);
 
 /// What happened to one object. Both sides are there for an update; after a re-list an update may
 /// stand for several. Both have the same UID: a recreated object is a deletion, then an addition.
@@ -36,6 +41,8 @@ struct Shared<K> {
     contents: RwLock<Contents<K>>,
     /// Whether the first list is here and handlers have been told of it.
     synced: watch::Sender<bool>,
+    /// Wakes the informer when the contents have missed deletions to report.
+    missed: Notify,
 }
 
 /// The objects of one collection as of a moment ago. Cheap to clone.
@@ -55,7 +62,11 @@ impl<K> std::fmt::Debug for Cache<K> {
 
 impl<K: Object> Cache<K> {
     fn new() -> Self {
-        Self(Arc::new(Shared { contents: RwLock::default(), synced: watch::Sender::new(false) }))
+        Self(Arc::new(Shared {
+            contents: RwLock::default(),
+            synced: watch::Sender::new(false),
+            missed: Notify::new(),
+        }))
     }
 
     /// A cache with fixed contents, for tests of code that reads one.
@@ -99,12 +110,28 @@ impl<K: Object> Cache<K> {
     /// Puts in the answer of our own write, unless the watch is already past it, so that the next
     /// decision sees what the last one did. Handlers are not told; the watch will.
     pub fn observe(&self, written: &K) {
-        self.0.contents.write().wrote(Arc::new(written.clone()));
+        let mut contents = self.0.contents.write();
+        contents.wrote(Arc::new(written.clone()));
+        if contents.has_missed() {
+            self.0.missed.notify_one();
+        }
     }
 
     /// Takes out an object that our own write removed. Handlers are not told; the watch will.
     pub fn observe_removal(&self, key: &Key, uid: &str) {
         self.0.contents.write().removed(key, uid);
+    }
+
+    /// A controller waits for an event about each object it creates, even one that was deleted at once.
+    async fn report_missed(&self, handlers: &[Handler<K>]) {
+        loop {
+            self.0.missed.notified().await;
+            tokio::time::sleep(MISSED_DELAY).await;
+            let changes = self.0.contents.write().take_missed();
+            for change in &changes {
+                handlers.iter().for_each(|handler| handler(change));
+            }
+        }
     }
 
     fn apply(&self, step: Step, handlers: &[Handler<K>]) {
@@ -223,7 +250,8 @@ impl<K: Object> Informer<K> {
         drain.spawn_until_drain("informer", async move {
             let before_list = || self.cache.0.contents.write().list_begins();
             let tell = |step| self.cache.apply(step, &self.handlers);
-            follow_with(&self.client, &self.target, &self.options, before_list, tell).await;
+            let following = follow_with(&self.client, &self.target, &self.options, before_list, tell);
+            tokio::join!(following, self.cache.report_missed(&self.handlers));
         });
         cache
     }

@@ -1,7 +1,7 @@
 //! What a cache holds: objects, indexes over them, and our own writes that the watch has not told
 //! of yet. Plain data and rules; [`crate::Cache`] puts a lock around it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::{Change, Key, Object};
@@ -28,11 +28,22 @@ pub(crate) struct Contents<K> {
     ahead: HashMap<Key, Ahead<K>>,
     /// How far the watch has brought us.
     version: u64,
+    /// The version of the newest list: the watch has told of nothing up to it.
+    list_version: u64,
+    /// Our writes whose response came after a list that already lacked the object.
+    missed: BTreeMap<Key, Arc<K>>,
 }
 
 impl<K> Default for Contents<K> {
     fn default() -> Self {
-        Self { objects: BTreeMap::new(), indexes: Vec::new(), ahead: HashMap::new(), version: 0 }
+        Self {
+            objects: BTreeMap::new(),
+            indexes: Vec::new(),
+            ahead: HashMap::new(),
+            version: 0,
+            list_version: 0,
+            missed: BTreeMap::new(),
+        }
     }
 }
 
@@ -85,10 +96,24 @@ impl<K: Object> Contents<K> {
         let key = object.key();
         let known = self.objects.get(&key).map_or(0, |known| known.revision());
         if object.revision() <= self.version.max(known) {
+            if known == 0 && object.revision() <= self.list_version {
+                self.missed.insert(key, object);
+            }
             return;
         }
         let told = self.put(key.clone(), object);
         self.note_write(key, told, None);
+    }
+
+    pub(crate) fn has_missed(&self) -> bool {
+        !self.missed.is_empty()
+    }
+
+    /// The deletions of objects that we wrote, of which neither list nor watch will tell.
+    pub(crate) fn take_missed(&mut self) -> Vec<Change<K>> {
+        let mut missed = std::mem::take(&mut self.missed);
+        missed.retain(|key, _| !self.objects.contains_key(key));
+        missed.into_values().map(|old| Change { old: Some(old), new: None }).collect()
     }
 
     fn note_write(&mut self, key: Key, before: Option<Arc<K>>, gone: Option<Arc<K>>) {
@@ -147,10 +172,21 @@ impl<K: Object> Contents<K> {
         let is_restored = version < std::mem::replace(&mut self.version, version);
         let mut before = std::mem::take(&mut self.objects);
         let mut ahead = std::mem::take(&mut self.ahead);
-        let mut written = Vec::new();
+        let (mut written, mut changes) = (Vec::new(), Vec::new());
+        let listed: HashSet<_> = fresh.iter().map(|object| object.uid()).collect();
+        self.list_version = version;
         for (key, ahead) in &mut ahead {
             let may_be_newer = !ahead.precedes_list && !is_restored;
-            written.extend(before.remove(key).filter(|known| may_be_newer && known.revision() > version));
+            let is_newer = |own: &Arc<K>| may_be_newer && own.revision() > version;
+            let own = before.remove(key);
+            // Readers have seen our write, so handlers hear of its end though they never heard of the write.
+            let last = own.as_ref().or(ahead.gone.as_ref());
+            if let Some(last) = last.filter(|last| !is_newer(last) && !listed.contains(last.uid())) {
+                let told = ahead.told.take().filter(|told| told.revision() != last.revision());
+                let ended = told.into_iter().chain([last.clone()]);
+                changes.extend(ended.map(|old| Change { old: Some(old), new: None }));
+            }
+            written.extend(own.filter(is_newer));
             ahead.gone.take_if(|_| !may_be_newer);
             if let Some(told) = ahead.told.take() {
                 before.insert(key.clone(), told);
@@ -159,7 +195,6 @@ impl<K: Object> Contents<K> {
         for (_, index) in &mut self.indexes {
             index.clear();
         }
-        let mut changes = Vec::new();
         for new in fresh {
             let mut old = before.remove(&new.key());
             if let Some(namesake) = old.take_if(|old| old.uid() != new.uid()) {
@@ -275,6 +310,24 @@ mod tests {
         contents.changed(pod("p", 1, ""));
         let changes = contents.replaced(vec![recreated("p", 3)], 3);
         assert_eq!(changes.iter().map(revisions).collect::<Vec<_>>(), [(Some(1), None), (None, Some(3))]);
+    }
+
+    #[test]
+    fn a_relist_reports_the_end_of_what_only_our_write_had_shown() {
+        let mut contents = Contents::default();
+        contents.wrote(pod("p", 2, ""));
+        let changes = contents.replaced(vec![recreated("p", 4)], 4);
+        assert_eq!(changes.iter().map(revisions).collect::<Vec<_>>(), [(Some(2), None), (None, Some(4))]);
+    }
+
+    #[test]
+    fn a_response_that_a_relist_overtook_is_reported_as_deleted() {
+        let mut contents = Contents::default();
+        contents.replaced(vec![pod("kept", 1, "")], 3);
+        contents.wrote(pod("kept", 1, ""));
+        contents.wrote(pod("gone", 2, ""));
+        assert_eq!(contents.take_missed().iter().map(revisions).collect::<Vec<_>>(), [(Some(2), None)]);
+        assert!(!contents.has_missed());
     }
 
     #[test]
