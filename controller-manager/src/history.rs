@@ -157,6 +157,9 @@ pub(crate) async fn write(
                     None => return Ok(Written::Taken),
                 }
             }
+            Err(error) if error.is_namespace_terminating() => {
+                return Ok(Written::Done(Box::new(current.clone())));
+            }
             created => created?,
         }
     } else {
