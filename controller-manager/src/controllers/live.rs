@@ -21,12 +21,17 @@ pub(crate) async fn confirm<K: Object>(api: &Api<K>, cached: &K) -> Result<(), E
     if api.get(&cached.key()).await?.is_some_and(|live| intent(&live) == intent(cached)) {
         return Ok(());
     }
-    Err(Error::Api(Box::new(Status {
+    Err(changed(cached))
+}
+
+/// The conflict that a failed check ends in.
+pub(crate) fn changed<K: Object>(cached: &K) -> Error {
+    Error::Api(Box::new(Status {
         code: Some(409),
         reason: Some("Conflict".to_owned()),
         message: Some(format!("{} {} has changed since it was read", K::KIND, cached.key())),
         ..Status::default()
-    })))
+    }))
 }
 
 /// Shows `visit` each object of a collection, read consistently and in pages. `labels` is a label selector.
@@ -55,22 +60,31 @@ pub(crate) async fn pods_of<O: Object>(
     owner: &O,
     selector: &Labels,
 ) -> Result<Vec<Arc<Pod>>, Error> {
+    dependents_of(client, owner, selector).await
+}
+
+/// As [`pods_of`], for any kind.
+pub(crate) async fn dependents_of<O: Object, K: Object>(
+    client: &Client,
+    owner: &O,
+    selector: &Labels,
+) -> Result<Vec<Arc<K>>, Error> {
     // The server narrows the list by the usual kind of term; the whole selector is applied below.
     let terms = selector.requirements().iter().filter(|term| term.operator == Operator::In);
     let terms: Vec<_> = terms
         .filter(|term| term.values.len() == 1)
         .map(|term| format!("{}={}", term.key, term.values[0]))
         .collect();
-    let mut pods = Vec::new();
-    let keep = |pod: Pod| {
-        let is_selected = selector.matches(pod.metadata.labels.as_ref().unwrap_or(&Default::default()));
-        if is_selected && pod.controller().is_some_and(|controller| controller.uid == owner.uid()) {
-            pods.push(Arc::new(pod));
+    let mut dependents = Vec::new();
+    let keep = |object: K| {
+        let is_selected = selector.matches(object.metadata().labels.as_ref().unwrap_or(&Default::default()));
+        if is_selected && object.controller().is_some_and(|controller| controller.uid == owner.uid()) {
+            dependents.push(Arc::new(object));
         }
     };
-    scan(client, &Target::of::<Pod>().in_namespace(owner.namespace()), &terms.join(","), keep).await?;
+    scan(client, &Target::of::<K>().in_namespace(owner.namespace()), &terms.join(","), keep).await?;
     confirm(&client.api(), owner).await?;
-    Ok(pods)
+    Ok(dependents)
 }
 
 /// Options that delete the object only if it is unchanged.

@@ -3,6 +3,7 @@
 //!
 //! Reads the deployment, its replica sets and, to know whether old pods are gone, their pods.
 
+mod confirm;
 mod limits;
 mod plan;
 mod proportion;
@@ -115,7 +116,8 @@ impl Controller {
         let sets = claim::execute(&self.deployments, &*deployment, &self.sets, cache, claims).await?;
         let running = sets.iter().map(|set| (set.uid().to_owned(), self.running(set)));
         let running: HashMap<_, _> = running.collect();
-        let plan = plan::plan(&deployment, sets, &running, Timestamp::now());
+        let plan = plan::plan(&deployment, sets.clone(), &running, Timestamp::now());
+        confirm::step(&self.client, &deployment, &selector, &sets, &plan.actions).await?;
         let mut current = Deployment::clone(&deployment);
         for action in plan.actions {
             self.execute(&mut current, action).await?;
@@ -148,9 +150,6 @@ impl Controller {
                 }
             }
             Action::Update { set, from } => {
-                if plan::replicas(&set) < from {
-                    live::confirm(&self.deployments, current).await?;
-                }
                 let updated = self.sets.update(&set).await?;
                 self.caches.replica_sets.observe(&updated);
                 let to = plan::replicas(&updated);

@@ -60,6 +60,16 @@ pub(super) fn available(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
 }
 
+/// Available pods that the set's controller is not about to delete.
+pub(super) fn staying(set: &ReplicaSet) -> i32 {
+    available(set).min(replicas(set))
+}
+
+/// Whether the set's status is about its present spec.
+fn is_observed(set: &ReplicaSet) -> bool {
+    set.status.as_ref().and_then(|status| status.observed_generation) >= set.metadata.generation
+}
+
 /// Makes a status from the deployment, its replica sets, which of them is current, and the time.
 type MakeStatus = fn(&Deployment, &[Arc<ReplicaSet>], Option<usize>, Timestamp) -> DeploymentStatus;
 
@@ -109,6 +119,12 @@ impl Rollout {
         self.sets.iter().map(|set| replicas(set)).sum()
     }
 
+    /// How many more pods `maxSurge` allows. Those that a shrunk set has not deleted yet still count.
+    fn room(&self) -> i32 {
+        let pods = |set: &Arc<ReplicaSet>| replicas(set).max(set.status.as_ref().map_or(0, |it| it.replicas));
+        (self.limits.most() - self.sets.iter().map(pods).sum::<i32>()).max(0)
+    }
+
     /// Numbers the current revision, if its replica set exists.
     fn bring_up_to_date(&mut self) {
         let Some(current) = self.current else { return };
@@ -148,7 +164,7 @@ impl Rollout {
         }
         let revision = self.next_revision();
         let mut set = revision::new_set(&self.deployment, revision);
-        let room = if self.recreates() { self.limits.replicas } else { self.limits.most() - self.total() };
+        let room = if self.recreates() { self.limits.replicas } else { self.room() };
         let size = room.clamp(0, self.limits.replicas);
         set.spec.get_or_insert_default().replicas = Some(size);
         let name = set.name().to_owned();
@@ -243,7 +259,7 @@ impl Rollout {
         self.create_current();
         let current = self.current.expect("it was just made sure of");
         let size = replicas(&self.sets[current]);
-        let room = (self.limits.most() - self.total()).max(0);
+        let room = self.room();
         if self.scale(current, (size + room).min(self.limits.replicas)) {
             return;
         }
@@ -256,9 +272,11 @@ impl Rollout {
     /// as can be spared.
     fn shrink_old(&mut self, current: usize) -> bool {
         let old: Vec<_> = self.old().into_iter().filter(|at| replicas(&self.sets[*at]) > 0).collect();
-        let not_yet_available = replicas(&self.sets[current]) - available(&self.sets[current]);
+        let not_yet_available = replicas(&self.sets[current]) - staying(&self.sets[current]);
         let mut surplus = self.total() - self.limits.least() - not_yet_available;
-        if old.is_empty() || surplus <= 0 {
+        // A set that was scaled down and up again may still be deleting pods that its status counts.
+        let is_unsure = self.sets.iter().any(|set| staying(set) > 0 && !is_observed(set));
+        if old.is_empty() || surplus <= 0 || is_unsure {
             return false;
         }
         let mut sizes: Vec<_> = old.iter().map(|at| replicas(&self.sets[*at])).collect();
@@ -267,7 +285,7 @@ impl Rollout {
             *size -= broken;
             surplus -= broken;
         }
-        let mut spare = self.sets.iter().map(|set| available(set)).sum::<i32>() - self.limits.least();
+        let mut spare = self.sets.iter().map(|set| staying(set)).sum::<i32>() - self.limits.least();
         for size in &mut sizes {
             let fewer = (*size).min(spare.max(0));
             *size -= fewer;
@@ -306,9 +324,7 @@ impl Rollout {
         let surplus = old.len().saturating_sub(limit);
         let is_empty = |set: &ReplicaSet| {
             let status = set.status.clone().unwrap_or_default();
-            replicas(set) == 0
-                && status.replicas == 0
-                && status.observed_generation >= set.metadata.generation
+            replicas(set) == 0 && status.replicas == 0 && is_observed(set)
         };
         self.actions.extend(old.into_iter().take(surplus).filter(|set| is_empty(set)).map(Action::Delete));
     }

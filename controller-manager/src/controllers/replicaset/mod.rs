@@ -117,7 +117,13 @@ impl<O: Replicated> Controller<O> {
         let scale = if owner.is_terminating() {
             Scale::Keep
         } else {
-            plan::plan(wanted.replicas, &active, &self.related(&owner), Timestamp::now())
+            plan::plan(
+                wanted.replicas,
+                wanted.min_ready_seconds,
+                &active,
+                &self.related(&owner),
+                Timestamp::now(),
+            )
         };
         let failure = match scale {
             Scale::Keep => None,
@@ -142,7 +148,13 @@ impl<O: Replicated> Controller<O> {
     async fn scale_down(&self, owner: &O, wanted: &Wanted<'_>) -> Result<(), Error> {
         let mut active = live::pods_of(&self.pods.client, owner, &wanted.selector).await?;
         active.retain(|pod| pods::is_active(pod));
-        match plan::plan(wanted.replicas, &active, &self.related(owner), Timestamp::now()) {
+        match plan::plan(
+            wanted.replicas,
+            wanted.min_ready_seconds,
+            &active,
+            &self.related(owner),
+            Timestamp::now(),
+        ) {
             Scale::Down(surplus) => batch::all(surplus.iter().map(|pod| self.pods.delete(owner, pod))).await,
             Scale::Keep | Scale::Up(_) => Ok(()),
         }

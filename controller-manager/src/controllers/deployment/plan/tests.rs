@@ -137,6 +137,40 @@ fn a_broken_rollout_stops_and_undo_brings_back_the_old_set() {
 }
 
 #[test]
+fn pods_that_are_about_to_be_deleted_do_not_count_as_available() {
+    for is_observed in [false, true] {
+        let mut world = World::new(2, "1", "1");
+        world.settle("");
+        // The first set's status goes on counting two available pods.
+        for image in ["a:2", "a:3"] {
+            world.set_image(image);
+            for _ in 0..5 {
+                world.step();
+                if is_observed {
+                    let first = &mut world.sets[0];
+                    first.status.as_mut().unwrap().observed_generation = first.metadata.generation;
+                }
+            }
+        }
+        assert_eq!(replicas(&world.sets[0]), 1, "{:?}", world.told);
+    }
+}
+
+#[test]
+fn the_new_set_grows_only_after_the_old_one_has_deleted() {
+    let mut world = World::new(3, "1", "1");
+    world.settle("");
+    world.set_image("a:2");
+    for _ in 0..5 {
+        world.step();
+    }
+    assert_eq!(world.sets.iter().map(replicas).collect::<Vec<_>>(), [2, 1]);
+    world.run_pods("a:2");
+    world.step();
+    assert_eq!(world.sets.iter().map(replicas).collect::<Vec<_>>(), [2, 2]);
+}
+
+#[test]
 fn a_new_size_in_the_middle_of_a_rollout_is_spread_in_proportion() {
     let mut world = World::new(10, "3", "2");
     world.settle("");

@@ -1,0 +1,55 @@
+//! Checks against the API server that a step of a rollout was planned from what is true: after a lost
+//! response the caches lack even our own writes, and `maxSurge` or `maxUnavailable` would be spent twice.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::selector::Labels;
+use client::{Client, Error, Object};
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+
+use super::plan::{Action, replicas, staying};
+use crate::controllers::live;
+use crate::pods;
+
+/// Fails with a conflict if `actions` resize a rollout that is no longer as `sets` show it.
+pub(super) async fn step(
+    client: &Client,
+    deployment: &Deployment,
+    selector: &Labels,
+    sets: &[Arc<ReplicaSet>],
+    actions: &[Action],
+) -> Result<(), Error> {
+    let growth = |action: &Action| match action {
+        Action::Create(set) => replicas(set),
+        Action::Update { set, from } => replicas(set) - from,
+        Action::Delete(_) | Action::Status(_) => 0,
+    };
+    if sets.is_empty() || actions.iter().all(|action| growth(action) == 0) {
+        return Ok(());
+    }
+    if generations(&live::dependents_of(client, deployment, selector).await?) != generations(sets) {
+        return Err(live::changed(deployment));
+    }
+    if actions.iter().any(|action| growth(action) < 0) {
+        for set in sets.iter().filter(|set| staying(set) > 0) {
+            availability(client, set).await?;
+        }
+    }
+    Ok(())
+}
+
+fn generations(sets: &[Arc<ReplicaSet>]) -> BTreeSet<(&str, Option<i64>)> {
+    sets.iter().filter(|set| !set.is_terminating()).map(|set| (set.uid(), set.metadata.generation)).collect()
+}
+
+/// Fails if the set has fewer available pods than the plan counted on.
+async fn availability(client: &Client, set: &ReplicaSet) -> Result<(), Error> {
+    let Some(spec) = &set.spec else { return Ok(()) };
+    let Ok(selector) = Labels::from_object(&spec.selector) else { return Ok(()) };
+    let mut available = live::pods_of(client, set, &selector).await?;
+    let (min_ready_seconds, now) = (spec.min_ready_seconds.unwrap_or(0), Timestamp::now());
+    available.retain(|pod| pods::is_active(pod) && pods::is_available(pod, min_ready_seconds, now));
+    if pods::count(available.len()).unwrap_or(0) < staying(set) { Err(live::changed(set)) } else { Ok(()) }
+}
