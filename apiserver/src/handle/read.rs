@@ -56,12 +56,7 @@ pub(super) async fn select(state: &Arc<State>, request: &Request) -> Result<List
     let selection = selection(state, request)?;
     let cache = state.caches.cache(&state.served.stored(resource)).await?;
     let (version, token) = (request.parameter("resourceVersion"), request.parameter("continue"));
-    // Who takes any state gets all of it, and a single object needs no pages.
-    let is_single = token.is_empty()
-        && selection.fields.exact("metadata.name").is_some()
-        && (!resource.namespaced || !request.namespace.is_empty());
-    let limit = usize::try_from(request.integer("limit")?.unwrap_or_default()).ok();
-    let limit = limit.filter(|limit| *limit > 0 && version != "0" && !is_single);
+    let limit = page_size(request, &selection)?;
 
     let (mut after, mut at) = (None, None);
     let known = if !token.is_empty() {
@@ -132,6 +127,15 @@ pub(super) async fn select(state: &Arc<State>, request: &Request) -> Result<List
     let remaining = Some(remaining).filter(|count| *count > 0 && !selection.is_filter());
     let objects = if request.as_stored { found } else { versions::serve_all(state, resource, found).await? };
     Ok(List { objects, revision, continue_token, remaining })
+}
+
+/// `None` for an unpaged list: one that takes any revision, or names a single object.
+fn page_size(request: &Request, selection: &Selection) -> Result<Option<usize>, Error> {
+    let is_single = request.parameter("continue").is_empty()
+        && selection.fields.exact("metadata.name").is_some()
+        && (!request.resource.namespaced || !request.namespace.is_empty());
+    let limit = usize::try_from(request.integer("limit")?.unwrap_or_default()).ok();
+    Ok(limit.filter(|limit| *limit > 0 && request.parameter("resourceVersion") != "0" && !is_single))
 }
 
 pub(super) fn selection(state: &State, request: &Request) -> Result<Selection, Error> {
