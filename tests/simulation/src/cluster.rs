@@ -40,6 +40,7 @@ pub(crate) struct Cluster(Arc<Shared>);
 pub(crate) async fn run(scenario: &'static Scenario, traces: bool) -> Report {
     let cluster = Cluster::default();
     cluster.server().report.traces = traces;
+    cluster.server().invariants.leaders.are_elected = scenario.elects;
     cluster.server().report.trace(format_args!("scenario {}", scenario.name));
     for name in ["kube-system", manifests::NAMESPACE] {
         cluster.create(&manifests::namespace(name));

@@ -20,6 +20,11 @@ pub(super) fn precondition(change: &Change, options: &DeleteOptions) -> Verdict 
 pub(super) fn deletion(store: &Store, actor: Actor, change: &Change, options: &DeleteOptions) -> Verdict {
     let object = &change.new.value;
     if matches!(actor, Actor::Daemon(Component::Scheduler, _)) {
+        let outranks = |pod: &Value| {
+            pod.status("nominatedNodeName") == object.spec("nodeName")
+                && pod.spec("priority").number() > object.spec("priority").number()
+        };
+        require!(store.count_ever("Pod", outranks) > 0, "{} was preempted for nobody", object.title());
         return Ok(());
     }
     // The garbage collector and the namespace controller name a policy; a workload's own controller does not.

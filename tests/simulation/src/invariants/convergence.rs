@@ -119,6 +119,13 @@ fn job(store: &Store, job: &Value) -> Verdict {
     );
     require!(job.condition("Suspended").is_none() || job.spec("suspend") == true, "has not resumed");
     require!(pods_of(store, job).into_iter().all(Fields::is_finished), "still has running pods");
+    let has_failed =
+        |pod: &Value| pod.is_owned_by(job) && (pod.status("phase") == "Failed" || pod.is_terminating());
+    let failed = store.count_ever("Pod", has_failed);
+    require!(
+        job.condition("Failed").is_none() || failed > job.spec("backoffLimit").number(),
+        "has failed after {failed} failures"
+    );
     let counted = job.status("succeeded").number();
     let succeeded = store.count_ever("Pod", |pod| pod.is_owned_by(job) && pod.status("phase") == "Succeeded");
     require!(counted <= succeeded, "counts {counted} successes of {succeeded}");

@@ -6,22 +6,27 @@ use super::Verdict;
 use crate::object::Fields;
 use crate::server::{Actor, Change};
 
-/// Who last acquired each lease.
 #[derive(Default)]
-pub(super) struct Leaders(BTreeMap<String, Actor>);
+pub(crate) struct Leaders {
+    /// Whether daemons need a lease to write.
+    pub(crate) are_elected: bool,
+    /// Who last acquired each lease.
+    holders: BTreeMap<String, Actor>,
+}
 
 impl Leaders {
     pub(super) fn check(&mut self, actor: Actor, change: &Change) -> Verdict {
         let new = &change.new.value;
         if new.kind() != "Lease" {
             if let Actor::Daemon(component, _) = actor
-                && let Some(leader) = self.0.get(component.lease())
+                && self.are_elected
             {
-                require!(*leader == actor, "{actor:?} wrote {} while {leader:?} leads", new.title());
+                let leader = self.holders.get(component.lease());
+                require!(leader == Some(&actor), "{actor:?} wrote {} while {leader:?} leads", new.title());
             }
             return Ok(());
         }
-        let leader = self.0.insert(new.name().to_owned(), actor);
+        let leader = self.holders.insert(new.name().to_owned(), actor);
         if let Some(old) = change.old.as_ref().filter(|_| leader != Some(actor)) {
             let (lease, seconds) = (&old.value, old.value.spec("leaseDurationSeconds").number());
             require!(

@@ -31,7 +31,7 @@ type Verdict = Result<(), String>;
 pub(crate) struct Invariants {
     /// Set by a scenario in which nothing but a rollout takes pods down.
     pub(crate) budget: Option<Budget>,
-    leaders: leadership::Leaders,
+    pub(crate) leaders: leadership::Leaders,
     orphans: collection::Orphans,
 }
 

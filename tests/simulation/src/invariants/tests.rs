@@ -76,7 +76,10 @@ fn one_pod_too_many_exceeds_quota_and_node() {
 fn a_stolen_lease_and_a_deposed_leaders_write_are_overlaps() {
     let spec = json!({"holderIdentity": "one", "leaseDurationSeconds": 3600, "renewTime": time_in(0)});
     let lease = object("Lease", Component::Controllers.lease(), json!({"spec": spec}));
-    let mut history = History::of(&[&lease, &lease, &dependent()]);
+    let mut history = History::default();
+    history.invariants.leaders.are_elected = true;
+    assert_eq!(history.put(FIRST, &dependent()), ["leadership"]);
+    assert!(history.put(FIRST, &lease).is_empty() && history.put(FIRST, &dependent()).is_empty());
     assert_eq!(history.put(SECOND, &lease), ["leadership"]);
     assert_eq!(history.put(FIRST, &dependent()), ["leadership"]);
 }
@@ -91,6 +94,14 @@ fn only_garbage_is_collected_and_only_by_uid() {
     assert_eq!(History::of(&[&dependent]).remove(&dependent, Some(&by_name)), ["precondition"]);
     assert_eq!(History::of(&[&dependent, &owner]).remove(&dependent, Some(&by_uid)), ["collection"]);
     assert_eq!(History::of(&[&dependent, &owner]).remove(&owner, None), ["orphaning"]);
+}
+
+#[test]
+fn a_volume_is_released_only_without_its_claim() {
+    let released = json!({"spec": {"claimRef": {"uid": "claim"}}, "status": {"phase": "Released"}});
+    let volume = object("PersistentVolume", "volume", released);
+    let mut history = History::of(&[&volume, &object("PersistentVolumeClaim", "claim", json!({}))]);
+    assert_eq!(history.put(FIRST, &volume), ["collection"]);
 }
 
 #[test]
