@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use thiserror::Error;
@@ -50,14 +50,14 @@ impl Format {
         if found > self.version { Err(NewerFormat { supported: self, found }) } else { Ok(()) }
     }
 
-    /// Checks a version file; false if there is none.
-    fn check_file(self, path: &Path) -> anyhow::Result<bool> {
+    /// Checks a version file, if there is one.
+    fn check_file(self, path: &Path) -> anyhow::Result<()> {
         let text = match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             text => text?,
         };
         self.check(text.trim().parse().with_context(|| format!("{text:?} is not a version number"))?)?;
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -75,18 +75,11 @@ impl FileFormat {
     }
 }
 
-/// Rejects a newer WAL or checkpoint before any file changes; then writes the version files that are missing.
-/// A directory without one has version 1.
+/// Rejects a newer WAL or checkpoint before any file changes. A directory without a version file has version 1.
 pub(crate) fn check_directories(wal: &Path, checkpoints: &Path) -> anyhow::Result<()> {
     let unusable = |path: &Path| format!("cannot use {}", path.display());
-    let mut missing = Vec::new();
-    // Beside the checkpoints, as sled owns its directory.
-    for (format, path) in
-        [(WAL, wal.join("wal.version")), (CHECKPOINT.format, checkpoints.with_extension("version"))]
-    {
-        if !format.check_file(&path).with_context(|| unusable(&path))? {
-            missing.push((format, path));
-        }
+    for (format, path) in version_files(wal, checkpoints) {
+        format.check_file(&path).with_context(|| unusable(&path))?;
     }
     let names = RealDisk.list(checkpoints).with_context(|| unusable(checkpoints))?;
     for path in names.iter().filter(|name| name.ends_with(".ckpt")).map(|name| checkpoints.join(name)) {
@@ -96,7 +89,12 @@ pub(crate) fn check_directories(wal: &Path, checkpoints: &Path) -> anyhow::Resul
             CHECKPOINT.check_magic(&magic).with_context(|| unusable(&path))?;
         }
     }
-    for (format, path) in missing {
+    Ok(())
+}
+
+/// Writes the version files that are missing, once the directories have opened.
+pub(crate) fn mark_directories(wal: &Path, checkpoints: &Path) -> anyhow::Result<()> {
+    for (format, path) in version_files(wal, checkpoints).into_iter().filter(|(_, path)| !path.exists()) {
         match disk::replace_file(&path, format!("{}\n", format.version).as_bytes()) {
             // A member has to start in order to free space.
             Err(error) if disk::is_full(&error) => {
@@ -106,4 +104,9 @@ pub(crate) fn check_directories(wal: &Path, checkpoints: &Path) -> anyhow::Resul
         }
     }
     Ok(())
+}
+
+fn version_files(wal: &Path, checkpoints: &Path) -> [(Format, PathBuf); 2] {
+    // Beside the checkpoints, as sled owns its directory.
+    [(WAL, wal.join("wal.version")), (CHECKPOINT.format, checkpoints.with_extension("version"))]
 }

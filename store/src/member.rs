@@ -69,6 +69,7 @@ impl Member {
         let engine: Arc<dyn Engine> = engine::open(config.engine, &checkpoints)?.into();
         let peer_tls = Security::of_peers(config).client()?;
         let restored = bootstrap::restore(config, &*engine, peer_tls.as_ref()).await?;
+        format::mark_directories(&config.wal_dir(), &checkpoints)?;
         let identity = restored.identity;
         let (inputs, received) = channel();
         let peers = Arc::new(Peers::new(
