@@ -325,15 +325,13 @@ fn object(seen: &Seen, names: &Names) -> Vec<(String, String)> {
                 .push((format!("container {}", text(&container["name"])), container_state(container, names)));
         }
     }
-    if let Some(endpoints) = object["endpoints"].as_array() {
+    if object["kind"] == "EndpointSlice" {
+        let endpoints = object["endpoints"].as_array().into_iter().flatten();
         // A starting pod shows up only if its address is reported before its containers are.
         let has_started =
             |conditions: &&Value| conditions.as_object().into_iter().flatten().any(|(_, set)| set == true);
-        let conditions = endpoints
-            .iter()
-            .map(|endpoint| &endpoint["conditions"])
-            .filter(has_started)
-            .map(Value::to_string);
+        let conditions =
+            endpoints.map(|endpoint| &endpoint["conditions"]).filter(has_started).map(Value::to_string);
         threads.push(("endpoints".to_owned(), conditions.collect::<Vec<_>>().join(" ")));
     }
     threads
