@@ -53,7 +53,10 @@ fn play_share(store: Store, files: &[PathBuf], documented: &BTreeSet<String>) ->
         let name = file.strip_prefix(&root)?.to_string_lossy().replace('/', ".");
         let mut text = fs::read_to_string(file)?;
         if name.starts_with("machinery.tables.") {
-            text = without_printer_descriptions(&text, documented)?;
+            text = comparable_tables(&text, documented)?;
+        } else if name == "machinery.watch.live.json" {
+            // The watch has to outlast the writes that follow it.
+            text = text.replace(r#""timeoutSeconds": "2""#, r#""timeoutSeconds": "20""#);
         }
         fs::write(copies.path().join(name), text)?;
     }
@@ -76,8 +79,8 @@ fn field_descriptions() -> Result<BTreeSet<String>> {
 }
 
 /// Our columns always carry the description of an API field. Where upstream's printers have a sentence of their
-/// own instead, that one string is left out of the comparison.
-fn without_printer_descriptions(scenario: &str, documented: &BTreeSet<String>) -> Result<String> {
+/// own instead, that one string is left out of the comparison. So is an age that was recorded as a literal `0s`.
+fn comparable_tables(scenario: &str, documented: &BTreeSet<String>) -> Result<String> {
     let mut scenario: Value = serde_json::from_str(scenario)?;
     for step in scenario["steps"].as_array_mut().into_iter().flatten() {
         let mut ignored = step["ignore"].as_array().cloned().unwrap_or_default();
@@ -86,6 +89,14 @@ fn without_printer_descriptions(scenario: &str, documented: &BTreeSet<String>) -
             if column["description"].as_str().is_some_and(|text| !documented.contains(text)) {
                 column.remove("description");
                 ignored.push(format!("columnDefinitions[{index}].description").into());
+            }
+        }
+        let rows = step.pointer_mut("/expect/body/rows").and_then(Value::as_array_mut);
+        for (index, row) in rows.into_iter().flatten().enumerate() {
+            let Some(cells) = row["cells"].as_array_mut() else { continue };
+            if let Some(age) = cells.iter().position(|cell| cell == "0s") {
+                cells.remove(age);
+                ignored.push(format!("rows[{index}].cells[{age}]").into());
             }
         }
         step["ignore"] = ignored.into();
