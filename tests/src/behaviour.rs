@@ -225,6 +225,9 @@ fn story(watched: &[Seen]) -> Story {
     let mut lives: Vec<(String, String, Life)> = Vec::new();
     for seen in watched {
         names.learn(&seen.object);
+        if is_transient(&seen.object) {
+            continue;
+        }
         let is_event = seen.object["kind"] == "Event";
         let subject = if is_event { &seen.object["involvedObject"] } else { &seen.object };
         let name = text(if is_event { &subject["name"] } else { &subject["metadata"]["name"] });
@@ -258,6 +261,18 @@ fn story(watched: &[Seen]) -> Story {
         story.entry(names.stable(&id)).or_default().push(life);
     }
     story
+}
+
+/// True states that show only while the runtime is slow: an endpoint whose containers have yet to start or have
+/// just stopped, and a container between its kill and its replacement.
+fn is_transient(object: &Value) -> bool {
+    let any = |list: &Value, test: fn(&Value) -> bool| list.as_array().into_iter().flatten().any(test);
+    any(&object["endpoints"], |endpoint| {
+        endpoint["conditions"]["serving"] == false && endpoint["conditions"]["ready"] == false
+    }) || any(&object["status"]["containerStatuses"], |container| {
+        container["state"]["waiting"]["reason"] == "ContainerCreating"
+            && container["lastState"]["terminated"].is_object()
+    })
 }
 
 /// Warnings of moments that a faster or slower machine does not have.
@@ -327,11 +342,7 @@ fn object(seen: &Seen, names: &Names) -> Vec<(String, String)> {
     }
     if object["kind"] == "EndpointSlice" {
         let endpoints = object["endpoints"].as_array().into_iter().flatten();
-        // A starting pod shows up only if its address is reported before its containers are.
-        let has_started =
-            |conditions: &&Value| conditions.as_object().into_iter().flatten().any(|(_, set)| set == true);
-        let conditions =
-            endpoints.map(|endpoint| &endpoint["conditions"]).filter(has_started).map(Value::to_string);
+        let conditions = endpoints.map(|endpoint| endpoint["conditions"].to_string());
         threads.push(("endpoints".to_owned(), conditions.collect::<Vec<_>>().join(" ")));
     }
     threads
