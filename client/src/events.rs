@@ -21,7 +21,7 @@ const REMEMBERED: usize = 4_096;
 /// Tries to write one event while the server does not answer, and the pause between them.
 const TRIES: usize = 10;
 const PAUSE: Duration = Duration::from_secs(1);
-/// Events about one object in a row; after that one more every `REFILL_SECONDS` (as client-go).
+/// Events of one type about one object in a row; after that one more every `REFILL_SECONDS` (as client-go).
 const BURST: f64 = 25.0;
 const REFILL_SECONDS: f64 = 300.0;
 
@@ -65,7 +65,7 @@ impl Recorder {
             host: (!host.is_empty()).then(|| host.to_owned()),
         };
         let writer =
-            Writer { client: client.clone(), source, known: HashMap::new(), budgets: HashMap::new() };
+            Writer { client: client.clone(), source, known: HashMap::new(), budgets: Budgets::default() };
         drain.spawn_until_drain("events", writer.run(receiver));
         Self { sender }
     }
@@ -117,21 +117,30 @@ impl Budget {
     }
 }
 
+/// By UID and type, so that normal events cannot crowd out warnings.
+#[derive(Default)]
+struct Budgets(HashMap<(String, EventType), Budget>);
+
+impl Budgets {
+    fn spend(&mut self, uid: &str, kind: EventType, now: Timestamp) -> bool {
+        if self.0.len() >= REMEMBERED {
+            self.0.clear();
+        }
+        self.0.entry((uid.to_owned(), kind)).or_insert(Budget { left: BURST, at: now }).spend(now)
+    }
+}
+
 struct Writer {
     client: Client,
     source: EventSource,
     known: HashMap<Repeat, (Key, i32)>,
-    budgets: HashMap<String, Budget>,
+    budgets: Budgets,
 }
 
 impl Writer {
     async fn run(mut self, mut receiver: mpsc::Receiver<Happened>) {
         while let Some(happened) = receiver.recv().await {
-            if self.budgets.len() >= REMEMBERED {
-                self.budgets.clear();
-            }
-            let budget = self.budgets.entry(happened.repeat.uid.clone());
-            if !budget.or_insert(Budget { left: BURST, at: happened.when }).spend(happened.when) {
+            if !self.budgets.spend(&happened.repeat.uid, happened.repeat.kind, happened.when) {
                 debug!(reason = happened.repeat.reason, "too many events about one object; left one out");
                 continue;
             }
@@ -205,6 +214,14 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn normal_events_leave_the_budget_of_warnings_alone() {
+        let mut budgets = Budgets::default();
+        for kind in [EventType::Normal, EventType::Warning] {
+            assert_eq!((0..30).filter(|_| budgets.spend("pod", kind, Timestamp::UNIX_EPOCH)).count(), 25);
+        }
+    }
 
     #[test]
     fn a_noisy_object_is_cut_short_and_forgiven_slowly() {
