@@ -3,7 +3,6 @@
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
@@ -39,7 +38,7 @@ pub(crate) fn run(root: &Path, seconds: Option<u32>) -> Result<()> {
         let files = format!("{inputs} {kept} -- -artifact_prefix={inputs}-");
         let arguments = format!("fuzz run {fuzz} {name} {files} {end} {LIMITS}");
         eprintln!("cargo {arguments}");
-        let ended = Command::new(env!("CARGO")).args(arguments.split(' ')).current_dir(root).output()?;
+        let ended = crate::cargo_command(root, &arguments).output()?;
         // It has much to say that only matters after a find.
         let said = String::from_utf8_lossy(&ended.stderr);
         ensure!(

@@ -62,7 +62,22 @@ fn main() -> Result<()> {
 
 fn cargo(root: &Path, arguments: &str) -> Result<()> {
     eprintln!("cargo {arguments}");
-    let status = Command::new(env!("CARGO")).args(arguments.split(' ')).current_dir(root).status();
+    let status = cargo_command(root, arguments).status();
     ensure!(status.context("cargo does not run")?.success(), "`cargo {arguments}` failed");
     Ok(())
+}
+
+fn cargo_command(root: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO"));
+    command.args(arguments.split(' ')).current_dir(root);
+    // `cargo run` sets these for xtask. ring's build script tracks them, so passing them on rebuilds all above ring.
+    for (name, _) in std::env::vars_os() {
+        if name
+            .to_str()
+            .is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
+        {
+            command.env_remove(name);
+        }
+    }
+    command
 }
