@@ -8,23 +8,35 @@ use tracing::info;
 use crate::balancer::is_ours;
 use crate::netlink::Socket;
 use crate::nft::{Family, Library, Table};
-use crate::pods::{cni, rules};
-use crate::{policy, services};
+use crate::pods::topology::Topology;
+use crate::pods::{cni, routes, rules};
+use crate::{policy, services, sysctl};
 
 /// Removes our tables, routes, addresses and the runtime's network configuration. What is already
 /// gone is no error.
 pub fn cleanup(cni_folder: &Path) -> anyhow::Result<()> {
-    let names = [services::TABLE, rules::TABLE, policy::TABLE];
-    let removal = Family::ALL.iter().flat_map(|family| names.map(|name| Table::removal(*family, name)));
-    Library::open()?.run(&removal.collect::<String>()).context("cannot remove the nftables tables")?;
-    let mut socket = Socket::route().context("cannot reach the kernel's routes")?;
-    for route in socket.routes()? {
-        socket.delete_route(&route)?;
-    }
+    remove(&[services::TABLE, rules::TABLE, policy::TABLE], cni_folder)?;
+    let mut socket = Socket::route().context("cannot reach the kernel's addresses")?;
     for entry in socket.addresses()?.iter().filter(|entry| is_ours(entry)) {
         socket.delete_address(entry)?;
     }
-    cni::remove(cni_folder).context("cannot remove the CNI configuration")?;
-    info!("removed all tables, routes, addresses and files of the proxy");
+    info!("removed all tables, routes, devices, addresses and files of the proxy");
     Ok(())
+}
+
+/// Removes the pod network of an earlier run, which would get in the way of another CNI plugin.
+pub fn pod_network(cni_directory: &Path) -> anyhow::Result<()> {
+    if Library::open()?.run(&format!("list chain ip {} guard-loopback", rules::TABLE)).is_ok() {
+        sysctl::route_localnet(false);
+        info!("removing the pod network of an earlier run");
+    }
+    remove(&[rules::TABLE, policy::TABLE], cni_directory)
+}
+
+fn remove(tables: &[&str], cni_directory: &Path) -> anyhow::Result<()> {
+    let removal = tables.iter().flat_map(|name| Family::ALL.map(|family| Table::removal(family, name)));
+    Library::open()?.run(&removal.collect::<String>()).context("cannot remove the nftables tables")?;
+    let mut socket = Socket::route().context("cannot reach the kernel's routes")?;
+    routes::apply(&mut socket, &Topology::default()).context("cannot remove routes and VXLAN devices")?;
+    cni::remove(cni_directory).context("cannot remove the CNI configuration")
 }

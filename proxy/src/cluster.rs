@@ -1,7 +1,9 @@
 //! What the API server tells us, in the order we need it: services with their endpoint slices, nodes,
 //! and this node's pods; and which of it has changed since it was last acted on.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod index;
+
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -17,6 +19,7 @@ use process::Drain;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use self::index::{Index, addresses_of};
 use crate::policy::{Observed, PeerPod};
 use crate::services::cluster_addresses;
 
@@ -58,13 +61,6 @@ impl Pending {
     }
 }
 
-/// Slices by service, and services by the addresses that they and their endpoints have.
-#[derive(Debug, Default)]
-struct Index {
-    slices: HashMap<Key, BTreeMap<Key, Arc<EndpointSlice>>>,
-    addresses: HashMap<IpAddr, BTreeSet<Key>>,
-}
-
 #[derive(Debug, Default)]
 struct Shared {
     index: RwLock<Index>,
@@ -95,34 +91,40 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Follows the API server until the drain.
-    pub fn watch(client: &Client, node: &str, drain: &Drain) -> Self {
+    /// Watches what Services and DNS need, until the drain. It has no pods and no policies.
+    pub fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
         let shared = Arc::new(Shared::default());
-        let (a, b, c, d, e) =
-            (shared.clone(), shared.clone(), shared.clone(), shared.clone(), shared.clone());
-        let cluster = Self {
+        let (a, b, c) = (shared.clone(), shared.clone(), shared.clone());
+        Self {
             services: Informer::new(client).on_change(move |change| a.service_changed(change)).start(drain),
             slices: Informer::new(client).on_change(move |change| b.slice_changed(change)).start(drain),
             nodes: Informer::new(client)
                 .on_change(move |_| c.mark(|pending| pending.nodes = true))
                 .start(drain),
-            policies: Informer::new(client)
-                .on_change(move |_| e.mark(|pending| pending.policies = true))
-                .start(drain),
+            policies: Cache::of([]),
             peers: Arc::default(),
             node: node.to_owned(),
             source: Some((client.clone(), drain.clone())),
-            pods: Informer::new(client)
-                .fields(&format!("spec.nodeName={node}"))
-                .on_change(move |change: &Change<Pod>| {
-                    let key = change.object().key();
-                    d.mark(|pending| {
-                        pending.pods.insert(key);
-                    });
-                })
-                .start(drain),
+            pods: Cache::of([]),
             shared,
-        };
+        }
+    }
+
+    /// Follows the API server until the drain.
+    pub fn watch(client: &Client, node: &str, drain: &Drain) -> Self {
+        let mut cluster = Self::watch_services(client, node, drain);
+        let (a, b) = (cluster.shared.clone(), cluster.shared.clone());
+        cluster.policies =
+            Informer::new(client).on_change(move |_| a.mark(|pending| pending.policies = true)).start(drain);
+        cluster.pods = Informer::new(client)
+            .fields(&format!("spec.nodeName={node}"))
+            .on_change(move |change: &Change<Pod>| {
+                let key = change.object().key();
+                b.mark(|pending| {
+                    pending.pods.insert(key);
+                });
+            })
+            .start(drain);
         let seen = cluster.clone();
         drain.spawn_until_drain("first-look", async move {
             // If there are none, no change tells.
@@ -298,11 +300,6 @@ fn cause(change: &Change<EndpointSlice>) -> Option<Timestamp> {
     if old.as_ref() == Some(&new) { None } else { new.parse().ok() }
 }
 
-fn addresses_of(slice: &EndpointSlice) -> BTreeSet<IpAddr> {
-    let endpoints = slice.endpoints.iter().flatten();
-    endpoints.flat_map(|one| &one.addresses).filter_map(|text| text.parse().ok()).collect()
-}
-
 impl Shared {
     fn mark(&self, note: impl FnOnce(&mut Pending)) {
         let mut pending = self.pending.lock();
@@ -364,31 +361,6 @@ impl Shared {
                 pending.services.extend(touched);
                 pending.causes.extend(cause(change).filter(|_| pending.causes.len() < CAUSES));
             });
-        }
-    }
-}
-
-impl Index {
-    fn forget(&mut self, address: IpAddr, service: &Key) {
-        if let Some(services) = self.addresses.get_mut(&address) {
-            services.remove(service);
-            if services.is_empty() {
-                self.addresses.remove(&address);
-            }
-        }
-    }
-
-    /// Forgets the addresses of a slice that no other slice of the service has.
-    fn forget_endpoints(&mut self, slice: &EndpointSlice, service: &Key) {
-        let kept: BTreeSet<_> = self
-            .slices
-            .get(service)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .flat_map(|one| addresses_of(one))
-            .collect();
-        for address in addresses_of(slice).difference(&kept) {
-            self.forget(*address, service);
         }
     }
 }

@@ -4,7 +4,10 @@
 pub mod balancer;
 pub mod cleanup;
 pub mod cluster;
+pub mod conntrack;
 pub mod dns;
+pub mod flags;
+mod fnv;
 pub mod metrics;
 pub mod netlink;
 pub mod nft;

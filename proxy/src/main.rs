@@ -1,82 +1,39 @@
 //! `windlass-proxy`: services, pod network, load-balancer addresses and DNS of one node.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
-use clap::Parser;
-use client::kubeconfig::KubeconfigArgs;
-use ipnet::IpNet;
+use anyhow::{Context, anyhow};
 use process::health::Check;
-use process::logging::LogArgs;
-use process::{Drain, Health, OpsArgs, logging};
+use process::{Drain, Health, logging};
 use tokio::time::sleep;
-use tracing::error;
+use tracing::{debug, error, warn};
 use windlass_proxy::cluster::Cluster;
-use windlass_proxy::dns::{DnsServer, Resolver, Zone};
+use windlass_proxy::dns::{self, DnsServer, Resolver, StubDomains, Zone};
+use windlass_proxy::flags::{Flags, OPS_PORT};
 use windlass_proxy::metrics::Metrics;
+use windlass_proxy::pods::PodNetwork;
 use windlass_proxy::sync::{NodeNetwork, Settings};
 use windlass_proxy::{balancer, cleanup, netlink, sysctl};
 
-/// The network of one node: services and host ports through nftables, pod addresses and routes,
-/// load-balancer addresses, and cluster DNS. It works on the network namespace it is started in, and
-/// what it has set up keeps working while it is stopped.
-#[derive(Debug, Parser)]
-#[command(name = "windlass-proxy", version)]
-struct Flags {
-    #[command(flatten)]
-    api: KubeconfigArgs,
-    /// Name of this node's object, if it is not the host name.
-    #[arg(long, value_name = "NAME")]
-    hostname_override: Option<String>,
-    /// Ranges of all pods' addresses, comma-separated; the nodes' own ranges if not given.
-    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
-    cluster_cidr: Vec<IpNet>,
-    /// Addresses at which this node answers cluster DNS, comma-separated; none to leave DNS to others.
-    #[arg(long, value_name = "IP", value_delimiter = ',')]
-    cluster_dns: Vec<IpAddr>,
-    /// Domain of services and pods.
-    #[arg(long, value_name = "DOMAIN", default_value = "cluster.local")]
-    cluster_domain: String,
-    /// Folder in which the container runtime looks for its network configuration.
-    #[arg(long, value_name = "FOLDER", default_value = "/etc/cni/net.d")]
-    cni_conf_dir: PathBuf,
-    /// Folder for notes about which pod has which address; it must be emptied when the machine starts.
-    #[arg(long, value_name = "FOLDER", default_value = "/run/windlass/pod-addresses")]
-    cni_state_dir: PathBuf,
-    /// Directory in which the container runtime caches CNI results; tells which pod is behind which link.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/cni")]
-    cni_cache_dir: PathBuf,
-    /// File with the resolvers that are asked for names outside the cluster.
-    #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
-    resolv_conf: PathBuf,
-    /// Accepted for the sake of scripts; each service says which port it has.
-    #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767")]
-    node_port_range: String,
-    /// Remove everything this program has made on the node, and end.
-    #[arg(long)]
-    cleanup: bool,
-    #[command(flatten)]
-    ops: OpsArgs,
-    #[command(flatten)]
-    log: LogArgs,
-}
-
-const OPS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 10256);
-const DNS_PORT: u16 = 53;
+const OPS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), OPS_PORT);
 const DRAIN: Duration = Duration::from_secs(5);
 /// Between attempts to answer at an address that is not to be had.
 const AGAIN: Duration = Duration::from_secs(1);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let flags = Flags::parse();
+    let (flags, warnings) = Flags::load(std::env::args_os())?;
     logging::init(&flags.log);
+    warnings.iter().for_each(|warning| warn!("--config: {warning}"));
+    debug!(?flags, "starting");
     if flags.cleanup {
         return cleanup::cleanup(&flags.cni_conf_dir);
     }
+    let zone = Zone::new(&flags.cluster_domain).context("--cluster-domain is no domain name")?;
+    let stubs = StubDomains::new(flags.dns_stub_domain, &zone, &flags.cluster_dns)
+        .map_err(|cause| anyhow!("invalid --dns-stub-domain: {cause}"))?;
     let (drain, health) = (Drain::new(), Health::new());
     flags.ops.serve(OPS, health.clone(), &drain).await?;
     let client = flags.api.client("windlass-proxy")?;
@@ -84,18 +41,26 @@ async fn main() -> anyhow::Result<()> {
         Some(name) => name,
         None => nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
     };
-    sysctl::set();
-    let cluster = Cluster::watch(&client, &node, &drain);
     let settings = Settings {
         node,
         cluster_ranges: flags.cluster_cidr,
-        dns: flags.cluster_dns.iter().map(|address| SocketAddr::new(*address, DNS_PORT)).collect(),
+        dns: flags.cluster_dns.iter().map(|address| SocketAddr::new(*address, dns::PORT)).collect(),
         cni_folder: flags.cni_conf_dir,
         cni_state: flags.cni_state_dir,
     };
-    let network = NodeNetwork::open(settings.clone(), &drain)?.with_cni_cache(&flags.cni_cache_dir);
-    let zone = Zone::new(&flags.cluster_domain).context("--cluster-domain is no domain name")?;
-    let resolver = Resolver::new(zone, cluster.clone(), flags.resolv_conf, flags.cluster_dns);
+    let network = NodeNetwork::open(settings.clone(), &drain)?
+        .with_pod_network(flags.pod_network)
+        .with_conntrack(flags.conntrack);
+    let (cluster, network) = if flags.pod_network == PodNetwork::None {
+        cleanup::pod_network(&settings.cni_folder)?;
+        sysctl::forward_ipv4();
+        (Cluster::watch_services(&client, &settings.node, &drain), network)
+    } else {
+        sysctl::set();
+        (Cluster::watch(&client, &settings.node, &drain), network.with_cni_cache(&flags.cni_cache_dir))
+    };
+    let resolver =
+        Resolver::new(zone, cluster.clone(), flags.resolv_conf, flags.cluster_dns).with_stub_domains(stubs);
     let dns = serve_dns(settings.dns, resolver, cluster.clone(), health.check("dns"), drain.clone());
     drain.spawn_until_drain("dns", dns);
     drain.spawn("network", network.run(cluster, Metrics::register(), health.check("nftables")));

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use crate::cluster::{Cluster, Pending};
 use crate::nft::{Family, Table, Transaction};
 use crate::pods::attachments::Attachment;
+use crate::pods::topology::Topology;
 use crate::pods::{Nodes, rules as pods};
 use crate::policy;
 use crate::policy::gate::{self, Gate, OpenLinks};
@@ -20,6 +21,8 @@ pub struct Rules {
     services: [Services; 2],
     pods: [Table; 2],
     policy: [Table; 2],
+    /// The pods and policy tables are not wanted.
+    services_only: bool,
     /// Until this node's pods and the policies are known, the kernel keeps the rules of the run before.
     pods_known: bool,
     policies_known: bool,
@@ -32,6 +35,11 @@ pub struct Rules {
     place: Place,
 }
 
+/// The owner of elements that belong to no object; no object has such a name.
+fn special(name: &str) -> Key {
+    Key::new("", name)
+}
+
 impl Rules {
     /// Tables without elements. `reserved` are addresses that this node answers itself.
     pub fn new(cluster_ranges: Vec<IpNet>, reserved: &[SocketAddr]) -> Self {
@@ -39,6 +47,7 @@ impl Rules {
             services: Family::ALL.map(|family| Services::new(family, reserved.to_vec())),
             pods: Family::ALL.map(pods::table),
             policy: Family::ALL.map(policy::table),
+            services_only: false,
             pods_known: false,
             policies_known: false,
             gated: false,
@@ -50,19 +59,37 @@ impl Rules {
         }
     }
 
+    /// The services tables alone, beside another CNI plugin.
+    pub(crate) fn services_only(cluster_ranges: Vec<IpNet>, reserved: &[SocketAddr]) -> Self {
+        let services = Family::ALL.map(|family| Services::beside_another_cni(family, reserved.to_vec()));
+        Self { services, services_only: true, ..Self::new(cluster_ranges, reserved) }
+    }
+
+    pub(crate) fn set_topology(&mut self, topology: &Topology) {
+        for table in &mut self.pods {
+            table.set(&special("(tunnels)"), pods::tunnels(topology, table.family()));
+        }
+    }
+
     /// Takes changes in. Returns whether every service had to be looked at.
     pub fn update(&mut self, cluster: &Cluster, pending: &Pending, nodes: &Nodes) -> bool {
-        // Owners of elements that belong to no object; no object has such a name.
-        let special = |name: &str| Key::new("", name);
         let (ranges, addresses) = (special("(pod ranges)"), special("(nodes)"));
         let place = nodes.place();
         let everything = place != self.place;
         if pending.nodes {
             for (services, table) in self.services.iter_mut().zip(&mut self.pods) {
+                if self.services_only {
+                    services.set_pods(
+                        &ranges,
+                        pods::unassigned_ranges(nodes, &self.cluster_ranges, table.family()),
+                    );
+                    continue;
+                }
                 let pods = pods::ranges(nodes, &self.cluster_ranges, table.family());
                 services.set_pods(&ranges, pods.clone());
                 table.set(&ranges, pods);
                 table.set(&addresses, pods::nodes(nodes, table.family()));
+                table.set(&special("(dns)"), pods::cluster_dns(&self.dns, table.family()));
             }
         }
         if everything {
@@ -73,6 +100,9 @@ impl Rules {
         }
         for key in &pending.services {
             self.update_service(cluster, key);
+        }
+        if self.services_only {
+            return everything;
         }
         for key in &pending.pods {
             let pod = cluster.pods.get(key);
@@ -116,7 +146,7 @@ impl Rules {
 
     /// From now on the pods table is the kernel's, with the host ports of the pods known so far.
     pub fn show_pods(&mut self) {
-        self.pods_known = true;
+        self.pods_known = !self.services_only;
     }
 
     fn update_service(&mut self, cluster: &Cluster, key: &Key) {

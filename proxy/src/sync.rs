@@ -2,7 +2,8 @@
 //! pure parts decide, and tells the kernel. While it works, further changes gather; nothing waits for
 //! a timer.
 
-use std::collections::BTreeSet;
+mod network;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,17 +21,18 @@ use tracing::{debug, info, warn};
 
 use crate::balancer::{self, Balancers, Held};
 use crate::cluster::{Cluster, Pending};
+use crate::conntrack::ConntrackArgs;
 use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Family, Kernel, NftError};
 use crate::pods::host_ports::UdpHostPorts;
 use crate::pods::links::Links;
-use crate::pods::{Nodes, attachments, cni};
+use crate::pods::topology::Topology;
+use crate::pods::{Nodes, PodNetwork, attachments, routes};
 use crate::policy::gate::OpenLinks;
 use crate::policy::inherited;
 use crate::rules::Rules;
 use crate::services::{self, Fronts, HealthPorts, KnownFronts};
-use crate::sysctl;
 
 /// How often the kernel's state is compared with ours.
 const VERIFY: Duration = Duration::from_secs(5);
@@ -62,6 +64,9 @@ pub struct NodeNetwork {
     kernel: Arc<Mutex<Kernel>>,
     socket: Socket,
     nodes: Nodes,
+    pod_network: PodNetwork,
+    topology: Topology,
+    conntrack: ConntrackArgs,
     balancers: Balancers,
     held: watch::Sender<Held>,
     fronts: KnownFronts,
@@ -90,6 +95,9 @@ impl NodeNetwork {
             kernel: Arc::new(Mutex::new(Kernel::open()?)),
             socket,
             nodes: Nodes::of(&[], &settings.node),
+            pod_network: PodNetwork::default(),
+            topology: Topology::default(),
+            conntrack: ConntrackArgs::default(),
             balancers: Balancers::default(),
             held: watch::Sender::default(),
             fronts: KnownFronts::default(),
@@ -110,6 +118,19 @@ impl NodeNetwork {
     pub fn with_cni_cache(mut self, directory: &Path) -> Self {
         self.links = Some(Links::new(directory.join("results")));
         self
+    }
+
+    /// Chooses the pod network; call it before the first sync.
+    pub fn with_pod_network(mut self, mode: PodNetwork) -> Self {
+        if mode == PodNetwork::None {
+            self.rules = Rules::services_only(self.settings.cluster_ranges.clone(), &self.settings.dns);
+        }
+        Self { pod_network: mode, ..self }
+    }
+
+    /// Sizes the conntrack table once the first rules are installed.
+    pub fn with_conntrack(self, conntrack: ConntrackArgs) -> Self {
+        Self { conntrack, ..self }
     }
 
     /// Keeps the node's network up to date until the drain. Rules, routes and addresses stay when it
@@ -167,6 +188,7 @@ impl NodeNetwork {
         self.begun = true;
         if pending.nodes {
             self.nodes = Nodes::of(&cluster.nodes.list(), &self.settings.node);
+            self.plan();
         }
         let everything = self.rules.update(cluster, &pending, &self.nodes);
         let applied = self.apply(cluster).await;
@@ -205,13 +227,13 @@ impl NodeNetwork {
         if self.ready_for_pods {
             return false;
         }
-        if self.open_links.is_none() {
+        if self.open_links.is_none() && self.pod_network != PodNetwork::None {
             if !cluster.policies_forbidden().await {
                 return false;
             }
             warn!("no permission to list NetworkPolicies: only rules installed earlier apply, if any");
         }
-        sysctl::tune_conntrack();
+        self.conntrack.apply();
         self.ready_for_pods = true;
         true
     }
@@ -283,10 +305,11 @@ impl NodeNetwork {
             info!("someone else has changed our nftables rules; replacing them");
             self.rules.distrust();
         }
-        if self.unfinished {
+        // No Node changes when an interface gets another MTU or prefix.
+        if self.plan() || self.unfinished {
             let nodes = Pending { nodes: true, ..Pending::default() };
             self.update_network(cluster, &nodes);
-        } else if let Err(error) = self.set_routes() {
+        } else if let Err(error) = routes::apply(&mut self.socket, &self.topology) {
             warn!(%error, "the routes to other nodes' pods are not complete");
             self.unfinished = true;
         }
@@ -296,64 +319,6 @@ impl NodeNetwork {
             metrics.synced(started.elapsed(), true);
         }
         Ok(())
-    }
-
-    /// Routes, addresses and the runtime's configuration: they follow the nodes, and load balancers.
-    fn update_network(&mut self, cluster: &Cluster, pending: &Pending) {
-        let mut moved = pending.nodes;
-        for key in &pending.services {
-            let service = cluster.services.get(key);
-            moved |= self.balancers.update(key, service.as_deref(), &cluster.slices_of(key));
-        }
-        if !moved {
-            return;
-        }
-        let network = self.set_network(pending.nodes);
-        // What failed for the nodes is finished only by another try for the nodes.
-        self.unfinished = network.is_err() || (self.unfinished && !pending.nodes);
-        if let Err(error) = network {
-            warn!(%error, "the node's network is not complete");
-        }
-    }
-
-    fn set_network(&mut self, nodes: bool) -> io::Result<()> {
-        let ranges = self.nodes.own_ranges();
-        if nodes && ranges.iter().chain(&self.settings.cluster_ranges).any(|one| one.addr().is_ipv6()) {
-            sysctl::forward_ipv6();
-        }
-        if nodes && self.ready_for_pods && !ranges.is_empty() {
-            cni::publish(&self.settings.cni_folder, ranges, &self.settings.cni_state)?;
-        }
-        let routes = if nodes { self.set_routes() } else { Ok(()) };
-        if let Some(own) = self.nodes.place().address {
-            let wanted = self.balancers.held_by(&self.settings.node, &self.nodes);
-            balancer::hold(&mut self.socket, own, &wanted)?;
-            self.held.send_replace(Held { node: Some(own), addresses: wanted });
-        }
-        routes
-    }
-
-    fn set_routes(&mut self) -> io::Result<()> {
-        let wanted: BTreeSet<_> = self.nodes.routes().into_iter().collect();
-        let present: BTreeSet<_> = self.socket.routes()?.into_iter().collect();
-        let mut outcome = Ok(());
-        for route in wanted.difference(&present) {
-            match self.socket.add_route(route) {
-                Ok(()) => info!(to = %route.to, target = ?route.target, "added a route"),
-                Err(error) => {
-                    outcome = Err(io::Error::new(
-                        error.kind(),
-                        format!("no route to {} ({:?}): {error}", route.to, route.target),
-                    ));
-                }
-            }
-        }
-        // A route that was replaced in its place is gone already.
-        for route in present.difference(&wanted).filter(|one| wanted.iter().all(|kept| kept.to != one.to)) {
-            self.socket.delete_route(route)?;
-            info!(to = %route.to, "removed a route");
-        }
-        outcome
     }
 }
 

@@ -1,14 +1,28 @@
 //! Kernel settings that pod traffic needs. One that is rejected is a warning, for the administrator may
 //! know why.
 
+use std::path::Path;
+
 use tracing::warn;
 
 use crate::pods::attachments::LINK_PREFIX;
 
+pub(crate) const NET: &str = "/proc/sys/net";
+
 /// Enables IPv4 forwarding, and host ports on the loopback address.
 pub fn set() {
+    forward_ipv4();
+    route_localnet(true);
+}
+
+/// Enables IPv4 forwarding.
+pub fn forward_ipv4() {
     write("ipv4/ip_forward", "1");
-    write("ipv4/conf/all/route_localnet", "1");
+}
+
+/// Without the pods table's guard, this opens the loopback address to the node's neighbours.
+pub(crate) fn route_localnet(enabled: bool) {
+    write("ipv4/conf/all/route_localnet", if enabled { "1" } else { "0" });
 }
 
 /// Enables IPv6 forwarding. That drops the default routes an interface has learned from router
@@ -29,21 +43,23 @@ pub(crate) fn forward_ipv6() {
     write("ipv6/conf/all/forwarding", "1");
 }
 
-/// Keeps translated connections alive. These settings exist only once a rule has loaded conntrack.
-pub(crate) fn tune_conntrack() {
-    // The kernel forgets a half-closed connection after a minute; kube-proxy allows an hour.
-    write("netfilter/nf_conntrack_tcp_timeout_close_wait", "3600");
-    // Otherwise a segment outside the window may pass untranslated, and its receiver resets the connection.
-    write("netfilter/nf_conntrack_tcp_be_liberal", "1");
+fn is(setting: &str, value: &str) -> bool {
+    holds(&Path::new(NET).join(setting), value)
 }
 
-fn is(setting: &str, value: &str) -> bool {
-    std::fs::read_to_string(format!("/proc/sys/net/{setting}")).is_ok_and(|text| text.trim() == value)
+fn holds(file: &Path, value: &str) -> bool {
+    std::fs::read_to_string(file).is_ok_and(|text| text.trim() == value)
 }
 
 fn write(setting: &str, value: &str) {
-    if !is(setting, value)
-        && let Err(error) = std::fs::write(format!("/proc/sys/net/{setting}"), value)
+    write_in(Path::new(NET), setting, value);
+}
+
+/// `root` is [`NET`], except in tests.
+pub(crate) fn write_in(root: &Path, setting: &str, value: &str) {
+    let file = root.join(setting);
+    if !holds(&file, value)
+        && let Err(error) = std::fs::write(file, value)
     {
         warn!(setting, wanted = value, %error, "cannot change a kernel setting");
     }

@@ -4,7 +4,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
+mod daemon;
 mod lab;
+mod overlay;
 mod policy;
 
 use std::io::ErrorKind;

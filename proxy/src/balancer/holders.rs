@@ -88,10 +88,7 @@ fn holder<'a>(address: IpAddr, ready: &[&'a str], only_at: Option<&BTreeSet<Stri
 /// FNV-1a with a final mix, so that names differing in the last letter spread. It must give the same
 /// on every node and in every version.
 fn score(address: IpAddr, node: &str) -> u64 {
-    let text = format!("{address} {node}");
-    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
+    let hash = crate::fnv::hash(format!("{address} {node}").as_bytes());
     let mixed = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     mixed ^ (mixed >> 33)
 }

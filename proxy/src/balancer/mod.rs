@@ -4,6 +4,7 @@
 mod arp;
 mod guard;
 mod holders;
+mod ndp;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +15,7 @@ use tracing::{info, warn};
 pub use guard::{Held, guard};
 pub use holders::Balancers;
 
-use crate::netlink::{AddressEntry, Link, Socket};
+use crate::netlink::{AddressEntry, LOOPBACK, Link, Socket};
 
 /// Ends the label of IPv4 addresses that we added: older kernels note no other sign of it.
 const LABEL: &str = ":wl";
@@ -52,7 +53,9 @@ pub fn hold(socket: &mut Socket, node: IpAddr, wanted: &BTreeSet<IpAddr>) -> io:
             format!("no interface has the node's address {node}"),
         ));
     };
-    for stale in present.iter().filter(|one| is_ours(one) && !one.host_only) {
+    // The kernel keeps no scope for an IPv6 address.
+    let is_dns = |one: &AddressEntry| one.host_only || one.link == LOOPBACK && one.address.is_ipv6();
+    for stale in present.iter().filter(|one| is_ours(one) && !is_dns(one)) {
         if stale.link != link.index || !wanted.contains(&stale.address) {
             socket.delete_address(stale)?;
             info!(address = %stale.address, "gave up a load-balancer address");
@@ -73,9 +76,11 @@ pub fn hold(socket: &mut Socket, node: IpAddr, wanted: &BTreeSet<IpAddr>) -> io:
 
 fn announce(link: &Link, addresses: &BTreeSet<IpAddr>) {
     for address in addresses {
-        // The kernel announces IPv6 addresses by itself.
-        let IpAddr::V4(address) = address else { continue };
-        if let Err(error) = arp::announce(link, *address) {
+        let sent = match address {
+            IpAddr::V4(address) => arp::announce(link, *address),
+            IpAddr::V6(address) => ndp::announce(link, *address),
+        };
+        if let Err(error) = sent {
             warn!(%address, %error, "cannot announce a load-balancer address");
         }
     }

@@ -58,6 +58,10 @@ impl Zone {
         Ok(Self { domain })
     }
 
+    pub(super) fn contains(&self, name: &Name) -> bool {
+        self.domain.zone_of(name)
+    }
+
     fn name(&self, path: &str) -> Option<Name> {
         Name::from_ascii(path).ok()?.append_domain(&self.domain).ok()
     }

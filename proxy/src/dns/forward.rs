@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
@@ -10,9 +11,12 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 use tracing::debug;
+
+use super::PORT;
+use super::stubs::StubDomains;
 
 /// Time for one server in each round; clients give up after five seconds.
 const ROUNDS: [Duration; 2] = [Duration::from_millis(800), Duration::from_millis(1500)];
@@ -25,13 +29,15 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 const IN_FLIGHT: usize = 1_000;
 /// The largest UDP answer that crosses every network in one piece (DNS flag day 2020).
 const PAYLOAD: u16 = 1232;
-const PORT: u16 = 53;
+/// How long a failure is remembered; the least that RFC 9520, section 3.2, allows.
+const FAILURE_KEPT_FOR: Duration = Duration::from_secs(1);
 
 type Question = (Name, RecordType);
 
 #[derive(Debug)]
 struct Kept {
-    answer: Message,
+    /// `None` if no server responded.
+    answer: Option<Message>,
     since: Instant,
     until: Instant,
 }
@@ -41,31 +47,52 @@ struct Kept {
 pub(super) struct Forwarder {
     configuration: PathBuf,
     own: Vec<IpAddr>,
+    pub stubs: StubDomains,
     kept: Mutex<HashMap<Question, Kept>>,
+    in_flight: Mutex<HashMap<Question, Arc<OnceCell<Option<Message>>>>>,
     places: Semaphore,
 }
 
 impl Forwarder {
     /// Uses the servers that a resolv.conf names, except `own`: those would ask us again.
     pub(super) fn new(configuration: PathBuf, own: Vec<IpAddr>) -> Self {
-        Self { configuration, own, kept: Mutex::default(), places: Semaphore::new(IN_FLIGHT) }
+        Self {
+            configuration,
+            own,
+            stubs: StubDomains::default(),
+            kept: Mutex::default(),
+            in_flight: Mutex::default(),
+            places: Semaphore::new(IN_FLIGHT),
+        }
     }
 
     /// The answer to a question: its code and sections are what counts. `None` if nobody answered.
+    ///
+    /// Equal questions share one query, and a failure is cached. So a question that comes back, because the
+    /// host's resolver forwards to cluster DNS, is not sent round again.
     pub(super) async fn ask(&self, name: &Name, kind: RecordType) -> Option<Message> {
         let question = (name.to_lowercase(), kind);
         if let Some(kept) = self.recall(&question) {
-            return Some(kept);
+            return kept;
         }
         let _place = self.places.try_acquire().ok()?;
-        let servers = self.servers();
+        let shared = self.in_flight.lock().entry(question.clone()).or_default().clone();
+        let query = || async {
+            let answer = self.query(&question).await;
+            self.keep(question.clone(), answer.as_ref());
+            self.in_flight.lock().remove(&question);
+            answer
+        };
+        shared.get_or_init(query).await.clone()
+    }
+
+    async fn query(&self, question: &Question) -> Option<Message> {
+        let name = &question.0;
+        let servers = self.stubs.servers(name).map_or_else(|| self.servers(), <[_]>::to_vec);
         for patience in ROUNDS {
             for server in &servers {
-                match timeout(patience, exchange(*server, &question)).await {
-                    Ok(Ok(answer)) if usable(&answer) => {
-                        self.keep(question, &answer);
-                        return Some(answer);
-                    }
+                match timeout(patience, exchange(*server, question)).await {
+                    Ok(Ok(answer)) if usable(&answer) => return Some(answer),
                     Ok(Ok(answer)) => debug!(%server, %name, code = ?answer.metadata.response_code, "no use"),
                     Ok(Err(error)) => debug!(%server, %name, %error, "no answer"),
                     Err(_) => debug!(%server, %name, "no answer in time"),
@@ -78,35 +105,36 @@ impl Forwarder {
     /// Read each time: it is a small file, and DHCP may change it.
     fn servers(&self) -> Vec<SocketAddr> {
         let text = std::fs::read_to_string(&self.configuration).unwrap_or_default();
-        let named = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok());
+        let named = text.lines().filter_map(|line| {
+            line.trim().strip_prefix("nameserver")?.split_whitespace().next()?.parse::<IpAddr>().ok()
+        });
         let others = named.filter(|address| !self.own.contains(address));
         others.take(SERVERS).map(|address| SocketAddr::new(address, PORT)).collect()
     }
 
-    fn recall(&self, question: &Question) -> Option<Message> {
+    /// `Some(None)` for a recent failure.
+    fn recall(&self, question: &Question) -> Option<Option<Message>> {
         let now = Instant::now();
         let kept = self.kept.lock();
         let found = kept.get(question).filter(|kept| kept.until > now)?;
         let age = u32::try_from(now.duration_since(found.since).as_secs()).unwrap_or(u32::MAX);
-        let mut answer = found.answer.clone();
+        let Some(mut answer) = found.answer.clone() else { return Some(None) };
         for record in answer.answers.iter_mut().chain(&mut answer.authorities).chain(&mut answer.additionals)
         {
             record.ttl = record.ttl.saturating_sub(age);
         }
-        Some(answer)
+        Some(Some(answer))
     }
 
-    fn keep(&self, question: Question, answer: &Message) {
+    fn keep(&self, question: Question, answer: Option<&Message>) {
         let now = Instant::now();
-        let lifetime = lifetime(answer).min(KEPT_FOR);
+        let lifetime = answer.map_or(FAILURE_KEPT_FOR, lifetime).min(KEPT_FOR);
         let mut kept = self.kept.lock();
         if kept.len() >= KEPT {
             kept.retain(|_, one| one.until > now);
         }
         if kept.len() < KEPT && !lifetime.is_zero() {
-            kept.insert(question, Kept { answer: answer.clone(), since: now, until: now + lifetime });
+            kept.insert(question, Kept { answer: answer.cloned(), since: now, until: now + lifetime });
         }
     }
 }

@@ -6,7 +6,12 @@ mod forward;
 mod names;
 mod resolver;
 mod server;
+mod stubs;
 
 pub use answer::{Answer, Zone};
 pub use resolver::{Reply, Resolver, encode};
 pub use server::DnsServer;
+pub use stubs::{StubDomain, StubDomains};
+
+/// The port of cluster DNS, and of other servers unless one is given.
+pub const PORT: u16 = 53;

@@ -9,6 +9,7 @@ use rand::seq::SliceRandom;
 
 use super::answer::{Answer, Zone};
 use super::forward::Forwarder;
+use super::stubs::StubDomains;
 use crate::cluster::Cluster;
 
 /// Aliases followed for one answer.
@@ -38,6 +39,12 @@ impl Resolver {
     /// the addresses at which it is asked itself.
     pub fn new(zone: Zone, cluster: Cluster, configuration: PathBuf, own: Vec<IpAddr>) -> Self {
         Self { zone, cluster, forwarder: Forwarder::new(configuration, own) }
+    }
+
+    /// Forwards the names in these domains to their servers alone.
+    pub fn with_stub_domains(mut self, stubs: StubDomains) -> Self {
+        self.forwarder.stubs = stubs;
+        self
     }
 
     /// Answers as far as the cluster's objects go.

@@ -6,16 +6,20 @@ use std::net::IpAddr;
 use super::routes::{address, octets};
 use super::{CREATE, DUMP, Message, REPLACE, Socket, attribute};
 
-const NEW_LINK: u16 = 16;
+pub(super) const NEW_LINK: u16 = 16;
 const GET_LINK: u16 = 18;
-const LINK_ADDRESS: u16 = 1;
-const LINK_NAME: u16 = 3;
+pub(super) const LINK_ADDRESS: u16 = 1;
+pub(super) const LINK_NAME: u16 = 3;
+pub(super) const LINK_MTU: u16 = 4;
+/// `IFF_UP`.
+pub(super) const LINK_UP: u32 = 1;
 const NEW_ADDRESS: u16 = 20;
 const DELETE_ADDRESS: u16 = 21;
 const GET_ADDRESS: u16 = 22;
 const ADDRESS: u16 = 1;
 const LOCAL: u16 = 2;
 const LABEL: u16 = 3;
+const LIFETIMES: u16 = 6;
 const MADE_BY: u16 = 11;
 /// Who made the address, as `ip address` shows it (`proto 87`); kernels before 5.18 forget it.
 const OURS: u8 = 87;
@@ -32,6 +36,10 @@ pub struct Link {
     pub name: String,
     /// Its hardware address; empty if it has none.
     pub hardware: Vec<u8>,
+    /// Its MTU.
+    pub mtu: u32,
+    /// Whether it is administratively up.
+    pub up: bool,
 }
 
 /// An address on an interface.
@@ -62,6 +70,13 @@ impl AddressEntry {
         let bytes = octets(self.address);
         let message = Message::new(kind, flags, &fixed).attribute(LOCAL, &bytes).attribute(ADDRESS, &bytes);
         let message = if self.ours { message.attribute(MADE_BY, &[OURS]) } else { message };
+        // IPv6 has no secondary addresses; only a deprecated one is not chosen as a source.
+        let deprecated = [0, u32::MAX, 0, 0].map(u32::to_ne_bytes).concat();
+        let message = if self.ours && self.address.is_ipv6() {
+            message.attribute(LIFETIMES, &deprecated)
+        } else {
+            message
+        };
         match &self.label {
             Some(label) => message.attribute(LABEL, &[label.as_bytes(), b"\0"].concat()),
             None => message,
@@ -82,6 +97,8 @@ impl Socket {
                 index: u32::from_ne_bytes(body.get(4..8)?.try_into().ok()?),
                 name: text(attribute(body.get(16..)?, LINK_NAME)?),
                 hardware: attribute(body.get(16..)?, LINK_ADDRESS).unwrap_or_default().to_vec(),
+                mtu: u32::from_ne_bytes(attribute(body.get(16..)?, LINK_MTU)?.try_into().ok()?),
+                up: u32::from_ne_bytes(body.get(8..12)?.try_into().ok()?) & LINK_UP != 0,
             })
         });
         Ok(links.collect())

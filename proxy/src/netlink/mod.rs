@@ -6,6 +6,7 @@ mod addresses;
 mod flows;
 mod message;
 mod routes;
+mod vxlan;
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,6 +19,10 @@ pub use addresses::{AddressEntry, Link};
 pub use flows::Flow;
 pub use message::{Message, attribute, attributes, encode, nested};
 pub use routes::{Route, Target};
+pub(crate) use vxlan::{Neighbour, NeighbourTable, Vxlan};
+
+/// The index of the loopback interface in every network namespace.
+pub(crate) const LOOPBACK: u32 = 1;
 
 /// `NLM_F_REQUEST`.
 const REQUEST: u16 = 1;

@@ -14,6 +14,12 @@ const DESTINATION: u16 = 1;
 const LINK: u16 = 4;
 const GATEWAY: u16 = 5;
 const METRIC: u16 = 6;
+/// A gateway of the other family.
+const VIA: u16 = 18;
+/// `RTNH_F_ONLINK`.
+const ON_LINK: u32 = 4;
+/// `RTM_F_CLONED`: a cached path MTU or redirect.
+const CLONED: u32 = 0x200;
 const MAIN_TABLE: u8 = 254;
 /// Who made the route, as `ip route` shows it (`proto 87`); below 128 no routing daemon has it.
 const OURS: u8 = 87;
@@ -28,6 +34,13 @@ const UNREACHABLE: u8 = 7;
 pub enum Target {
     /// To a neighbour.
     Via(IpAddr),
+    /// Into a tunnel.
+    Tunnel {
+        /// The next hop, which needs no route of its own.
+        via: IpAddr,
+        /// The index of the tunnel's device.
+        link: u32,
+    },
     /// Nowhere: the sender is told.
     Nowhere,
 }
@@ -55,16 +68,16 @@ impl Route {
             OURS,
             0,
             route_type,
-            0,
-            0,
-            0,
-            0,
         ];
-        let message = Message::new(kind, flags, &fixed)
+        let route_flags = if matches!(self.target, Target::Tunnel { .. }) { ON_LINK } else { 0 };
+        let message = Message::new(kind, flags, &[&fixed[..], &route_flags.to_ne_bytes()].concat())
             .attribute(DESTINATION, &octets(self.to.network()))
             .attribute(METRIC, &DEAR.to_ne_bytes());
         match self.target {
             Target::Via(gateway) => message.attribute(GATEWAY, &octets(gateway)),
+            Target::Tunnel { via, link } => {
+                message.attribute(GATEWAY, &octets(via)).attribute(LINK, &link.to_ne_bytes())
+            }
             Target::Nowhere => message,
         }
     }
@@ -85,15 +98,44 @@ pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
+fn route_flags(body: &[u8]) -> Option<u32> {
+    Some(u32::from_ne_bytes(body.get(8..12)?.try_into().ok()?))
+}
+
+fn link(attributes: &[u8]) -> Option<u32> {
+    Some(u32::from_ne_bytes(attribute(attributes, LINK)?.try_into().ok()?))
+}
+
 impl Socket {
+    /// The messages of all routes, each at least as long as its fixed part.
+    fn dump_routes(&mut self) -> io::Result<impl Iterator<Item = Vec<u8>> + use<>> {
+        let responses = self.request(&Message::new(GET_ROUTE, DUMP, &[0; 12]))?;
+        Ok(responses.into_iter().filter_map(|(kind, body)| {
+            (kind == NEW_ROUTE && route_flags(&body)? & CLONED == 0).then_some(body)
+        }))
+    }
+
+    /// The ranges that the main table reaches without a gateway, except by a default route.
+    pub(crate) fn on_link_ranges(&mut self) -> io::Result<Vec<IpNet>> {
+        let routes = self.dump_routes()?.filter(|body| body[4] == MAIN_TABLE && body[7] == UNICAST);
+        let ranges = routes.filter_map(|body| {
+            let rest = body.get(12..)?;
+            let is_direct =
+                link(rest).is_some() && attribute(rest, GATEWAY).or(attribute(rest, VIA)).is_none();
+            IpNet::new(address(attribute(rest, DESTINATION)?)?, body[1]).ok().filter(|_| is_direct)
+        });
+        Ok(ranges.collect())
+    }
+
     /// All routes of ours.
     pub fn routes(&mut self) -> io::Result<Vec<Route>> {
-        let answers = self.request(&Message::new(GET_ROUTE, DUMP, &[0; 12]))?;
-        let ours = answers.iter().filter(|(kind, body)| *kind == NEW_ROUTE && body.get(5) == Some(&OURS));
-        let routes = ours.filter_map(|(_, body)| {
+        let routes = self.dump_routes()?.filter(|body| body[5] == OURS).filter_map(|body| {
             let rest = body.get(12..)?;
             let to = address(attribute(rest, DESTINATION)?)?;
             let target = match attribute(rest, GATEWAY) {
+                Some(via) if route_flags(&body)? & ON_LINK != 0 => {
+                    Target::Tunnel { via: address(via)?, link: link(rest)? }
+                }
                 Some(gateway) => Target::Via(address(gateway)?),
                 None => Target::Nowhere,
             };
@@ -104,11 +146,10 @@ impl Socket {
 
     /// The single addresses that are routed straight to a link, each after the link's index.
     pub(crate) fn host_routes(&mut self) -> io::Result<Vec<(u32, IpAddr)>> {
-        let responses = self.request(&Message::new(GET_ROUTE, DUMP, &[0; 12]))?;
-        let routes = responses.iter().filter(|(kind, _)| *kind == NEW_ROUTE).filter_map(|(_, body)| {
+        let routes = self.dump_routes()?.filter_map(|body| {
             let rest = body.get(12..)?;
             let to = address(attribute(rest, DESTINATION)?)?;
-            let link = u32::from_ne_bytes(attribute(rest, LINK)?.try_into().ok()?);
+            let link = link(rest)?;
             // The kernel adds such a route for the link's own IPv6 address.
             let is_added = body[4] == MAIN_TABLE && body[5] != libc::RTPROT_KERNEL;
             (is_added && body[1] == IpNet::from(to).prefix_len() && attribute(rest, GATEWAY).is_none())

@@ -7,6 +7,8 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 use tracing::info;
 
+use super::topology::ETHERNET_MTU;
+
 /// File name in the runtime's configuration folder; the runtime takes the first in the alphabet.
 const FILE: &str = "10-windlass.conflist";
 
@@ -14,11 +16,11 @@ const FILE: &str = "10-windlass.conflist";
 ///
 /// Each pod has a link of its own to the node (`ptp`), not a port of a bridge: so everything a pod
 /// sends passes the node's rules, also to its neighbours, without the kernel's br_netfilter.
-fn configuration(ranges: &[IpNet], state: &Path) -> Value {
+fn configuration(ranges: &[IpNet], state: &Path, mtu: u32) -> Value {
     let everywhere = |range: &IpNet| if range.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" };
     let routes: Vec<_> = ranges.iter().map(|range| json!({"dst": everywhere(range)})).collect();
     let ranges: Vec<_> = ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect();
-    json!({
+    let mut configuration = json!({
         "cniVersion": "0.3.1",
         "name": "windlass",
         "plugins": [{
@@ -26,13 +28,21 @@ fn configuration(ranges: &[IpNet], state: &Path) -> Value {
             "ipMasq": false,
             "ipam": {"type": "host-local", "dataDir": state, "ranges": ranges, "routes": routes},
         }],
-    })
+    });
+    if mtu != ETHERNET_MTU {
+        configuration["plugins"][0]["mtu"] = mtu.into();
+    }
+    configuration
 }
 
 /// Writes the configuration if it differs from what is there. A reader sees the old or the new one.
 pub fn write(folder: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
+    write_with_mtu(folder, ranges, state, ETHERNET_MTU)
+}
+
+fn write_with_mtu(folder: &Path, ranges: &[IpNet], state: &Path, mtu: u32) -> io::Result<()> {
     let path = folder.join(FILE);
-    let text = format!("{:#}\n", configuration(ranges, state));
+    let text = format!("{:#}\n", configuration(ranges, state, mtu));
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(());
     }
@@ -41,16 +51,16 @@ pub fn write(folder: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
     let fresh: PathBuf = folder.join(format!("{FILE}.new"));
     std::fs::write(&fresh, text)?;
     std::fs::rename(&fresh, &path)?;
-    info!(path = %path.display(), ?ranges, "wrote the pod network's configuration");
+    info!(path = %path.display(), ?ranges, mtu, "wrote the pod network's configuration");
     Ok(())
 }
 
 /// Writes the configuration to `state` and links it into `directory`. A reboot empties `state` along with
 /// nftables, so the runtime attaches no pod until the rules are back.
-pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
+pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path, mtu: u32) -> io::Result<()> {
     let (link, target) = (directory.join(FILE), std::path::absolute(state.join(FILE))?);
     let before = std::fs::read(&link).ok();
-    write(state, ranges, state)?;
+    write_with_mtu(state, ranges, state, mtu)?;
     if directory == state
         || std::fs::read_link(&link).is_ok_and(|to| to == target) && before == std::fs::read(&target).ok()
     {
@@ -68,7 +78,9 @@ pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path) -> io::R
 
 /// Removes the configuration.
 pub fn remove(folder: &Path) -> io::Result<()> {
-    match std::fs::remove_file(folder.join(FILE)) {
+    // On a read-only mount, removing fails even if there is no such file.
+    let path = folder.join(FILE);
+    match path.symlink_metadata().and_then(|_| std::fs::remove_file(&path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
@@ -87,7 +99,7 @@ mod tests {
         write(directory.path(), &ranges, state.path()).unwrap();
         let expected = read();
         for _boot in 0..2 {
-            publish(directory.path(), &ranges, state.path()).unwrap();
+            publish(directory.path(), &ranges, state.path(), ETHERNET_MTU).unwrap();
             assert_eq!(read(), expected);
             remove(state.path()).unwrap();
             assert_eq!(read(), None);
@@ -98,7 +110,7 @@ mod tests {
     fn a_version_that_writes_a_regular_file_takes_over_from_the_link() {
         let (directory, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let ranges = ["10.244.1.0/24".parse().unwrap()];
-        publish(directory.path(), &ranges, state.path()).unwrap();
+        publish(directory.path(), &ranges, state.path(), ETHERNET_MTU).unwrap();
         remove(state.path()).unwrap();
         write(directory.path(), &ranges, state.path()).unwrap();
         assert!(directory.path().join(FILE).symlink_metadata().unwrap().is_file());

@@ -7,6 +7,10 @@ pub(crate) mod host_ports;
 mod inotify;
 pub(crate) mod links;
 pub mod nodes;
+pub(crate) mod routes;
 pub mod rules;
+pub(crate) mod topology;
+mod vxlan;
 
 pub use nodes::Nodes;
+pub use topology::PodNetwork;

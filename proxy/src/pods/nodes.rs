@@ -56,6 +56,15 @@ impl Nodes {
         self.own.addresses.iter().chain(self.others.iter().flat_map(|one| &one.addresses)).copied()
     }
 
+    pub(super) fn own_addresses(&self) -> &[IpAddr] {
+        &self.own.addresses
+    }
+
+    /// The internal addresses and pod ranges of each other node.
+    pub(super) fn peers(&self) -> impl Iterator<Item = (&[IpAddr], &[IpNet])> {
+        self.others.iter().map(|one| (one.addresses.as_slice(), one.ranges.as_slice()))
+    }
+
     /// Where we are.
     pub fn place(&self) -> Place {
         Place {

@@ -1,12 +1,16 @@
-//! The pods table: host ports, and the node's address for pod traffic that leaves the cluster.
+//! The pods table: host ports, the node's address for pod traffic that leaves the cluster, and the rules
+//! around VXLAN.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::host_ports::HostPort;
 use super::nodes::Nodes;
+use super::topology::Topology;
+use super::vxlan::{DEVICES, PORT, VNI};
 use crate::nft::{Element, Family, SetDeclaration, Table};
 
 /// Name of the table in both families.
@@ -14,7 +18,7 @@ pub const TABLE: &str = "windlass-pods";
 
 /// The table without elements.
 pub fn table(family: Family) -> Table {
-    Table::new(family, TABLE, sets(family), chains(family))
+    Table::new(family, TABLE, sets(family), [chains(family), tunnel_chains(family)].concat())
 }
 
 fn sets(family: Family) -> Vec<SetDeclaration> {
@@ -27,6 +31,9 @@ fn sets(family: Family) -> Vec<SetDeclaration> {
             format!("type {address}; flags interval; comment \"addresses of this node's pods\";"),
         ),
         ("set", "nodes", format!("type {address};")),
+        ("set", "indirect-nodes", format!("type {address};")),
+        ("set", "tunnel-peers", format!("type {address};")),
+        ("set", "cluster-dns", format!("type {address};")),
         ("map", "host-ports", format!("type inet_proto . inet_service : {address} . inet_service;")),
         (
             "map",
@@ -49,6 +56,8 @@ fn chains(family: Family) -> Vec<(&'static str, Vec<String>)> {
         (
             "host-ports",
             vec![
+                // The address is local, but not the node's.
+                format!("{ip} daddr @cluster-dns return"),
                 format!("{translate} {ip} daddr . meta l4proto . th dport map @host-ports-at"),
                 format!("fib daddr type local {translate} meta l4proto . th dport map @host-ports"),
             ],
@@ -76,26 +85,74 @@ fn chains(family: Family) -> Vec<(&'static str, Vec<String>)> {
                     format!(
                         "{ip} saddr @node-pods {ip} daddr != @pods {ip} daddr != @nodes masquerade fully-random"
                     ),
+                    // Both would otherwise be tunnelled in one direction only.
+                    format!("{ip} saddr @node-pods {ip} daddr @indirect-nodes masquerade fully-random"),
+                    format!("oifname \"{DEVICES}\" {ip} saddr != @node-pods masquerade fully-random"),
                 ],
             ),
         ),
     ]
 }
 
+/// VXLAN has no authentication, and the sender chooses the inner source address that policies go by.
+fn tunnel_chains(family: Family) -> Vec<(&'static str, Vec<String>)> {
+    let ip = family.word();
+    // The VNI follows the 8 bytes of the UDP header and 4 of VXLAN's.
+    let vxlan = format!("udp dport {PORT} @th,96,24 {VNI}");
+    let input = vec![
+        "type filter hook input priority -10;".to_owned(),
+        format!("{vxlan} {ip} saddr != @tunnel-peers drop"),
+        format!("{vxlan} {ip} daddr != @nodes drop"),
+    ];
+    let forward = vec![
+        "type filter hook forward priority -10;".to_owned(),
+        // Masqueraded, a pod's packet would pass for its node's.
+        format!("{vxlan} {ip} daddr @tunnel-peers drop"),
+        // Pods that are older than the tunnel have a larger MTU, and ICMP may not reach their clients.
+        format!("oifname \"{DEVICES}\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"),
+    ];
+    vec![("tunnel-input", input), ("tunnel-forward", forward)]
+}
+
+/// The nodes that are not reached directly.
+pub(crate) fn tunnels(topology: &Topology, family: Family) -> Vec<Element> {
+    let peers = members("tunnel-peers", topology.tunnel_peers.iter().copied(), family);
+    [peers, members("indirect-nodes", topology.indirect_nodes.iter().copied(), family)].concat()
+}
+
+/// The addresses that no host port may take over.
+pub(crate) fn cluster_dns(addresses: &[IpAddr], family: Family) -> Vec<Element> {
+    members("cluster-dns", addresses.iter().copied(), family)
+}
+
+fn members(set: &'static str, addresses: impl Iterator<Item = IpAddr>, family: Family) -> Vec<Element> {
+    let addresses = addresses.filter(|one| Family::of(*one) == family);
+    addresses.map(|one| Element::member(set, one.to_string())).collect()
+}
+
 /// The ranges of pods, for this table and for that of the services.
 pub fn ranges(nodes: &Nodes, cluster: &[IpNet], family: Family) -> Vec<Element> {
-    let of_family = |range: &&IpNet| Family::of_range(range) == family;
-    let all: BTreeSet<IpNet> = cluster.iter().chain(nodes.ranges()).filter(of_family).copied().collect();
-    let all = IpNet::aggregate(&all.into_iter().collect());
-    let here = nodes.own_ranges().iter().filter(of_family);
+    let all = all_ranges(nodes, cluster, family);
+    let here = nodes.own_ranges().iter().filter(|range| Family::of_range(range) == family);
     let all = all.iter().map(|range| Element::member("pods", range.to_string()));
     all.chain(here.map(|range| Element::member("node-pods", range.to_string()))).collect()
 }
 
+/// The same beside another CNI plugin, where any pod may be this node's.
+pub(crate) fn unassigned_ranges(nodes: &Nodes, cluster: &[IpNet], family: Family) -> Vec<Element> {
+    let all = all_ranges(nodes, cluster, family).into_iter();
+    all.flat_map(|range| ["pods", "node-pods"].map(|set| Element::member(set, range.to_string()))).collect()
+}
+
+fn all_ranges(nodes: &Nodes, cluster: &[IpNet], family: Family) -> Vec<IpNet> {
+    let of_family = |range: &&IpNet| Family::of_range(range) == family;
+    let all: BTreeSet<IpNet> = cluster.iter().chain(nodes.ranges()).filter(of_family).copied().collect();
+    IpNet::aggregate(&all.into_iter().collect())
+}
+
 /// The addresses of nodes: pods reach them under their own address.
 pub fn nodes(nodes: &Nodes, family: Family) -> Vec<Element> {
-    let addresses = nodes.addresses().filter(|one| Family::of(*one) == family);
-    addresses.map(|one| Element::member("nodes", one.to_string())).collect()
+    members("nodes", nodes.addresses(), family)
 }
 
 /// The host ports of one pod of this node.

@@ -18,6 +18,15 @@ pub const TABLE: &str = "windlass-services";
 /// from `spread` to `masquerade`. It is the bit that upstream's proxy uses.
 const MASQUERADE_BIT: &str = "0x00004000";
 
+/// What the set `node-pods` holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodePods {
+    /// The pods of this node.
+    Exact,
+    /// The pods of all nodes: another CNI plugin need not keep to the nodes' ranges.
+    All,
+}
+
 /// By what a service is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Door {
@@ -132,14 +141,16 @@ impl Chain {
     }
 
     /// Its rules, a line each.
-    pub(super) fn rules(self, family: Family) -> Vec<String> {
+    pub(super) fn rules(self, family: Family, pods: NodePods) -> Vec<String> {
         let ip = family.word();
         match self {
             Self::Spread { door, outside, sticky, count } => {
                 let mut rules = Vec::new();
                 if !outside {
-                    rules
-                        .push(format!("{ip} saddr != @node-pods meta mark set meta mark | {MASQUERADE_BIT}"));
+                    let mark = format!("meta mark set meta mark | {MASQUERADE_BIT}");
+                    // Only at a node port can the client be a pod of another node.
+                    let always = pods == NodePods::All && door == Door::NodePort;
+                    rules.push(if always { mark } else { format!("{ip} saddr != @node-pods {mark}") });
                 }
                 let translate = format!("meta l4proto {{ tcp, udp, sctp }} dnat {ip} addr . port to");
                 if sticky {
@@ -224,19 +235,25 @@ fn base(name: &'static str, kind: &str, hook: &str, priority: i32, rules: &[&str
 }
 
 /// The chains that always exist.
-pub(super) fn chains(family: Family) -> Vec<Rules> {
-    let mut all = translating(family);
+pub(super) fn chains(family: Family, pods: NodePods) -> Vec<Rules> {
+    let mut all = translating(family, pods);
     all.extend(filtering(family));
     all.extend(remembering(family));
     all
 }
 
-fn translating(family: Family) -> Vec<Rules> {
+fn translating(family: Family, pods: NodePods) -> Vec<Rules> {
     let (ip, loopback) = (family.word(), family.loopback());
     let (address, port) = (Door::Address.key(family), Door::NodePort.key(family));
     let to_node = format!("fib daddr type local {ip} daddr != {loopback}");
     let marked = format!("meta mark & {MASQUERADE_BIT} == {MASQUERADE_BIT} jump masquerading");
     let hairpin = format!("ct status dnat {ip} saddr . {ip} daddr @hairpin masquerade fully-random");
+    let mut masquerading =
+        vec![format!("meta mark set meta mark ^ {MASQUERADE_BIT}"), "oifname \"lo\" return".to_owned()];
+    if pods == NodePods::Exact {
+        masquerading.push(format!("{ip} daddr @node-pods return"));
+    }
+    masquerading.push("masquerade fully-random".to_owned());
     vec![
         (
             "outside",
@@ -256,15 +273,7 @@ fn translating(family: Family) -> Vec<Rules> {
         ),
         base("translate-prerouting", "nat", "prerouting", -100, &["jump services"]),
         base("translate-output", "nat", "output", -100, &["jump services"]),
-        (
-            "masquerading",
-            vec![
-                format!("meta mark set meta mark ^ {MASQUERADE_BIT}"),
-                "oifname \"lo\" return".to_owned(),
-                format!("{ip} daddr @node-pods return"),
-                "masquerade fully-random".to_owned(),
-            ],
-        ),
+        ("masquerading", masquerading),
         base("masquerade-postrouting", "nat", "postrouting", 100, &[&marked, &hairpin]),
     ]
 }

@@ -18,6 +18,7 @@ pub use endpoints::Place;
 pub use health::HealthPorts;
 pub use stale::{Fronts, KnownFronts};
 
+use self::chains::NodePods;
 use crate::nft::{Element, Family, Owner, Table};
 
 /// The services table of one family, as it should be.
@@ -25,12 +26,26 @@ use crate::nft::{Element, Family, Owner, Table};
 pub struct Services {
     table: Table,
     reserved: Vec<SocketAddr>,
+    pods: NodePods,
 }
 
 impl Services {
     /// Without services. `reserved` are addresses this node answers itself.
     pub fn new(family: Family, reserved: Vec<SocketAddr>) -> Self {
-        Self { table: Table::new(family, TABLE, chains::sets(family), chains::chains(family)), reserved }
+        Self::with(family, reserved, NodePods::Exact)
+    }
+
+    /// For a pod network of which it is unknown which node has which addresses.
+    pub(crate) fn beside_another_cni(family: Family, reserved: Vec<SocketAddr>) -> Self {
+        Self::with(family, reserved, NodePods::All)
+    }
+
+    fn with(family: Family, reserved: Vec<SocketAddr>, pods: NodePods) -> Self {
+        Self {
+            table: Table::new(family, TABLE, chains::sets(family), chains::chains(family, pods)),
+            reserved,
+            pods,
+        }
     }
 
     /// Takes the present state of one service; `None` if there is no such service.
@@ -45,7 +60,7 @@ impl Services {
         let Some(service) = service else { return self.table.set(key, Vec::new()) };
         let rendered = elements::render(service, slices, place, family, &self.reserved);
         for chain in rendered.chains.iter().flat_map(|chain| chain.with_relatives()) {
-            self.table.need_chain(chain.to_string(), || chain.rules(family));
+            self.table.need_chain(chain.to_string(), || chain.rules(family, self.pods));
         }
         self.table.set(key, rendered.elements);
     }

@@ -18,7 +18,12 @@ status: {addresses: [{type: InternalIP, address: 10.0.0.2}], conditions: [{type:
 
 /// The cluster of both nodes and the objects in `text`.
 pub(crate) fn cluster(text: &str) -> Cluster {
-    let documents = api::yaml::documents(&format!("{NODES}\n---\n{text}")).unwrap();
+    cluster_of(&format!("{NODES}\n---\n{text}"))
+}
+
+/// The cluster of just the objects in `text`.
+pub(crate) fn cluster_of(text: &str) -> Cluster {
+    let documents = api::yaml::documents(text).unwrap();
     let (mut services, mut slices, mut nodes, mut pods) = (vec![], vec![], vec![], vec![]);
     let (mut policies, mut peers, mut namespaces) = (vec![], vec![], vec![]);
     for document in documents {

@@ -17,6 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The namespaces; they go when this is dropped.
 pub(crate) struct Lab {
     prefix: String,
+    namespaces: &'static [&'static str],
     state: tempfile::TempDir,
 }
 
@@ -28,16 +29,21 @@ fn ip(arguments: &str) {
 }
 
 impl Lab {
+    /// Namespaces without links.
+    pub(crate) fn unwired(name: &str, namespaces: &'static [&'static str]) -> Self {
+        let prefix = format!("wlp{}{name}", std::process::id());
+        let lab = Self { prefix, namespaces, state: tempfile::tempdir().unwrap() };
+        for name in namespaces {
+            ip(&format!("netns add {}", lab.name(name)));
+            lab.ip(name, "link set lo up");
+        }
+        lab
+    }
+
     /// Namespaces `node`, `a`, `b` (pods) and `out`.
     pub(crate) fn new(name: &str) -> Self {
-        let lab =
-            Self { prefix: format!("wlp{}{name}", std::process::id()), state: tempfile::tempdir().unwrap() };
-        let ns = |name: &str| lab.name(name);
-        for name in ["node", "a", "b", "out"] {
-            ip(&format!("netns add {}", ns(name)));
-            ip(&format!("-n {} link set lo up", ns(name)));
-        }
-        let (node, out) = (ns("node"), ns("out"));
+        let lab = Self::unwired(name, &["node", "a", "b", "out"]);
+        let (node, out) = (lab.name("node"), lab.name("out"));
         ip(&format!("-n {node} link add eth0 type veth peer name eth0 netns {out}"));
         ip(&format!("-n {node} addr add 10.0.0.1/24 dev eth0"));
         ip(&format!("-n {node} link set eth0 up"));
@@ -109,7 +115,13 @@ impl Lab {
         }
     }
 
-    fn name(&self, namespace: &str) -> String {
+    /// A directory that goes with the lab.
+    pub(crate) fn directory(&self) -> &Path {
+        self.state.path()
+    }
+
+    /// A namespace's name on the machine.
+    pub(crate) fn name(&self, namespace: &str) -> String {
         format!("{}-{namespace}", self.prefix)
     }
 
@@ -203,10 +215,15 @@ impl Lab {
 
     /// Calls a TCP address: who answered, and which source address it saw.
     pub(crate) fn call(&self, from: &str, to: &str) -> io::Result<(String, IpAddr)> {
+        self.call_within(PATIENCE, from, to)
+    }
+
+    /// The same with another time limit.
+    pub(crate) fn call_within(&self, limit: Duration, from: &str, to: &str) -> io::Result<(String, IpAddr)> {
         let to: SocketAddr = to.parse().unwrap();
         self.within(from, || {
-            let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            let mut stream = TcpStream::connect_timeout(&to, limit)?;
+            stream.set_read_timeout(Some(limit))?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer)?;
             let (name, source) = answer.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
@@ -224,7 +241,12 @@ impl Lab {
 
     /// What a shell command prints on the node.
     pub(crate) fn output(&self, command: &str) -> String {
-        self.within("node", || {
+        self.output_in("node", command)
+    }
+
+    /// What a shell command prints in a namespace.
+    pub(crate) fn output_in(&self, namespace: &str, command: &str) -> String {
+        self.within(namespace, || {
             let output = Command::new("sh").args(["-c", command]).output().unwrap();
             String::from_utf8_lossy(&output.stdout).into_owned()
         })
@@ -233,7 +255,7 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        for name in ["node", "a", "b", "out"] {
+        for name in self.namespaces {
             let _ = Command::new("ip").args(["netns", "delete", &self.name(name)]).status();
         }
     }

@@ -187,7 +187,9 @@ fn rules_for_kube_dns_allow_cluster_dns_and_nothing_else_on_the_node() {
     let mut allow = |rule: &str| {
         let namespace = "kind: Namespace\nmetadata: {name: kube-system, labels: {name: system}}";
         let policy = policy("a", &format!("policyTypes: [Egress], egress: [{{{rule}}}]"));
-        lab.sync(&mut network, &cluster(&(pod("a", "") + &policy + namespace)), &METRICS);
+        let service = "kind: Service\nmetadata: {name: kube-dns, namespace: kube-system}\n\
+            spec: {clusterIP: 10.96.0.10, ports: [{name: dns, port: 53, protocol: UDP}, {name: dns-tcp, port: 53}]}\n---\n";
+        lab.sync(&mut network, &cluster(&(pod("a", "") + &policy + service + namespace)), &METRICS);
     };
     let (system, pods) = (
         "namespaceSelector: {matchLabels: {name: system}}",

@@ -1,0 +1,107 @@
+//! The command line, and the `--config` file that fills in what it leaves out.
+
+mod config;
+mod unsupported;
+
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser};
+use client::kubeconfig::KubeconfigArgs;
+use ipnet::IpNet;
+use process::OpsArgs;
+use process::logging::LogArgs;
+
+pub use config::ConfigError;
+
+use crate::conntrack::ConntrackArgs;
+use crate::dns::StubDomain;
+use crate::pods::PodNetwork;
+
+/// The port of `/healthz`, as kube-proxy's.
+pub const OPS_PORT: u16 = 10256;
+
+/// The network of one node: services and host ports through nftables, pod addresses and routes,
+/// load-balancer addresses, and cluster DNS. It works on the network namespace it is started in, and
+/// what it has set up keeps working while it is stopped.
+#[derive(Debug, Parser)]
+#[command(name = "windlass-proxy", version)]
+pub struct Flags {
+    /// A KubeProxyConfiguration file. Flags on the command line override it.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// How to reach the API server.
+    #[command(flatten)]
+    pub api: KubeconfigArgs,
+    /// Name of this node's object, if it is not the host name.
+    #[arg(long, value_name = "NAME")]
+    pub hostname_override: Option<String>,
+    /// Ranges of all pods' addresses, comma-separated; the nodes' own ranges if not given.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub cluster_cidr: Vec<IpNet>,
+    /// How pods reach the pods of other nodes; the same on every node.
+    #[arg(long, value_enum, value_name = "MODE", default_value = "auto")]
+    pub pod_network: PodNetwork,
+    /// Addresses at which this node answers cluster DNS, comma-separated; none to leave DNS to others.
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    pub cluster_dns: Vec<IpAddr>,
+    /// Domain of services and pods.
+    #[arg(long, value_name = "DOMAIN", default_value = "cluster.local")]
+    pub cluster_domain: String,
+    /// Forwards a domain to its own DNS servers. Repeatable; the longest matching domain wins.
+    #[arg(long, value_name = "DOMAIN=IP[:PORT],...")]
+    pub dns_stub_domain: Vec<StubDomain>,
+    /// Folder in which the container runtime looks for its network configuration.
+    #[arg(long, value_name = "FOLDER", default_value = "/etc/cni/net.d")]
+    pub cni_conf_dir: PathBuf,
+    /// Folder for notes about which pod has which address; it must be emptied when the machine starts.
+    #[arg(long, value_name = "FOLDER", default_value = "/run/windlass/pod-addresses")]
+    pub cni_state_dir: PathBuf,
+    /// Directory in which the container runtime caches CNI results; tells which pod is behind which link.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/cni")]
+    pub cni_cache_dir: PathBuf,
+    /// File with the resolvers that are asked for names outside the cluster.
+    #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
+    pub resolv_conf: PathBuf,
+    /// Accepted for the sake of scripts; each service says which port it has.
+    #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767")]
+    pub node_port_range: String,
+    /// Remove everything this program has made on the node, and end.
+    #[arg(long)]
+    pub cleanup: bool,
+    /// Connection tracking.
+    #[command(flatten)]
+    pub conntrack: ConntrackArgs,
+    /// Health and metrics.
+    #[command(flatten)]
+    pub ops: OpsArgs,
+    /// Logging.
+    #[command(flatten)]
+    pub log: LogArgs,
+}
+
+impl Flags {
+    /// Parses a command line and the file it names, and returns the warnings about that file. Exits
+    /// on a usage error or `--help`.
+    pub fn load(
+        arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<(Self, Vec<String>), ConfigError> {
+        let matches = Self::command().get_matches_from(arguments);
+        let mut flags = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let Some(path) = flags.config.clone() else { return Ok((flags, Vec::new())) };
+        let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let warnings = config::apply(&path, &mut flags, &is_given)?;
+        Ok((flags, warnings))
+    }
+}
+
+/// Parses `IP`, `[IPV6]`, `IP:PORT` or `[IPV6]:PORT`.
+pub(crate) fn address(text: &str, default_port: u16) -> Result<SocketAddr, String> {
+    let text = text.trim();
+    let bare = text.parse().map(|ip| SocketAddr::new(ip, default_port));
+    bare.or_else(|_| text.parse())
+        .or_else(|_| format!("{text}:{default_port}").parse())
+        .map_err(|_| "write IP, IP:PORT or [IPV6]:PORT".to_owned())
+}

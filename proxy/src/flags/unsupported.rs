@@ -1,0 +1,102 @@
+//! The settings of `KubeProxyConfiguration` that no flag takes.
+
+use process::flags::duration;
+use serde_json::Value;
+
+const SECTIONS: &[&str] = &[
+    "clientConnection",
+    "conntrack",
+    "detectLocal",
+    "featureGates",
+    "iptables",
+    "ipvs",
+    "logging",
+    "logging.options",
+    "logging.options.json",
+    "logging.options.text",
+    "nftables",
+    "winkernel",
+];
+
+/// Each setting with the values that need no warning, besides null and zero: kube-proxy's default, and
+/// what this proxy does anyway.
+const SETTINGS: &[(&str, &[&str])] = &[
+    ("bindAddress", &["0.0.0.0", "::"]),
+    ("bindAddressHardFail", &["true"]),
+    ("clientConnection.acceptContentTypes", &[]),
+    ("clientConnection.burst", &["10"]),
+    ("clientConnection.contentType", &["application/vnd.kubernetes.protobuf", "application/json"]),
+    ("clientConnection.qps", &["5"]),
+    ("configSyncPeriod", &["15m"]),
+    ("conntrack.tcpBeLiberal", &["true"]),
+    ("detectLocal.bridgeInterface", &[]),
+    ("detectLocal.interfaceNamePrefix", &[]),
+    ("detectLocalMode", &["ClusterCIDR"]),
+    ("enableProfiling", &[]),
+    ("iptables.localhostNodePorts", &["true"]),
+    ("iptables.masqueradeAll", &[]),
+    ("iptables.masqueradeBit", &["14"]),
+    ("iptables.minSyncPeriod", &["1s"]),
+    ("iptables.syncPeriod", &["30s"]),
+    ("ipvs.excludeCIDRs", &[]),
+    ("ipvs.minSyncPeriod", &[]),
+    ("ipvs.scheduler", &[]),
+    ("ipvs.strictARP", &[]),
+    ("ipvs.syncPeriod", &["30s"]),
+    ("ipvs.tcpFinTimeout", &[]),
+    ("ipvs.tcpTimeout", &[]),
+    ("ipvs.udpTimeout", &[]),
+    ("logging.flushFrequency", &["5s", "5000000000"]),
+    ("logging.options.json.infoBufferSize", &[]),
+    ("logging.options.json.splitStream", &[]),
+    ("logging.options.text.infoBufferSize", &[]),
+    ("logging.options.text.splitStream", &[]),
+    ("logging.vmodule", &[]),
+    ("metricsBindAddress", &["127.0.0.1:10249", "127.0.0.1"]),
+    ("mode", &["iptables", "nftables"]),
+    ("nftables.masqueradeAll", &[]),
+    ("nftables.masqueradeBit", &["14"]),
+    ("nftables.minSyncPeriod", &["1s"]),
+    ("nftables.syncPeriod", &["30s"]),
+    ("nodePortAddresses", &[]),
+    ("oomScoreAdj", &["-999"]),
+    ("portRange", &[]),
+    ("showHiddenMetricsForVersion", &[]),
+    ("windowsRunAsService", &[]),
+    ("winkernel.enableDSR", &[]),
+    ("winkernel.forwardHealthCheckVip", &[]),
+    ("winkernel.networkName", &[]),
+    ("winkernel.rootHnsEndpointName", &[]),
+    ("winkernel.sourceVip", &[]),
+];
+
+/// Whether a dotted name holds further settings.
+pub(super) fn is_section(name: &str) -> bool {
+    SECTIONS.contains(&name)
+}
+
+/// `None` if ignoring the setting loses nothing.
+pub(super) fn warning(name: &str, value: &Value) -> Option<String> {
+    let unsupported = format!("{name}: {value} is not supported and has no effect");
+    if name.starts_with("featureGates.") {
+        return Some(unsupported);
+    }
+    let Some((_, harmless)) = SETTINGS.iter().find(|(known, _)| *known == name) else {
+        return Some(format!("{name} is not a field of KubeProxyConfiguration and has no effect"));
+    };
+    // Bit 0 is a choice like any other.
+    let is_unset = value.is_null() || is_zero(value) && !name.ends_with(".masqueradeBit");
+    (!is_unset && !harmless.iter().any(|one| equals(value, one))).then_some(unsupported)
+}
+
+fn is_zero(value: &Value) -> bool {
+    ["", "0", "false", "[]"].iter().any(|zero| equals(value, zero))
+}
+
+fn equals(value: &Value, text: &str) -> bool {
+    match value {
+        Value::String(own) => own == text || duration(own).is_ok_and(|own| duration(text) == Ok(own)),
+        Value::Number(own) => own.as_f64() == text.parse().ok(),
+        other => serde_json::from_str::<Value>(text).is_ok_and(|parsed| parsed == *other),
+    }
+}

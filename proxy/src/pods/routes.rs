@@ -1,0 +1,42 @@
+//! Keeps the routes to pods as the topology wants them.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use tracing::info;
+
+use super::topology::Topology;
+use super::vxlan;
+use crate::netlink::{Route, Socket};
+
+/// Sets tunnels and routes. One that fails does not keep the others from being set.
+pub(crate) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<()> {
+    let mut wanted: BTreeSet<_> = topology.routes.iter().copied().collect();
+    let mut outcome = vxlan::apply(socket, topology).map(|tunnelled| wanted.extend(tunnelled));
+    let present: BTreeSet<_> = socket.routes()?.into_iter().collect();
+    for route in wanted.difference(&present) {
+        match socket.add_route(route) {
+            Ok(()) => info!(to = %route.to, target = ?route.target, "added a route"),
+            Err(error) => outcome = Err(explain(route, &error)),
+        }
+    }
+    // A route that was replaced in its place is gone already, and one through a tunnel that could not be
+    // checked may still work.
+    let tunnelled = topology.tunnels.values().flat_map(|tunnel| tunnel.remotes.keys());
+    let kept: BTreeSet<_> = topology.routes.iter().map(|route| &route.to).chain(tunnelled).collect();
+    for route in present.iter().filter(|route| !kept.contains(&route.to)) {
+        socket.delete_route(route)?;
+        info!(to = %route.to, "removed a route");
+    }
+    outcome
+}
+
+fn explain(route: &Route, error: &io::Error) -> io::Error {
+    let hint = match error.kind() {
+        io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => {
+            "; a direct route needs both nodes on one link, see --pod-network"
+        }
+        _ => "",
+    };
+    io::Error::new(error.kind(), format!("no route to {} ({:?}): {error}{hint}", route.to, route.target))
+}

@@ -1,0 +1,191 @@
+//! How this node reaches the pods of each other node, and the MTU that leaves for its own. Both ends of a
+//! path decide from the same Node objects, so nodes exchange nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+
+use clap::ValueEnum;
+use ipnet::IpNet;
+
+use super::Nodes;
+use crate::netlink::{LOOPBACK, Route, Socket};
+use crate::nft::Family;
+
+/// Assumed where the node's interface does not tell; also the default of the CNI plugins.
+pub(super) const ETHERNET_MTU: u32 = 1500;
+/// The kernel takes IPv6 off a link with less (RFC 8200, section 5).
+const IPV6_MINIMUM_MTU: u32 = 1280;
+
+/// The values of `--pod-network`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum PodNetwork {
+    /// Direct routes to nodes on the same link, VXLAN to the others.
+    #[default]
+    Auto,
+    /// Direct routes only.
+    Direct,
+    /// VXLAN to every node.
+    Vxlan,
+    /// Another CNI plugin provides the pod network, host ports and NetworkPolicy.
+    None,
+}
+
+/// What the kernel says of the network between the nodes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Underlay {
+    /// The ranges that are reached without a router.
+    on_link: Vec<IpNet>,
+    /// For each local address, the MTU of its interface.
+    mtus: BTreeMap<IpAddr, u32>,
+}
+
+impl Underlay {
+    pub(crate) fn read(socket: &mut Socket) -> io::Result<Self> {
+        let mut underlay = Self { on_link: socket.on_link_ranges()?, mtus: BTreeMap::new() };
+        let links = socket.links()?;
+        for entry in socket.addresses()?.iter().filter(|entry| entry.link != LOOPBACK) {
+            // An interface that is down has no routes, yet its peers have not moved.
+            underlay.on_link.extend(IpNet::new(entry.address, entry.prefix).ok());
+            let link = links.iter().find(|link| link.index == entry.link);
+            underlay.mtus.extend(link.map(|link| (entry.address, link.mtu)));
+        }
+        Ok(underlay)
+    }
+
+    fn is_on_link(&self, address: IpAddr) -> bool {
+        self.on_link.iter().any(|range| range.contains(&address))
+    }
+
+    fn mtu(&self, address: IpAddr) -> u32 {
+        self.mtus.get(&address).copied().unwrap_or(ETHERNET_MTU)
+    }
+}
+
+/// The VXLAN device of one underlay family. It carries pod traffic of both families.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Tunnel {
+    pub mtu: u32,
+    /// Pod ranges, each with the address of its node.
+    pub remotes: BTreeMap<IpNet, IpAddr>,
+}
+
+/// The desired pod network of this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Topology {
+    /// The routes that need no tunnel.
+    pub(super) routes: Vec<Route>,
+    /// By the local address.
+    pub(super) tunnels: BTreeMap<IpAddr, Tunnel>,
+    /// Empty where another CNI plugin assigns pod addresses.
+    pub own_ranges: Vec<IpNet>,
+    /// All addresses of the nodes at the other end of a tunnel.
+    pub(super) tunnel_peers: BTreeSet<IpAddr>,
+    /// Node addresses on a path that may not carry pod addresses.
+    pub(super) indirect_nodes: BTreeSet<IpAddr>,
+    pub pod_mtu: u32,
+}
+
+impl Topology {
+    pub(crate) fn plan(nodes: &Nodes, mode: PodNetwork, underlay: &Underlay) -> Self {
+        if mode == PodNetwork::None {
+            return Self::default();
+        }
+        let own = nodes.own_addresses();
+        let mut plan = Self { own_ranges: nodes.own_ranges().to_vec(), ..Self::default() };
+        if mode == PodNetwork::Vxlan {
+            // Already the first node's pods get the tunnel's MTU.
+            let local = Family::ALL.into_iter().find_map(|family| first(own, family));
+            plan.tunnels.extend(local.map(|local| (local, Tunnel::default())));
+        }
+        for (addresses, ranges) in nodes.peers().filter(|_| mode != PodNetwork::Direct) {
+            let ends = |family| first(own, family).zip(first(addresses, family));
+            let Some((local, remote)) = Family::ALL.into_iter().find_map(ends) else { continue };
+            let is_direct = |family| {
+                mode == PodNetwork::Auto
+                    && ends(family).is_some_and(|(_, remote)| underlay.is_on_link(remote))
+            };
+            plan.indirect_nodes.extend(addresses.iter().filter(|one| !is_direct(Family::of(**one))));
+            for range in ranges.iter().filter(|range| !is_direct(Family::of_range(range))) {
+                plan.tunnels.entry(local).or_default().remotes.insert(*range, remote);
+                plan.tunnel_peers.extend(addresses);
+            }
+        }
+        plan.routes = nodes.routes();
+        plan.routes.retain(|route| plan.tunnels.values().all(|one| !one.remotes.contains_key(&route.to)));
+        let has_ipv6 = plan.own_ranges.iter().any(|range| range.addr().is_ipv6());
+        let floor = if has_ipv6 { IPV6_MINIMUM_MTU } else { 0 };
+        for (local, tunnel) in &mut plan.tunnels {
+            tunnel.mtu = underlay.mtu(*local).saturating_sub(overhead(*local)).max(floor);
+        }
+        let interfaces = Family::ALL.into_iter().filter_map(|family| first(own, family));
+        let mtus = interfaces.map(|one| underlay.mtu(one)).chain(plan.tunnels.values().map(|one| one.mtu));
+        plan.pod_mtu = mtus.min().unwrap_or(ETHERNET_MTU).max(floor);
+        plan
+    }
+}
+
+fn first(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
+    addresses.iter().copied().find(|one| Family::of(*one) == family)
+}
+
+/// The outer IP, UDP and VXLAN headers and the inner Ethernet header (RFC 7348, section 5).
+fn overhead(local: IpAddr) -> u32 {
+    let ip = if local.is_ipv4() { 20 } else { 40 };
+    ip + 8 + 8 + 14
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// The tunnelled ranges and the pod MTU of a dual-stack node on 10.0.0.0/24 and fd00::/64.
+    fn plan(mode: PodNetwork, mtu: u32, own: &str, peer: &str) -> (String, u32) {
+        let node = |name: &str, number: u8, addresses: &str| {
+            let addresses: Vec<_> = addresses
+                .split_whitespace()
+                .map(|one| json!({"type": "InternalIP", "address": one}))
+                .collect();
+            let ranges = [format!("10.244.{number}.0/24"), format!("fd44:{number}::/64")];
+            let node = json!({"metadata": {"name": name}, "spec": {"podCIDRs": ranges}, "status": {"addresses": addresses}});
+            Arc::new(serde_json::from_value(node).unwrap())
+        };
+        let nodes = Nodes::of(&[node("own", 1, own), node("peer", 2, peer)], "own");
+        let underlay = Underlay {
+            on_link: ["10.0.0.0/24", "fd00::/64"].map(|one| one.parse().unwrap()).into(),
+            mtus: nodes.own_addresses().iter().map(|one| (*one, mtu)).collect(),
+        };
+        let plan = Topology::plan(&nodes, mode, &underlay);
+        let remotes = plan.tunnels.values().flat_map(|one| &one.remotes);
+        (remotes.map(|(range, to)| format!("{range}>{to}")).collect::<Vec<_>>().join(" "), plan.pod_mtu)
+    }
+
+    #[test]
+    fn a_range_is_tunnelled_unless_both_nodes_are_on_one_link_in_its_family() {
+        use PodNetwork::{Auto, Direct, Vxlan};
+        let dual = "10.0.0.1 fd00::1";
+        for (mode, mtu, own, peer, tunnelled, pod_mtu) in [
+            (Auto, 1500, dual, "10.0.0.2 fd00::2", "", 1500),
+            (Auto, 9000, dual, "10.0.0.2 fd00::2", "", 9000),
+            (Auto, 9000, dual, "fd01::2 10.0.1.2", "10.244.2.0/24>10.0.1.2 fd44:2::/64>10.0.1.2", 8950),
+            (Auto, 1500, dual, "10.0.0.2", "fd44:2::/64>10.0.0.2", 1450),
+            (Auto, 1500, "10.0.0.1", "10.0.0.2 fd00::2", "fd44:2::/64>10.0.0.2", 1450),
+            (Auto, 1500, dual, "fd01::2", "10.244.2.0/24>fd01::2 fd44:2::/64>fd01::2", 1430),
+            (Auto, 1280, dual, "10.0.0.2", "fd44:2::/64>10.0.0.2", 1280),
+            (Auto, 1500, dual, "", "", 1500),
+            (Direct, 1500, dual, "10.0.1.2 fd01::2", "", 1500),
+            (Vxlan, 1500, dual, "10.0.0.2 fd00::2", "10.244.2.0/24>10.0.0.2 fd44:2::/64>10.0.0.2", 1450),
+            (Vxlan, 1500, dual, "", "", 1450),
+        ] {
+            assert_eq!(
+                plan(mode, mtu, own, peer),
+                (tunnelled.to_owned(), pod_mtu),
+                "{mode:?} {own} to {peer}"
+            );
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Keeps the VXLAN devices as the topology wants them. A node's MAC address is a function of its IP
+//! address, so all entries are static and nothing is flooded or learned.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnet::{IpAdd, IpNet};
+use tracing::info;
+
+use super::topology::{Topology, Tunnel};
+use crate::netlink::{AddressEntry, Link, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan};
+
+/// Linux's default, which flannel and k3s use too.
+pub(super) const PORT: u16 = 8472;
+pub(super) const VNI: u32 = 87;
+/// Matches both devices in an nftables rule.
+pub(super) const DEVICES: &str = "windlass-vx*";
+const DEVICE_V4: &str = "windlass-vx4";
+const DEVICE_V6: &str = "windlass-vx6";
+
+/// Creates, repairs and deletes devices. Returns the routes that lead through them.
+pub(super) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<Vec<Route>> {
+    let mut links = socket.links()?;
+    links.retain(|link| [DEVICE_V4, DEVICE_V6].contains(&link.name.as_str()));
+    let is_for = |link: &Link, local: IpAddr| link.name == name(local) && link.hardware == mac(local);
+    for stale in links.iter().filter(|link| !topology.tunnels.keys().any(|local| is_for(link, *local))) {
+        socket.delete_link(stale.index)?;
+        info!(device = stale.name, "removed a VXLAN device");
+    }
+    let mut routes = Vec::new();
+    for (local, tunnel) in &topology.tunnels {
+        let present = links.iter().find(|link| is_for(link, *local));
+        let link = set_device(socket, *local, tunnel.mtu, present).map_err(|error| {
+            let hint = format!("it needs the vxlan kernel module and UDP port {PORT}");
+            io::Error::new(error.kind(), format!("cannot set up {} ({hint}): {error}", name(*local)))
+        })?;
+        set_addresses(socket, link, &topology.own_ranges)?;
+        set_neighbours(socket, link, tunnel)?;
+        routes.extend(tunnel.remotes.iter().map(|(range, remote)| Route {
+            to: *range,
+            target: Target::Tunnel { via: next_hop(*range, *remote), link },
+        }));
+    }
+    Ok(routes)
+}
+
+/// Returns the device's index.
+fn set_device(socket: &mut Socket, local: IpAddr, mtu: u32, present: Option<&Link>) -> io::Result<u32> {
+    if let Some(link) = present {
+        if !link.up || link.mtu != mtu {
+            socket.set_link_up(link.index, mtu)?;
+        }
+        return Ok(link.index);
+    }
+    let name = name(local);
+    socket.add_vxlan(&Vxlan { name, vni: VNI, port: PORT, local, mac: mac(local), mtu })?;
+    info!(device = name, %local, mtu, "created a VXLAN device");
+    let created = socket.links()?.into_iter().find(|link| link.name == name);
+    Ok(created.ok_or(io::ErrorKind::NotFound)?.index)
+}
+
+/// The node sends from its pods' gateway address, so that responses return through the tunnel.
+fn set_addresses(socket: &mut Socket, link: u32, ranges: &[IpNet]) -> io::Result<()> {
+    let gateways = ranges.iter().map(|range| match range.network() {
+        IpAddr::V4(network) => IpAddr::from(network.saturating_add(1)),
+        IpAddr::V6(network) => IpAddr::from(network.saturating_add(1)),
+    });
+    let mut missing: BTreeSet<_> = gateways.collect();
+    for entry in socket.addresses()?.iter().filter(|entry| entry.link == link) {
+        let is_link_local = matches!(entry.address, IpAddr::V6(one) if one.is_unicast_link_local());
+        if !missing.remove(&entry.address) && !is_link_local {
+            socket.delete_address(entry)?;
+        }
+    }
+    for address in missing {
+        let prefix = IpNet::from(address).prefix_len();
+        // Marked as ours, it would be taken for a load-balancer address.
+        socket.add_address(&AddressEntry {
+            link,
+            address,
+            prefix,
+            label: None,
+            ours: false,
+            host_only: false,
+        })?;
+    }
+    Ok(())
+}
+
+fn set_neighbours(socket: &mut Socket, link: u32, tunnel: &Tunnel) -> io::Result<()> {
+    let entries = tunnel.remotes.iter().flat_map(|(range, remote)| {
+        [(NeighbourTable::Ip, next_hop(*range, *remote)), (NeighbourTable::Fdb, *remote)]
+            .map(|(table, address)| Neighbour { table, link, address, mac: mac(*remote) })
+    });
+    let wanted: BTreeSet<_> = entries.collect();
+    let present: BTreeSet<_> = socket.neighbours(link)?.into_iter().collect();
+    present.difference(&wanted).try_for_each(|entry| socket.delete_neighbour(entry))?;
+    wanted.difference(&present).try_for_each(|entry| socket.add_neighbour(entry))
+}
+
+fn name(local: IpAddr) -> &'static str {
+    if local.is_ipv4() { DEVICE_V4 } else { DEVICE_V6 }
+}
+
+/// Only a key into the neighbour table: no packet carries this address.
+fn next_hop(range: IpNet, remote: IpAddr) -> IpAddr {
+    if range.addr().is_ipv4() {
+        return range.network();
+    }
+    let [a, b, c, d, e, f] = mac(remote);
+    Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, a, b, c, d, e, f]).into()
+}
+
+/// A locally administered address. It must be the same on every node and in every version.
+fn mac(node: IpAddr) -> [u8; 6] {
+    match node {
+        IpAddr::V4(node) => {
+            let [a, b, c, d] = node.octets();
+            [0x02, 0x57, a, b, c, d]
+        }
+        IpAddr::V6(node) => {
+            let [.., a, b, c, d, e] = crate::fnv::hash(&node.octets()).to_be_bytes();
+            [0x06, a, b, c, d, e]
+        }
+    }
+}
