@@ -1,20 +1,33 @@
 //! Cgroups of pods: `kubepods/burstable/podUID` below the root we were given, one class a folder.
 //!
 //! Cgroup v1 has a tree for each controller, v2 one for all. The runtime makes the containers'
-//! groups inside.
+//! groups inside. With the systemd driver the same groups are slices.
+
+mod systemd;
 
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::Pod;
 
+use self::systemd::Systemd;
 use crate::container::resources::{self, PERIOD};
 use crate::cri::message::LinuxContainerResources;
 use crate::pods::spec;
 
 const MOUNT: &str = "/sys/fs/cgroup";
 const LEAST_SHARES: i64 = 2;
+
+/// Who makes cgroups. The kubelet and the runtime must agree on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Driver {
+    /// Each writes to the cgroup filesystem.
+    Cgroupfs,
+    /// Both ask systemd.
+    Systemd,
+}
 
 /// The trees of a machine.
 #[derive(Clone, Debug)]
@@ -24,30 +37,40 @@ pub(crate) struct Cgroups {
     unified: bool,
     /// The group of all pods, as `/kubepods`.
     base: String,
+    /// `None` with the cgroupfs driver.
+    systemd: Option<Systemd>,
 }
 
 impl Cgroups {
     /// Finds out which version the machine has. `root` is the group below which all of ours are.
-    pub(crate) fn detect(root: &str) -> Self {
+    pub(crate) fn detect(root: &str, driver: Driver) -> Self {
         let unified = Path::new(MOUNT).join("cgroup.controllers").exists();
         let trees = if unified { vec![PathBuf::from(MOUNT)] } else { controllers(Path::new(MOUNT)) };
-        Self { trees, unified, base: format!("{}/kubepods", root.trim_end_matches('/')) }
+        let systemd = (driver == Driver::Systemd).then(Systemd::system);
+        Self { trees, unified, base: format!("{}/kubepods", root.trim_end_matches('/')), systemd }
     }
 
     /// No cgroups at all.
     #[cfg(test)]
     pub(crate) fn none() -> Self {
-        Self { trees: Vec::new(), unified: false, base: String::new() }
+        Self { trees: Vec::new(), unified: false, base: String::new(), systemd: None }
     }
 
     /// Makes the groups of the classes.
-    pub(crate) fn start(&self) -> io::Result<()> {
-        for class in ["", "/burstable", "/besteffort"] {
-            self.make(&format!("{}{class}", self.base))?;
+    pub(crate) async fn start(&self) -> io::Result<()> {
+        let [all, burstable, best_effort] = self.classes();
+        for group in [&all, &burstable] {
+            self.apply(group, &LinuxContainerResources::default()).await?;
         }
         // Memory that a limit denies must not come from the disk instead.
-        self.write(&self.base, "memory.swap.max", "0")?;
-        self.set_shares(&format!("{}/besteffort", self.base), LEAST_SHARES)
+        match &self.systemd {
+            Some(systemd) if self.unified => {
+                systemd.apply(&all, false, vec!["MemorySwapMax=0".to_owned()]).await?
+            }
+            Some(_) => {}
+            None => self.write(&all, "memory.swap.max", "0")?,
+        }
+        self.apply(&best_effort, &only_shares(LEAST_SHARES)).await
     }
 
     /// What the runtime is to write into a container's own group: when memory runs out, the container
@@ -59,24 +82,24 @@ impl Cgroups {
 
     /// The pod's group as the runtime is told.
     pub(crate) fn parent(&self, pod: &Pod) -> String {
-        let qos = spec::qos(pod);
-        let class = if qos == "Guaranteed" { String::new() } else { format!("/{}", qos.to_lowercase()) };
-        format!("{}{class}/pod{}", self.base, client::Object::uid(pod))
+        self.path(&self.group(pod))
     }
 
     /// Sees to it that the pod's group is there and has its limits.
-    pub(crate) fn ensure(&self, pod: &Pod) -> io::Result<()> {
-        let group = self.parent(pod);
+    pub(crate) async fn ensure(&self, pod: &Pod) -> io::Result<()> {
         // Even if the group is there: we may have been stopped before it got its limits.
-        self.make(&group)?;
-        self.limit(&group, &resources::of_pod(spec::of(pod)))
+        self.apply(&self.group(pod), &resources::of_pod(spec::of(pod))).await
     }
 
     /// Removes the pod's group, which must be empty of processes.
-    pub(crate) fn remove(&self, uid: &str) -> io::Result<()> {
-        for class in ["", "/burstable", "/besteffort"] {
+    pub(crate) async fn remove(&self, uid: &str) -> io::Result<()> {
+        for group in self.classes().map(|class| format!("{class}/pod{uid}")) {
+            if let Some(systemd) = &self.systemd {
+                systemd.remove(&group, self.exists(&group)).await?;
+            }
+            // With systemd too: on v1 it does not know every controller that the runtime uses.
             for tree in &self.trees {
-                remove_tree(&join(tree, &format!("{}{class}/pod{uid}", self.base)))?;
+                remove_tree(&join(tree, &self.path(&group)))?;
             }
         }
         Ok(())
@@ -84,20 +107,57 @@ impl Cgroups {
 
     /// Uids of pods that have a group.
     pub(crate) fn pods(&self) -> Vec<String> {
-        let classes = ["", "/burstable", "/besteffort"].map(|class| format!("{}{class}", self.base));
+        let classes = self.classes().map(|class| self.path(&class));
         let groups = self.trees.iter().flat_map(|tree| classes.iter().map(|class| join(tree, class)));
         let folders = groups.flat_map(|group| std::fs::read_dir(group).into_iter().flatten().flatten());
-        folders
-            .filter_map(|folder| folder.file_name().to_str()?.strip_prefix("pod").map(str::to_owned))
-            .collect()
+        let names = folders.filter_map(|folder| {
+            let name = folder.file_name().into_string().ok()?;
+            if self.systemd.is_some() { systemd::name(&name) } else { Some(name) }
+        });
+        names.filter_map(|name| name.strip_prefix("pod").map(str::to_owned)).collect()
     }
 
     /// Weighs the burstable pods together against the guaranteed ones, by what they ask for.
-    pub(crate) fn balance<'a>(&self, burstable: impl Iterator<Item = &'a PodSpec>) -> io::Result<()> {
-        let cpu =
-            |spec| api::pod::total(spec, api::pod::Side::Requests).get("cpu").map_or(0, |cpu| cpu.milli());
-        let milli = burstable.map(cpu).fold(0, i64::saturating_add);
-        self.set_shares(&format!("{}/burstable", self.base), resources::shares(milli))
+    pub(crate) async fn balance(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
+        let cpu = |pod: &Arc<Pod>| {
+            api::pod::total(spec::of(pod), api::pod::Side::Requests).get("cpu").map_or(0, |cpu| cpu.milli())
+        };
+        let milli =
+            pods.iter().filter(|pod| spec::qos(pod) == "Burstable").map(cpu).fold(0, i64::saturating_add);
+        let (group, shares) = (format!("{}/burstable", self.base), resources::shares(milli));
+        if self.systemd.is_none() {
+            return self.set_shares(&group, shares);
+        }
+        self.apply(&group, &only_shares(shares)).await
+    }
+
+    /// The groups that hold guaranteed, burstable and best-effort pods.
+    fn classes(&self) -> [String; 3] {
+        ["", "/burstable", "/besteffort"].map(|class| format!("{}{class}", self.base))
+    }
+
+    fn group(&self, pod: &Pod) -> String {
+        let qos = spec::qos(pod);
+        let class = if qos == "Guaranteed" { String::new() } else { format!("/{}", qos.to_lowercase()) };
+        format!("{}{class}/pod{}", self.base, client::Object::uid(pod))
+    }
+
+    /// Where the driver puts a group, from the root of a tree.
+    fn path(&self, group: &str) -> String {
+        if self.systemd.is_some() { systemd::path(group) } else { group.to_owned() }
+    }
+
+    fn exists(&self, group: &str) -> bool {
+        self.trees.iter().any(|tree| join(tree, &self.path(group)).exists())
+    }
+
+    /// Makes the group and sets those of its limits that are not zero.
+    async fn apply(&self, group: &str, wanted: &LinuxContainerResources) -> io::Result<()> {
+        if let Some(systemd) = &self.systemd {
+            return systemd.apply(group, self.exists(group), systemd::properties(wanted, self.unified)).await;
+        }
+        self.make(group)?;
+        self.limit(group, wanted)
     }
 
     fn make(&self, group: &str) -> io::Result<()> {
@@ -127,7 +187,9 @@ impl Cgroups {
     }
 
     fn limit(&self, group: &str, wanted: &LinuxContainerResources) -> io::Result<()> {
-        self.set_shares(group, wanted.cpu_shares)?;
+        if wanted.cpu_shares > 0 {
+            self.set_shares(group, wanted.cpu_shares)?;
+        }
         let (quota, memory) = (wanted.cpu_quota, wanted.memory_limit_in_bytes);
         if quota > 0 && self.unified {
             self.write(group, "cpu.max", &format!("{quota} {PERIOD}"))?;
@@ -147,6 +209,10 @@ impl Cgroups {
         let mut files = self.trees.iter().map(|tree| join(tree, group).join(file));
         files.find(|file| file.exists()).map_or(Ok(()), |file| std::fs::write(file, text))
     }
+}
+
+fn only_shares(cpu_shares: i64) -> LinuxContainerResources {
+    LinuxContainerResources { cpu_shares, ..LinuxContainerResources::default() }
 }
 
 fn join(tree: &Path, group: &str) -> PathBuf {
@@ -200,13 +266,16 @@ fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
+mod systemd_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
 
     #[test]
     fn pods_are_grouped_by_class() {
-        let cgroups = Cgroups { trees: Vec::new(), unified: false, base: "/lab/n1/kubepods".to_owned() };
+        let cgroups = Cgroups { base: "/lab/n1/kubepods".to_owned(), ..Cgroups::none() };
         let pod = |qos: &str| {
             let object = json!({"metadata": {"uid": "7"}, "status": {"qosClass": qos}});
             cgroups.parent(&serde_json::from_value(object).unwrap())
@@ -216,14 +285,14 @@ mod tests {
         assert_eq!(pod("BestEffort"), "/lab/n1/kubepods/besteffort/pod7");
     }
 
-    #[test]
-    fn pods_do_not_swap() {
+    #[tokio::test]
+    async fn pods_do_not_swap() {
         let tree = tempfile::tempdir().unwrap();
         let file = tree.path().join("kubepods/memory.swap.max");
         std::fs::create_dir(file.parent().unwrap()).unwrap();
         std::fs::write(&file, "max").unwrap();
         let trees = vec![tree.path().to_owned()];
-        Cgroups { trees, unified: true, base: "/kubepods".to_owned() }.start().unwrap();
+        Cgroups { trees, unified: true, base: "/kubepods".to_owned(), systemd: None }.start().await.unwrap();
         assert_eq!(std::fs::read_to_string(file).unwrap(), "0");
     }
 

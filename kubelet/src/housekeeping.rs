@@ -15,7 +15,7 @@ use crate::cri::{Runtime, RuntimeError, gone_is_fine};
 use crate::identity::{CONTAINER_NAME, POD_UID};
 use crate::images::collect::{Collector, Thresholds};
 use crate::logs::{self, rotate};
-use crate::pods::{Pods, spec};
+use crate::pods::Pods;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Rounds between looks at images.
@@ -40,9 +40,7 @@ pub(crate) async fn run(pods: Pods, mut images: Collector) {
             warn!(%error, "cannot prune the records of image pulls");
         }
         logs::unlink_gone(&settings.pod_logs_dir);
-        let all = pods.list();
-        let burstable = all.iter().filter(|pod| spec::qos(pod) == "Burstable");
-        if let Err(error) = pods.shared().cgroups.balance(burstable.map(|pod| spec::of(pod))) {
+        if let Err(error) = pods.shared().cgroups.balance(&pods.list()).await {
             warn!(%error, "cannot weigh the burstable pods");
         }
         round += 1;

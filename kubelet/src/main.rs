@@ -1,6 +1,7 @@
 //! The node agent: makes the pods of its node real through a container runtime, and reports how they are.
 
 mod admission;
+mod certificates;
 mod cgroups;
 mod cluster;
 mod container;
@@ -18,13 +19,14 @@ mod pods;
 mod probes;
 mod server;
 mod settings;
+mod shutdown;
 mod static_pods;
 mod status;
+mod tool;
 mod volumes;
 
 use std::time::Duration;
 
-use clap::Parser;
 use process::Drain;
 use settings::Settings;
 
@@ -32,7 +34,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let settings = Settings::parse();
+    let settings = Settings::load(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
     process::logging::init(&settings.log);
     let drain = Drain::new();
     daemon::start(settings, &drain).await?;

@@ -1,11 +1,15 @@
 //! Flags, named as upstream's.
 
+mod config_file;
+mod fields;
+mod load;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{ArgAction, Parser};
 use client::kubeconfig::KubeconfigArgs;
 use k8s_openapi::api::core::v1::Taint;
 use process::OpsArgs;
@@ -13,14 +17,39 @@ use process::flags::duration;
 use process::logging::LogArgs;
 
 use crate::admission::sysctls;
+use crate::cgroups::Driver;
 use crate::node::pressure::Thresholds;
+
+/// The default of `--resolv-conf`.
+pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Makes the pods of its node real through a CRI runtime, and reports how they are.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "windlass-kubelet", version)]
+#[command(name = "windlass-kubelet", version, args_override_self = true)]
 pub(crate) struct Settings {
     #[command(flatten)]
     pub(crate) api: KubeconfigArgs,
+    /// A KubeletConfiguration (kubelet.config.k8s.io/v1beta1). Flags win over it.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Credentials with which to request a client certificate while --kubeconfig has no valid one.
+    /// It makes rest the default of --api-protocol.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) bootstrap_kubeconfig: Option<PathBuf>,
+    /// Directory for requested client certificates.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/kubelet/pki")]
+    pub(crate) cert_dir: PathBuf,
+    /// Request a new client certificate before the current one expires.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        action = ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = false,
+        default_missing_value = "true"
+    )]
+    pub(crate) rotate_certificates: bool,
     /// Name of this node; the machine's host name if not given.
     #[arg(long, value_name = "NAME")]
     pub(crate) hostname_override: Option<String>,
@@ -42,8 +71,9 @@ pub(crate) struct Settings {
     /// DNS domain of the cluster.
     #[arg(long, value_name = "DOMAIN", default_value = "cluster.local")]
     pub(crate) cluster_domain: String,
-    /// Resolver configuration that pods without cluster DNS get.
-    #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
+    /// Resolver configuration that pods without cluster DNS get. If the default names only systemd-resolved's
+    /// stub, they get the servers behind it.
+    #[arg(long, value_name = "FILE", default_value = RESOLV_CONF)]
     pub(crate) resolv_conf: PathBuf,
     /// Address that the kubelet API listens on.
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
@@ -69,6 +99,18 @@ pub(crate) struct Settings {
     /// Cgroup below which the pods' are made.
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) cgroup_root: String,
+    /// Cgroup driver for a runtime that does not tell its own; cgroupfs if not given.
+    #[arg(long, value_name = "DRIVER")]
+    pub(crate) cgroup_driver: Option<Driver>,
+    /// How long a shutdown of the host is delayed for pods to end; 0 turns that off.
+    #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
+    pub(crate) shutdown_grace_period: Duration,
+    /// The last part of --shutdown-grace-period, in which critical pods end.
+    #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
+    pub(crate) shutdown_grace_period_critical_pods: Duration,
+    /// A sandbox image that is never removed. The runtime decides which one pods use.
+    #[arg(long, value_name = "IMAGE")]
+    pub(crate) pod_infra_container_image: Option<String>,
     /// How often the node's status is worked out.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) node_status_update_frequency: Duration,
@@ -108,6 +150,9 @@ pub(crate) struct Settings {
     /// Whether we may protect processes from the kernel's out-of-memory killer; see [`crate::oom`].
     #[arg(skip = true)]
     pub(crate) may_lower_oom_score: bool,
+    /// One message for each setting of `--config` that has no effect.
+    #[arg(skip)]
+    pub(crate) config_warnings: Vec<String>,
 }
 
 impl Settings {

@@ -108,6 +108,9 @@ impl Admission {
         if pod.is_terminating() || status::is_final(published.phase.as_deref()) {
             return Ok(allocation);
         }
+        if shared.node.shutdown.has_begun() {
+            return Err(Rejection::new("NodeShutdown", "Pod was rejected as the node is shutting down."));
+        }
         predicates::operating_system(pod)?;
         sysctls::check(spec::of(pod), &shared.settings.allowed_unsafe_sysctls)?;
         if predicates::needs_strict_groups(spec::of(pod)) {

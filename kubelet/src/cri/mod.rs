@@ -1,5 +1,6 @@
 //! The container runtime as the kubelet uses it: the calls of CRI v1 behind a trait.
 
+pub(crate) mod config;
 #[cfg(test)]
 pub(crate) mod fake;
 mod remote;

@@ -73,6 +73,8 @@ runtime! {
     runtime.version(VersionRequest) -> VersionResponse within |_| LOOK;
     /// Whether runtime and network are ready.
     runtime.status(StatusRequest) -> StatusResponse within |_| LOOK;
+    /// Which cgroup driver the runtime uses.
+    runtime.runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse within |_| LOOK;
     /// Creates and starts a sandbox: the pod's namespaces and network.
     runtime.run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse within |_| WORK * 2;
     /// Stops whatever runs in a sandbox and gives its address back.

@@ -10,11 +10,14 @@ use super::pressure::Pressure;
 /// All conditions in upstream's order and words. Times of a condition that has not changed stay.
 pub(crate) fn all(
     health: &RuntimeHealth,
+    is_shutting_down: bool,
     pressure: Pressure,
     old: &[NodeCondition],
     now: Timestamp,
 ) -> Vec<NodeCondition> {
-    let problems: Vec<_> = [&health.runtime, &health.network].into_iter().flatten().cloned().collect();
+    let shutdown = is_shutting_down.then(|| "node is shutting down".to_owned());
+    let problems: Vec<_> =
+        [&health.runtime, &health.network, &shutdown].into_iter().flatten().cloned().collect();
     let ready = match problems.as_slice() {
         [] => ("True", "KubeletReady", "kubelet is posting ready status".to_owned()),
         [one] => ("False", "KubeletNotReady", one.clone()),
@@ -99,15 +102,21 @@ mod tests {
     fn a_node_without_network_is_not_ready_and_says_why() {
         let health = RuntimeHealth { runtime: None, network: Some("no plugin".to_owned()) };
         let at = |second| Timestamp::from_second(second).unwrap();
-        let first = all(&health, Pressure::default(), &[], at(1));
+        let first = all(&health, false, Pressure::default(), &[], at(1));
         let ready = first.last().unwrap();
         assert_eq!((ready.status.as_str(), ready.reason.as_deref()), ("False", Some("KubeletNotReady")));
         assert_eq!(ready.message.as_deref(), Some("no plugin"));
-        let later = all(&health, Pressure::default(), &first, at(9));
+        let later = all(&health, false, Pressure::default(), &first, at(9));
         assert_eq!(later[3].last_transition_time, Some(Time(at(1))));
         assert_eq!(later[3].last_heartbeat_time, Some(Time(at(9))));
-        let well = all(&RuntimeHealth { runtime: None, network: None }, Pressure::default(), &later, at(10));
+        let health = RuntimeHealth { runtime: None, network: None };
+        let well = all(&health, false, Pressure::default(), &later, at(10));
         assert_eq!(well[3].message.as_deref(), Some("kubelet is posting ready status"));
         assert_eq!(well[3].last_transition_time, Some(Time(at(10))));
+        let leaving = &all(&health, true, Pressure::default(), &well, at(11))[3];
+        assert_eq!(
+            (leaving.status.as_str(), leaving.message.as_deref()),
+            ("False", Some("node is shutting down"))
+        );
     }
 }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::RwLock;
 
+use crate::shutdown::Shutdown;
+
 pub(crate) use lease::keep_lease;
 pub(crate) use report::{Reporter, watch_runtime};
 
@@ -35,6 +37,8 @@ pub(crate) struct Facts {
     pub(crate) runtime_version: String,
     /// How runtime and network are at the moment.
     pub(crate) health: Arc<RwLock<RuntimeHealth>>,
+    /// Whether it is shutting down.
+    pub(crate) shutdown: Shutdown,
 }
 
 /// Why the runtime or its network is not ready, in upstream's words.

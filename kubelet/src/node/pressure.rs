@@ -6,7 +6,8 @@ use std::str::FromStr;
 use api::quantity::Quantity;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-const SIGNALS: [&str; 6] = [
+/// The signals that are measured.
+pub(crate) const SIGNALS: [&str; 6] = [
     "memory.available",
     "nodefs.available",
     "nodefs.inodesFree",
@@ -18,14 +19,15 @@ const SIGNALS: [&str; 6] = [
 /// How little may be left of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Least {
-    Percent(u64),
+    /// Millionths of the total.
+    Share(u64),
     Amount(u64),
 }
 
 impl Least {
     fn is_missed(self, left: u64, all: u64) -> bool {
         match self {
-            Self::Percent(percent) => left.saturating_mul(100) < all.saturating_mul(percent),
+            Self::Share(share) => u128::from(left) * 1_000_000 < u128::from(all) * u128::from(share),
             Self::Amount(amount) => left < amount,
         }
     }
@@ -73,7 +75,9 @@ impl FromStr for Thresholds {
             }
             let least = match least.strip_suffix('%') {
                 Some(percent) => {
-                    Least::Percent(percent.parse().map_err(|_| format!("{least:?} is no percentage"))?)
+                    let percent = percent.parse::<f64>().ok().filter(|one| one.is_finite() && *one >= 0.0);
+                    let percent = percent.ok_or_else(|| format!("{least:?} is no percentage"))?;
+                    Least::Share((percent * 10_000.0).round() as u64)
                 }
                 None => {
                     let amount = Quantity::parse(least).map_err(|error| format!("{least:?}: {error}"))?;
@@ -145,7 +149,15 @@ mod tests {
         assert!(thresholds.is_missed("nodefs.available", 9, 100));
         assert!(!thresholds.is_missed("nodefs.available", 10, 100));
         assert!(!thresholds.is_missed("pid.available", 0, 100));
-        for wrong in ["memory.available", "memory<1Mi", "nodefs.available<x%", "nodefs.available<x"] {
+        let fraction: Thresholds = "nodefs.available<7.5%".parse().unwrap();
+        assert_eq!([74, 75].map(|left| fraction.is_missed("nodefs.available", left, 1000)), [true, false]);
+        for wrong in [
+            "nodefs.available<-1%",
+            "memory.available",
+            "memory<1Mi",
+            "nodefs.available<x%",
+            "nodefs.available<x",
+        ] {
             assert!(wrong.parse::<Thresholds>().is_err(), "{wrong}");
         }
     }

@@ -245,7 +245,8 @@ impl Reporter {
         let pressure = Pressure::now(&self.settings.root_dir, image_disk, &self.settings.eviction_hard);
         let before = old.conditions.clone().unwrap_or_default();
         let health = self.facts.health.read().clone();
-        let ours = conditions::all(&health, pressure, &before, Timestamp::now());
+        let ours =
+            conditions::all(&health, self.facts.shutdown.has_begun(), pressure, &before, Timestamp::now());
         let theirs = before.into_iter().filter(|one| !ours.iter().any(|own| own.type_ == one.type_));
         let mut handlers: Vec<_> = runtime.runtime_handlers.into_iter().map(handler).collect();
         handlers.sort_by(|one, other| one.name.cmp(&other.name));

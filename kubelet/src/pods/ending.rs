@@ -58,7 +58,7 @@ impl Worker {
         if let Err(error) = self.shared.volumes.release(&self.uid) {
             warn!(pod = %pod.key(), %error, "cannot take away the pod's volumes");
         }
-        if let Err(error) = self.shared.cgroups.remove(&self.uid) {
+        if let Err(error) = self.shared.cgroups.remove(&self.uid).await {
             warn!(pod = %pod.key(), %error, "cannot remove the pod's cgroup");
         }
         self.finish(&pod, status);
@@ -73,11 +73,19 @@ impl Worker {
         let in_flight = InFlight::new(Vec::new(), observed);
         loop {
             let (now, first) = (Instant::now(), self.kill_at.is_none());
-            let kill_at = *self.kill_at.get_or_insert(now + stop::grace(pod));
+            let own = self.kill_at.unwrap_or(now + stop::grace(pod));
+            let of_shutdown = shared.node.shutdown.deadline(pod);
+            let kill_at = *self.kill_at.insert(of_shutdown.map_or(own, |deadline| deadline.min(own)));
+            let shutdown = async {
+                if shared.node.shutdown.due(pod).await >= kill_at {
+                    std::future::pending::<()>().await;
+                }
+            };
             let manner = Manner { grace: kill_at.saturating_duration_since(now), first };
             tokio::select! {
                 stopped = self.while_reporting(&in_flight, stop::pod(&shared, pod, observed, manner)) => return stopped,
                 sooner = hurried(&mut wishes, kill_at) => self.kill_at = Some(sooner),
+                () = shutdown => {}
             }
         }
     }
@@ -99,7 +107,7 @@ impl Worker {
             let request = RemovePodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
             gone_is_fine(runtime.remove_pod_sandbox(request).await)?;
         }
-        leftovers::remove(&self.shared, &self.uid);
+        leftovers::remove(&self.shared, &self.uid).await;
         self.shared.ledger.release(&self.uid);
         info!(uid = self.uid, pod = pod.map(|pod| pod.key().to_string()), "pod is gone");
         Ok(Next::Done)

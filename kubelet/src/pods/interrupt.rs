@@ -14,7 +14,13 @@ use crate::status::has_final_phase;
 pub(super) type Uninterruptible = Mutex<()>;
 
 /// Completes once the pod must end and no uninterruptible call is in flight.
-pub(super) async fn wait(mut wishes: watch::Receiver<Wish>, start_time: Timestamp, calls: &Uninterruptible) {
+pub(super) async fn wait(
+    mut wishes: watch::Receiver<Wish>,
+    start_time: Timestamp,
+    shutdown: impl Future,
+    calls: &Uninterruptible,
+) {
+    let mut shutdown = std::pin::pin!(shutdown);
     loop {
         let deadline = match &*wishes.borrow_and_update() {
             Wish::Run(pod) if pod.metadata.deletion_timestamp.is_none() && !has_final_phase(pod) => {
@@ -25,6 +31,7 @@ pub(super) async fn wait(mut wishes: watch::Receiver<Wish>, start_time: Timestam
         tokio::select! {
             Ok(()) = wishes.changed() => {}
             () = sleep_until(deadline) => break,
+            _ = &mut shutdown => break,
         }
     }
     drop(calls.lock().await);

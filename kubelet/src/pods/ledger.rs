@@ -14,11 +14,10 @@ use tokio::sync::OnceCell;
 
 use super::{sandbox, spec};
 pub(crate) use crate::admission::Rejection;
+use crate::shutdown::CRITICAL;
 use crate::static_pods::is_mirror;
 use crate::status::is_final;
 
-/// The priority of `system-cluster-critical`.
-const CRITICAL: i32 = 2_000_000_000;
 /// How long new pods wait for a running pod that the runtime cannot describe.
 const RESTORE_LIMIT: Duration = Duration::from_secs(30);
 const RESTORE_POLL: Duration = Duration::from_millis(20);

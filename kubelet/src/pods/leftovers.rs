@@ -2,7 +2,6 @@
 //! cgroups, logs.
 
 use std::collections::BTreeSet;
-use std::io;
 
 use tracing::{debug, warn};
 
@@ -17,14 +16,14 @@ pub(super) fn find(shared: &Shared) -> BTreeSet<String> {
 }
 
 /// Removes all that is left of a pod without containers.
-pub(super) fn remove(shared: &Shared, uid: &str) {
+pub(super) async fn remove(shared: &Shared, uid: &str) {
     shared.images.forget(uid);
-    let all = || -> io::Result<()> {
+    let all = async {
         shared.volumes.forget(uid)?;
-        shared.cgroups.remove(uid)?;
+        shared.cgroups.remove(uid).await?;
         logs::remove(&shared.settings.pod_logs_dir, uid)
     };
-    match all() {
+    match all.await {
         Ok(()) => debug!(uid, "nothing is left of the pod"),
         Err(error) => warn!(uid, %error, "cannot remove everything of a pod that is gone"),
     }

@@ -42,6 +42,7 @@ use crate::node::Facts;
 use crate::settings::Settings;
 use crate::static_pods;
 use crate::status::has_final_phase;
+use crate::status::publisher::Report;
 use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;
 
@@ -87,6 +88,7 @@ struct Handle {
     wish: watch::Sender<Wish>,
     wake: Arc<Notify>,
     stored_changed: Arc<Notify>,
+    reports: watch::Receiver<Report>,
     /// The pod came back during its removal, as after a restore. It gets a new worker afterwards.
     returned: Option<Arc<Pod>>,
 }
@@ -172,9 +174,10 @@ impl Pods {
 
     fn spawn(&self, uid: &str, wish: Wish) -> Handle {
         let wish = watch::Sender::new(wish);
-        let handle = Handle { wish, wake: Arc::default(), stored_changed: Arc::default(), returned: None };
-        let worker =
-            worker::Worker::new(self.shared.clone(), uid, handle.wish.subscribe(), handle.wake.clone());
+        let wake = Arc::new(Notify::new());
+        let worker = worker::Worker::new(self.shared.clone(), uid, wish.subscribe(), wake.clone());
+        let reports = worker.reports.subscribe();
+        let handle = Handle { wish, wake, stored_changed: Arc::default(), reports, returned: None };
         let (pods, uid, stored_changed) = (self.clone(), uid.to_owned(), handle.stored_changed.clone());
         self.drain.spawn_until_drain("pod", async move {
             worker.run(stored_changed, &pods.drain).await;
@@ -227,6 +230,17 @@ impl Pods {
         let mut pods: Vec<_> = pods.collect();
         pods.sort_by_key(|pod| pod.key());
         pods
+    }
+
+    /// The pods of which something may still run; `None` for one whose specification is unknown.
+    pub(crate) fn unfinished(&self) -> Vec<Option<Arc<Pod>>> {
+        let workers = self.workers.lock();
+        let unfinished = workers.values().filter(|handle| !handle.reports.borrow().finished);
+        let pods = unfinished.map(|handle| match &*handle.wish.borrow() {
+            Wish::Run(pod) => Some(pod.clone()),
+            Wish::Remove(pod) => pod.clone(),
+        });
+        pods.collect()
     }
 
     /// Ends all workers, as the end of the kubelet does. What runs goes on.

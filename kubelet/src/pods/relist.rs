@@ -58,8 +58,10 @@ pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
                 }
                 if told && round.is_multiple_of(SWEEP) {
                     let gone = leftovers::find(&pods.shared);
-                    for uid in gone.iter().filter(|uid| !running.contains(uid) && !is_ours(uid)) {
-                        leftovers::remove(&pods.shared, uid);
+                    for uid in &gone {
+                        if !running.contains(uid) && !is_ours(uid) {
+                            leftovers::remove(&pods.shared, uid).await;
+                        }
                     }
                 }
                 round += u32::from(told);

@@ -62,6 +62,8 @@ pub(super) struct Worker {
     pub(super) ended: bool,
     /// When the grace period ends, once termination has begun. Nothing starts after that.
     pub(super) kill_at: Option<Instant>,
+    /// It ends because the node shuts down.
+    is_shut_down: bool,
     /// The earliest time for the next restart of all containers.
     pub(super) restart_all_at: Instant,
     pub(super) uninterruptible: Arc<Uninterruptible>,
@@ -91,6 +93,7 @@ impl Worker {
             storage: Storage::new(wake.clone()),
             ended: false,
             kill_at: None,
+            is_shut_down: false,
             restart_all_at: Instant::now(),
             uninterruptible: Arc::default(),
             definitions: HashMap::new(),
@@ -161,11 +164,14 @@ impl Worker {
             self.report(shown, false);
             return Ok(Next::Wait(None));
         }
+        let shutdown = self.shared.node.shutdown.clone();
+        let shutdown_changed = shutdown.changed();
         let reviewed = tokio::select! {
             biased;
             reviewed = self.admission.review(&self.shared, pod, &observed) => reviewed,
             // A deletion must not wait for the Node.
             Ok(()) = self.wish.changed() => return Ok(Next::Now),
+            () = shutdown_changed => return Ok(Next::Now),
         };
         let pod = &match reviewed {
             Ok(allocated) => allocated,
@@ -192,6 +198,7 @@ impl Worker {
         let verdicts = &|id: &str| self.probes.verdicts(id);
         let plan = plan(&Situation { pod, observed: &observed, status: &status, verdicts });
         let is_done = is_final(status.phase.as_deref()) || (plan.stop_pod && plan.create_sandbox.is_none());
+        self.is_shut_down |= !is_done && shutdown.deadline(pod).is_some();
         self.report(status, true);
         if is_done || self.is_ending(pod) {
             return self.end(pod, observed).await;
@@ -199,7 +206,7 @@ impl Worker {
         let (wishes, calls) = (self.wishes(), self.uninterruptible.clone());
         let next = tokio::select! {
             biased;
-            () = interrupt::wait(wishes, start_time, &calls) => Next::Now,
+            () = interrupt::wait(wishes, start_time, shutdown.due(pod), &calls) => Next::Now,
             next = self.work(pod, &observed, plan) => next?,
         };
         Ok(match next {
@@ -210,7 +217,7 @@ impl Worker {
 
     /// Whether no container will be started any more.
     pub(super) fn is_ending(&self, pod: &Pod) -> bool {
-        self.kill_at.is_some() || pod.is_terminating()
+        self.kill_at.is_some() || self.is_shut_down || pod.is_terminating()
     }
 
     /// A container with a new image does not sit out the back-off of the old one.
@@ -272,7 +279,7 @@ impl Worker {
 
     /// Makes the pod's cgroup and volumes, or says when to try again.
     async fn prepare(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Timestamp> {
-        if let Err(error) = self.shared.cgroups.ensure(pod) {
+        if let Err(error) = self.shared.cgroups.ensure(pod).await {
             let message = format!("unable to ensure pod container exists: {error}");
             self.shared.events.warning(pod, "FailedCreatePodContainer", message);
             return Err(Timestamp::now() + SignedDuration::from_secs(10));
@@ -295,6 +302,9 @@ impl Worker {
     pub(super) fn finish(&mut self, pod: &Pod, mut status: PodStatus) {
         info!(pod = %pod.key(), phase = status.phase, "pod has ended");
         status::terminate(pod, &mut status, Timestamp::now());
+        if self.is_shut_down {
+            status::disruption::mark_shutdown(pod, &mut status, Timestamp::now());
+        }
         self.shared.ledger.release(&self.uid);
         self.ended = true;
         self.storage = Storage::new(self.wake.clone());

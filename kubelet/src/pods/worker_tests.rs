@@ -6,6 +6,8 @@ mod fixture;
 mod lifecycle;
 #[path = "recovery_tests.rs"]
 mod recovery;
+#[path = "shutdown_tests.rs"]
+mod shutdown;
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -116,10 +118,11 @@ impl Node {
         let folder = self.folder.path().to_str().unwrap();
         let logs = format!("{folder}/pods-logs");
         let flags = ["kubelet", "--kubeconfig", "none", "--root-dir", folder, "--pod-logs-dir", &logs];
+        let periods = ["--shutdown-grace-period=30s", "--shutdown-grace-period-critical-pods=10s"];
         let cluster: Arc<dyn Cluster> = self.server.clone();
         let events = self.events.clone();
         let shared = Shared {
-            settings: Settings::try_parse_from(flags).unwrap(),
+            settings: Settings::try_parse_from(flags.into_iter().chain(periods)).unwrap(),
             runtime: self.runtime.clone(),
             cluster: cluster.clone(),
             events: Events::to(move |object, _, reason, _| {

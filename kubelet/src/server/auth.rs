@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Handlers;
+use super::tls::ClientCas;
 
 /// How long an answer of the API server counts (upstream: 5 min for yes, 30 s for no; tokens 2 min).
 const ALLOWED: SignedDuration = SignedDuration::from_mins(5);
@@ -39,6 +40,7 @@ type Question = (User, &'static str, &'static str);
 pub(crate) struct Auth {
     client: Client,
     node: String,
+    client_cas: ClientCas,
     answers: Mutex<HashMap<Question, (bool, Timestamp)>>,
     tokens: Mutex<HashMap<String, (User, Timestamp)>>,
 }
@@ -46,10 +48,11 @@ pub(crate) struct Auth {
 /// Lets a request pass, or answers 401 or 403.
 pub(crate) async fn check(State(handlers): State<Handlers>, request: Request, next: Next) -> Response {
     let auth = &handlers.auth;
-    let certificate = request.extensions().get::<Peer>().and_then(|peer| peer.certificates.first().cloned());
+    let peer = request.extensions().get::<Peer>();
+    let certified = peer.and_then(|peer| auth.client_cas.verified(&peer.certificates)).and_then(user_of);
     let bearer = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = bearer.and_then(|value| value.strip_prefix("Bearer ")).map(str::to_owned);
-    let user = match certificate.and_then(|der| user_of(&der)) {
+    let user = match certified {
         Some(user) => Ok(Some(user)),
         None => auth.bearer_of(token).await,
     };
@@ -104,8 +107,8 @@ fn subresources(path: &str) -> &'static [&'static str] {
 
 impl Auth {
     /// Asks for this node.
-    pub(crate) fn new(client: Client, node: String) -> Self {
-        Self { client, node, answers: Mutex::default(), tokens: Mutex::default() }
+    pub(super) fn new(client: Client, node: String, client_cas: ClientCas) -> Self {
+        Self { client, node, client_cas, answers: Mutex::default(), tokens: Mutex::default() }
     }
 
     /// Whose token it is.

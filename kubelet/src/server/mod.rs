@@ -5,6 +5,7 @@ mod auth;
 mod container_logs;
 mod numbers;
 mod streaming;
+mod tls;
 mod usage;
 
 use std::net::SocketAddr;
@@ -19,8 +20,7 @@ use axum::{Json, Router, middleware};
 use client::{Client, Object};
 use k8s_openapi::api::core::v1::Pod;
 use process::server::Server;
-use process::{Drain, Health, tls};
-use rcgen::{CertificateParams, KeyPair};
+use process::{Drain, Health};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -82,30 +82,16 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let address = SocketAddr::new(settings.address, settings.port);
     let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-    let server = server.with_tls(tls_config(settings)?);
+    let server = server.with_tls(tls::server(settings)?);
     let node = pods.shared().node.name.clone();
     let context = Handlers {
         pods,
         drain: drain.clone(),
-        auth: Arc::new(auth::Auth::new(client, node)),
+        auth: Arc::new(auth::Auth::new(client, node, tls::ClientCas::new(settings)?)),
         usage: Arc::default(),
     };
     drain.spawn("kubelet api", server.run(router(context, health), drain.clone()));
     Ok(())
-}
-
-fn tls_config(settings: &Settings) -> anyhow::Result<Arc<rustls::ServerConfig>> {
-    let client_ca = settings.client_ca_file.as_deref().map(tls::read).transpose()?;
-    let (cert, key) = match (&settings.tls_cert_file, &settings.tls_private_key_file) {
-        (Some(cert), Some(key)) => (tls::read(cert)?, tls::read(key)?),
-        _ => {
-            let addresses = settings.node_ip.iter().map(ToString::to_string);
-            let params = CertificateParams::new(addresses.chain([settings.node_name()]).collect::<Vec<_>>())?;
-            let key = KeyPair::generate()?;
-            (params.self_signed(&key)?.pem().into_bytes(), key.serialize_pem().into_bytes())
-        }
-    };
-    Ok(tls::server_config(&cert, &key, client_ca.as_deref())?)
 }
 
 fn router(context: Handlers, health: Health) -> Router {

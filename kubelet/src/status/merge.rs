@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{conditions, find, is_final, restart_all};
+use super::{conditions, disruption, find, is_final, restart_all};
 use crate::pods::spec::{self, Role};
 use crate::static_pods;
 
@@ -20,6 +20,7 @@ pub(crate) fn merged(pod: &Pod, ours: &PodStatus, may_run: bool) -> PodStatus {
     let theirs = api.conditions.iter().flatten().filter(|condition| !conditions::is_ours(&condition.type_));
     let own = ours.conditions.iter().flatten().filter(|condition| conditions::is_ours(&condition.type_));
     status.conditions = Some(theirs.chain(own).cloned().collect());
+    disruption::carry_over(ours, &mut status);
     status.resource_claim_statuses.clone_from(&api.resource_claim_statuses);
     status.extended_resource_claim_status.clone_from(&api.extended_resource_claim_status);
     status.node_allocatable_resource_claim_statuses.clone_from(&api.node_allocatable_resource_claim_statuses);

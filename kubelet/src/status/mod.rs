@@ -3,6 +3,7 @@
 //! [`generate`] is a plain function; [`publisher`] writes what it gives.
 
 pub(crate) mod conditions;
+pub(crate) mod disruption;
 pub(crate) mod merge;
 pub(crate) mod publisher;
 pub(crate) mod restart_all;

@@ -7,18 +7,25 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::cri::message::DnsConfig;
 use crate::pods::spec;
-use crate::settings::Settings;
+use crate::settings::{RESOLV_CONF, Settings};
 
 /// What resolvers can take: name servers, search domains, characters of the search line.
 const SERVERS: usize = 3;
 const SEARCHES: usize = 32;
 const SEARCH_CHARACTERS: usize = 2048;
+/// systemd-resolved's listeners on the host's loopback, which a pod cannot reach.
+const RESOLVED_STUBS: [&str; 2] = ["127.0.0.53", "127.0.0.54"];
+/// The servers that systemd-resolved forwards to.
+const RESOLVED_UPLINKS: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The configuration, and what had to be left out of it in upstream's words.
 pub(crate) fn config(pod: &Pod, settings: &Settings) -> (DnsConfig, Vec<String>) {
     let pod_spec = spec::of(pod);
     let policy = pod_spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let of_node = || read(&settings.resolv_conf);
+    let of_node = || {
+        let is_default = settings.resolv_conf == Path::new(RESOLV_CONF);
+        inherited(&settings.resolv_conf, is_default.then_some(Path::new(RESOLVED_UPLINKS)))
+    };
     let on_cluster = match policy {
         "ClusterFirst" => !spec::on_host_network(pod_spec),
         "ClusterFirstWithHostNet" => true,
@@ -87,6 +94,14 @@ fn cut(config: &mut DnsConfig) -> Vec<String> {
     warnings
 }
 
+/// The configuration at `path`, or that at `uplinks` if `path` names only systemd-resolved's stub.
+fn inherited(path: &Path, uplinks: Option<&Path>) -> DnsConfig {
+    let config = read(path);
+    let is_stub = |server: &String| RESOLVED_STUBS.contains(&server.as_str());
+    let only_stub = !config.servers.is_empty() && config.servers.iter().all(is_stub);
+    uplinks.filter(|uplinks| only_stub && uplinks.exists()).map_or(config, read)
+}
+
 /// Reads a resolv.conf; one that cannot be read is empty.
 fn read(path: &Path) -> DnsConfig {
     let mut config = DnsConfig::default();
@@ -111,6 +126,25 @@ mod tests {
     use clap::Parser;
     use serde_json::json;
     use std::io::Write;
+
+    #[test]
+    fn resolveds_stub_gives_way_to_its_uplinks() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, uplinks, missing] = ["own", "uplinks", "missing"].map(|name| directory.path().join(name));
+        std::fs::write(&uplinks, "nameserver 192.0.2.1").unwrap();
+        let stub = "# comment\nnameserver 127.0.0.53\noptions edns0 trust-ad";
+        for (text, uplinks, expected) in [
+            (stub, Some(&uplinks), "192.0.2.1"),
+            (stub, Some(&missing), "127.0.0.53"),
+            (stub, None, "127.0.0.53"),
+            ("nameserver 127.0.0.53\nnameserver 192.0.2.2", Some(&uplinks), "127.0.0.53 192.0.2.2"),
+            ("nameserver 127.0.0.1", Some(&uplinks), "127.0.0.1"),
+            ("", Some(&uplinks), ""),
+        ] {
+            std::fs::write(&own, text).unwrap();
+            assert_eq!(inherited(&own, uplinks.map(|path| path.as_path())).servers.join(" "), expected);
+        }
+    }
 
     #[test]
     fn policies_choose_the_resolver() {

@@ -1,0 +1,158 @@
+//! The kubelet's client certificate by TLS bootstrap and rotation, compatible with upstream's files.
+//!
+//! The client reads a kubeconfig of ours in `--cert-dir`, which always embeds the credentials in force. So it
+//! exists before the first certificate does, and static pods need not wait: one may be the API server.
+
+mod request;
+mod store;
+#[cfg(test)]
+pub(crate) mod test_ca;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use client::kubeconfig::Kubeconfig;
+use client::{Client, Config, Credentials};
+use jiff::Timestamp;
+use process::Drain;
+use tracing::{info, warn};
+
+use self::store::{Identity, Store};
+use crate::settings::Settings;
+
+/// How often files and clock are looked at. Not one long sleep: a host may be suspended.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Pauses after a failure, doubling from the first to the second.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(32));
+
+/// Starts bootstrap and rotation where they are wanted. Returns the kubeconfig for the kubelet's client.
+pub(crate) fn start(settings: &Settings, drain: &Drain) -> anyhow::Result<PathBuf> {
+    let given = settings.api.kubeconfig.clone();
+    if settings.bootstrap_kubeconfig.is_none() && !settings.rotate_certificates {
+        return Ok(given);
+    }
+    let manager = Manager::new(settings);
+    let state = manager.state(Timestamp::now())?;
+    if !state.is_bootstrap && state.identity.is_none() {
+        warn!("--kubeconfig has no client certificate, so none is requested or rotated");
+        return Ok(given);
+    }
+    if !state.is_bootstrap && !settings.rotate_certificates {
+        return Ok(given);
+    }
+    state.warnings.iter().for_each(|warning| warn!("{warning}"));
+    let effective = manager.store.publish(&state.config, state.identity.as_ref())?;
+    drain.spawn_until_drain("client certificate", manager.run());
+    Ok(effective)
+}
+
+struct Manager {
+    kubeconfig: PathBuf,
+    bootstrap: Option<PathBuf>,
+    store: Store,
+    node: String,
+    /// The part of a certificate's lifetime after which it is replaced; `None` without rotation.
+    rotate_after: Option<f64>,
+}
+
+/// What the files say.
+struct State {
+    /// The server, and the credentials with which to request a certificate.
+    config: Config,
+    /// The certificate in force.
+    identity: Option<Identity>,
+    /// Whether `config` is the bootstrap kubeconfig's.
+    is_bootstrap: bool,
+    warnings: Vec<String>,
+}
+
+impl Manager {
+    fn new(settings: &Settings) -> Self {
+        Self {
+            kubeconfig: settings.api.kubeconfig.clone(),
+            bootstrap: settings.bootstrap_kubeconfig.clone(),
+            store: Store::new(settings.cert_dir.clone()),
+            node: settings.node_name(),
+            // Random, so that nodes that joined together do not ask together.
+            rotate_after: settings.rotate_certificates.then(|| rand::random_range(0.7..0.9)),
+        }
+    }
+
+    async fn run(self) {
+        let mut pause = RETRY.0;
+        loop {
+            match self.reconcile(Timestamp::now(), Client::new).await {
+                Ok(()) => {
+                    pause = RETRY.0;
+                    tokio::time::sleep(INTERVAL).await;
+                }
+                Err(error) => {
+                    warn!(error = format!("{error:#}"), "cannot get a new client certificate");
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(RETRY.1);
+                }
+            }
+        }
+    }
+
+    /// Gives the client the credentials in force, and requests a certificate if one is due.
+    async fn reconcile(
+        &self,
+        now: Timestamp,
+        connect: impl Fn(&Config) -> Result<Client, client::Error>,
+    ) -> anyhow::Result<()> {
+        let state = self.state(now)?;
+        self.store.publish(&state.config, state.identity.as_ref())?;
+        let rotate_at = state.identity.as_ref().zip(self.rotate_after).map(|(own, part)| own.after(part));
+        if !state.is_bootstrap && rotate_at.is_none_or(|time| now < time) {
+            return Ok(());
+        }
+        let identity = request::certificate(&connect(&state.config)?, &self.node).await?;
+        let file = self.store.save(&identity, now)?;
+        if state.is_bootstrap {
+            store::write_kubeconfig(&self.kubeconfig, &state.config, &file)?;
+        }
+        self.store.publish(&state.config, Some(&identity))?;
+        info!(expires = %identity.not_after, "got a client certificate");
+        Ok(())
+    }
+
+    fn state(&self, now: Timestamp) -> anyhow::Result<State> {
+        let problem = if self.bootstrap.is_some() && !self.kubeconfig.exists() {
+            format!("{} does not exist", self.kubeconfig.display())
+        } else {
+            // One that cannot be parsed is an error, not a reason to overwrite it.
+            match self.joined(&Kubeconfig::read(&self.kubeconfig)?, now) {
+                Ok(state) => return Ok(state),
+                Err(error) => format!("{}: {error:#}", self.kubeconfig.display()),
+            }
+        };
+        let Some(path) = &self.bootstrap else { bail!("{problem}") };
+        bootstrapping(path).with_context(|| format!("{problem}, and --bootstrap-kubeconfig is of no use"))
+    }
+
+    /// The state of a node whose kubeconfig works. A rotated certificate outranks an older one in it.
+    fn joined(&self, kubeconfig: &Kubeconfig, now: Timestamp) -> anyhow::Result<State> {
+        let mut config = kubeconfig.config(None)?;
+        let warnings = kubeconfig.warnings(None);
+        let Some((certificate, key)) = config.credentials.certificate.take() else {
+            return Ok(State { config, identity: None, is_bootstrap: false, warnings });
+        };
+        let candidates = [Identity::new(certificate, key)?].into_iter().chain(self.store.current());
+        let valid = candidates.filter(|one| now < one.not_after);
+        let identity =
+            valid.max_by_key(|one| one.not_before).context("the client certificate has expired")?;
+        let certificate = Some((identity.certificate.clone(), identity.key.clone()));
+        config.credentials = Credentials { certificate, ..Credentials::default() };
+        Ok(State { config, identity: Some(identity), is_bootstrap: false, warnings })
+    }
+}
+
+fn bootstrapping(path: &Path) -> anyhow::Result<State> {
+    let kubeconfig = Kubeconfig::read(path)?;
+    let warnings = kubeconfig.warnings(None);
+    Ok(State { config: kubeconfig.config(None)?, identity: None, is_bootstrap: true, warnings })
+}

@@ -1,0 +1,93 @@
+//! What a runtime tells of its own configuration.
+
+use serde_json::Value;
+
+use super::message::{self, RuntimeConfigRequest, StatusRequest};
+use super::{Runtime, RuntimeError};
+use crate::cgroups::Driver;
+
+/// The runtime's cgroup driver, from `RuntimeConfig` (KEP-4033) or else from containerd's verbose status.
+/// `None` if neither tells.
+pub(crate) async fn cgroup_driver(runtime: &dyn Runtime) -> Result<Option<Driver>, RuntimeError> {
+    let linux = match runtime.runtime_config(RuntimeConfigRequest {}).await {
+        Err(error) if error.is_unimplemented() => None,
+        response => response?.linux,
+    };
+    match linux.and_then(|linux| message::CgroupDriver::try_from(linux.cgroup_driver).ok()) {
+        Some(message::CgroupDriver::Systemd) => Ok(Some(Driver::Systemd)),
+        Some(message::CgroupDriver::Cgroupfs) => Ok(Some(Driver::Cgroupfs)),
+        None => Ok(default_handlers_driver(&containerd_config(runtime).await?)),
+    }
+}
+
+/// The image of sandboxes, if the runtime is a containerd that names it. Before 1.6.22 it is not pinned.
+pub(crate) async fn sandbox_image(runtime: &dyn Runtime) -> Result<Option<String>, RuntimeError> {
+    let config = containerd_config(runtime).await?;
+    Ok(config["sandboxImage"].as_str().filter(|name| !name.is_empty()).map(str::to_owned))
+}
+
+/// The settings of containerd's CRI plugin; null for another runtime.
+async fn containerd_config(runtime: &dyn Runtime) -> Result<Value, RuntimeError> {
+    let info = runtime.status(StatusRequest { verbose: true }).await?.info;
+    Ok(info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
+}
+
+fn default_handlers_driver(config: &Value) -> Option<Driver> {
+    let containerd = &config["containerd"];
+    let handler = &containerd["runtimes"][containerd["defaultRuntimeName"].as_str()?];
+    let is_systemd = match handler["runtimeType"].as_str()? {
+        "io.containerd.runc.v1" | "io.containerd.runc.v2" => handler["options"]["SystemdCgroup"] == true,
+        "io.containerd.runtime.v1.linux" => config["systemdCgroup"] == true,
+        _ => handler["options"]["SystemdCgroup"].as_bool()?,
+    };
+    Some(if is_systemd { Driver::Systemd } else { Driver::Cgroupfs })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tonic::Code;
+
+    use super::*;
+    use crate::cri::Answer;
+    use crate::cri::message::{LinuxRuntimeConfiguration, RuntimeConfigResponse, StatusResponse};
+
+    struct Configured(Result<message::CgroupDriver, Code>, Value);
+
+    impl Runtime for Configured {
+        fn runtime_config(&self, _: RuntimeConfigRequest) -> Answer<'_, RuntimeConfigResponse> {
+            let linux = self.0.map(|driver| LinuxRuntimeConfiguration { cgroup_driver: driver as i32 });
+            let response = linux.map(|linux| RuntimeConfigResponse { linux: Some(linux) });
+            Box::pin(async move { response.map_err(|code| RuntimeError { code, message: String::new() }) })
+        }
+
+        fn status(&self, request: StatusRequest) -> Answer<'_, StatusResponse> {
+            let info =
+                request.verbose.then(|| ("config".to_owned(), self.1.to_string())).into_iter().collect();
+            Box::pin(async move { Ok(StatusResponse { info, ..StatusResponse::default() }) })
+        }
+    }
+
+    #[tokio::test]
+    async fn the_driver_comes_from_runtime_config_or_containerds_status() {
+        let containerd = |kind: &str, options: Value| {
+            let runtimes = json!({"main": {"runtimeType": kind, "options": options},
+                "other": {"runtimeType": "io.containerd.runc.v2", "options": {"SystemdCgroup": true}}});
+            json!({"containerd": {"defaultRuntimeName": "main", "runtimes": runtimes}, "systemdCgroup": false})
+        };
+        let runc = |options| containerd("io.containerd.runc.v2", options);
+        let old = Err(Code::Unimplemented);
+        for (told, config, expected) in [
+            (Ok(message::CgroupDriver::Systemd), runc(Value::Null), Some(Driver::Systemd)),
+            (Ok(message::CgroupDriver::Cgroupfs), Value::Null, Some(Driver::Cgroupfs)),
+            (old, runc(json!({"SystemdCgroup": true})), Some(Driver::Systemd)),
+            (old, runc(json!({"SystemdCgroup": false})), Some(Driver::Cgroupfs)),
+            (old, runc(Value::Null), Some(Driver::Cgroupfs)),
+            (old, containerd("io.containerd.runsc.v1", Value::Null), None),
+            (old, Value::Null, None),
+        ] {
+            assert_eq!(cgroup_driver(&Configured(told, config.clone())).await.unwrap(), expected, "{config}");
+        }
+        assert!(cgroup_driver(&Configured(Err(Code::Unavailable), runc(Value::Null))).await.is_err());
+    }
+}

@@ -1,0 +1,205 @@
+//! Translates a KubeletConfiguration into flags, so that both are parsed and checked by the same code.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use process::flags::duration;
+use serde_json::{Map, Value};
+
+use super::fields::{self, Form};
+use crate::node::pressure::SIGNALS;
+
+const TYPE: [(&str, &str); 2] =
+    [("apiVersion", "kubelet.config.k8s.io/v1beta1"), ("kind", "KubeletConfiguration")];
+
+/// A field as a flag.
+#[derive(Debug)]
+pub(super) struct Flag {
+    /// As `authentication.x509.clientCAFile`.
+    pub(super) field: String,
+    /// As `client-ca-file`.
+    pub(super) name: &'static str,
+    /// The flag's value.
+    pub(super) value: String,
+}
+
+/// What a file says.
+#[derive(Debug, Default)]
+pub(super) struct Translation {
+    /// The supported fields that are not at their zero value.
+    pub(super) flags: Vec<Flag>,
+    /// One message for each field that has no effect.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Translates the YAML or JSON text of a file in `directory`. An error names the field.
+pub(super) fn translate(text: &str, directory: &Path) -> Result<Translation, String> {
+    let documents = api::yaml::documents(text).map_err(|error| error.to_string())?;
+    let Ok([Value::Object(mut config)]) = <[Value; 1]>::try_from(documents) else {
+        return Err("it must hold exactly one document, a KubeletConfiguration".to_owned());
+    };
+    // Either of two values for one key may be the intended one.
+    if let Ok((_, Some(duplicates))) = api::yaml::read(text.as_bytes()) {
+        return Err(duplicates);
+    }
+    for (field, expected) in TYPE {
+        let found = config.remove(field).unwrap_or_default();
+        if found != expected {
+            return Err(format!("{field} is {found}, and must be {expected}"));
+        }
+    }
+    let mut translation = Translation::default();
+    translation.healthz(&mut config)?;
+    translation.section("", &config, directory)?;
+    Ok(translation)
+}
+
+impl Translation {
+    fn section(
+        &mut self,
+        prefix: &str,
+        section: &Map<String, Value>,
+        directory: &Path,
+    ) -> Result<(), String> {
+        for (key, value) in section {
+            let field = format!("{prefix}{key}");
+            let inner = format!("{field}.");
+            if !fields::names().any(|name| name.starts_with(&inner)) {
+                self.field(&field, value, directory).map_err(|error| format!("{field}: {error}"))?;
+            } else if !value.is_null() {
+                let section = value.as_object().ok_or_else(|| format!("{field}: {value} is not a map"))?;
+                self.section(&inner, section, directory)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn field(&mut self, field: &str, value: &Value, directory: &Path) -> Result<(), String> {
+        let harmless = |table: &[(&str, &'static [&'static str])]| {
+            table.iter().find(|(name, _)| *name == field).map(|(_, values)| *values)
+        };
+        if let Some(&(_, name, form)) = fields::SUPPORTED.iter().find(|(known, ..)| *known == field) {
+            let value = match (field, form) {
+                _ if value.is_null() => None,
+                // Unlike other empty strings this is not the default: pods inherit nothing.
+                ("resolvConf", _) if value == "" => Some("/dev/null".to_owned()),
+                (_, Form::Thresholds) => Some(self.thresholds(value)?),
+                _ => flag_value(value, form, directory)?,
+            };
+            self.flags.extend(value.map(|value| Flag { field: field.to_owned(), name, value }));
+        } else if let Some(values) = harmless(fields::RESTRICTING) {
+            if !is_among(value, values) {
+                let remedy = values.last().map(|value| format!(" or set it to {value}")).unwrap_or_default();
+                return Err(format!(
+                    "{value} is not supported, and is not ignored because it concerns security: remove the field{remedy}"
+                ));
+            }
+        } else if let Some(values) = harmless(fields::IGNORED) {
+            if !is_among(value, values) {
+                let shown = if field == fields::SECRET { String::new() } else { format!(": {value}") };
+                self.warnings.push(format!("{field}{shown} is not supported and has no effect"));
+            }
+        } else {
+            let similar = fields::names().find(|name| name.eq_ignore_ascii_case(field));
+            let hint = similar.map(|name| format!("; did you mean {name}?")).unwrap_or_default();
+            self.warnings.push(format!("{field} is an unknown field and has no effect{hint}"));
+        }
+        Ok(())
+    }
+
+    /// Two fields make one flag.
+    fn healthz(&mut self, config: &mut Map<String, Value>) -> Result<(), String> {
+        let mut take =
+            |field: &str, default: &str| match config.remove(field).filter(|value| !is_empty(value)) {
+                Some(value) => scalar(&value).map_err(|error| format!("{field}: {error}")),
+                None => Ok(default.to_owned()),
+            };
+        let (address, port) = (take("healthzBindAddress", "127.0.0.1")?, take("healthzPort", "10248")?);
+        let address: IpAddr =
+            address.parse().map_err(|_| format!("healthzBindAddress: {address:?} is not an IP address"))?;
+        match port.parse().map_err(|_| format!("healthzPort: {port:?} is not a port"))? {
+            0 => self
+                .warnings
+                .push("healthzPort: 0 is not supported; /healthz is served on loopback".to_owned()),
+            port => {
+                let value = SocketAddr::new(address, port).to_string();
+                self.flags.push(Flag { field: "healthzPort".to_owned(), name: "ops-bind-address", value });
+            }
+        }
+        Ok(())
+    }
+
+    fn thresholds(&mut self, value: &Value) -> Result<String, String> {
+        let mut thresholds = Vec::new();
+        for (signal, least) in value.as_object().ok_or_else(|| format!("{value} is not a map"))? {
+            let least = scalar(least)?;
+            if !SIGNALS.contains(&signal.as_str()) {
+                self.warnings
+                    .push(format!("evictionHard: the signal {signal} is not supported and has no effect"));
+            // Upstream's two ways to turn a signal off.
+            } else if least != "0%" && least != "100%" {
+                thresholds.push(format!("{signal}<{least}"));
+            }
+        }
+        if !thresholds.is_empty() {
+            self.warnings
+                .push("evictionHard sets the node's pressure conditions, but evicts no pods".to_owned());
+        }
+        Ok(thresholds.join(","))
+    }
+}
+
+/// `None` if the value stands for the default.
+fn flag_value(value: &Value, form: Form, directory: &Path) -> Result<Option<String>, String> {
+    let text = match form {
+        Form::List | Form::Taints => {
+            let items = value.as_array().ok_or_else(|| format!("{value} is not a list"))?;
+            let item = if form == Form::Taints { taint } else { scalar };
+            items.iter().map(item).collect::<Result<Vec<_>, _>>()?.join(",")
+        }
+        _ => scalar(value)?,
+    };
+    Ok(match form {
+        _ if text.is_empty() => None,
+        Form::Number if text == "0" => None,
+        Form::Duration if duration(&text).is_ok_and(|time| time.is_zero()) => None,
+        Form::Path => Some(directory.join(text).to_string_lossy().into_owned()),
+        _ => Some(text),
+    })
+}
+
+fn scalar(value: &Value) -> Result<String, String> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
+        _ => Err(format!("{value} is not a single value")),
+    }
+}
+
+fn taint(taint: &Value) -> Result<String, String> {
+    let is_known = |key: &String| ["key", "value", "effect", "timeAdded"].contains(&key.as_str());
+    let is_taint = taint.as_object().is_some_and(|fields| fields.keys().all(is_known));
+    let value = if taint["value"].is_null() { String::new() } else { scalar(&taint["value"])? };
+    match (taint["key"].as_str(), taint["effect"].as_str()) {
+        (Some(key), Some(effect)) if is_taint => Ok(format!("{key}={value}:{effect}")),
+        _ => Err(format!("{taint} is not a taint with key, effect and optional value")),
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+/// Whether the value is empty or one of these; `2m0s` counts as `2m`.
+fn is_among(value: &Value, values: &[&str]) -> bool {
+    let text = scalar(value).unwrap_or_else(|_| value.to_string());
+    let is_same =
+        |other: &&str| *other == text || duration(other).is_ok_and(|time| duration(&text) == Ok(time));
+    is_empty(value) || values.iter().any(is_same)
+}

@@ -1,0 +1,194 @@
+//! Merges the command line with the file that `--config` names.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::builder::Resettable;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, Parser};
+use client::kubeconfig::ProtocolArg;
+
+use super::Settings;
+use super::config_file::{self, Flag, Translation};
+
+impl Settings {
+    /// The settings for these arguments, the first of which is the binary's name.
+    pub(crate) fn load(mut args: Vec<OsString>) -> Result<Self, clap::Error> {
+        let invalid = |message: String| clap::Error::raw(ErrorKind::ValueValidation, format!("{message}\n"));
+        let given = partial().try_get_matches_from(&args)?;
+        let mut warnings = Vec::new();
+        if let Some(path) = given.get_one::<std::path::PathBuf>("config") {
+            let named = |message: String| format!("--config {}: {message}", path.display());
+            let translation = read(path).map_err(|error| invalid(named(error)))?;
+            for flag in translation.flags.iter().filter(|flag| !is_given(&given, flag.name)) {
+                args.insert(1, argument(flag).map_err(|error| invalid(named(error)))?.into());
+            }
+            warnings.extend(translation.warnings.into_iter().map(named));
+        }
+        let mut settings = Self { config_warnings: warnings, ..Self::try_parse_from(args)? };
+        if settings.shutdown_grace_period_critical_pods > settings.shutdown_grace_period {
+            return Err(invalid(
+                "--shutdown-grace-period-critical-pods (shutdownGracePeriodCriticalPods) is a part of \
+                 --shutdown-grace-period (shutdownGracePeriod) and must not be longer"
+                    .to_owned(),
+            ));
+        }
+        // kubeadm's unit does not know the flag, and its API server does not know gRPC.
+        if settings.bootstrap_kubeconfig.is_some() && !is_given(&given, "api-protocol") {
+            settings.api.api_protocol = ProtocolArg::Rest;
+        }
+        Ok(settings)
+    }
+}
+
+/// The parser for a part of the settings: a certificate's key may be in the other part.
+fn partial() -> clap::Command {
+    Settings::command().mut_arg("tls_cert_file", |arg| arg.requires(Resettable::<clap::Id>::Reset))
+}
+
+fn is_given(matches: &ArgMatches, flag: &str) -> bool {
+    let command = Settings::command();
+    let arg =
+        command.get_arguments().find(|arg| arg.get_long() == Some(flag)).expect("it is one of our flags");
+    matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+}
+
+fn read(path: &Path) -> Result<Translation, String> {
+    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+    let text = String::from_utf8(bytes).map_err(|_| "it is not UTF-8; save it in that encoding")?;
+    let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+    config_file::translate(text.trim_start_matches('\u{feff}'), path.parent().unwrap_or(&path))
+}
+
+/// The flag as an argument. It is parsed alone first, so that an error can name the field.
+fn argument(flag: &Flag) -> Result<String, String> {
+    let argument = format!("--{}={}", flag.name, flag.value);
+    let Err(error) = partial().try_get_matches_from(["kubelet", &argument]) else { return Ok(argument) };
+    let text = error.to_string();
+    let cause: Vec<_> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+    Err(format!("{}: {}", flag.field, cause.join(" ").trim_start_matches("error: ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::cgroups::Driver;
+    use crate::settings::fields;
+
+    const HEADER: &str = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
+
+    fn load_text(text: &str, flags: &str) -> Result<Settings, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let args = ["kubelet", "--config", file.path().to_str().unwrap()]
+            .into_iter()
+            .chain(flags.split_whitespace());
+        Settings::load(args.map(OsString::from).collect()).map_err(|error| error.to_string())
+    }
+
+    fn load(fields: &str, flags: &str) -> Result<Settings, String> {
+        load_text(&format!("{HEADER}{fields}"), flags)
+    }
+
+    #[test]
+    fn kubeadms_file_and_flags_load_without_a_warning() {
+        let text = include_str!("../../testdata/kubeadm-config.yaml");
+        let flags = "--bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
+                     --hostname-override=n1 --pod-infra-container-image=example.com/pause:3.10.1 --hostname-override=n2";
+        for text in [text.to_owned(), format!("\u{feff}{}", text.replace('\n', "\r\n"))] {
+            let settings = load_text(&text, flags).unwrap();
+            assert_eq!(settings.config_warnings, [""; 0]);
+            assert_eq!(settings.client_ca_file.as_deref(), Some(Path::new("/etc/kubernetes/pki/ca.crt")));
+            assert_eq!(settings.pod_manifest_path.as_deref(), Some(Path::new("/etc/kubernetes/manifests")));
+            assert_eq!(settings.cluster_dns, [std::net::IpAddr::from([10, 96, 0, 10])]);
+            assert_eq!((settings.cgroup_driver, settings.rotate_certificates), (Some(Driver::Systemd), true));
+            assert_eq!(settings.node_status_update_frequency, Duration::from_secs(10));
+            assert_eq!(settings.node_name(), "n2");
+            assert!(matches!(settings.api.api_protocol, ProtocolArg::Rest));
+        }
+    }
+
+    #[test]
+    fn flags_win_over_the_file() {
+        let fields = "maxPods: 7\nport: 1\nclusterDNS: [10.0.0.1]\nrotateCertificates: true\ntlsPrivateKeyFile: /k\n\
+                      logging: {verbosity: 4}\nhealthzPort: 9";
+        let flags =
+            "--max-pods 110 --cluster-dns 10.0.0.2 --rotate-certificates=false --tls-cert-file /c -v 1";
+        let settings = load(fields, flags).unwrap();
+        assert_eq!((settings.max_pods, settings.port, settings.log.verbosity), (110, 1, 1));
+        assert_eq!(settings.cluster_dns, [std::net::IpAddr::from([10, 0, 0, 2])]);
+        assert_eq!(settings.ops.ops_bind_address, Some(([127, 0, 0, 1], 9).into()));
+        assert!(!settings.rotate_certificates && matches!(settings.api.api_protocol, ProtocolArg::Grpc));
+    }
+
+    #[test]
+    fn values_mean_what_they_mean_upstream() {
+        let fields = "staticPodPath: manifests\nmaxPods: 0\nimageGCLowThresholdPercent: 0\nresolvConf: ''\nclusterDomain:\n\
+                      evictionHard: {memory.available: 1Gi, nodefs.available: 100%}\nshutdownGracePeriod: 1m30s\n\
+                      registerWithTaints: [{key: a, effect: NoSchedule}, {key: b, value: c, effect: NoExecute}]";
+        let settings = load(fields, "").unwrap();
+        assert_eq!(settings.pod_manifest_path, Some(std::env::temp_dir().join("manifests")));
+        assert_eq!((settings.max_pods, settings.image_gc_low_threshold), (110, 0));
+        assert_eq!(
+            (settings.resolv_conf.as_path(), &*settings.cluster_domain),
+            (Path::new("/dev/null"), "cluster.local")
+        );
+        assert_eq!(settings.eviction_hard, "memory.available<1Gi".parse().unwrap());
+        assert_eq!(settings.shutdown_grace_period, Duration::from_secs(90));
+        let values: Vec<_> =
+            settings.register_with_taints.iter().map(|taint| taint.value.as_deref()).collect();
+        assert_eq!(values, [None, Some("c")]);
+    }
+
+    #[test]
+    fn what_has_no_effect_is_named() {
+        let defaults =
+            "syncFrequency: 1m0s\noomScoreAdj: -999\nfeatureGates: {}\nenforceNodeAllocatable: [pods]";
+        assert_eq!(load(defaults, "").unwrap().config_warnings, [""; 0]);
+        for (fields, expected) in [
+            ("syncFrequency: 5s", r#"syncFrequency: "5s" is not supported"#),
+            ("oomScoreAdj: 0", "oomScoreAdj: 0 is not supported"),
+            ("featureGates: {A: false}", r#"featureGates: {"A":false} is not supported"#),
+            ("authentication: {anonymous: {enabled: true}}", "authentication.anonymous.enabled: true"),
+            ("staticPodURLHeader: {Authorization: [x]}", "staticPodURLHeader is not supported"),
+            ("evictionHard: {containerfs.available: 1%}", "the signal containerfs.available"),
+            ("healthzPort: 0", "healthzPort: 0 is not supported"),
+            ("maxpods: 0", "maxpods is an unknown field and has no effect; did you mean maxPods?"),
+        ] {
+            let warnings = load(fields, "").unwrap().config_warnings;
+            assert!(matches!(&warnings[..], [one] if one.contains(expected)), "{fields}: {warnings:?}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        for (fields, expected) in [
+            ("seccompDefault: true", "seccompDefault: true is not supported"),
+            ("authentication: {webhook: {enabled: false}}", "authentication.webhook.enabled: false"),
+            ("tlsCipherSuites: [A]", "tlsCipherSuites: [\"A\"] is not supported"),
+            ("authentication: yes", "authentication: true is not a map"),
+            ("maxPods: -1", "maxPods: invalid value '-1'"),
+            ("cgroupDriver: sysd", "possible values: cgroupfs, systemd"),
+            ("shutdownGracePeriod: 30", "shutdownGracePeriod: invalid value '30'"),
+            ("shutdownGracePeriodCriticalPods: 1s", "must not be longer"),
+            ("clusterDNS: 10.0.0.1", "clusterDNS: \"10.0.0.1\" is not a list"),
+            ("registerWithTaints: [a]", "registerWithTaints: \"a\" is not a taint"),
+            ("port: 1\nport: 2", "line 4: key \"port\" already set"),
+            ("---\nport: 1", "exactly one document"),
+            ("tlsCertFile: a", "--tls-private-key-file"),
+        ] {
+            let error = load(fields, "").unwrap_err();
+            assert!(error.contains(expected), "{fields}: {error}");
+        }
+        assert!(load_text("kind: KubeletConfiguration", "").unwrap_err().contains("apiVersion is null"));
+    }
+
+    #[test]
+    fn every_supported_field_has_its_flag() {
+        let none = partial().get_matches_from(["kubelet"]);
+        assert!(fields::SUPPORTED.iter().all(|(_, flag, _)| !is_given(&none, flag)));
+    }
+}

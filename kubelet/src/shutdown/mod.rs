@@ -1,0 +1,195 @@
+//! Graceful node shutdown (KEP-2000): delays the host's shutdown until the pods have ended, regular
+//! pods first and critical pods after them.
+
+mod logind;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{debug, info, warn};
+
+use crate::pods::{Pods, spec};
+use crate::static_pods;
+use crate::status::has_final_phase;
+
+/// The priority of `system-cluster-critical`.
+pub(crate) const CRITICAL: i32 = 2_000_000_000;
+/// How long the API server gets to store the last statuses; it may be down already.
+const STATUS_WAIT: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(50);
+/// Pauses between tries to reach logind, doubling from the first to the second.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// When pods that still run are killed.
+#[derive(Clone, Copy, Debug)]
+struct Deadlines {
+    regular: Instant,
+    /// `None` until it is their turn.
+    critical: Option<Instant>,
+}
+
+/// Whether the node is shutting down, and how far that is. Clones share the state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Shutdown(watch::Sender<Option<Deadlines>>);
+
+impl Shutdown {
+    /// Whether the node is shutting down.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    /// When the pod must be gone; `None` while it may run on.
+    pub(crate) fn deadline(&self, pod: &Pod) -> Option<Instant> {
+        let deadlines = (*self.0.borrow())?;
+        if is_critical(pod) { deadlines.critical } else { Some(deadlines.regular) }
+    }
+
+    /// Completes once the pod has a [`Self::deadline`], with it. Cancel-safe.
+    pub(crate) async fn due(&self, pod: &Pod) -> Instant {
+        let mut changes = self.0.subscribe();
+        loop {
+            if let Some(deadline) = self.deadline(pod) {
+                return deadline;
+            }
+            changes.changed().await.expect("`self` holds the sender");
+        }
+    }
+
+    /// Completes at the next change after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.0.subscribe();
+        async move { _ = changes.changed().await }
+    }
+}
+
+fn is_critical(pod: &Pod) -> bool {
+    spec::of(pod).priority >= Some(CRITICAL)
+}
+
+/// Follows logind and ends the pods when it announces a shutdown.
+pub(crate) struct Manager {
+    /// The node's pods.
+    pub(crate) pods: Pods,
+    /// Has the node's status written.
+    pub(crate) news: Arc<Notify>,
+}
+
+impl Manager {
+    /// Runs for ever. Without logind it warns once and keeps trying.
+    pub(crate) async fn run(self) {
+        let (mut pause, mut is_reported) = (RETRY.0, false);
+        loop {
+            let began = Instant::now();
+            let Err(error) = self.follow_logind().await;
+            if began.elapsed() > RETRY.1 {
+                (pause, is_reported) = (RETRY.0, false);
+            }
+            if std::mem::replace(&mut is_reported, true) || self.state().has_begun() {
+                debug!(%error, "cannot reach systemd-logind");
+            } else {
+                warn!(%error, "graceful node shutdown is off until systemd-logind can be reached");
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY.1);
+        }
+    }
+
+    async fn follow_logind(&self) -> io::Result<Infallible> {
+        let wanted = self.pods.shared().settings.shutdown_grace_period;
+        let allowed = logind::max_delay().await?;
+        if allowed < wanted {
+            warn!(
+                "logind delays a shutdown by {allowed:?} only, less than --shutdown-grace-period: set \
+                 InhibitDelayMaxSec={} in a file in /etc/systemd/logind.conf.d",
+                wanted.as_secs()
+            );
+        }
+        let mut monitor = logind::Monitor::start()?;
+        let mut inhibitor = None;
+        loop {
+            if logind::is_shutting_down().await? {
+                if !self.state().has_begun() {
+                    self.shut_down().await;
+                }
+                inhibitor = None;
+            } else if inhibitor.is_none() {
+                self.cancel();
+                inhibitor = Some(logind::Inhibitor::take().await?);
+                info!(period = ?wanted, "holding an inhibitor lock for graceful node shutdown");
+            }
+            monitor.next().await?;
+        }
+    }
+
+    /// Ends all pods in order. Returns when that is done and reported, or the time is up.
+    pub(crate) async fn shut_down(&self) {
+        let settings = &self.pods.shared().settings;
+        let for_critical = settings.shutdown_grace_period_critical_pods;
+        let regular = Instant::now() + settings.shutdown_grace_period.saturating_sub(for_critical);
+        self.announce("Shutdown manager detected shutdown event");
+        self.set(Some(Deadlines { regular, critical: None }));
+        let running = || self.pods.unfinished();
+        let only_critical = || running().iter().all(|pod| pod.as_deref().is_some_and(is_critical));
+        if timeout_at(regular, until(only_critical)).await.is_err() {
+            warn!("regular pods used up their part of --shutdown-grace-period");
+        }
+        let critical = Instant::now() + for_critical;
+        self.set(Some(Deadlines { regular, critical: Some(critical) }));
+        if timeout_at(critical, until(|| running().is_empty())).await.is_err() {
+            warn!("pods still run at the end of --shutdown-grace-period");
+        }
+        if timeout(STATUS_WAIT, self.reported()).await.is_err() {
+            warn!("the API server has not stored every status");
+        }
+        info!("the node may shut down");
+    }
+
+    /// Lets the node take pods again after a shutdown that did not happen.
+    pub(crate) fn cancel(&self) {
+        if self.state().has_begun() {
+            self.announce("Shutdown manager detected shutdown cancellation");
+            self.set(None);
+        }
+    }
+
+    /// Waits until the API server shows the pods as ended and the node as not ready.
+    async fn reported(&self) {
+        let is_stored = |pod: &Arc<Pod>| has_final_phase(pod) || static_pods::is_static(pod);
+        until(|| self.pods.list().iter().all(is_stored)).await;
+        let shared = self.pods.shared();
+        while let Ok(Some(node)) = shared.ledger.node(&shared.node.name).await {
+            let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
+            if !conditions.iter().any(|one| one.type_ == "Ready" && one.status == "True") {
+                return;
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    fn state(&self) -> &Shutdown {
+        &self.pods.shared().node.shutdown
+    }
+
+    fn set(&self, deadlines: Option<Deadlines>) {
+        self.state().0.send_replace(deadlines);
+        self.news.notify_one();
+        self.pods.wake_all();
+    }
+
+    fn announce(&self, message: &str) {
+        let shared = self.pods.shared();
+        info!("{message}");
+        shared.events.of_node(&shared.node.name, "Shutdown", message);
+    }
+}
+
+async fn until(is_done: impl Fn() -> bool) {
+    while !is_done() {
+        sleep(POLL).await;
+    }
+}

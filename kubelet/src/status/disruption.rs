@@ -1,0 +1,45 @@
+//! The status of a pod that the kubelet ended for the node's sake.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::condition;
+
+const CONDITION: &str = "DisruptionTarget";
+const BY_KUBELET: &str = "TerminationByKubelet";
+const SHUTDOWN: &str = "Pod was terminated in response to imminent node shutdown.";
+
+/// Adds to a final status that the node's shutdown ended the pod.
+pub(crate) fn mark_shutdown(pod: &Pod, status: &mut PodStatus, now: Timestamp) {
+    // Upstream sets these together with `Failed`, and drops them when the exit codes give another phase.
+    if status.phase.as_deref() == Some("Failed") {
+        status.reason = Some("Terminated".to_owned());
+        status.message = Some(SHUTDOWN.to_owned());
+    }
+    let disruption = PodCondition {
+        type_: CONDITION.to_owned(),
+        status: "True".to_owned(),
+        reason: Some(BY_KUBELET.to_owned()),
+        message: Some(SHUTDOWN.to_owned()),
+        observed_generation: pod.metadata.generation,
+        last_transition_time: Some(Time(now)),
+        last_probe_time: None,
+    };
+    set(status, disruption);
+}
+
+/// Copies the condition if the kubelet set it. Otherwise it belongs to the control plane.
+pub(super) fn carry_over(ours: &PodStatus, merged: &mut PodStatus) {
+    if let Some(own) = condition(ours, CONDITION).filter(|one| one.reason.as_deref() == Some(BY_KUBELET)) {
+        set(merged, own.clone());
+    }
+}
+
+fn set(status: &mut PodStatus, disruption: PodCondition) {
+    let conditions = status.conditions.get_or_insert_default();
+    match conditions.iter_mut().find(|one| one.type_ == CONDITION) {
+        Some(stored) => *stored = disruption,
+        None => conditions.insert(0, disruption),
+    }
+}
