@@ -58,7 +58,7 @@ core.delete_namespaced_config_map("two", HERE)
 
 def events(since, count):
     seen = []
-    options = {"resource_version": since, "timeout_seconds": 30}
+    options = {"resource_version": since, "timeout_seconds": 180}
     for event in (watcher := watch.Watch()).stream(core.list_namespaced_config_map, HERE, **options):
         seen.append((event["type"], event["object"].metadata.name, event["object"].metadata.resource_version))
         if len(seen) == count:

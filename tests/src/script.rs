@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
@@ -15,7 +16,7 @@ const CHANGING: &[(&str, &str)] = &[
     (r#"(resourceVersion\W+)\d+"#, "${1}N"),
     (r"20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ", "TIME"),
     (r"/tmp/[\w.-]+", "FILE"),
-    (r"\b\d+m?s\b", "AGE"),
+    (r"\b(\d+m?s|\d{1,2}m(\d+s)?)\b", "AGE"),
     (r"  +", "  "),
 ];
 
@@ -26,8 +27,6 @@ pub fn play(file: &Path, kubeconfig: &Path) -> Result<()> {
     let kubeconfig = recorded_from.as_deref().map_or(kubeconfig, Path::new);
     let folder = file.parent().context("a file is in a folder")?;
     let home = tempfile::tempdir()?;
-    let changing: Vec<_> =
-        CHANGING.iter().map(|(what, name)| Ok((Regex::new(what)?, *name))).collect::<Result<_>>()?;
 
     let (head, steps) = text.split_once("\n$ ").context("there are no commands")?;
     let (mut recording, mut faults) = (head.to_owned(), Vec::new());
@@ -39,10 +38,7 @@ pub fn play(file: &Path, kubeconfig: &Path) -> Result<()> {
             .env("KUBECONFIG", kubeconfig)
             .env("HOME", home.path())
             .output()?;
-        let mut found = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
-        for (what, name) in &changing {
-            found = what.replace_all(&found, *name).into_owned();
-        }
+        let found = masked(String::from_utf8_lossy(&output.stdout).trim_end());
         if found != expected.trim_end() {
             faults.push(format!("$ {command}\n-- expected\n{}\n-- found\n{found}", expected.trim_end()));
         }
@@ -56,4 +52,25 @@ pub fn play(file: &Path, kubeconfig: &Path) -> Result<()> {
     }
     ensure!(faults.is_empty(), "{}", faults.join("\n\n"));
     Ok(())
+}
+
+fn masked(output: &str) -> String {
+    static PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+        CHANGING.iter().map(|(pattern, name)| (Regex::new(pattern).expect("a constant"), *name)).collect()
+    });
+    PATTERNS
+        .iter()
+        .fold(output.to_owned(), |text, (pattern, name)| pattern.replace_all(&text, *name).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_is_masked_in_every_form() {
+        for age in ["9s    ", "119s  ", "2m    ", "2m3s  ", "10m   "] {
+            assert_eq!(masked(&format!("web   100m   {age}<none>")), "web  100m  AGE  <none>");
+        }
+    }
 }

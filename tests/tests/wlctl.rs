@@ -126,8 +126,33 @@ const QUESTIONS: [&str; 28] = [
     "drain nothing",
 ];
 
-/// How long ago something was, at the end of a line.
-static AGE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?m)\b\d+s$").expect("a constant"));
+/// The header of a column of ages, with its padding: of `get`, of `get events`, and of the events in `describe`.
+static AGE_HEADER: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?:^|  )((?:AGE|LAST SEEN|Age)(?:  +|$))").expect("a constant"));
+/// A cell of that column, with its padding.
+static AGE_CELL: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"^(?:AGE|LAST SEEN|Age|-+|(?:\d+[smhd])+(?: \(x\d+ over \w+\))?) *$").expect("a constant")
+});
+
+/// Gives each column of ages one text and width. The alignment of other columns, and other durations, still count.
+fn without_ages(text: &str) -> String {
+    let mut column = None;
+    let lines = text.split('\n').map(|line| {
+        if line.is_empty() {
+            column = None;
+        } else if let Some(header) = AGE_HEADER.captures(line).and_then(|found| found.get(1)) {
+            let is_last = header.end() == line.len();
+            column = Some((header.start(), (!is_last).then_some(header.end())));
+        }
+        let Some((start, end)) = column else { return line.to_owned() };
+        let end = end.unwrap_or(line.len());
+        match line.get(start..end) {
+            Some(cell) if AGE_CELL.is_match(cell) => format!("{}<age>{}", &line[..start], &line[end..]),
+            _ => line.to_owned(),
+        }
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
 
 struct Both {
     _server: ApiServer,
@@ -147,7 +172,7 @@ impl Both {
             let text = |bytes: &[u8]| {
                 // Older kubectls do not say from where they delete, and time goes on between the two.
                 let text = String::from_utf8_lossy(bytes).replace(ours, theirs).replace("wlctl", "kubectl");
-                AGE.replace_all(&text.replace(&format!(" from {theirs} namespace"), ""), "AGE").into_owned()
+                without_ages(&text.replace(&format!(" from {theirs} namespace"), ""))
             };
             format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
         };
@@ -155,6 +180,35 @@ impl Both {
         let wlctl = told(&self.run(&binary("wlctl"), ours, arguments)?);
         ensure!(kubectl == wlctl, "{arguments:?}\n--- kubectl\n{kubectl}\n--- wlctl\n{wlctl}");
         Ok(())
+    }
+}
+
+#[test]
+fn ages_and_their_width_are_masked_and_nothing_else() {
+    let labelled = "NAME   AGE   LABELS\npage   9s    app=web\n";
+    for (one, other) in [
+        (labelled, "NAME   AGE   LABELS\npage   10s   app=web\n"),
+        (labelled, "NAME   AGE    LABELS\npage   2m3s   app=web\n"),
+        (
+            "NAME   AGE\nkey    119s\n\nNAME       AGE\ncm/page    1s\n",
+            "NAME   AGE\nkey    2m\n\nNAME       AGE\ncm/page    2s\n",
+        ),
+        ("LAST SEEN   TYPE\n1s          Normal\n", "LAST SEEN   TYPE\n2s          Normal\n"),
+        (
+            "  Type    Age              From\n  ----    ---              ----\n  Normal  1s (x2 over 9s)  kubelet\n",
+            "  Type    Age               From\n  ----    ---               ----\n  Normal  2s (x2 over 10s)  kubelet\n",
+        ),
+    ] {
+        assert_eq!(without_ages(one), without_ages(other));
+    }
+    for (one, other) in [
+        (labelled, "NAME   AGE   LABELS\npage   9s    app=db\n"),
+        (labelled, "NAME   AGE   LABELS\npage   9s     app=web\n"),
+        (labelled, "NAME    AGE   LABELS\npage    9s    app=web\n"),
+        (labelled, "NAME   AGE   LABELS\npage         app=web\n"),
+        ("Tolerations:  op=Exists for 300s\n", "Tolerations:  op=Exists for 30s\n"),
+    ] {
+        assert_ne!(without_ages(one), without_ages(other));
     }
 }
 
