@@ -19,11 +19,11 @@ use kube::runtime::watcher;
 use kube::{Api, Client, Config, CustomResource, CustomResourceExt, KubeSchema, Resource, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use windlass_tests::lab::PATIENCE;
 use windlass_tests::server::{ApiServer, Store};
 
 const OPERATOR: &str = "garden-operator";
 const FINALIZER: &str = "example.com/weeds";
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, KubeSchema)]
 #[kube(group = "example.com", version = "v1", kind = "Garden", namespaced, status = "GardenStatus")]
@@ -99,6 +99,17 @@ where
     Ok(())
 }
 
+/// A CRD's condition `Established` can be seen before the server has added its routes.
+async fn until_served(gardens: &Api<Garden>) -> kube::Result<()> {
+    loop {
+        match gardens.list(&ListParams::default()).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            result => return result.map(drop),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 async fn connect(server: &ApiServer) -> Result<Client> {
     let kubeconfig = Kubeconfig::read_from(server.kubeconfig()?)?;
     let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
@@ -117,6 +128,7 @@ async fn an_operator_keeps_its_objects() -> Result<()> {
     tokio::time::timeout(PATIENCE, waiting).await??;
 
     let gardens = Api::<Garden>::default_namespaced(client.clone());
+    tokio::time::timeout(PATIENCE, until_served(&gardens)).await.context("gardens are never served")??;
     let plans = Api::<ConfigMap>::default_namespaced(client.clone());
     let watching = watcher::Config::default().streaming_lists();
     let failed = |_: Arc<Garden>, _: &_, _: Arc<Client>| Action::requeue(Duration::from_millis(100));
