@@ -1,6 +1,7 @@
 //! `wlctl`: kubectl's commands for Windlass and any other Kubernetes API server.
 
 mod commands;
+mod completion;
 mod discovery;
 mod failures;
 mod manifests;
@@ -11,7 +12,7 @@ mod time;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use client::Error;
 
 use crate::commands::Command;
@@ -25,7 +26,18 @@ struct Arguments {
     #[command(flatten)]
     connection: ConnectionArgs,
     #[command(subcommand)]
-    command: Command,
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    #[command(flatten)]
+    Cluster(Box<Command>),
+    /// Print a shell's completion script. For bash: source <(wlctl completion bash)
+    Completion {
+        /// The shell that will read the script.
+        shell: clap_complete::Shell,
+    },
 }
 
 /// The exit code a command wants, when it is not simply failure.
@@ -51,9 +63,12 @@ fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> ExitCode {
-    let (server, result) = match Session::open(&arguments.connection) {
-        Ok(session) => (session.server.clone(), arguments.command.run(&session).await),
-        Err(error) => (String::new(), Err(error)),
+    let (server, result) = match arguments.verb {
+        Verb::Completion { shell } => (String::new(), completion::print(shell)),
+        Verb::Cluster(command) => match Session::open(&arguments.connection) {
+            Ok(session) => (session.server.clone(), command.run(&session).await),
+            Err(error) => (String::new(), Err(error)),
+        },
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("{}", complaint(&error, &server));

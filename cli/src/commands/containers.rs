@@ -11,7 +11,7 @@ use crate::session::Session;
 
 const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
 
-/// The pod that `web` or `deployment/web` stands for: of several a ready one.
+/// The pod that `web` or `deployment/web` stands for: of several, the first by [`rank`].
 pub(super) async fn pod_of(session: &Session, word: &str) -> Result<Found> {
     let word = if word.contains('/') { word.to_owned() } else { format!("pod/{word}") };
     let wanted = parse(&[word], session.kinds().await?, &session.namespace)?.remove(0);
@@ -28,12 +28,24 @@ pub(super) async fn pod_of(session: &Session, word: &str) -> Result<Found> {
     let selector = Labels::from_object(&selector)?;
     let mut pods = list(session, "pods", &session.namespace, &options).await?;
     pods.retain(|pod| !selector.is_empty() && selector.matches_object(&pod.object));
-    pods.sort_by_key(|pod| (!is_ready(&pod.object), pod.object["metadata"]["creationTimestamp"].to_string()));
+    pods.sort_by_key(|pod| rank(&pod.object));
     let first = pods.first().with_context(|| format!("no pods found for {}", named.title()))?;
     if pods.len() > 1 {
         eprintln!("Found {} pods, using pod/{}", pods.len(), first.name());
     }
     Ok(first.clone())
+}
+
+/// Running pods first, of those the ready ones, then those that are not terminating, then the oldest.
+fn rank(pod: &Value) -> (bool, bool, bool, String) {
+    let metadata = &pod["metadata"];
+    let is_terminating = !metadata["deletionTimestamp"].is_null();
+    (
+        pod["status"]["phase"] != "Running",
+        !is_ready(pod),
+        is_terminating,
+        metadata["creationTimestamp"].to_string(),
+    )
 }
 
 fn is_ready(pod: &Value) -> bool {
@@ -60,4 +72,31 @@ pub(super) fn default_container(pod: &Found) -> Result<String> {
         eprintln!("Defaulted container {first:?} out of: {}", all.join(", "));
     }
     Ok(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminating_pod_is_chosen_only_if_no_other_is_as_usable() {
+        let pod = |phase: &str, ready: &str, year: u32, deleted: Option<&str>| {
+            json!({
+                "metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z"), "deletionTimestamp": deleted},
+                "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]},
+            })
+        };
+        let deleted = Some("2030-01-01T00:00:00Z");
+        let best_first = [
+            pod("Running", "True", 2025, None),
+            pod("Running", "True", 2026, None),
+            pod("Running", "True", 2024, deleted),
+            pod("Running", "False", 2023, None),
+            pod("Running", "False", 2022, deleted),
+            pod("Pending", "False", 2021, None),
+        ];
+        for pair in best_first.windows(2) {
+            assert!(rank(&pair[0]) < rank(&pair[1]), "{pair:#?}");
+        }
+    }
 }
