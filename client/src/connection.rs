@@ -138,6 +138,26 @@ impl Client {
         Self { fence: Some(fence), ..self }
     }
 
+    pub(crate) fn fenced_like(self, other: &Self) -> Self {
+        Self { fence: other.fence.clone(), ..self }
+    }
+
+    pub(crate) fn through(self, transport: Arc<dyn Transport>) -> Self {
+        Self { transport: Some(transport), ..self }
+    }
+
+    /// For one call: the connections of this moment, with another bearer token.
+    pub(crate) fn with_token(&self, token: &str) -> Self {
+        let credentials = Credentials { token: Some(token.to_owned()), ..Credentials::default() };
+        let grpc = self.grpc.as_ref().map(|grpc| grpc.current().with_credentials(credentials.clone()));
+        let pools = self.rest.0.current().with_credentials(credentials);
+        Self {
+            grpc: grpc.map(|grpc| Reloading::from(Arc::new(grpc))),
+            rest: Rest(Reloading::from(Arc::new(pools))),
+            ..self.clone()
+        }
+    }
+
     /// A client whose calls go to `transport`. It has no server, so requests through [`Client::rest`] fail.
     pub fn over(transport: Arc<dyn Transport>) -> Result<Self, Error> {
         Ok(Self { grpc: None, rest: Rest::new(&Config::default())?, transport: Some(transport), fence: None })

@@ -54,6 +54,10 @@ impl Grpc {
         Ok(Self { calls, credentials: config.credentials.clone() })
     }
 
+    pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
+        Self { calls: self.calls.clone(), credentials }
+    }
+
     fn request<T>(&self, message: T) -> Result<Request<T>, Error> {
         let mut request = Request::new(message);
         if let Some(token) = self.credentials.bearer()? {

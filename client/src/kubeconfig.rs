@@ -36,6 +36,18 @@ pub enum ProtocolArg {
 impl KubeconfigArgs {
     /// A client for the component `name`. It picks up changes of the kubeconfig and its certificate files.
     pub fn client(&self, name: &str) -> Result<crate::Client, Error> {
+        for warning in Kubeconfig::read(&self.kubeconfig)?.warnings(None) {
+            tracing::warn!("{warning}");
+        }
+        self.client_with(name, |credentials| credentials)
+    }
+
+    /// The same with other credentials than the kubeconfig's.
+    pub(crate) fn client_with(
+        &self,
+        name: &str,
+        replace: fn(Credentials) -> Credentials,
+    ) -> Result<crate::Client, Error> {
         let kubeconfig = Kubeconfig::read(&self.kubeconfig)?;
         let (_, cluster, user) = kubeconfig.entries(None)?;
         let named = [&cluster.certificate_authority, &user.client_certificate, &user.client_key];
@@ -47,11 +59,10 @@ impl KubeconfigArgs {
             ProtocolArg::Grpc => Protocol::Grpc,
             ProtocolArg::Rest => Protocol::Rest,
         };
-        for warning in kubeconfig.warnings(None) {
-            tracing::warn!("{warning}");
-        }
         crate::Client::reloading(files, move || {
-            Ok(Config { user_agent: user_agent.clone(), protocol, ..Kubeconfig::read(&path)?.config(None)? })
+            let mut config = Kubeconfig::read(&path)?.config(None)?;
+            config.credentials = replace(config.credentials);
+            Ok(Config { user_agent: user_agent.clone(), protocol, ..config })
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Leader election through a `Lease`, so that of several schedulers or controller managers one acts.
 //! Works beside upstream's components: same object, same rules.
 
+mod args;
 mod candidate;
 mod fence;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tracing::error;
 
+pub use self::args::{LeaderArgs, LeaseOptions};
 use self::candidate::Candidate;
 pub(crate) use self::fence::Fence;
 use crate::{Client, Key};
@@ -71,13 +73,26 @@ pub fn start<F>(
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    start_with(client, lease.map(LeaseOptions::named), drain, work)
+}
+
+/// As [`start`], with the Lease and the timings of [`LeaderArgs::options`].
+pub fn start_with<F>(
+    client: Client,
+    lease: Option<LeaseOptions>,
+    drain: &Drain,
+    work: impl FnOnce(Client) -> F + Send + 'static,
+) -> Election
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     let (report, lost) = oneshot::channel();
     let election = Election { drain: drain.clone(), lost };
-    let Some(name) = lease else {
+    let Some(options) = lease else {
         drain.spawn_until_drain("leader", work(client));
         return election;
     };
-    let (mut candidate, drain) = (Candidate::new(&client, name), drain.clone());
+    let (mut candidate, drain) = (Candidate::new(&client, options), drain.clone());
     election.drain.spawn("lease", async move {
         tokio::select! {
             biased;
@@ -110,7 +125,7 @@ where
 /// renewing it. When it is lost the drain begins. After a drain the lease is left to run out, because
 /// other tasks may still write. Daemons use [`start`], which can release it safely.
 pub async fn lead(client: &Client, name: &str, drain: &Drain) {
-    let mut candidate = Candidate::new(client, name);
+    let mut candidate = Candidate::new(client, LeaseOptions::named(name));
     candidate.acquire().await;
     let lost = drain.clone();
     drain.spawn_until_drain("lease", async move {

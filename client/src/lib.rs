@@ -1,6 +1,7 @@
 //! How every component and command talks to an API server: typed calls over gRPC or plain
 //! Kubernetes REST, caches kept by watches, work queues, leader election, events.
 
+pub mod kubeadm;
 pub mod kubeconfig;
 pub mod leader;
 pub mod rest;
@@ -17,6 +18,7 @@ mod mock;
 mod queue;
 mod queue_metrics;
 mod retry;
+mod service_accounts;
 mod target;
 mod typed;
 mod watcher;
@@ -26,6 +28,7 @@ pub use connection::{Client, Config, Credentials, DeleteRequest, Page, Protocol,
 pub use error::Error;
 pub use events::{EventType, Recorder, reference};
 pub use queue::{Next, WorkQueue};
+pub use service_accounts::ServiceAccounts;
 pub use target::{Key, ListOptions, PatchKind, Target, WriteOptions};
 pub use typed::{Api, Object};
 pub use watcher::{Step, follow};

@@ -72,6 +72,11 @@ impl Transport for Mock {
         if target.name == "slow" {
             return Box::pin(std::future::pending());
         }
+        if target.subresource == "token" {
+            let token = state.writes.to_string();
+            let response = json!({"spec": {"expirationSeconds": 600}, "status": {"token": token}});
+            return Box::pin(ready(Ok(response.to_string().into())));
+        }
         let (Write::Create(json) | Write::Update(json)) = write else {
             return reject(405, "MethodNotAllowed");
         };

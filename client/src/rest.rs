@@ -37,6 +37,7 @@ const EVENT_BYTES: usize = 64 << 20;
 pub struct Rest(pub(crate) Reloading<Arc<Pools>>);
 
 /// The connections made with one configuration.
+#[derive(Clone)]
 pub(crate) struct Pools {
     http: HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>,
     /// For requests that take over their connection: HTTP/2 has no `Upgrade`.
@@ -84,6 +85,10 @@ impl Pools {
             user_agent: HeaderValue::from_str(&config.user_agent)
                 .map_err(|_| Error::Config(format!("{:?} cannot be a user agent", config.user_agent)))?,
         })
+    }
+
+    pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
+        Self { credentials, ..self.clone() }
     }
 
     fn prepare(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, Error> {

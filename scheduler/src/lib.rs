@@ -15,14 +15,27 @@ mod tests;
 use std::time::Duration;
 
 use client::Client;
-use client::leader::{self, Election};
+use client::leader::{self, Election, LeaseOptions};
 use process::{Drain, Health};
+
+/// The Lease that schedulers compete for, unless flags name another.
+pub const LEASE: &str = "kube-scheduler";
 
 /// How long work in hand may take after the drain has begun.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Schedules pods until the drain begins; with `leader_elect`, only while it holds the lease.
 pub fn start(client: Client, leader_elect: bool, health: Health, drain: &Drain) -> Election {
-    let (lease, scheduling) = (leader_elect.then_some("kube-scheduler"), drain.clone());
-    leader::start(client, lease, drain, |client| async move { run::run(client, &health, &scheduling).await })
+    start_with(client, leader_elect.then(|| LeaseOptions::named(LEASE)), health, drain)
+}
+
+/// As [`start`], with any Lease and timings.
+pub fn start_with(client: Client, lease: Option<LeaseOptions>, health: Health, drain: &Drain) -> Election {
+    let scheduling = drain.clone();
+    leader::start_with(
+        client,
+        lease,
+        drain,
+        |client| async move { run::run(client, &health, &scheduling).await },
+    )
 }

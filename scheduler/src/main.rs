@@ -1,7 +1,9 @@
 //! The `windlass-scheduler` process: flags, logs, the operators' port and signals.
 
-use clap::{ArgAction, Parser};
+use clap::Parser;
+use client::kubeadm::SecurePortArgs;
 use client::kubeconfig::KubeconfigArgs;
+use client::leader::LeaderArgs;
 use process::logging::{self, LogArgs};
 use process::{Drain, Health, OpsArgs};
 
@@ -12,23 +14,26 @@ use process::{Drain, Health, OpsArgs};
 struct Args {
     #[command(flatten)]
     api: KubeconfigArgs,
-    /// Act only while holding the lease kube-system/kube-scheduler.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
-    leader_elect: bool,
+    #[command(flatten)]
+    leader: LeaderArgs,
     #[command(flatten)]
     ops: OpsArgs,
     #[command(flatten)]
     log: LogArgs,
+    #[command(flatten)]
+    secure_port: SecurePortArgs,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     logging::init(&args.log);
+    args.secure_port.warn();
+    let lease = args.leader.options(windlass_scheduler::LEASE)?;
     let (drain, health) = (Drain::new(), Health::new());
     args.ops.serve(([127, 0, 0, 1], 10259).into(), health.clone(), &drain).await?;
     let client = args.api.client("windlass-scheduler")?;
-    let election = windlass_scheduler::start(client, args.leader_elect, health, &drain);
+    let election = windlass_scheduler::start_with(client, lease, health, &drain);
     election.until_signal(windlass_scheduler::DRAIN_LIMIT).await?;
     Ok(())
 }

@@ -9,22 +9,21 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-use super::{Fence, LeaderError};
+use super::{Fence, LeaderError, LeaseOptions};
 use crate::retry::jitter;
 use crate::{Api, Client, Error, Key};
 
-/// A leader that has not renewed for this long may be replaced.
-const DURATION: Duration = Duration::from_secs(15);
-/// A leader that cannot renew for this long steps down, before others may take over.
-const RENEW_DEADLINE: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(2);
-/// One renewal that hangs, as in a store failover, must leave time for another.
-const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
+/// One renewal that hangs, as in a store failover, must leave time for another: it gets this part of the deadline.
+const RENEW_SHARE: f64 = 0.4;
 const RETRY_FAILED_RENEWAL: Duration = Duration::from_millis(250);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Candidate {
     leases: Api<Lease>,
     key: Key,
+    duration: Duration,
+    renew_deadline: Duration,
+    retry: Duration,
     identity: String,
     /// The lease as last read, and since when it is unchanged by our own clock: the holder's may differ.
     seen: (Option<Lease>, Instant),
@@ -34,10 +33,14 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    pub(super) fn new(client: &Client, name: &str) -> Self {
+    pub(super) fn new(client: &Client, options: LeaseOptions) -> Self {
+        let LeaseOptions { key, duration, renew_deadline, retry } = options;
         Self {
             leases: client.api(),
-            key: Key::new("kube-system", name),
+            key,
+            duration,
+            renew_deadline,
+            retry,
             identity: identity(),
             seen: (None, Instant::now()),
             deadline: Instant::now(),
@@ -47,8 +50,8 @@ impl Candidate {
 
     /// Returns once the lease is ours.
     pub(super) async fn acquire(&mut self) {
-        while timeout(RENEW_DEADLINE, self.attempt()).await != Ok(true) {
-            sleep(jitter(RETRY)).await;
+        while timeout(self.renew_deadline, self.attempt()).await != Ok(true) {
+            sleep(jitter(self.retry)).await;
         }
         info!(lease = %self.key, identity = self.identity, "leading");
     }
@@ -57,12 +60,14 @@ impl Candidate {
     pub(super) async fn hold(&mut self) -> LeaderError {
         let reason = loop {
             let deadline = self.deadline;
-            let due = (deadline - RENEW_DEADLINE + RETRY).max(Instant::now() + RETRY_FAILED_RENEWAL);
+            let soonest = Instant::now() + RETRY_FAILED_RENEWAL.min(self.retry);
+            let due = (deadline - self.renew_deadline + self.retry).max(soonest);
             tokio::time::sleep_until(deadline.min(due)).await;
             if Instant::now() >= deadline {
-                break format!("not renewed for {} s", RENEW_DEADLINE.as_secs());
+                break format!("not renewed for {} s", self.renew_deadline.as_secs_f64());
             }
-            if timeout_at(deadline.min(Instant::now() + RENEW_TIMEOUT), self.attempt()).await.is_err() {
+            let limit = deadline.min(Instant::now() + self.renew_deadline.mul_f64(RENEW_SHARE));
+            if timeout_at(limit, self.attempt()).await.is_err() {
                 warn!(lease = %self.key, "a renewal of the lease timed out");
             }
             if let Some(holder) = self.rival() {
@@ -76,7 +81,7 @@ impl Candidate {
     /// Leaves the lease to whoever comes next, so that they need not wait for it to run out.
     pub(super) async fn release(&self) {
         self.fence.close();
-        if !self.fence.is_settled(DURATION) {
+        if !self.fence.is_settled(self.duration) {
             return warn!(lease = %self.key, "a write may still be under way; the lease is left to run out");
         }
         let released = async {
@@ -95,7 +100,7 @@ impl Candidate {
             }
             Ok(())
         };
-        if let Ok(Err(error)) = timeout(RETRY, released).await {
+        if let Ok(Err(error)) = timeout(RELEASE_TIMEOUT, released).await {
             warn!(lease = %self.key, %error, "cannot release the lease; it will run out");
         }
     }
@@ -105,7 +110,7 @@ impl Candidate {
         let (lease, since) = &self.seen;
         let spec = lease.as_ref()?.spec.as_ref()?;
         let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let is_valid = since.elapsed() < seconds.map_or(DURATION, Duration::from_secs);
+        let is_valid = since.elapsed() < seconds.map_or(self.duration, Duration::from_secs);
         spec.holder_identity
             .as_deref()
             .filter(|holder| is_valid && !holder.is_empty() && *holder != self.identity)
@@ -136,7 +141,7 @@ impl Candidate {
         // Others count from the moment of the write, not from when we hear of it.
         let begun = Instant::now();
         let before = found.as_ref().and_then(|lease| lease.spec.clone());
-        let spec = Some(held_by(&self.identity, before, MicroTime(Timestamp::now())));
+        let spec = Some(held_by(&self.identity, self.duration, before, MicroTime(Timestamp::now())));
         let written = match found {
             Some(lease) => self.leases.update(&Lease { spec, ..lease }).await?,
             None => {
@@ -147,7 +152,7 @@ impl Candidate {
             }
         };
         self.seen = (Some(written), begun);
-        self.deadline = begun + RENEW_DEADLINE;
+        self.deadline = begun + self.renew_deadline;
         self.fence.open_until(self.deadline);
         Ok(true)
     }
@@ -159,13 +164,13 @@ fn identity() -> String {
     format!("{}_{:08x}", host.trim(), rand::random::<u32>())
 }
 
-fn held_by(identity: &str, before: Option<LeaseSpec>, now: MicroTime) -> LeaseSpec {
+fn held_by(identity: &str, duration: Duration, before: Option<LeaseSpec>, now: MicroTime) -> LeaseSpec {
     let before = before.unwrap_or_default();
     let changes_hands = before.holder_identity.as_deref() != Some(identity);
     let transitions = before.lease_transitions.unwrap_or(0);
     LeaseSpec {
         holder_identity: Some(identity.to_owned()),
-        lease_duration_seconds: i32::try_from(DURATION.as_secs()).ok(),
+        lease_duration_seconds: i32::try_from(duration.as_secs()).ok(),
         acquire_time: if changes_hands { Some(now.clone()) } else { before.acquire_time },
         renew_time: Some(now),
         lease_transitions: Some(transitions + i32::from(changes_hands && before.holder_identity.is_some())),

@@ -21,7 +21,7 @@ struct State {
 }
 
 impl Fence {
-    pub(super) fn open_until(&self, deadline: Instant) {
+    pub(crate) fn open_until(&self, deadline: Instant) {
         self.0.lock().deadline = Some(deadline);
     }
 

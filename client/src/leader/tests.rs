@@ -99,3 +99,46 @@ async fn a_leader_outlives_a_renewal_that_gets_no_response() {
     assert!(!leader.exit.is_finished());
     assert!((30..=32).contains(&mock.state().writes), "it renews every 2 s again");
 }
+
+/// The options of `--leader-elect-` flags, given without that prefix.
+fn options(flags: &str) -> Result<Option<LeaseOptions>, String> {
+    use clap::{Args, FromArgMatches};
+    let words = flags.split(' ').map(|flag| format!("--leader-elect-{flag}"));
+    let command = LeaderArgs::augment_args(clap::Command::new("test").no_binary_name(true));
+    let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
+    let args = LeaderArgs::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+    args.options("lease").map_err(|error| error.to_string())
+}
+
+#[test]
+fn flags_that_cannot_work_are_named() {
+    for (flags, named) in [
+        ("lease-duration=10s", "lease-duration must be greater"),
+        ("lease-duration=15500ms", "whole number"),
+        ("renew-deadline=2400ms", "renew-deadline must be greater"),
+        ("retry-period=0", "retry-period must be greater"),
+        ("resource-lock=endpoints", "resource-lock"),
+        ("resource-name=No", "resource-name"),
+        ("resource-namespace=a.b", "resource-namespace"),
+    ] {
+        let error = options(flags).expect_err(flags);
+        assert!(error.contains(named), "{flags}: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn flags_choose_the_lease_and_the_pace() {
+    let flags =
+        "lease-duration=4s renew-deadline=3s retry-period=500ms resource-name=n resource-namespace=ns";
+    let (mock, options) = (Mock::default(), options(flags).expect("they are valid"));
+    let election = start_with(mock.client(), options, &Drain::new(), |_| async {});
+    sleep(Duration::from_millis(2100)).await;
+    let lease = mock.state().object.clone().expect("it leads");
+    assert!(lease["metadata"]["namespace"] == "ns" && lease["metadata"]["name"] == "n", "{lease}");
+    assert_eq!(lease["spec"]["leaseDurationSeconds"], 4);
+    assert_eq!(mock.state().writes, 5);
+    mock.state().hangs = true;
+    let begun = Instant::now();
+    assert!(election.until_signal(SECOND).await.is_err());
+    assert_elapsed(begun, 2..=3);
+}
