@@ -2,7 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
+use crate::node::PKI;
 use crate::pki::Pair;
 
 /// A kubeconfig with one cluster and one user. `name` names cluster and context.
@@ -28,9 +30,38 @@ users:
     client-certificate-data: {certificate}
     client-key-data: {key}
 ",
+        name = Value::from(name),
+        user = Value::from(user),
         authority = encode(authority),
         certificate = encode(&identity.public),
         key = encode(&identity.private),
+    )
+}
+
+/// A kubeconfig in a host's configuration directory that names the files of the leaf certificate `leaf`, so that
+/// renewal needs no change to it.
+pub(crate) fn for_leaf(name: &str, server: &str, leaf: &str) -> String {
+    format!(
+        "apiVersion: v1
+kind: Config
+current-context: {name}
+contexts:
+- name: {name}
+  context:
+    cluster: {name}
+    user: {leaf}
+clusters:
+- name: {name}
+  cluster:
+    server: {server}
+    certificate-authority: {PKI}/ca.crt
+users:
+- name: {leaf}
+  user:
+    client-certificate: {PKI}/{leaf}.crt
+    client-key: {PKI}/{leaf}.key
+",
+        name = Value::from(name),
     )
 }
 

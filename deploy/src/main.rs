@@ -1,21 +1,29 @@
-//! `wladm`: raises Windlass clusters.
+//! `wladm`: creates and maintains Windlass clusters.
 
+mod agent;
 mod cluster;
 mod command;
+mod commands;
+mod config;
+mod files;
+mod format;
 mod image;
 mod kubeconfig;
 mod lab;
 mod node;
 mod pki;
+mod progress;
 mod text;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use anyhow::Result;
+use clap::{CommandFactory, Parser, Subcommand};
+use process::logging::{self, LogArgs};
 
-/// Raises Windlass clusters, and labs of several nodes on one machine.
+/// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.
 #[derive(Debug, Parser)]
-#[command(version, propagate_version = true)]
+#[command(name = "wladm", version, propagate_version = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -23,23 +31,74 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Create a cluster with this host as its first control plane.
+    Init(commands::init::InitArgs),
+    /// Add this host to a cluster.
+    Join(commands::join::JoinArgs),
+    /// Show this host's services, the control planes and the nodes. Fails if any is unhealthy.
+    Status,
+    /// Create, list and revoke join tokens.
+    #[command(subcommand)]
+    Token(commands::token::TokenCommand),
+    /// Print a kubeconfig for a named user.
+    Kubeconfig(commands::kubeconfig::KubeconfigArgs),
+    /// Show or change the cluster's configuration.
+    #[command(subcommand)]
+    Config(commands::config::ConfigCommand),
+    /// Take another host out of the cluster.
+    #[command(subcommand)]
+    Node(commands::node::NodeCommand),
+    /// Remove pods, services, keys and state from this host.
+    Reset(commands::reset::ResetArgs),
     /// A cluster of several nodes on this machine, to try and test things.
     Lab(lab::LabArgs),
-    /// Build container images without a container engine.
+    /// Build container images without a container engine, and load them.
     #[command(subcommand)]
     Image(image::ImageCommand),
+    /// Print a shell completion script.
+    Completion {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Run as this host's agent; `init` and `join` install it as a service.
+    #[command(hide = true)]
+    Agent(LogArgs),
 }
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().command {
-        Command::Lab(args) => lab::run(args),
-        Command::Image(command) => image::run_command(command),
-    };
-    match done {
+    match run(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("wladm: {error:#}");
             ExitCode::FAILURE
         }
     }
+}
+
+fn run(command: Command) -> Result<()> {
+    match command {
+        Command::Init(args) => block_on(commands::init::run(args)),
+        Command::Join(args) => block_on(commands::join::run(args)),
+        Command::Status => block_on(commands::status::run()),
+        Command::Token(command) => block_on(commands::token::run(command)),
+        Command::Kubeconfig(args) => commands::kubeconfig::run(&args),
+        Command::Config(command) => block_on(commands::config::run(command)),
+        Command::Node(command) => block_on(commands::node::run(command)),
+        Command::Reset(args) => block_on(commands::reset::run(&args)),
+        Command::Lab(args) => lab::run(args),
+        Command::Image(command) => image::run_command(command),
+        Command::Completion { shell } => {
+            clap_complete::generate(shell, &mut Arguments::command(), "wladm", &mut std::io::stdout());
+            Ok(())
+        }
+        Command::Agent(log) => {
+            logging::init(&log);
+            block_on(agent::run())
+        }
+    }
+}
+
+/// On one thread: the lab's commands change namespaces, which a process with several threads may not.
+fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
 }

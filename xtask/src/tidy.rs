@@ -36,7 +36,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("wlctl", &["windlass-api", "windlass-client", "windlass-process"]),
-    ("wladm", &["windlass-api", "windlass-client", "windlass-process"]),
+    ("wladm", &["windlass-api", "windlass-client", "windlass-process", "windlass-proto"]),
     ("xtask", &[]),
 ];
 

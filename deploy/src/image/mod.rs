@@ -15,6 +15,7 @@ use clap::{Args, Subcommand};
 
 use self::archive::Layer;
 use crate::command::run;
+use crate::node::{Host, runtime};
 
 /// What to do with images.
 #[derive(Debug, Subcommand)]
@@ -24,6 +25,17 @@ pub(crate) enum ImageCommand {
     /// The Dockerfile may say FROM scratch or FROM busybox (then it starts from this machine's
     /// busybox-static) and anything but RUN. `docker build` and `buildah` take the same folder.
     Build(BuildArgs),
+    /// Load an image archive (OCI or docker) into this host's container runtime.
+    Load {
+        /// The archive, as `wladm image build` or `docker save` write it.
+        file: PathBuf,
+    },
+    /// Write the pause image, for a runtime that wladm does not run.
+    Pause {
+        /// File to write.
+        #[arg(long, short, value_name = "FILE")]
+        output: PathBuf,
+    },
 }
 
 /// Flags of `wladm image build`.
@@ -41,7 +53,14 @@ pub(crate) struct BuildArgs {
 
 /// Carries it out.
 pub(crate) fn run_command(command: ImageCommand) -> Result<()> {
-    let ImageCommand::Build(args) = command;
+    match command {
+        ImageCommand::Build(args) => build(&args),
+        ImageCommand::Load { file } => runtime::load_image(&Host::open()?, &file),
+        ImageCommand::Pause { output } => pause::write(&output, runtime::PAUSE_IMAGE),
+    }
+}
+
+fn build(args: &BuildArgs) -> Result<()> {
     let path = args.folder.join("Dockerfile");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let recipe = dockerfile::parse(&text)?;

@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::state::Lab;
+use crate::files::write_public;
 use crate::node::Machine;
-use crate::pki::write_public;
 
 /// Where systemd-resolved keeps the real resolvers, behind the local one.
 const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
@@ -20,9 +20,9 @@ pub(crate) fn write(etc: &Path, lab: &Lab, machine: &Machine) -> Result<()> {
         writeln!(hosts, "{} {}", one.address, one.name)?;
     }
     write_public(&etc.join("hosts"), &hosts)?;
-    write_public(&etc.join("hostname"), &format!("{}\n", machine.name))?;
-    write_public(&etc.join("machine-id"), &format!("{:032x}\n", rand::random::<u128>()))?;
-    write_public(&etc.join("resolv.conf"), &resolvers(lab.isolated))
+    write_public(&etc.join("hostname"), format!("{}\n", machine.name))?;
+    write_public(&etc.join("machine-id"), format!("{:032x}\n", rand::random::<u128>()))?;
+    write_public(&etc.join("resolv.conf"), resolvers(lab.isolated)).map(drop)
 }
 
 /// This machine's resolvers as far as a node can reach them: not those on loopback.

@@ -11,25 +11,25 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, setsid};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::mounts;
-use super::state::write_json;
 use crate::command::explain;
+use crate::files::write_json;
+use crate::node::supervisor::lab::{self, Report, State};
 use crate::node::{Condition, Service};
 
-/// Logs of a node's services, as the node sees them.
-pub(crate) const LOGS: &str = "/var/log/windlass";
-/// Where a node's init keeps its [`Report`]s, as the node sees it.
-pub(crate) const REPORT: &str = "/run/windlass/services.json";
 /// Before the first restart; doubled with each further one.
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 const LONGEST_DELAY: Duration = Duration::from_secs(10);
 /// A service that ran for so long starts afresh with [`FIRST_DELAY`].
 const HEALTHY: Duration = Duration::from_secs(30);
+/// A service that was told to end is killed after so long.
+const STOP: Duration = Duration::from_secs(30);
 /// How often conditions are looked at while a service waits for one.
 const LOOK: Duration = Duration::from_millis(50);
 /// How often log files are measured.
@@ -40,7 +40,7 @@ const LOG_BYTES: u64 = 64 << 20;
 /// What an init is told on its standard input.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// What to run.
+    /// What the gateway runs. A node's services are in a file of the node, which is read again on SIGHUP.
     pub services: Vec<Service>,
     /// The folder of their log files.
     pub logs: PathBuf,
@@ -50,36 +50,14 @@ pub(crate) struct Plan {
     pub is_node: bool,
 }
 
-/// How a service fares.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
-    /// Its name.
-    pub name: String,
-    /// What it does now.
-    pub state: State,
-    /// How often it was started again.
-    pub restarts: u32,
-    /// How it ended the last time, if it did.
-    pub last_end: Option<String>,
-}
-
-/// See [`Report::state`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum State {
-    /// Not started: a condition does not hold yet, or it ended just now.
-    Waiting,
-    /// With the process number inside the machine, since that time.
-    Running(i32, Timestamp),
-    /// It ran once, as it should.
-    Finished,
-}
-
 struct Unit {
     service: Service,
     report: Report,
     not_before: Instant,
     started: Instant,
     delay: Duration,
+    /// When it was told to end, because it is no longer wanted as it is.
+    retired: Option<Instant>,
 }
 
 /// The body of the init process.
@@ -93,27 +71,34 @@ pub(crate) async fn run() -> Result<()> {
         mounts::fresh("proc", "/proc", "")?;
     }
     let mut ended = signal(SignalKind::child())?;
-    let mut units: Vec<Unit> = plan.services.iter().cloned().map(Unit::new).collect();
-    let mut reported = Vec::new();
+    let mut changed = signal(SignalKind::hangup())?;
+    let mut wanted = if plan.is_node { lab::wanted()? } else { plan.services.clone() };
+    let mut units = Vec::new();
+    let mut reported = None;
     let mut measured = Instant::now();
     loop {
         reap(&mut units);
+        converge(&mut units, &wanted);
         start_due(&mut units, &plan.logs);
         let reports: Vec<Report> = units.iter().map(|unit| unit.report.clone()).collect();
-        if reports != reported {
+        if reported.as_ref() != Some(&reports) {
             // A full disk must not end the machine.
             if let Err(error) = write_json(&plan.report, &reports) {
                 eprintln!("{} {error:#}", Timestamp::now());
             }
-            reported = reports;
+            reported = Some(reports);
         }
         if measured.elapsed() > MEASURE {
             bound_logs(&units, &plan.logs);
             measured = Instant::now();
         }
-        let waits = units.iter().any(|unit| unit.report.state == State::Waiting);
+        let waits = units.iter().any(|unit| unit.report.state == State::Waiting || unit.retired.is_some());
         tokio::select! {
             _ = ended.recv() => {}
+            _ = changed.recv(), if plan.is_node => match lab::wanted() {
+                Ok(services) => wanted = services,
+                Err(error) => eprintln!("{} {error:#}", Timestamp::now()),
+            },
             () = tokio::time::sleep(if waits { LOOK } else { MEASURE }) => {}
         }
     }
@@ -121,10 +106,10 @@ pub(crate) async fn run() -> Result<()> {
 
 impl Unit {
     fn new(service: Service) -> Self {
-        let report =
-            Report { name: service.name.clone(), state: State::Waiting, restarts: 0, last_end: None };
+        let (name, state) = (service.name.clone(), State::Waiting);
+        let report = Report { name, state, restarts: 0, last_end: None, service: Some(service.clone()) };
         let now = Instant::now();
-        Self { service, report, not_before: now, started: now, delay: FIRST_DELAY }
+        Self { service, report, not_before: now, started: now, delay: FIRST_DELAY, retired: None }
     }
 
     fn ended(&mut self, how: WaitStatus) {
@@ -163,6 +148,30 @@ impl Unit {
             }
         }
     }
+}
+
+/// Ends the units that are not wanted as they are. A new definition takes its place once the old process is gone.
+fn converge(units: &mut Vec<Unit>, wanted: &[Service]) {
+    units.retain_mut(|unit| {
+        if unit.retired.is_none() && wanted.contains(&unit.service) {
+            return true;
+        }
+        let State::Running(pid, _) = unit.report.state else { return false };
+        let signal = match unit.retired {
+            None => Some(Signal::SIGTERM),
+            Some(since) => (since.elapsed() > STOP).then_some(Signal::SIGKILL),
+        };
+        unit.retired.get_or_insert_with(Instant::now);
+        // An error means that it has ended.
+        let _ = kill(Pid::from_raw(pid), signal);
+        true
+    });
+    for service in wanted {
+        if units.iter().all(|unit| unit.service.name != service.name) {
+            units.push(Unit::new(service.clone()));
+        }
+    }
+    units.sort_by_key(|unit| wanted.iter().position(|service| service.name == unit.service.name));
 }
 
 /// Takes note of every process that ended, those we inherited from others included.

@@ -18,13 +18,15 @@ use nix::unistd::{Pid, sethostname};
 use serde::{Deserialize, Serialize};
 
 use super::cgroups::Group;
-use super::init::{LOGS, Plan, REPORT};
+use super::init::Plan;
 use super::mounts::{self, View};
-use super::state::{Lab, write_json};
-use super::status::survey;
-use super::{balancer, network};
+use super::state::Lab;
+use super::status::{reports, survey};
+use super::{balancer, network, setup};
 use crate::command::run_words;
-use crate::node::{Machine, services};
+use crate::files::write_json;
+use crate::node::Machine;
+use crate::node::supervisor::lab::{LOGS, REPORT};
 
 /// The pseudo-node that holds what the lab needs on this machine: the balancer.
 pub(crate) const GATEWAY: &str = "gateway";
@@ -89,12 +91,11 @@ pub(crate) fn start(lab: &Lab, name: &str) -> Result<()> {
     }
     // The rest of a machine whose init died alone.
     Group::of(&lab.name, Some(name))?.destroy()?;
+    if let Ok(machine) = lab.machine(name) {
+        setup::prepare_disk(lab, machine)?;
+    }
     // A process of its own, because whoever leaves his namespaces does not come back.
-    let output = Command::new(std::env::current_exe()?)
-        .args(["lab", "boot", name, "--name", &lab.name, "--state-dir"])
-        .arg(lab.folder.parent().context("the lab's folder has a parent")?)
-        .stdin(Stdio::null())
-        .output()?;
+    let output = lab_command(lab)?.args(["boot", name]).stdin(Stdio::null()).output()?;
     ensure!(
         output.status.success(),
         "{name} does not start: {}",
@@ -103,25 +104,31 @@ pub(crate) fn start(lab: &Lab, name: &str) -> Result<()> {
     let pid =
         String::from_utf8_lossy(&output.stdout).trim().parse().context("no process number from boot")?;
     let init = Process::of(pid).with_context(|| format!("{name} ended at once; see `wladm lab status`"))?;
-    write_json(&record(lab, name), &init)
+    write_json(&record(lab, name), &init)?;
+    // Commands on the node need its /proc and its init's signal handlers.
+    while reports(lab, name, pid).is_none() {
+        ensure!(
+            init.is_alive(),
+            "{name} ended at once; see its init.log in {}",
+            lab.machine_folder(name).display()
+        );
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
+}
+
+/// `wladm lab` for this lab, without its subcommand.
+pub(crate) fn lab_command(lab: &Lab) -> Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["lab", "--name", &lab.name, "--state-dir"]);
+    command.arg(lab.folder.parent().context("the lab's folder has a parent")?);
+    Ok(command)
 }
 
 /// Ends the services whose program file has been replaced since they started; each machine's init
 /// starts the new ones. What the services look after goes on.
 pub(crate) fn renew(lab: &Lab) -> Result<()> {
     for machine in survey(lab) {
-        let wanted = lab.machine(&machine.name).map(|node| services(&lab.cluster, node, &lab.programs));
-        for service in wanted.unwrap_or_default() {
-            let pid = machine.services.iter().find(|one| one.name == service.name).and_then(|one| one.pid);
-            if let Some(flag) = pid.and_then(|pid| missing_argument(pid, &service.arguments)) {
-                // An init keeps the flags that it booted with, and a reboot would end the node's containers.
-                let (node, command) = (&machine.name, format!("wladm lab --name {} node", lab.name));
-                eprintln!(
-                    "The {} of {node} gets {flag} at the next boot: {command} stop {node}; {command} start {node}",
-                    service.name
-                );
-            }
-        }
         // Those that need others first, one after the other, so that each can say goodbye.
         for process in machine.services.iter().rev().filter_map(|service| Process::of(service.pid?)) {
             let program = fs::read_link(format!("/proc/{}/exe", process.pid)).unwrap_or_default();
@@ -132,11 +139,6 @@ pub(crate) fn renew(lab: &Lab) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn missing_argument(pid: i32, wanted: &[String]) -> Option<&String> {
-    let given = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok().filter(|given| !given.is_empty())?;
-    wanted.iter().find(|argument| !given.split('\0').any(|one| one == *argument))
 }
 
 /// Ends a machine as a power cut does, and waits until nothing of it is left but its disk.
@@ -166,8 +168,6 @@ pub(crate) fn boot(lab: &Lab, name: &str) -> Result<()> {
         Plan { services, logs: folder.join("log"), report: folder.join("report.json"), is_node: false }
     } else {
         let machine = lab.machine(name)?;
-        // This starts a process, and the first one after `unshare` must be the init.
-        let mut services = services(&lab.cluster, machine, &lab.programs);
         move_network(lab, machine)?;
         unshare(
             NAMESPACES
@@ -180,10 +180,7 @@ pub(crate) fn boot(lab: &Lab, name: &str) -> Result<()> {
         sethostname(name)?;
         let folder = lab.machine_folder(name);
         mounts::raise(&View { root: folder.join("root"), work: folder.join("work") }, &group)?;
-        if lab.partial {
-            services.retain(|one| !one.program.is_absolute() || one.program.exists());
-        }
-        Plan { services, logs: LOGS.into(), report: REPORT.into(), is_node: true }
+        Plan { services: Vec::new(), logs: LOGS.into(), report: REPORT.into(), is_node: true }
     };
     fs::create_dir_all(&plan.logs)?;
     let log = OpenOptions::new().create(true).append(true).open(plan.logs.join("init.log"))?;

@@ -13,7 +13,7 @@ mod machine;
 mod mounts;
 mod network;
 mod preflight;
-mod progress;
+mod setup;
 mod state;
 mod status;
 mod up;
@@ -27,8 +27,9 @@ use clap::{Args, Subcommand};
 
 use self::cgroups::Group;
 use self::state::Lab;
+use crate::block_on;
 use crate::command::explain;
-use crate::node::CONTAINERD_SOCKET;
+use crate::node::runtime::Containerd;
 
 /// Flags of every `wladm lab` command.
 #[derive(Args, Debug)]
@@ -99,6 +100,11 @@ enum NodeCommand {
         /// The node.
         node: String,
     },
+    /// Stop a node and erase its disk. Started again, it is an empty host.
+    Wipe {
+        /// The node.
+        node: String,
+    },
     /// Unplug a node's network cable; what runs on it goes on.
     Cut {
         /// The node.
@@ -135,15 +141,18 @@ pub(crate) fn run(args: LabArgs) -> Result<()> {
         args.name
     );
     match args.command {
-        LabCommand::Init => return runtime()?.block_on(init::run()),
+        LabCommand::Init => return block_on(init::run()),
         LabCommand::Balance(balance) => {
             process::logging::init(&process::logging::LogArgs {
                 verbosity: 2,
                 logging_format: process::logging::Format::Text,
             });
-            return runtime()?.block_on(balancer::run(balance));
+            return block_on(balancer::run(balance));
         }
-        _ => preflight::ensure_root()?,
+        _ => ensure!(
+            nix::unistd::geteuid().is_root(),
+            "`wladm lab` makes network interfaces and mounts: run it as root"
+        ),
     }
     let folder = args.state_dir.join(&args.name);
     match args.command {
@@ -163,10 +172,6 @@ pub(crate) fn run(args: LabArgs) -> Result<()> {
         LabCommand::Boot { machine } => machine::boot(&Lab::open(&folder)?, &machine),
         LabCommand::Init | LabCommand::Balance(_) => Ok(()),
     }
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
 fn down(folder: &Path) -> Result<()> {
@@ -200,6 +205,10 @@ fn on_node(lab: &Lab, command: NodeCommand) -> Result<()> {
     match command {
         NodeCommand::Stop { node } => machine::stop(lab, &lab.machine(&node)?.name),
         NodeCommand::Start { node } => machine::start(lab, &lab.machine(&node)?.name),
+        NodeCommand::Wipe { node } => {
+            machine::stop(lab, &lab.machine(&node)?.name)?;
+            Ok(process::remove_tree(&lab.machine_folder(&node))?)
+        }
         NodeCommand::Cut { node } => network::plug(lab.machine(&node)?, false),
         NodeCommand::Heal { node } => network::plug(lab.machine(&node)?, true),
     }
@@ -219,12 +228,9 @@ fn load_image(lab: &Lab, file: &Path, nodes: Vec<String>) -> Result<()> {
     for node in nodes {
         lab.machine(&node)?;
         let archive = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let state = lab.folder.parent().context("the lab's folder has a parent")?;
-        let load = Command::new(std::env::current_exe()?)
-            .args(["lab", "--name", &lab.name, "--state-dir"])
-            .arg(state)
-            .args(["exec", &node, "--", "ctr", "--address", CONTAINERD_SOCKET])
-            .args(["--namespace", "k8s.io", "images", "import", "-"])
+        let load = machine::lab_command(lab)?
+            .args(["exec", &node, "--", "ctr"])
+            .args(Containerd::LAB.import("-"))
             .stdin(archive)
             .stdout(Stdio::null())
             .stderr(Stdio::piped())

@@ -4,13 +4,13 @@ use std::fs;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
-use ipnet::{IpNet, Ipv4Net};
-use serde::Deserialize;
+use ipnet::Ipv4Net;
 
 use super::firewall;
-use super::state::Lab;
+use super::state::{Lab, host};
 use crate::command::{run, run_words};
 use crate::node::Machine;
+use crate::node::network::{overlap, routes};
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
@@ -26,12 +26,18 @@ pub(crate) fn raise(lab: &Lab) -> Result<()> {
         run_words(&format!("ip link add {bridge} type bridge"))
             .context("this kernel has no bridges (module bridge)")?;
     }
-    run_words(&format!("ip address replace {}/{} dev {bridge}", lab.gateway(), lab.subnet.prefix_len()))?;
+    for subnet in lab.subnets() {
+        run_words(&format!("ip address replace {}/{} dev {bridge}", host(subnet, 1), subnet.prefix_len()))?;
+    }
     run_words(&format!("ip link set {bridge} up"))?;
     if !lab.isolated {
         fs::write(FORWARDING, "1").context("cannot turn IP forwarding on")?;
     }
     run("nft", &[rules(lab)])?;
+    if lab.worker_subnet.is_some() {
+        fs::write(format!("/proc/sys/net/ipv4/conf/{bridge}/forwarding"), "1")
+            .context("cannot route between the lab's subnets")?;
+    }
     firewall::open(lab)
 }
 
@@ -58,7 +64,7 @@ fn table(lab: &Lab) -> String {
 
 /// Nodes reach the world under this machine's address, or get told at once that they cannot.
 fn rules(lab: &Lab) -> String {
-    let (table, bridge, subnet) = (table(lab), lab.bridge(), lab.subnet);
+    let (table, bridge, subnets) = (table(lab), lab.bridge(), crate::text::comma_separated(lab.subnets()));
     let chain = if lab.isolated {
         format!(
             "chain forward {{ type filter hook forward priority filter; \
@@ -67,7 +73,7 @@ fn rules(lab: &Lab) -> String {
     } else {
         format!(
             "chain postrouting {{ type nat hook postrouting priority srcnat; \
-             ip saddr {subnet} oifname != \"{bridge}\" masquerade; }}"
+             ip saddr {{ {subnets} }} oifname != \"{bridge}\" masquerade; }}"
         )
     };
     format!("add table {table}; delete table {table}; table {table} {{ {chain}; }}")
@@ -102,7 +108,12 @@ pub(crate) fn configure(lab: &Lab, machine: &Machine) -> Result<()> {
     run_words("ip link set lo up")?;
     run_words(&format!("ip address add {}/{} dev eth0", machine.address, lab.subnet.prefix_len()))?;
     run_words("ip link set eth0 up")?;
-    run_words(&format!("ip route add default via {}", lab.gateway()))?;
+    let subnet = lab.worker_subnet.filter(|_| !machine.control_plane).map_or(lab.subnet, |workers| workers.0);
+    run_words(&format!("ip route add default via {}", host(subnet, 1)))?;
+    // Both subnets share the bridge, but their nodes must not learn that.
+    for interface in ["all", "eth0"] {
+        fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/accept_redirects"), "0")?;
+    }
     fs::write(FORWARDING, "1").context("cannot turn IP forwarding on in the node")
 }
 
@@ -128,27 +139,15 @@ fn exists(interface: &str) -> bool {
     fs::exists(format!("/sys/class/net/{interface}")).unwrap_or(false)
 }
 
-#[derive(Deserialize)]
-struct Route {
-    dst: String,
-    #[serde(default)]
-    dev: String,
-}
-
 /// Fails if this machine already reaches something else at these addresses.
 pub(crate) fn ensure_free(subnet: Ipv4Net) -> Result<()> {
-    let routes: Vec<Route> = serde_json::from_str(&run_words("ip -json -4 route show table all")?)?;
-    let taken = |route: &&Route| {
-        let network = route.dst.parse::<IpNet>().or_else(|_| route.dst.parse::<IpAddr>().map(IpNet::from));
-        let Ok(IpNet::V4(network)) = network else { return false };
-        network.prefix_len() > 0 && (network.contains(&subnet) || subnet.contains(&network))
-    };
-    match routes.iter().find(taken) {
-        None => Ok(()),
-        Some(route) => bail!(
-            "the addresses {subnet} are in use on this machine ({} on {}); choose others with --subnet",
-            route.dst,
-            route.dev
-        ),
+    for route in routes()? {
+        if let Some(network) = route.destination().filter(|network| overlap(network, &subnet.into())) {
+            bail!(
+                "the addresses {subnet} are in use on this machine ({network} on {}); choose others with --subnet",
+                route.dev
+            );
+        }
     }
+    Ok(())
 }

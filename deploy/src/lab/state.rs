@@ -1,14 +1,17 @@
 //! What a lab consists of, and where it is kept.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
-use crate::node::{API_PORT, Cluster, Machine, Programs};
+use crate::config::{Component, Config};
+use crate::files;
+use crate::format::Format;
+use crate::node::{API_PORT, Machine, Programs};
+use crate::text::Text;
 
 /// Room in the subnet for so many machines of each role.
 pub(crate) const CONTROL_PLANES: u8 = 9;
@@ -17,8 +20,9 @@ pub(crate) const WORKERS: u8 = 100;
 const FIRST_CONTROL_PLANE: u8 = 11;
 const FIRST_WORKER: u8 = 21;
 const BALANCED: (u8, u8) = (200, 250);
-/// The format of `lab.json` and of the directory around it.
-const FORMAT_VERSION: u64 = 1;
+/// The format of `lab.json` and of the directory around it. Version 2 added [`Setup`], `worker_subnet`, `config`
+/// and each node's host state.
+const FORMAT: Format = Format { name: "lab state", version: 2 };
 
 /// A lab as `lab up` was asked for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,17 +46,50 @@ pub(crate) struct Lab {
     pub kubeconfig: Option<PathBuf>,
     /// Whether this machine forwarded packets before.
     pub forwarded_before: bool,
+    /// How its machines become nodes.
+    #[serde(default)]
+    pub setup: Setup,
+    /// Where the workers are, if not in `subnet`; this machine routes between the two.
+    pub worker_subnet: Option<Text<Ipv4Net>>,
+    /// What `--config` gave.
+    pub config: Option<Config>,
     /// Where all this is kept; not part of the file.
     #[serde(skip)]
     pub folder: PathBuf,
 }
 
-/// `lab.json`. The first release wrote no version.
-#[derive(Serialize, Deserialize)]
-struct Versioned<T> {
-    version: Option<u64>,
-    #[serde(flatten)]
-    state: T,
+/// What a lab's nodes agree on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Cluster {
+    /// Its name in kubeconfig files.
+    pub name: String,
+    /// Where this machine's clients find an API server, whichever lives.
+    pub endpoint: SocketAddr,
+    /// The control planes.
+    pub members: Vec<Machine>,
+    /// Addresses of pods.
+    #[serde(with = "crate::text")]
+    pub pod_range: IpNet,
+    /// Addresses of services.
+    #[serde(with = "crate::text")]
+    pub service_range: IpNet,
+    /// Addresses for services of type LoadBalancer, as `first-last`.
+    pub load_balancer_range: String,
+    /// How soon a node that is silent counts as lost, in seconds.
+    pub node_grace_seconds: u32,
+}
+
+/// How a lab's machines become nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Setup {
+    /// `wladm init` and `wladm join` run on them.
+    Join,
+    /// The lab keeps the CAs and writes their files, which needs no running control plane: labs of the first
+    /// release, and `--partial`.
+    #[default]
+    Direct,
+    /// They stay empty hosts.
+    Empty,
 }
 
 /// What can be chosen about a new lab.
@@ -72,6 +109,12 @@ pub(crate) struct Wishes {
     pub partial: bool,
     /// See [`Cluster::node_grace_seconds`].
     pub node_grace_seconds: u32,
+    /// See [`Lab::setup`].
+    pub setup: Setup,
+    /// See [`Lab::worker_subnet`].
+    pub worker_subnet: Option<Ipv4Net>,
+    /// See [`Lab::config`].
+    pub config: Option<Config>,
 }
 
 impl Lab {
@@ -84,8 +127,12 @@ impl Lab {
             "--control-planes goes from 1 to {CONTROL_PLANES}"
         );
         ensure!(wishes.workers <= WORKERS, "a lab has at most {WORKERS} workers");
+        let worker_subnet = wishes.worker_subnet.map(|workers| workers.trunc());
+        let is_apart = |workers: Ipv4Net| workers.prefix_len() == 24 && workers != subnet;
+        ensure!(worker_subnet.is_none_or(is_apart), "--worker-subnet must be another /24 than --subnet");
         let machine = |role: &str, first: u8, control_plane: bool| {
             let role = role.to_owned();
+            let subnet = worker_subnet.filter(|_| !control_plane).unwrap_or(subnet);
             move |n: u8| Machine {
                 name: format!("{role}{}", n + 1),
                 address: IpAddr::V4(host(subnet, first + n)),
@@ -96,12 +143,13 @@ impl Lab {
             (0..wishes.control_planes).map(machine("cp", FIRST_CONTROL_PLANE, true)).collect();
         let workers = (0..wishes.workers).map(machine("worker", FIRST_WORKER, false));
         let machines = members.iter().cloned().chain(workers).collect();
+        let config = wishes.config.clone().unwrap_or_default();
         let cluster = Cluster {
             name: format!("windlass-{name}"),
             endpoint: SocketAddr::new(host(subnet, 1).into(), API_PORT),
             members,
-            pod_range: "10.244.0.0/16".parse().context("pod range")?,
-            service_range: "10.96.0.0/16".parse().context("service range")?,
+            pod_range: config.pod_ranges[0].0,
+            service_range: config.service_ranges[0].0,
             load_balancer_range: format!("{}-{}", host(subnet, BALANCED.0), host(subnet, BALANCED.1)),
             node_grace_seconds: wishes.node_grace_seconds,
         };
@@ -115,6 +163,9 @@ impl Lab {
             partial: wishes.partial,
             kubeconfig: None,
             forwarded_before: false,
+            setup: wishes.setup,
+            worker_subnet: worker_subnet.map(Text),
+            config: wishes.config,
             folder,
         })
     }
@@ -122,20 +173,8 @@ impl Lab {
     /// The lab kept in `folder`, if there is one.
     pub(crate) fn find(folder: &Path) -> Result<Option<Self>> {
         let path = folder.join("lab.json");
-        if !path.exists() {
-            return Ok(None);
-        }
-        let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let damaged = || format!("{} is damaged", path.display());
-        let Versioned { version, state } = serde_json::from_slice(&text).with_context(damaged)?;
-        let version = version.unwrap_or(1);
-        ensure!(
-            version <= FORMAT_VERSION,
-            "{}: lab state version {version} is newer than this wladm supports (version {FORMAT_VERSION}); \
-             use the release that wrote it, or a later one",
-            path.display()
-        );
-        let mut lab: Self = serde_json::from_value(state).with_context(damaged)?;
+        let Some(text) = files::read_optional(&path)? else { return Ok(None) };
+        let mut lab: Self = FORMAT.decode(text.as_bytes(), &path.to_string_lossy())?;
         folder.clone_into(&mut lab.folder);
         Ok(Some(lab))
     }
@@ -150,7 +189,47 @@ impl Lab {
 
     /// Keeps it. The file appears whole or not at all.
     pub(crate) fn save(&self) -> Result<()> {
-        write_json(&self.folder.join("lab.json"), &Versioned { version: Some(FORMAT_VERSION), state: self })
+        files::write_secret(&self.folder.join("lab.json"), FORMAT.encode(self)?).map(drop)
+    }
+
+    /// The configuration that its cluster starts with: the user's, and what being a lab adds.
+    pub(crate) fn cluster_config(&self) -> Config {
+        let cluster = &self.cluster;
+        let mut config = self.config.clone().unwrap_or_else(|| Config {
+            pod_ranges: vec![Text(cluster.pod_range)],
+            service_ranges: vec![Text(cluster.service_range)],
+            taint_control_planes: true,
+            ..Config::default()
+        });
+        config.name.clone_from(&cluster.name);
+        config.extra_sans.push(cluster.endpoint.ip().to_string());
+        config.load_balancer_range.get_or_insert_with(|| cluster.load_balancer_range.clone());
+        for (component, name, value) in [
+            (
+                Component::ControllerManager,
+                "node-monitor-grace-period",
+                format!("{}s", cluster.node_grace_seconds),
+            ),
+            // All nodes share the machine's disk: whatever fills it, removing images here would not help.
+            (Component::Kubelet, "eviction-hard", "memory.available<100Mi".to_owned()),
+            (Component::Kubelet, "image-gc-high-threshold", "100".to_owned()),
+        ] {
+            let (flags, prefix) = (config.extra_flags.entry(component).or_default(), format!("--{name}="));
+            if !flags.iter().any(|flag| flag.starts_with(&prefix)) {
+                flags.push(prefix + &value);
+            }
+        }
+        config
+    }
+
+    /// Its subnets; this machine has the first address of each.
+    pub(crate) fn subnets(&self) -> impl Iterator<Item = Ipv4Net> {
+        std::iter::once(self.subnet).chain(self.worker_subnet.map(|workers| workers.0))
+    }
+
+    /// The directory that holds a machine's own `etc`, `var/lib` and `var/log`.
+    pub(crate) fn root(&self, name: &str) -> PathBuf {
+        self.machine_folder(name).join("root")
     }
 
     /// This machine's address in the lab.
@@ -178,26 +257,16 @@ impl Lab {
     }
 }
 
-/// Writes `value` to `path`, which appears whole or not at all.
-pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
-    let fresh = path.with_extension("new");
-    let write = || {
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
-        }
-        fs::write(&fresh, serde_json::to_vec_pretty(value)?)?;
-        fs::rename(&fresh, path)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
-}
-
-fn host(subnet: Ipv4Net, last: u8) -> Ipv4Addr {
+/// The address of a /24 that ends in `last`.
+pub(crate) fn host(subnet: Ipv4Net, last: u8) -> Ipv4Addr {
     let [a, b, c, _] = subnet.network().octets();
     Ipv4Addr::new(a, b, c, last)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn plan(control_planes: u8, workers: u8) -> Result<Lab> {
@@ -210,6 +279,9 @@ mod tests {
             isolated: true,
             partial: false,
             node_grace_seconds: 20,
+            setup: Setup::Join,
+            worker_subnet: None,
+            config: None,
         };
         Lab::plan("/lab".into(), "lab", wishes)
     }
@@ -222,11 +294,13 @@ mod tests {
         fs::write(&path, released).unwrap();
         Lab::open(directory.path()).unwrap().save().unwrap();
         let mut expected: serde_json::Value = serde_json::from_str(released).unwrap();
-        expected["version"] = 1.into();
+        expected["version"] = 2.into();
+        expected["setup"] = "Direct".into();
+        (expected["worker_subnet"], expected["config"]) = Default::default();
         assert_eq!(expected, serde_json::from_slice::<serde_json::Value>(&fs::read(&path).unwrap()).unwrap());
 
         for (text, why) in
-            [(r#"{"version": 2, "hosts": []}"#, "lab state version 2 is newer"), ("{", "is damaged")]
+            [(r#"{"version": 3, "hosts": []}"#, "lab state version 3 is newer"), ("{", "is damaged")]
         {
             fs::write(&path, text).unwrap();
             let error = Lab::open(directory.path()).unwrap_err().to_string();

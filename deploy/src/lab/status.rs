@@ -7,9 +7,9 @@ use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use serde::Serialize;
 
-use super::init::{REPORT, Report, State};
 use super::state::Lab;
 use super::{machine, network};
+use crate::node::supervisor::lab::{REPORT, Report, State};
 
 /// Flags of `lab status`.
 #[derive(Args, Debug)]
@@ -82,25 +82,29 @@ fn of(lab: &Lab, name: String, address: String, plugged: bool) -> MachineStatus 
     let Some(init) = machine::init_of(lab, &name) else {
         return MachineStatus { name, address, state: "stopped", services: Vec::new() };
     };
-    let report = if name == machine::GATEWAY {
-        lab.machine_folder(&name).join("report.json")
-    } else {
-        format!("/proc/{}/root{REPORT}", init.pid).into()
-    };
-    let reports: Vec<Report> =
-        fs::read(report).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+    let reports = reports(lab, &name, init.pid).unwrap_or_default();
     let numbers = children(init.pid);
     let services = reports.into_iter().map(|report| ServiceStatus::new(report, &numbers)).collect();
     MachineStatus { name, address, state: if plugged { "running" } else { "cut off" }, services }
 }
 
+/// What the init of a running machine reports; `None` until it has started.
+pub(crate) fn reports(lab: &Lab, name: &str, init: i32) -> Option<Vec<Report>> {
+    let path = if name == machine::GATEWAY {
+        lab.machine_folder(name).join("report.json")
+    } else {
+        format!("/proc/{init}/root{REPORT}").into()
+    };
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
 impl ServiceStatus {
     fn new(report: Report, numbers: &[(i32, i32)]) -> Self {
         let outside = |inside| numbers.iter().find(|(_, own)| *own == inside).map(|(outside, _)| *outside);
-        let (state, pid, since) = match report.state {
-            State::Waiting => ("waiting", None, None),
-            State::Finished => ("finished", None, None),
-            State::Running(pid, since) => ("running", outside(pid), Some(since)),
+        let state = report.state.word();
+        let (pid, since) = match report.state {
+            State::Running(pid, since) => (outside(pid), Some(since)),
+            State::Waiting | State::Finished => (None, None),
         };
         Self { name: report.name, state, pid, since, restarts: report.restarts, last_end: report.last_end }
     }

@@ -1,26 +1,26 @@
 //! `wladm lab up`.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
+use client::Client;
 use client::kubeconfig::Kubeconfig;
-use client::{Client, Error, ListOptions, Object};
 use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::Node;
 
-use super::progress::Progress;
-use super::state::{Lab, Wishes};
-use super::{identity, machine, network, preflight, status};
-use crate::node::{Authorities, Programs, install};
-use crate::pki::{Subject, write_secret};
-use crate::{cluster, kubeconfig};
+use super::state::{Lab, Setup, Wishes};
+use super::{machine, network, preflight, setup, status};
+use crate::config::Config;
+use crate::node::{Host, Programs, release};
+use crate::pki::Subject;
+use crate::progress::{Progress, Timeout};
+use crate::{cluster, commands, files};
 
-const INTERVAL: Duration = Duration::from_millis(250);
+/// Of the certificate in a lab's kubeconfig, which each `lab up` renews.
+const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Flags of `lab up`.
 #[derive(Args, Debug)]
@@ -34,6 +34,15 @@ pub(crate) struct UpArgs {
     /// Addresses of the nodes: this machine gets .1, load balancers .200 to .250.
     #[arg(long, default_value = "10.211.0.0/24", value_name = "A.B.C.0/24")]
     subnet: Ipv4Net,
+    /// Put the workers into a subnet of their own, which this machine routes to.
+    #[arg(long, value_name = "A.B.C.0/24")]
+    worker_subnet: Option<Ipv4Net>,
+    /// The cluster's configuration, as for `wladm init`. The lab gives the cluster its name.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Start the hosts without a cluster, to try `wladm init` and `wladm join` on them.
+    #[arg(long, conflicts_with_all = ["config", "partial", "kubeconfig", "programs"])]
+    empty: bool,
     /// Where to write the kubeconfig: ~/.kube/config if there is none yet, else only the lab's folder.
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -59,33 +68,20 @@ pub(crate) struct UpArgs {
 
 /// Raises the lab, or what is missing of it.
 pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
-    let mut progress = Progress::new();
+    let mut progress = Progress::new(Timeout { timeout: args.timeout });
     let mut lab = match Lab::find(folder)? {
         Some(lab) => enlarge(lab, args)?,
         None => {
-            network::ensure_free(args.subnet)?;
-            Lab {
-                forwarded_before: network::forwards(),
-                ..Lab::plan(folder.to_owned(), name, wishes(args)?)?
-            }
+            let lab = Lab::plan(folder.to_owned(), name, wishes(args)?)?;
+            lab.subnets().try_for_each(network::ensure_free)?;
+            Lab { forwarded_before: network::forwards(), ..lab }
         }
     };
     preflight::check(&lab)?;
-    lab.save()?;
-
-    progress.show("Making certificates");
-    let authorities = Authorities::open(&folder.join("pki"))?;
-    for machine in &lab.machines {
-        let root = lab.machine_folder(&machine.name).join("root");
-        if !root.exists() {
-            // Under another name until it is complete.
-            let fresh = lab.machine_folder(&machine.name).join("new");
-            install(&fresh, &lab.cluster, machine, &authorities)?;
-            identity::write(&fresh.join("etc"), &lab, machine)?;
-            fs::rename(&fresh, &root)?;
-        }
+    if let Some(path) = args.kubeconfig.as_ref().filter(|path| path.exists()) {
+        ensure!(is_ours(path, &lab), "{} is another cluster's: it is left as it is", path.display());
     }
-    let kubeconfig = write_kubeconfig(&mut lab, args.kubeconfig.as_deref(), &authorities)?;
+    lab.save()?;
 
     network::raise(&lab)?;
     if machine::init_of(&lab, machine::GATEWAY).is_none() {
@@ -96,11 +92,29 @@ pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
         progress.show(&format!("Starting {name}"));
         machine::start(&lab, name)?;
     }
-    if !lab.partial {
-        let limit = Duration::from_secs(args.timeout);
-        super::runtime()?.block_on(until_ready(&lab, &mut progress, limit))?;
+    if lab.setup == Setup::Empty {
+        drop(progress);
+        println!("The lab {:?} has these empty hosts:", lab.name);
+        list_machines(&lab);
+        println!(
+            "Try: wladm lab --name {} exec cp1 -- {} init",
+            lab.name,
+            std::env::current_exe()?.display()
+        );
+        return Ok(());
     }
-    progress.done();
+    let mut finish = || {
+        setup::create_nodes(&lab, &mut progress, args.timeout)?;
+        let kubeconfig = write_kubeconfig(&mut lab, args.kubeconfig.as_deref())?;
+        if !lab.partial {
+            crate::block_on(until_ready(&lab, &mut progress))?;
+        }
+        anyhow::Ok(kubeconfig)
+    };
+    let logs = folder.join("nodes/*/root/var/log/windlass");
+    let kubeconfig =
+        finish().map_err(|error| anyhow!("{error:#}{}\nLogs: {}", failing(&lab), logs.display()))?;
+    drop(progress);
     summarize(&lab, &kubeconfig);
     Ok(())
 }
@@ -116,12 +130,11 @@ fn ensure_port_is_free(address: SocketAddr) -> Result<()> {
 }
 
 fn wishes(args: &UpArgs) -> Result<Wishes> {
-    let own = std::env::current_exe()?;
     let folder = match &args.programs {
         Some(folder) => {
             fs::canonicalize(folder).with_context(|| format!("there is no folder {}", folder.display()))?
         }
-        None => own.parent().context("a program is in a folder")?.to_owned(),
+        None => release::installed()?,
     };
     Ok(Wishes {
         subnet: args.subnet,
@@ -131,6 +144,13 @@ fn wishes(args: &UpArgs) -> Result<Wishes> {
         isolated: args.isolated,
         partial: args.partial,
         node_grace_seconds: args.node_monitor_grace_period,
+        setup: match (args.empty, args.partial) {
+            (true, _) => Setup::Empty,
+            (_, true) => Setup::Direct,
+            _ => Setup::Join,
+        },
+        worker_subnet: args.worker_subnet,
+        config: args.config.as_deref().map(Config::load).transpose()?,
     })
 }
 
@@ -144,17 +164,26 @@ fn enlarge(mut lab: Lab, args: &UpArgs) -> Result<Lab> {
             "this lab has {control_planes} control planes; `wladm lab down` first to raise one with {wanted}"
         );
     }
+    let (given, worker_subnet) = (wishes(args)?, lab.worker_subnet.map(|workers| workers.0));
+    for (flag, is_same) in [
+        ("--config", given.config.is_none() || given.config == lab.config),
+        ("--worker-subnet", given.worker_subnet.is_none_or(|given| Some(given.trunc()) == worker_subnet)),
+        ("--empty", !args.empty || lab.setup == Setup::Empty),
+    ] {
+        ensure!(is_same, "this lab was created without that {flag}; `wladm lab down` first");
+    }
     let wanted = usize::from(args.workers.unwrap_or(0));
     if wanted > workers {
         let wishes = Wishes {
             subnet: lab.subnet,
             control_planes: u8::try_from(control_planes)?,
             workers: u8::try_from(wanted)?,
-            ..wishes(args)?
+            worker_subnet,
+            ..given.clone()
         };
         lab.machines = Lab::plan(lab.folder.clone(), &lab.name, wishes)?.machines;
     }
-    let folder = wishes(args)?.programs.folder;
+    let folder = given.programs.folder;
     if folder != lab.programs.folder {
         eprintln!(
             "The lab goes on with the programs in {}; to use those in {}, `wladm lab down` first.",
@@ -174,62 +203,37 @@ pub(crate) fn is_ours(path: &Path, lab: &Lab) -> bool {
 
 /// Writes the administrator's kubeconfig to the lab's folder, and where the user will look for it
 /// if that spoils nothing. Answers the best place.
-fn write_kubeconfig(lab: &mut Lab, wanted: Option<&Path>, authorities: &Authorities) -> Result<PathBuf> {
+fn write_kubeconfig(lab: &mut Lab, wanted: Option<&Path>) -> Result<PathBuf> {
     let own = lab.folder.join("kubeconfig");
-    if !own.exists() {
-        let subject = Subject { name: "admin", group: Some("system:masters"), addresses: Vec::new() };
-        let identity = authorities.cluster.issue(&subject)?;
-        let endpoint = format!("https://{}", lab.cluster.endpoint);
-        let authority = &authorities.cluster.certificate;
-        write_secret(&own, &kubeconfig::text(&lab.cluster.name, &endpoint, authority, "admin", &identity))?;
+    // A node of the first release has no host state until it reboots.
+    if let Some(host) = Host::find(&lab.root(&lab.cluster.members[0].name))? {
+        let (admin, server) =
+            (Subject::user("admin", Some("system:masters")), format!("https://{}", lab.cluster.endpoint));
+        files::write_secret(&own, commands::kubeconfig::issue(&host, &admin, &server, ADMIN_LIFETIME)?)?;
     }
     let usual = std::env::home_dir().map(|home| home.join(".kube/config"));
     let Some(path) = wanted.map(Path::to_owned).or(lab.kubeconfig.clone()).or(usual) else { return Ok(own) };
     if path.exists() && !is_ours(&path, lab) {
-        ensure!(wanted.is_none(), "{} is another cluster's: it is left as it is", path.display());
         return Ok(own);
     }
     let path = std::path::absolute(path)?;
-    write_secret(&path, &fs::read_to_string(&own)?)?;
+    files::write_secret(&path, files::read(&own)?)?;
     lab.kubeconfig = Some(path.clone());
     lab.save()?;
     Ok(path)
 }
 
-/// Waits until every node is ready, and finishes what only an API server can be told.
-async fn until_ready(lab: &Lab, progress: &mut Progress, limit: Duration) -> Result<()> {
-    let config = Kubeconfig::read(&lab.folder.join("kubeconfig"))?.config(None)?;
-    let client = Client::new(&config)?;
-    let deadline = Instant::now() + limit;
-    let mut is_furnished = false;
-    loop {
-        let missing = match look(&client, lab, &mut is_furnished).await {
-            Ok(missing) if missing.is_empty() => return Ok(()),
-            Ok(missing) => format!("Waiting for {}", missing.join(", ")),
-            Err(Error::Unreachable(_)) => "Waiting for the API server".to_owned(),
-            Err(error) => format!("Waiting for the API server: {error}"),
-        };
-        progress.show(&missing);
-        if Instant::now() > deadline {
-            let logs = lab.folder.join("nodes/*/root/var/log/windlass");
-            bail!("{missing}: gave up after {} s{}\nLogs: {}", limit.as_secs(), failing(lab), logs.display());
-        }
-        tokio::time::sleep(INTERVAL).await;
+/// Waits until every node is Ready, as seen through this machine's address.
+async fn until_ready(lab: &Lab, progress: &mut Progress) -> Result<()> {
+    let client = Client::new(&Kubeconfig::read(&lab.folder.join("kubeconfig"))?.config(None)?)?;
+    let first = Host::find(&lab.root(&lab.cluster.members[0].name))?;
+    let config = first.map_or_else(|| lab.cluster_config(), |host| host.cluster.config);
+    progress.until("Waiting for the API server", async || cluster::furnish(&client, &config).await).await?;
+    for machine in &lab.machines {
+        let ready = async || cluster::ensure_ready(&client, machine, &config).await;
+        progress.until(&format!("Waiting for {}", machine.name), ready).await?;
     }
-}
-
-/// The nodes that are not ready yet.
-async fn look(client: &Client, lab: &Lab, is_furnished: &mut bool) -> Result<Vec<String>, Error> {
-    if !*is_furnished {
-        cluster::furnish(client).await?;
-        *is_furnished = true;
-    }
-    let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
-    let nodes: BTreeMap<_, _> = nodes.iter().map(|node| (node.name(), node)).collect();
-    let control_planes = lab.cluster.members.iter().filter_map(|one| nodes.get(one.name.as_str()));
-    cluster::mark_control_planes(client, control_planes.copied()).await?;
-    let is_ready = |name: &str| nodes.get(name).is_some_and(|node| cluster::is_ready(node));
-    Ok(lab.machines.iter().map(|one| one.name.clone()).filter(|name| !is_ready(name)).collect())
+    Ok(())
 }
 
 /// The services that do not stay up, a line each.
@@ -246,12 +250,16 @@ fn failing(lab: &Lab) -> String {
     services.filter(|(_, service)| service.restarts > 0).map(line).collect()
 }
 
-fn summarize(lab: &Lab, kubeconfig: &Path) {
-    println!("The lab {:?} runs: its API server is https://{}.", lab.name, lab.cluster.endpoint);
+fn list_machines(lab: &Lab) {
     for machine in &lab.machines {
         let role = if machine.control_plane { "control plane" } else { "worker" };
         println!("  {:<10} {:<15} {role}", machine.name, machine.address);
     }
+}
+
+fn summarize(lab: &Lab, kubeconfig: &Path) {
+    println!("The lab {:?} runs: its API server is https://{}.", lab.name, lab.cluster.endpoint);
+    list_machines(lab);
     let is_default = std::env::home_dir().is_some_and(|home| home.join(".kube/config") == kubeconfig);
     if is_default {
         println!("Try: kubectl get nodes");

@@ -1,49 +1,36 @@
-//! What makes a machine a node: its files and its services. The same for a lab's nodes and real ones.
+//! What makes a host a node: its state, files and services. The same for a lab's nodes and real ones.
 
-mod containerd;
-mod files;
-mod services;
+pub(crate) mod leaves;
+pub(crate) mod network;
+pub(crate) mod preflight;
+pub(crate) mod release;
+pub(crate) mod runtime;
+pub(crate) mod services;
+pub(crate) mod supervisor;
+
+mod host;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use files::{Authorities, install};
-pub(crate) use services::services;
+pub(crate) use host::{Host, StoreStart, lock};
 
 /// Port of every API server, and of what stands before them.
 pub(crate) const API_PORT: u16 = 6443;
-/// How API servers call themselves towards the servers behind them.
-const FRONT_PROXY: &str = "front-proxy-client";
-/// Where a node keeps its pause image, which containerd needs for every pod.
-pub(crate) const PAUSE_ARCHIVE: &str = "/var/lib/windlass/images/pause.tar";
-/// The name of that image.
-pub(crate) const PAUSE_IMAGE: &str = "windlass.local/pause:1";
-/// Where containerd listens.
-pub(crate) const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
-
-/// What all nodes of a cluster agree on.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Cluster {
-    /// Its name in kubeconfig files.
-    pub name: String,
-    /// Where clients find an API server, whichever lives.
-    pub endpoint: SocketAddr,
-    /// The first control planes: each runs a member of the store.
-    pub members: Vec<Machine>,
-    /// Addresses of pods.
-    #[serde(with = "crate::text")]
-    pub pod_range: IpNet,
-    /// Addresses of services.
-    #[serde(with = "crate::text")]
-    pub service_range: IpNet,
-    /// Addresses for services of type LoadBalancer, as `first-last`.
-    pub load_balancer_range: String,
-    /// How soon a node that is silent counts as lost, in seconds.
-    pub node_grace_seconds: u32,
-}
+/// Where a host's agent passes connections on to a ready API server.
+pub(crate) const LOCAL_API: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 6444);
+/// Client port of the store.
+pub(crate) const STORE_PORT: u16 = 2379;
+/// Peer port of the store.
+pub(crate) const STORE_PEER_PORT: u16 = 2380;
+/// A host's configuration.
+pub(crate) const ETC: &str = "/etc/windlass";
+/// Its certificates and keys.
+pub(crate) const PKI: &str = "/etc/windlass/pki";
+/// The data directory of its store member.
+pub(crate) const STORE_DATA: &str = "/var/lib/windlass/store";
 
 /// One machine of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +44,7 @@ pub(crate) struct Machine {
 }
 
 /// A program that a node keeps running, or runs once at each boot.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Service {
     /// A short name for people and log files.
     pub name: String,
@@ -67,7 +54,7 @@ pub(crate) struct Service {
     pub arguments: Vec<String>,
     /// Whether it is to end, successfully, and not to be started again.
     pub once: bool,
-    /// All of these must hold before it starts.
+    /// All of these must hold before it starts. Under systemd the units give the order instead.
     pub after: Vec<Condition>,
 }
 
@@ -83,7 +70,7 @@ pub(crate) enum Condition {
 }
 
 /// The programs a node runs.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Programs {
     /// The folder of Windlass' own.
     pub folder: PathBuf,
@@ -91,9 +78,19 @@ pub(crate) struct Programs {
     pub store: PathBuf,
 }
 
-impl Cluster {
-    /// The `n`th address of the service range: 1 is the API server's, 10 the cluster DNS.
-    pub(crate) fn service_address(&self, n: usize) -> IpAddr {
-        self.service_range.hosts().nth(n - 1).unwrap_or_else(|| self.service_range.network())
+impl Machine {
+    /// The `https://` URL of one of its ports.
+    pub(crate) fn url(&self, port: u16) -> String {
+        format!("https://{}", SocketAddr::new(self.address, port))
+    }
+}
+
+impl Programs {
+    /// The binary of a component.
+    pub(crate) fn binary(&self, component: crate::config::Component) -> PathBuf {
+        match component {
+            crate::config::Component::Store => self.folder.join(&self.store),
+            other => self.folder.join(format!("windlass-{}", other.name())),
+        }
     }
 }

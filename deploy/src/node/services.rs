@@ -1,202 +1,258 @@
 //! Which programs a node runs, and with which flags.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
+use super::leaves::FRONT_PROXY;
+use super::runtime::{self, Containerd, PAUSE_ARCHIVE};
+use super::supervisor::Supervisor;
 use super::{
-    API_PORT, CONTAINERD_SOCKET, Cluster, Condition, FRONT_PROXY, Machine, PAUSE_ARCHIVE, Programs, Service,
+    API_PORT, Condition, ETC, Host, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT, Service,
 };
+use crate::config::{BuiltIn, Component};
+use crate::pki::keys::ENCRYPTION;
+use crate::text::comma_separated;
 
-const STORE_PORT: u16 = 2379;
-const STORE_PEER_PORT: u16 = 2380;
-const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+/// The service that runs `wladm agent`.
+pub(crate) const AGENT: &str = "agent";
+/// The service of a host's own container runtime.
+pub(crate) const CONTAINERD: &str = "containerd";
+const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 
-/// The services of `machine`, in the order in which a reader would start them.
-pub(crate) fn services(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Vec<Service> {
-    let mut list = vec![containerd(), pause_image()];
-    if machine.control_plane {
-        list.push(store(cluster, machine, programs));
-        list.push(api_server(cluster, machine, programs));
-        list.push(scheduler(programs));
-        list.push(controller_manager(cluster, programs));
-    }
-    list.push(kubelet(cluster, machine, programs));
-    list.push(proxy(cluster, machine, programs));
-    list
+type Flags = Vec<(&'static str, String)>;
+
+/// The components that `host` runs.
+pub(crate) fn components(host: &Host) -> impl Iterator<Item = Component> {
+    Component::ALL.into_iter().filter(|component| match component {
+        Component::Kubelet => true,
+        Component::Proxy => host.cluster.config.has(BuiltIn::Proxy),
+        _ => host.machine.control_plane,
+    })
 }
 
-fn service(name: &str, program: PathBuf, flags: &[(&str, &str)]) -> Service {
-    let flag = |(name, value): &(&str, &str)| match *value {
-        "" => format!("--{name}"),
-        value => format!("--{name}={value}"),
+/// The services of `host`, each after those it needs.
+pub(crate) fn all(host: &Host) -> Vec<Service> {
+    let (servers, clients): (Vec<_>, Vec<_>) =
+        components(host).partition(|component| *component <= Component::Apiserver);
+    let of = |list: Vec<Component>| list.into_iter().map(|one| component(host, one));
+    container_runtime(host).into_iter().chain(of(servers)).chain([agent(host)]).chain(of(clients)).collect()
+}
+
+/// containerd and the import of the pause image, unless the user runs the runtime.
+pub(crate) fn container_runtime(host: &Host) -> Vec<Service> {
+    let Some(containerd) = Containerd::of(host) else { return Vec::new() };
+    let import = Service {
+        once: true,
+        after: vec![Condition::Socket(containerd.socket.into())],
+        ..service(PAUSE_IMAGE, Path::new("ctr"), containerd.import(PAUSE_ARCHIVE).map(str::to_owned).into())
     };
-    Service {
-        name: name.to_owned(),
-        program,
-        arguments: flags.iter().map(flag).collect(),
-        once: false,
-        after: vec![],
+    vec![
+        service(CONTAINERD, Path::new("containerd"), vec![format!("--config={}", containerd.config)]),
+        import,
+    ]
+}
+
+/// The host's agent.
+pub(crate) fn agent(host: &Host) -> Service {
+    service(AGENT, &host.wladm, vec!["agent".to_owned()])
+}
+
+/// The service of one component, with the configuration's extra flags in the place of ours of the same name.
+pub(crate) fn component(host: &Host, component: Component) -> Service {
+    let local = |port: u16| Condition::Port(SocketAddr::new(LOCAL_API.ip(), port));
+    let kubeconfig = ("kubeconfig", format!("{ETC}/{}.conf", component.name()));
+    let client = |flags: Flags| ([vec![kubeconfig], flags].concat(), vec![local(LOCAL_API.port())]);
+    let (flags, mut after) = match component {
+        Component::Store => (store(host), Vec::new()),
+        Component::Apiserver => (api_server(host), vec![local(STORE_PORT)]),
+        Component::Scheduler => client(Vec::new()),
+        Component::ControllerManager => client(controller_manager(host)),
+        Component::Kubelet => client(kubelet(host)),
+        Component::Proxy => client(proxy(host)),
+    };
+    if component == Component::Kubelet && Containerd::of(host).is_some() {
+        after.push(Condition::Finished(PAUSE_IMAGE.to_owned()));
     }
+    let extra = host.cluster.config.extra_flags.get(&component).map_or(&[][..], Vec::as_slice);
+    let is_replaced = |name: &str| extra.iter().any(|flag| flag[2..].split('=').next() == Some(name));
+    let ours = flags.into_iter().filter(|(name, _)| !is_replaced(name)).map(|(name, value)| {
+        if value.is_empty() { format!("--{name}") } else { format!("--{name}={value}") }
+    });
+    let arguments = ours.chain(extra.iter().cloned()).collect();
+    Service { after, ..service(component.name(), &host.programs.binary(component), arguments) }
+}
+
+fn service(name: &str, program: &Path, arguments: Vec<String>) -> Service {
+    Service { name: name.to_owned(), program: program.to_owned(), arguments, once: false, after: Vec::new() }
 }
 
 fn pki(file: &str) -> String {
-    format!("/etc/windlass/pki/{file}")
+    format!("{PKI}/{file}")
 }
 
-fn containerd() -> Service {
-    service("containerd", "containerd".into(), &[("config", "/etc/containerd/config.toml")])
-}
-
-fn pause_image() -> Service {
-    let words = ["--address", CONTAINERD_SOCKET, "--namespace", "k8s.io", "images", "import", PAUSE_ARCHIVE];
-    Service {
-        name: "pause-image".to_owned(),
-        program: "ctr".into(),
-        arguments: words.map(str::to_owned).into(),
-        once: true,
-        after: vec![Condition::Socket(CONTAINERD_SOCKET.into())],
-    }
-}
-
-fn store(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Service {
-    let at = |port: u16| format!("https://{}", SocketAddr::new(machine.address, port));
-    let member =
-        |one: &Machine| format!("{}=https://{}", one.name, SocketAddr::new(one.address, STORE_PEER_PORT));
-    let members: Vec<String> = cluster.members.iter().map(member).collect();
-    service(
-        "store",
-        programs.folder.join(&programs.store),
-        &[
-            ("name", &machine.name),
-            ("data-dir", "/var/lib/windlass/store"),
-            ("listen-client-urls", &format!("{},https://127.0.0.1:{STORE_PORT}", at(STORE_PORT))),
-            ("advertise-client-urls", &at(STORE_PORT)),
-            ("listen-peer-urls", &at(STORE_PEER_PORT)),
-            ("initial-advertise-peer-urls", &at(STORE_PEER_PORT)),
-            ("initial-cluster", &members.join(",")),
-            ("initial-cluster-state", "new"),
-            ("initial-cluster-token", &cluster.name),
-            ("cert-file", &pki("store.crt")),
-            ("key-file", &pki("store.key")),
-            ("trusted-ca-file", &pki("store-ca.crt")),
-            ("client-cert-auth", ""),
-            ("peer-cert-file", &pki("store.crt")),
-            ("peer-key-file", &pki("store.key")),
-            ("peer-trusted-ca-file", &pki("store-ca.crt")),
-            ("peer-client-cert-auth", ""),
-            ("listen-metrics-urls", "http://127.0.0.1:2381"),
-        ],
-    )
-}
-
-fn api_server(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Service {
-    let mut stores = vec![format!("https://127.0.0.1:{STORE_PORT}")];
-    let others = cluster.members.iter().filter(|one| one.name != machine.name);
-    stores.extend(others.map(|one| format!("https://{}", SocketAddr::new(one.address, STORE_PORT))));
-    let mut service = service(
-        "apiserver",
-        programs.folder.join("windlass-apiserver"),
-        &[
-            ("etcd-servers", &stores.join(",")),
-            ("etcd-cafile", &pki("store-ca.crt")),
-            ("etcd-certfile", &pki("store-client.crt")),
-            ("etcd-keyfile", &pki("store-client.key")),
-            ("bind-address", "0.0.0.0"),
-            ("secure-port", &API_PORT.to_string()),
-            ("advertise-address", &machine.address.to_string()),
-            ("tls-cert-file", &pki("apiserver.crt")),
-            ("tls-private-key-file", &pki("apiserver.key")),
-            ("client-ca-file", &pki("ca.crt")),
-            ("service-account-issuer", ISSUER),
-            ("service-account-key-file", &pki("sa.pub")),
-            ("service-account-signing-key-file", &pki("sa.key")),
-            ("service-cluster-ip-range", &cluster.service_range.to_string()),
-            ("kubelet-client-certificate", &pki("apiserver-kubelet-client.crt")),
-            ("kubelet-client-key", &pki("apiserver-kubelet-client.key")),
-            ("kubelet-certificate-authority", &pki("ca.crt")),
-            ("requestheader-client-ca-file", &pki("front-proxy-ca.crt")),
-            ("requestheader-allowed-names", FRONT_PROXY),
-            ("proxy-client-cert-file", &pki("front-proxy-client.crt")),
-            ("proxy-client-key-file", &pki("front-proxy-client.key")),
-            ("authorization-mode", "Node,RBAC"),
-            // Without it the Node authorizer lets a kubelet make pods that need any secret.
-            ("enable-admission-plugins", "NodeRestriction"),
-            ("allow-privileged", "true"),
-        ],
-    );
-    service.after = vec![Condition::Port(SocketAddr::new([127, 0, 0, 1].into(), STORE_PORT))];
-    service
-}
-
-fn scheduler(programs: &Programs) -> Service {
-    let program = programs.folder.join("windlass-scheduler");
-    service("scheduler", program, &[("kubeconfig", "/etc/windlass/scheduler.conf")])
-}
-
-fn controller_manager(cluster: &Cluster, programs: &Programs) -> Service {
-    let mut service = service(
-        "controller-manager",
-        programs.folder.join("windlass-controller-manager"),
-        &[
-            ("kubeconfig", "/etc/windlass/controller-manager.conf"),
-            ("allocate-node-cidrs", "true"),
-            ("cluster-cidr", &cluster.pod_range.to_string()),
-            ("root-ca-file", &pki("ca.crt")),
-            ("cluster-signing-cert-file", &pki("ca.crt")),
-            ("cluster-signing-key-file", &pki("ca.key")),
-            ("load-balancer-range", &cluster.load_balancer_range),
-            ("node-monitor-grace-period", &format!("{}s", cluster.node_grace_seconds)),
-        ],
-    );
-    // A lab keeps its directory of binaries, which may be older than wladm.
-    let flag = "--service-account-private-key-file";
-    if !lacks_flag(&service.program, flag) {
-        service.arguments.push(format!("{flag}={}", pki("sa.key")));
-    }
-    service
-}
-
-fn lacks_flag(binary: &Path, flag: &str) -> bool {
-    let help = Command::new(binary).arg("--help").output();
-    help.is_ok_and(|help| !String::from_utf8_lossy(&help.stdout).contains(flag))
-}
-
-fn kubelet(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Service {
-    let (address, dns) = (machine.address.to_string(), cluster.service_address(10).to_string());
-    let certificate = (pki("kubelet.crt"), pki("kubelet.key"), pki("ca.crt"));
-    let endpoint = format!("unix://{CONTAINERD_SOCKET}");
+fn store(host: &Host) -> Flags {
+    let (clients, peers) = (host.machine.url(STORE_PORT), host.machine.url(STORE_PEER_PORT));
     let mut flags = vec![
-        ("kubeconfig", "/etc/windlass/kubelet.conf"),
-        ("hostname-override", &machine.name),
-        ("node-ip", &address),
-        ("container-runtime-endpoint", &endpoint),
-        ("cluster-dns", &dns),
-        ("tls-cert-file", &certificate.0),
-        ("tls-private-key-file", &certificate.1),
-        ("client-ca-file", &certificate.2),
-        // All nodes share the machine's disk: whatever fills it, removing images here would not help.
-        ("eviction-hard", "memory.available<100Mi"),
-        ("image-gc-high-threshold", "100"),
+        ("name", host.machine.name.clone()),
+        ("data-dir", STORE_DATA.to_owned()),
+        ("listen-client-urls", format!("{clients},https://127.0.0.1:{STORE_PORT}")),
+        ("advertise-client-urls", clients),
+        ("listen-peer-urls", peers.clone()),
+        ("initial-advertise-peer-urls", peers),
+        ("initial-cluster-token", host.cluster.config.name.clone()),
+        ("cert-file", pki("store.crt")),
+        ("key-file", pki("store.key")),
+        ("trusted-ca-file", pki("store-ca.crt")),
+        ("client-cert-auth", String::new()),
+        ("peer-cert-file", pki("store.crt")),
+        ("peer-key-file", pki("store.key")),
+        ("peer-trusted-ca-file", pki("store-ca.crt")),
+        ("peer-client-cert-auth", String::new()),
+        ("listen-metrics-urls", "http://127.0.0.1:2381".to_owned()),
+        ("heartbeat-interval", "100".to_owned()),
+        ("election-timeout", "700".to_owned()),
     ];
-    if machine.control_plane {
-        flags.push(("register-with-taints", CONTROL_PLANE_TAINT));
+    if let Some(start) = &host.store {
+        flags.push(("initial-cluster", start.members.join(",")));
+        flags.push(("initial-cluster-state", if start.existing { "existing" } else { "new" }.to_owned()));
     }
-    let mut service = service("kubelet", programs.folder.join("windlass-kubelet"), &flags);
-    service.after = vec![Condition::Finished("pause-image".to_owned())];
-    service
+    flags
 }
 
-fn proxy(cluster: &Cluster, machine: &Machine, programs: &Programs) -> Service {
-    service(
-        "proxy",
-        programs.folder.join("windlass-proxy"),
-        &[
-            ("kubeconfig", "/etc/windlass/proxy.conf"),
-            ("hostname-override", &machine.name),
-            ("cluster-cidr", &cluster.pod_range.to_string()),
-            ("cluster-dns", &cluster.service_address(10).to_string()),
-        ],
-    )
+/// It uses the member beside it alone, so no flag changes with the membership. If that member fails, the server
+/// is not ready and the agents turn to another.
+fn api_server(host: &Host) -> Flags {
+    let config = &host.cluster.config;
+    let any = if host.addresses().any(|address| address.is_ipv6()) { "::" } else { "0.0.0.0" };
+    let mut flags = vec![
+        ("etcd-servers", format!("https://127.0.0.1:{STORE_PORT}")),
+        ("etcd-cafile", pki("store-ca.crt")),
+        ("etcd-certfile", pki("store-client.crt")),
+        ("etcd-keyfile", pki("store-client.key")),
+        ("bind-address", any.to_owned()),
+        ("secure-port", API_PORT.to_string()),
+        ("advertise-address", host.machine.address.to_string()),
+        ("tls-cert-file", pki("apiserver.crt")),
+        ("tls-private-key-file", pki("apiserver.key")),
+        ("client-ca-file", pki("ca.crt")),
+        ("service-account-issuer", format!("https://kubernetes.default.svc.{}", config.cluster_domain)),
+        ("service-account-key-file", pki("sa.pub")),
+        ("service-account-signing-key-file", pki("sa.key")),
+        ("service-cluster-ip-range", comma_separated(config.service_ranges.iter().map(|range| range.0))),
+        ("kubelet-client-certificate", pki("apiserver-kubelet-client.crt")),
+        ("kubelet-client-key", pki("apiserver-kubelet-client.key")),
+        ("kubelet-certificate-authority", pki("ca.crt")),
+        ("requestheader-client-ca-file", pki("front-proxy-ca.crt")),
+        ("requestheader-allowed-names", FRONT_PROXY.to_owned()),
+        ("proxy-client-cert-file", pki("front-proxy-client.crt")),
+        ("proxy-client-key-file", pki("front-proxy-client.key")),
+        ("authorization-mode", "Node,RBAC".to_owned()),
+        // Without it the Node authorizer lets a kubelet make pods that need any secret.
+        ("enable-admission-plugins", "NodeRestriction".to_owned()),
+        ("enable-bootstrap-token-auth", "true".to_owned()),
+        ("allow-privileged", "true".to_owned()),
+    ];
+    if config.has(BuiltIn::SecretsEncryption) {
+        flags.push(("encryption-provider-config", pki(ENCRYPTION)));
+    }
+    flags
+}
+
+fn controller_manager(host: &Host) -> Flags {
+    let config = &host.cluster.config;
+    let mut flags = vec![
+        ("allocate-node-cidrs", "true".to_owned()),
+        ("cluster-cidr", pod_ranges(host)),
+        ("root-ca-file", pki("ca.crt")),
+        ("cluster-signing-cert-file", pki("ca.crt")),
+        ("cluster-signing-key-file", pki("ca.key")),
+        ("cluster-signing-duration", format!("{}s", config.lifetime().as_secs())),
+    ];
+    flags.extend(config.load_balancer_range.clone().map(|range| ("load-balancer-range", range)));
+    let key = ("service-account-private-key-file", pki("sa.key"));
+    flags.extend(if_supported(host, Component::ControllerManager, vec![key]));
+    flags
+}
+
+fn kubelet(host: &Host) -> Flags {
+    let config = &host.cluster.config;
+    let mut flags = vec![
+        ("hostname-override", host.machine.name.clone()),
+        ("node-ip", comma_separated(host.addresses())),
+        ("container-runtime-endpoint", runtime::endpoint(host)),
+        ("cluster-dns", config.dns_address().to_string()),
+        ("cluster-domain", config.cluster_domain.clone()),
+        ("tls-cert-file", pki("kubelet.crt")),
+        ("tls-private-key-file", pki("kubelet.key")),
+        ("client-ca-file", pki("ca.crt")),
+    ];
+    if host.machine.control_plane && config.taint_control_planes {
+        flags.push(("register-with-taints", CONTROL_PLANE_TAINT.to_owned()));
+    }
+    if host.supervisor == Supervisor::Systemd {
+        let shutdown = vec![
+            ("shutdown-grace-period", "30s".to_owned()),
+            ("shutdown-grace-period-critical-pods", "10s".to_owned()),
+        ];
+        flags.extend(if_supported(host, Component::Kubelet, shutdown));
+    }
+    flags
+}
+
+fn proxy(host: &Host) -> Flags {
+    let config = &host.cluster.config;
+    let mut flags = vec![
+        ("hostname-override", host.machine.name.clone()),
+        ("cluster-cidr", pod_ranges(host)),
+        ("cluster-domain", config.cluster_domain.clone()),
+    ];
+    if config.has(BuiltIn::Dns) {
+        flags.push(("cluster-dns", config.dns_address().to_string()));
+    }
+    if !config.has(BuiltIn::PodNetwork) {
+        flags.push(("pod-network", "none".to_owned()));
+    }
+    flags
+}
+
+fn pod_ranges(host: &Host) -> String {
+    comma_separated(host.cluster.config.pod_ranges.iter().map(|range| range.0))
+}
+
+/// Leaves out flags that the binary, which may be older than wladm, does not list.
+fn if_supported(host: &Host, component: Component, mut flags: Flags) -> Flags {
+    if let Ok(help) = Command::new(host.programs.binary(component)).arg("--help").output() {
+        flags.retain(|(name, _)| String::from_utf8_lossy(&help.stdout).contains(&format!("--{name}")));
+    }
+    flags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_extra_flag_replaces_only_the_flag_of_its_name() {
+        let mut host = Host::example(Path::new("/"));
+        let extra = vec!["--cluster-dns=192.0.2.53".to_owned(), "--max-pods=9".to_owned()];
+        host.cluster.config.extra_flags.insert(Component::Kubelet, extra);
+        let arguments = component(&host, Component::Kubelet).arguments;
+        let starting =
+            |prefix: &str| arguments.iter().filter(|one| one.starts_with(prefix)).collect::<Vec<_>>();
+        assert_eq!(starting("--cluster-d"), ["--cluster-domain=cluster.local", "--cluster-dns=192.0.2.53"]);
+        assert_eq!(starting("--max-pods"), ["--max-pods=9"]);
+    }
+
+    #[test]
+    fn a_worker_with_an_external_runtime_and_no_proxy_runs_the_agent_and_the_kubelet() {
+        let mut host = Host::example(Path::new("/"));
+        host.machine.control_plane = false;
+        host.cluster.config.disable.insert(BuiltIn::Proxy);
+        host.cluster.config.container_runtime_endpoint = Some("unix:///run/crio/crio.sock".to_owned());
+        let services = all(&host);
+        assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), ["agent", "kubelet"]);
+        assert_eq!(services[1].after, [Condition::Port(LOCAL_API)]);
+    }
 }

@@ -1,0 +1,42 @@
+//! Keeps the host's copy of the cluster's record current, so that it finds the control planes after a reboot.
+
+use anyhow::Result;
+use client::{Client, ListOptions, RawKind, Target};
+use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::Secret;
+use tokio::sync::watch;
+use tracing::info;
+
+use crate::cluster::record::{self, Cluster};
+use crate::cluster::{self, NAMESPACE, shared_keys};
+use crate::node::Host;
+
+/// Watches the record until the watch ends.
+pub(super) async fn record(client: Client, publish: watch::Sender<Host>) -> Result<()> {
+    let host = publish.borrow().clone();
+    if host.machine.control_plane && record::read_secret(&client, record::NAME).await?.is_empty() {
+        // Somebody deleted it, or the cluster is a lab of the first release.
+        info!("storing the cluster's record");
+        cluster::furnish(&client, &host.cluster.config).await?;
+        shared_keys::publish(&client, &host.keys()?).await?;
+        host.cluster.publish(&client).await?;
+    }
+    let options = ListOptions { fields: format!("metadata.name={}", record::NAME), ..ListOptions::default() };
+    // Without a resourceVersion a watch begins with the present state.
+    let mut events = client.watch(&Target::of::<Secret>().in_namespace(NAMESPACE), &options).await?;
+    while let Some(event) = events.next().await.transpose()? {
+        match event.kind {
+            RawKind::Bookmark => continue,
+            RawKind::Deleted => break,
+            RawKind::Added | RawKind::Modified => {}
+        }
+        let secret: Secret = serde_json::from_slice(&event.object)?;
+        let cluster = Cluster::from_data(&secret.data.unwrap_or_default())?;
+        if publish.borrow().cluster != cluster {
+            info!("the cluster's record has changed");
+            publish.send_modify(|host| host.cluster = cluster);
+        }
+        publish.borrow().save_cluster()?;
+    }
+    Ok(())
+}

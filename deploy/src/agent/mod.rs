@@ -1,0 +1,62 @@
+//! `wladm agent`: the service that keeps a host part of its cluster.
+
+mod approver;
+mod balancer;
+mod follow;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use client::kubeconfig::{KubeconfigArgs, ProtocolArg};
+use process::Drain;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::node::{ETC, Host, LOCAL_API};
+
+/// The host's state, with the newest cluster record that the agent has seen.
+pub(crate) type Current = watch::Receiver<Host>;
+
+const FIRST_DELAY: Duration = Duration::from_millis(200);
+const LONGEST_DELAY: Duration = Duration::from_secs(5);
+
+/// Runs until a signal.
+pub(crate) async fn run() -> Result<()> {
+    let host = Host::open()?;
+    let listener =
+        TcpListener::bind(LOCAL_API).await.with_context(|| format!("cannot listen on {LOCAL_API}"))?;
+    let file = if host.machine.control_plane { "admin.conf" } else { "kubelet.conf" };
+    let kubeconfig =
+        KubeconfigArgs { kubeconfig: host.path(ETC).join(file), api_protocol: ProtocolArg::Rest };
+    let client = kubeconfig.client("wladm")?;
+    let (drain, control_plane) = (Drain::new(), host.machine.control_plane);
+    let (publish, current) = watch::channel(host);
+
+    balancer::spawn(listener, current.clone(), &drain);
+    let own = client.clone();
+    keep(&drain, "record", move || follow::record(own.clone(), publish.clone()));
+    if control_plane {
+        keep(&drain, "approver", move || approver::run(client.clone(), current.clone()));
+    }
+    Ok(drain.until_signal(Duration::from_secs(1)).await?)
+}
+
+/// Runs `task` again whenever it ends, with a growing delay while it fails soon after its start.
+pub(crate) fn keep<F>(drain: &Drain, name: &'static str, task: impl Fn() -> F + Send + 'static)
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    drain.spawn_until_drain(name, async move {
+        let mut delay = FIRST_DELAY;
+        loop {
+            let (begun, attempt) = (tokio::time::Instant::now(), task());
+            if let Err(error) = attempt.await {
+                warn!("{error:#}");
+            }
+            delay =
+                if begun.elapsed() > LONGEST_DELAY { FIRST_DELAY } else { (delay * 2).min(LONGEST_DELAY) };
+            tokio::time::sleep(delay.mul_f64(rand::random_range(1.0..1.5))).await;
+        }
+    });
+}

@@ -1,0 +1,69 @@
+//! Clients of a host that do not depend on its agent: they find a ready API server themselves.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use client::{Client, Config, Credentials, Protocol};
+use futures_util::future::select_ok;
+use tokio::time::timeout;
+
+use crate::files;
+use crate::node::{Host, leaves};
+
+/// For a command to find an API server.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A REST client for the API server at `authority`, a host and port.
+pub(crate) fn client(authority: &str, ca: &str, credentials: Credentials) -> Result<Client> {
+    Ok(Client::new(&Config {
+        server: format!("https://{authority}"),
+        ca: ca.into(),
+        credentials,
+        user_agent: format!("wladm/{}", env!("CARGO_PKG_VERSION")),
+        protocol: Protocol::Rest,
+        ..Config::default()
+    })?)
+}
+
+/// The credentials of `host`: an administrator's on a control plane, the node's on a worker.
+pub(crate) fn credentials(host: &Host) -> Result<Credentials> {
+    let leaf = if host.machine.control_plane { leaves::ADMIN } else { leaves::KUBELET_CLIENT };
+    Ok(Credentials { certificate: Some(leaves::identity(host, leaf)?), ..Credentials::default() })
+}
+
+/// A client with the credentials of `host`, for the first API server that is ready.
+pub(crate) async fn open(host: &Host) -> Result<Client> {
+    let (ca, servers) = (files::read(&host.pki("ca.crt"))?, host.cluster.api_servers());
+    let found = first_ready(&servers, &ca, &credentials(host)?, PATIENCE).await;
+    Ok(found.context("no API server is ready; `wladm status` on the control planes shows why")?.1)
+}
+
+/// Asks all `servers` at once, and returns the first that is ready with the client that asked.
+pub(crate) async fn first_ready(
+    servers: &[SocketAddr],
+    ca: &str,
+    credentials: &Credentials,
+    limit: Duration,
+) -> Result<(SocketAddr, Client)> {
+    anyhow::ensure!(!servers.is_empty(), "no control plane is known");
+    let ask = |server: &SocketAddr| {
+        let server = *server;
+        Box::pin(async move {
+            let client = client(&server.to_string(), ca, credentials.clone())?;
+            probe(&client, limit).await.with_context(|| server.to_string())?;
+            anyhow::Ok((server, client))
+        })
+    };
+    Ok(select_ok(servers.iter().map(ask)).await?.0)
+}
+
+/// Fails unless the server is ready. One that does not show `/readyz` to this client counts as ready.
+pub(crate) async fn probe(client: &Client, limit: Duration) -> Result<()> {
+    let request = http::Request::get("/readyz").body(Default::default())?;
+    match timeout(limit, client.rest().call(request)).await {
+        Ok(Err(error)) if !matches!(error.code(), Some(401 | 403)) => Err(error.into()),
+        Ok(_) => Ok(()),
+        Err(_) => Err(anyhow!("no response in {limit:?}")),
+    }
+}

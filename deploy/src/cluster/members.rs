@@ -1,0 +1,99 @@
+//! The store's membership, through its etcd API.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use futures_util::future::select_ok;
+use proto::etcd::cluster_client::ClusterClient;
+use proto::etcd::{Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use crate::files;
+use crate::node::{Host, Machine, STORE_PEER_PORT, STORE_PORT, StoreStart, leaves};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A member that reaches a quorum, and the membership as it listed it.
+pub(crate) struct Store {
+    cluster: ClusterClient<Channel>,
+    pub members: Vec<Member>,
+}
+
+/// A channel from a control plane to the store member of `machine`. It connects with the first call.
+pub(crate) fn channel(host: &Host, machine: &Machine) -> Result<Channel> {
+    let (certificate, key) = leaves::identity(host, leaves::STORE_CLIENT)?;
+    let tls = ClientTlsConfig::new()
+        .domain_name(machine.address.to_string())
+        .ca_certificate(Certificate::from_pem(files::read(&host.pki("store-ca.crt"))?))
+        .identity(Identity::from_pem(certificate, key));
+    Ok(Endpoint::from_shared(machine.url(STORE_PORT))?
+        .tls_config(tls)?
+        .connect_timeout(CALL_TIMEOUT)
+        .connect_lazy())
+}
+
+/// Bounds a call, and reduces its error to the message.
+pub(crate) async fn call<T>(call: impl Future<Output = tonic::Result<tonic::Response<T>>>) -> Result<T> {
+    let response = tokio::time::timeout(CALL_TIMEOUT, call).await.context("the store does not respond")?;
+    Ok(response.map_err(|status| anyhow!("{}", status.message()))?.into_inner())
+}
+
+impl Store {
+    /// Connects to the first control plane, other than `except`, that serves a linearizable read.
+    pub(crate) async fn open(host: &Host, except: Option<&str>) -> Result<Self> {
+        let others = host.cluster.control_planes.iter().filter(|one| Some(&*one.name) != except);
+        let attempts: Vec<_> = others.map(|machine| Box::pin(Self::through(host, machine))).collect();
+        ensure!(!attempts.is_empty(), "the cluster has no other control plane");
+        Ok(select_ok(attempts).await.context("no store member reaches a quorum")?.0)
+    }
+
+    /// Connects to one member.
+    pub(crate) async fn through(host: &Host, machine: &Machine) -> Result<Self> {
+        let mut cluster = ClusterClient::new(channel(host, machine)?);
+        let listed = call(cluster.member_list(MemberListRequest { linearizable: true })).await;
+        Ok(Self { members: listed.with_context(|| machine.name.clone())?.members, cluster })
+    }
+
+    /// The member at the address of `machine`.
+    pub(crate) fn member(&self, machine: &Machine) -> Option<&Member> {
+        self.members.iter().find(|member| member.peer_ur_ls.contains(&machine.url(STORE_PEER_PORT)))
+    }
+
+    /// Adds `machine` as a learner unless it is a member, and returns how its member must start.
+    pub(crate) async fn add_learner(mut self, machine: &Machine) -> Result<StoreStart> {
+        let own = machine.url(STORE_PEER_PORT);
+        if self.member(machine).is_none() {
+            let request = MemberAddRequest { peer_ur_ls: vec![own.clone()], is_learner: true };
+            let added = call(self.cluster.member_add(request)).await;
+            self.members = added.context("if a control plane is lost, `wladm node remove` it first")?.members;
+        }
+        let mut members = Vec::new();
+        for member in &self.members {
+            for url in &member.peer_ur_ls {
+                // A member that has not started yet has no name.
+                let other =
+                    if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+                members.push(format!("{}={url}", if *url == own { &machine.name } else { &other }));
+            }
+        }
+        Ok(StoreStart { members, existing: true })
+    }
+
+    /// Gives the member of `machine` a vote. Fails while it has not caught up.
+    pub(crate) async fn promote(mut self, machine: &Machine) -> Result<()> {
+        let member =
+            self.member(machine).context("the member was removed: run `wladm reset`, and join again")?;
+        if member.is_learner {
+            let id = member.id;
+            call(self.cluster.member_promote(MemberPromoteRequest { id })).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the member of `machine`, if there is one. The store refuses if that would cost it its quorum.
+    pub(crate) async fn remove(mut self, machine: &Machine) -> Result<()> {
+        let Some(id) = self.member(machine).map(|member| member.id) else { return Ok(()) };
+        let removed = call(self.cluster.member_remove(MemberRemoveRequest { id })).await;
+        removed.map(drop).with_context(|| format!("cannot remove the store member of {}", machine.name))
+    }
+}

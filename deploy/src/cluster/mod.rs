@@ -1,0 +1,117 @@
+//! The cluster as wladm sees it through the API server and the store.
+
+pub(crate) mod connect;
+pub(crate) mod csr;
+pub(crate) mod discovery;
+pub(crate) mod members;
+pub(crate) mod record;
+pub(crate) mod shared_keys;
+pub(crate) mod token;
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{Client, Key, PatchKind, Target, WriteOptions};
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
+use serde_json::{Value, json};
+
+use crate::config::{BuiltIn, Config};
+use crate::node::Machine;
+
+/// The namespace of all that wladm stores.
+pub(crate) const NAMESPACE: &str = "kube-system";
+/// What windlass-proxy may read, and what hosts may do to join and to renew their certificates.
+const MANIFESTS: [&str; 2] =
+    [include_str!("../../manifests/proxy.yaml"), include_str!("../../manifests/join.yaml")];
+const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
+/// Applies the objects that every Windlass cluster has. Doing it again changes nothing.
+pub(crate) async fn furnish(client: &Client, config: &Config) -> Result<()> {
+    for manifest in MANIFESTS {
+        for object in api::yaml::documents(manifest)? {
+            apply(client, &object).await?;
+        }
+    }
+    reserve_dns_address(client, config).await
+}
+
+/// The proxy responds at the address of `kube-dns`; the Service keeps it from being given to another, and is
+/// where tools look it up. One that somebody else created is left alone.
+async fn reserve_dns_address(client: &Client, config: &Config) -> Result<()> {
+    let (services, key) = (client.api::<Service>(), Key::new(NAMESPACE, "kube-dns"));
+    let is_wanted = config.has(BuiltIn::Dns) && config.has(BuiltIn::Proxy);
+    if let Some(present) = services.get(&key).await? {
+        let manager =
+            present.metadata.labels.as_ref().and_then(|all| all.get("app.kubernetes.io/managed-by"));
+        if !is_wanted && manager.is_some_and(|manager| manager == "wladm") {
+            services.delete(&key, client::Object::uid(&present)).await?;
+        }
+        return Ok(());
+    }
+    if !is_wanted {
+        return Ok(());
+    }
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {
+            "namespace": NAMESPACE, "name": key.name,
+            "labels": { "k8s-app": "kube-dns", "app.kubernetes.io/managed-by": "wladm" },
+        },
+        "spec": {
+            "clusterIP": config.dns_address(),
+            "ports": [{ "name": "dns", "port": 53, "protocol": "UDP" }, { "name": "dns-tcp", "port": 53 }],
+        },
+    });
+    match services.create(&serde_json::from_value(service)?).await {
+        // 422: a cluster of the first release may have given the address away, or another host was faster.
+        Err(error) if error.is_already_exists() || error.code() == Some(422) => {
+            tracing::warn!(%error, "the Service kube-dns was not created");
+            Ok(())
+        }
+        created => Ok(created.map(drop)?),
+    }
+}
+
+async fn apply(client: &Client, object: &Value) -> Result<()> {
+    let collection = match object["kind"].as_str() {
+        Some("ClusterRole") => Target::of::<ClusterRole>(),
+        Some("ClusterRoleBinding") => Target::of::<ClusterRoleBinding>(),
+        Some("Role") => Target::of::<Role>().in_namespace(NAMESPACE),
+        Some("RoleBinding") => Target::of::<RoleBinding>().in_namespace(NAMESPACE),
+        other => bail!("no manifest of ours has the kind {other:?}"),
+    };
+    let target = collection.named(object["metadata"]["name"].as_str().unwrap_or_default());
+    let options = WriteOptions { field_manager: "wladm", force: true, ..WriteOptions::default() };
+    client.patch(&target, PatchKind::Apply, object.to_string().into(), &options).await?;
+    Ok(())
+}
+
+/// Fails unless the machine's node is Ready or, where that waits for the user's CNI plugin, registered. Labels a
+/// control plane as such, which its kubelet may not.
+pub(crate) async fn ensure_ready(client: &Client, machine: &Machine, config: &Config) -> Result<()> {
+    let (nodes, key) = (client.api::<Node>(), Key::new("", &machine.name));
+    let node = nodes.get(&key).await?.with_context(|| format!("{} has not registered", machine.name))?;
+    let is_labelled = node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(CONTROL_PLANE_LABEL));
+    if machine.control_plane && !is_labelled {
+        let patch = json!({ "metadata": { "labels": { CONTROL_PLANE_LABEL: "" } } });
+        nodes.patch(&key, PatchKind::Merge, &patch).await?;
+    }
+    let message = ready_condition(&node).and_then(|ready| ready.message.as_deref()).unwrap_or_default();
+    let has_network = config.has(BuiltIn::Proxy) && config.has(BuiltIn::PodNetwork);
+    ensure!(is_ready(&node) || !has_network, "{} is not Ready: {message}", machine.name);
+    Ok(())
+}
+
+/// Whether pods can run on the node.
+pub(crate) fn is_ready(node: &Node) -> bool {
+    ready_condition(node).is_some_and(|ready| ready.status == "True")
+}
+
+/// The node's addresses and names, as its kubelet reports them.
+pub(crate) fn addresses(node: &Node) -> impl Iterator<Item = &str> {
+    let addresses = node.status.as_ref().and_then(|status| status.addresses.as_deref());
+    addresses.unwrap_or_default().iter().map(|one| one.address.as_str())
+}
+
+fn ready_condition(node: &Node) -> Option<&k8s_openapi::api::core::v1::NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|one| one.type_ == "Ready")
+}

@@ -1,0 +1,73 @@
+//! The control planes' keys in the Secret `windlass-keys`. They are encrypted under the sealing key, and that is
+//! encrypted once for each control-plane token, so reading the Secret alone gives nothing away.
+
+use anyhow::{Context, Result};
+use client::Client;
+use k8s_openapi::ByteString;
+
+use super::record::{Data, read_secret, update_secret};
+use super::token::Token;
+use crate::format::Format;
+use crate::pki::keys::{Keys, SEALING_KEY};
+use crate::pki::seal;
+
+/// The name of the Secret.
+pub(crate) const NAME: &str = "windlass-keys";
+const FORMAT: Format = Format { name: "shared keys", version: 1 };
+const KEYS: &str = "keys";
+const TOKEN_PREFIX: &str = "token-";
+
+/// Stores `keys` unless the cluster has some already.
+pub(crate) async fn publish(client: &Client, keys: &Keys) -> Result<()> {
+    let sealed = sealed(keys)?;
+    let create = |data: &mut Data| {
+        data.entry(KEYS.to_owned()).or_insert_with(|| sealed.clone());
+        Ok(())
+    };
+    update_secret(client, NAME, create).await.map(drop)
+}
+
+/// Lets the holder of a token decrypt the keys with the token's `key`.
+pub(crate) async fn grant(client: &Client, keys: &Keys, id: &str, key: &str) -> Result<()> {
+    let wrapped = ByteString(seal::seal(key, keys.file(SEALING_KEY)?.as_bytes())?);
+    let grant = |data: &mut Data| {
+        data.insert(format!("{TOKEN_PREFIX}{id}"), wrapped.clone());
+        Ok(())
+    };
+    update_secret(client, NAME, grant).await.map(drop)
+}
+
+/// Removes the grants of tokens that have expired or were deleted.
+pub(crate) async fn prune(client: &Client) -> Result<()> {
+    // Read first: a token exists before its grant does.
+    let mut stale: Vec<_> = read_secret(client, NAME).await?.into_keys().collect();
+    let live = super::token::list(client).await?;
+    stale.retain(|entry| {
+        entry.strip_prefix(TOKEN_PREFIX).is_some_and(|id| live.iter().all(|one| one.id != id))
+    });
+    let prune = |data: &mut Data| {
+        data.retain(|entry, _| !stale.contains(entry));
+        Ok(())
+    };
+    if stale.is_empty() { Ok(()) } else { update_secret(client, NAME, prune).await.map(drop) }
+}
+
+/// The keys, for a joining control plane.
+pub(crate) async fn fetch_with(client: &Client, token: &Token) -> Result<Keys> {
+    let remedy = "this token does not admit control planes: `wladm token create --control-plane` makes one";
+    let key = token.key.as_deref().context(remedy)?;
+    let data = read_secret(client, NAME).await?;
+    let wrapped = data.get(&format!("{TOKEN_PREFIX}{}", token.id)).context(remedy)?;
+    let sealing_key = seal::open(key, &wrapped.0).context("the token's last part is wrong: copy it again")?;
+    opened(&data, &String::from_utf8(sealing_key)?)
+}
+
+fn sealed(keys: &Keys) -> Result<ByteString> {
+    Ok(ByteString(seal::seal(keys.file(SEALING_KEY)?, FORMAT.encode(keys)?.as_bytes())?))
+}
+
+fn opened(data: &Data, sealing_key: &str) -> Result<Keys> {
+    let origin = format!("the Secret {NAME}");
+    let sealed = data.get(KEYS).with_context(|| format!("{origin} has no keys"))?;
+    FORMAT.decode(&seal::open(sealing_key, &sealed.0).context(origin.clone())?, &origin)
+}

@@ -1,0 +1,152 @@
+//! Join tokens: a Kubernetes bootstrap token, the pin of the cluster's CA and, for control planes, a key.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use client::{Client, ListOptions, Object};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use rand::Rng;
+
+use super::record::named;
+use super::{NAMESPACE, shared_keys};
+use crate::pki::keys::{CLUSTER_CA, Keys};
+use crate::text::hex;
+
+/// How long a worker's token lasts unless told otherwise.
+pub(crate) const WORKER_TTL: Duration = Duration::from_secs(24 * 3600);
+/// Shorter, as it gives access to the CA keys.
+pub(crate) const CONTROL_PLANE_TTL: Duration = Duration::from_secs(2 * 3600);
+const TYPE: &str = "bootstrap.kubernetes.io/token";
+const GROUP: &str = "system:bootstrappers:windlass";
+const CONTROL_PLANE_GROUP: &str = "system:bootstrappers:windlass:control-plane";
+
+/// `ID.SECRET.PIN`, and `.KEY` for a control plane. The cluster never learns the key.
+#[derive(Clone)]
+pub(crate) struct Token {
+    pub id: String,
+    secret: String,
+    /// See [`crate::pki::pin`].
+    pub pin: String,
+    /// Decrypts the shared keys.
+    pub key: Option<String>,
+}
+
+/// A stored token that has not expired, without its secret.
+#[derive(Clone, Debug)]
+pub(crate) struct Listed {
+    pub id: String,
+    pub expires: Option<Timestamp>,
+    pub control_plane: bool,
+    /// The name and UID of its Secret.
+    pub secret: (client::Key, String),
+}
+
+impl Token {
+    /// Stores a new token.
+    pub(crate) async fn create(
+        client: &Client,
+        keys: &Keys,
+        control_plane: bool,
+        ttl: Duration,
+    ) -> Result<Self> {
+        ensure!(!ttl.is_zero(), "--ttl must be positive: every token expires");
+        let ca = process::tls::certificates(keys.ca(CLUSTER_CA)?.certificate.as_bytes())?;
+        let key = control_plane.then(|| hex(&rand::random::<[u8; 16]>()));
+        let token = Self { id: random_word(6), secret: random_word(16), pin: crate::pki::pin(&ca[0])?, key };
+        let expires = Timestamp::from_second(Timestamp::now().checked_add(ttl)?.as_second())?;
+        let groups = if control_plane { format!("{GROUP},{CONTROL_PLANE_GROUP}") } else { GROUP.to_owned() };
+        let entries = [
+            ("token-id", token.id.clone()),
+            ("token-secret", token.secret.clone()),
+            ("expiration", expires.to_string()),
+            ("usage-bootstrap-authentication", "true".to_owned()),
+            ("auth-extra-groups", groups),
+        ];
+        let secret = Secret {
+            metadata: named(&format!("bootstrap-token-{}", token.id)),
+            type_: Some(TYPE.to_owned()),
+            string_data: Some(entries.map(|(name, value)| (name.to_owned(), value)).into()),
+            ..Secret::default()
+        };
+        client.api().create(&secret).await?;
+        if let Some(key) = &token.key {
+            shared_keys::grant(client, keys, &token.id, key).await?;
+        }
+        Ok(token)
+    }
+
+    /// The bearer token.
+    pub(crate) fn bearer(&self) -> String {
+        format!("{}.{}", self.id, self.secret)
+    }
+}
+
+/// The tokens that are still valid.
+pub(crate) async fn list(client: &Client) -> Result<Vec<Listed>> {
+    let options = ListOptions { fields: format!("type={TYPE}"), ..ListOptions::default() };
+    let listed = |secret: &Secret| {
+        let text = |name: &str| String::from_utf8(secret.data.as_ref()?.get(name)?.0.clone()).ok();
+        Some(Listed {
+            id: text("token-id")?,
+            expires: text("expiration").map(|time| time.parse()).transpose().ok()?,
+            control_plane: text("auth-extra-groups").is_some_and(|all| all.contains(CONTROL_PLANE_GROUP)),
+            secret: (secret.key(), secret.uid().to_owned()),
+        })
+    };
+    let secrets = client.api::<Secret>().list(NAMESPACE, &options).await?;
+    let now = Timestamp::now();
+    Ok(secrets.iter().filter_map(listed).filter(|one| one.expires.is_none_or(|end| end > now)).collect())
+}
+
+fn random_word(length: usize) -> String {
+    const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+    (0..length).map(|_| char::from(ALPHABET[rand::rng().random_range(0..ALPHABET.len())])).collect()
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.bearer(), self.pin)?;
+        self.key.iter().try_for_each(|key| write!(f, ".{key}"))
+    }
+}
+
+impl FromStr for Token {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let parts: Vec<_> = text.trim().split('.').collect();
+        let lengths: Vec<_> = parts.iter().map(|part| part.len()).collect();
+        let is_word = |part: &&str| part.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+        ensure!(
+            matches!(lengths[..], [6, 16, 64] | [6, 16, 64, 32]) && parts.iter().all(is_word),
+            "the token is incomplete or mistyped: copy the whole command that `wladm token create` prints"
+        );
+        let part = |index: usize| parts[index].to_owned();
+        Ok(Self { id: part(0), secret: part(1), pin: part(2), key: (parts.len() == 4).then(|| part(3)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_read_whole_or_not_at_all() {
+        let worker = format!("abc123.0123456789abcdef.{}", "5".repeat(64));
+        for text in [worker.clone(), format!("{worker}.{}", "7".repeat(32))] {
+            let token: Token = format!("{text}\r\n").parse().unwrap();
+            assert_eq!(
+                (token.to_string(), token.bearer().as_str()),
+                (text.clone(), "abc123.0123456789abcdef")
+            );
+            assert!(text[..text.len() - 1].parse::<Token>().is_err());
+        }
+        assert!(
+            "abc123.0123456789abcdef".parse::<Token>().is_err(),
+            "a token without a pin trusts any server"
+        );
+    }
+}

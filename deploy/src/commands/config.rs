@@ -1,0 +1,93 @@
+//! `wladm config`: shows and changes the cluster's configuration.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Subcommand;
+
+use super::setup;
+use crate::cluster::record::Cluster;
+use crate::cluster::{self, connect};
+use crate::config::{BuiltIn, Component, Config};
+use crate::node::{self, Host, leaves, preflight};
+use crate::progress::{Progress, Timeout};
+
+/// What to do with the configuration.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Print the configuration of a cluster that was given none.
+    Defaults,
+    /// Print the cluster's configuration, registry passwords included.
+    Show,
+    /// Bring this host in line with the cluster's configuration, restarting the services whose flags change.
+    ///
+    /// Give FILE on one control plane, then run it without FILE on each other host, one at a time.
+    Apply {
+        /// The cluster's new configuration.
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
+}
+
+/// Carries it out.
+pub(crate) async fn run(command: ConfigCommand) -> Result<()> {
+    match command {
+        ConfigCommand::Defaults => print!("{}", Config::default().to_yaml()?),
+        ConfigCommand::Show => print!("{}", Host::open()?.cluster.config.to_yaml()?),
+        ConfigCommand::Apply { file, timeout } => {
+            let config = file.as_deref().map(Config::load).transpose()?;
+            let _lock = node::lock()?;
+            let mut host = if config.is_some() { Host::open_control_plane()? } else { Host::open()? };
+            apply(&mut host, config.as_ref(), &mut Progress::new(timeout)).await?;
+            println!("{} runs with the cluster's configuration.", host.machine.name);
+            if config.is_some() {
+                println!("Run `wladm config apply` on each other host, one at a time.");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A new configuration is stored only after this host has come up with it.
+async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -> Result<()> {
+    host.cluster = Cluster::fetch(&connect::open(host).await?).await?;
+    let before = host.clone();
+    let had_proxy = host.supervisor.observe()?.iter().any(|one| one.name == Component::Proxy.name());
+    if let Some(config) = new {
+        config.validate_change(&host.cluster.config)?;
+        host.cluster.config = config.clone();
+    }
+    preflight::report(&preflight::binaries(host))?;
+    if let Err(error) = converge(host, progress).await {
+        let failure = format!("{error:#}{}", host.supervisor.diagnosis());
+        anyhow::ensure!(new.is_some(), failure);
+        converge(&before, progress).await.map_err(|again| again.context(failure.clone()))?;
+        anyhow::bail!("{failure}\nThe earlier configuration is in force again.");
+    }
+    if let Some(config) = new {
+        let client = connect::open(host).await?;
+        let store = |cluster: &mut Cluster| {
+            cluster.config = config.clone();
+            Ok(())
+        };
+        host.cluster = Cluster::update(&client, store).await?;
+        cluster::furnish(&client, config).await?;
+    }
+    if had_proxy && !host.cluster.config.has(BuiltIn::Proxy) {
+        super::reset::clean_network(host)?;
+    }
+    host.save_cluster()
+}
+
+async fn converge(host: &Host, progress: &mut Progress) -> Result<()> {
+    if host.machine.control_plane {
+        leaves::sign_all(host, &host.keys()?)?;
+    }
+    setup::start_runtime(host, progress)?;
+    setup::finish(host, progress).await?;
+    if host.machine.control_plane {
+        setup::own_api_server(host, progress).await?;
+    }
+    Ok(())
+}

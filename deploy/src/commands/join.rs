@@ -1,0 +1,187 @@
+//! `wladm join`: makes this host a worker or another control plane of a running cluster.
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+use clap::Args;
+use client::{Client, Key};
+use k8s_openapi::api::core::v1::Node;
+
+use super::setup::{self, HostArgs};
+use crate::cluster::discovery::{self, Contact};
+use crate::cluster::members::Store;
+use crate::cluster::record::{self, Cluster};
+use crate::cluster::token::Token;
+use crate::cluster::{connect, shared_keys};
+use crate::config::Component;
+use crate::files;
+use crate::node::leaves::{self, KUBELET_CLIENT};
+use crate::node::preflight::{self, Problems};
+use crate::node::{self, Host, PKI, services};
+use crate::pki::keys::Keys;
+use crate::progress::Progress;
+
+/// Flags of `wladm join`.
+#[derive(Args, Debug)]
+pub(crate) struct JoinArgs {
+    /// A control plane or the virtual IP, as HOST or HOST:PORT.
+    #[arg(value_name = "ADDRESS")]
+    server: String,
+    /// From `wladm init` or `wladm token create`. The variable keeps it out of the process list.
+    #[arg(long, env = "WLADM_TOKEN", hide_env_values = true)]
+    token: String,
+    /// Also run an API server, a store member, the scheduler and the controllers.
+    #[arg(long)]
+    control_plane: bool,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// What the token gave access to.
+struct Admission {
+    contact: Contact,
+    cluster: Cluster,
+    keys: Option<Keys>,
+}
+
+/// Joins, or completes what an earlier run began.
+pub(crate) async fn run(args: JoinArgs) -> Result<()> {
+    let token: Token = args.token.parse()?;
+    let _lock = node::lock()?;
+    let mut progress = Progress::new(args.host.timeout);
+    let (mut host, admission) = match Host::find(Path::new("/"))? {
+        Some(host) => {
+            ensure_same_cluster(&host, &args, &token)?;
+            // With its own credentials the host no longer needs the token, which may have expired.
+            let admission = match connect::credentials(&host) {
+                Ok(_) => None,
+                Err(_) => Some(progress.step("Contacting the cluster", admit(&args, &token)).await?),
+            };
+            (host, admission)
+        }
+        None => {
+            let admission = progress.step("Contacting the cluster", admit(&args, &token)).await?;
+            progress.show("Checking this host");
+            let peer = Some(admission.contact.peer);
+            let mut host = args.host.plan(admission.cluster.clone(), args.control_plane, peer)?;
+            let problems = [preflight::check(&host)?, conflicts(&admission.contact.client, &host).await?];
+            preflight::report(&problems.concat())?;
+            args.host.claim(&mut host)?;
+            (host, Some(admission))
+        }
+    };
+    start(&mut host, admission, &mut progress).await.map_err(|error| setup::diagnosed(&host, &error))?;
+    drop(progress);
+    let role = if args.control_plane { "a control plane" } else { "a worker" };
+    println!("{} has joined the cluster as {role}.", host.machine.name);
+    if args.control_plane {
+        println!("Try: {}", setup::offer_kubeconfig(&host)?);
+        if host.cluster.control_planes.len() == 2 {
+            println!("Two control planes stop when either is lost: add a third.");
+        }
+    }
+    Ok(())
+}
+
+fn ensure_same_cluster(host: &Host, args: &JoinArgs, token: &Token) -> Result<()> {
+    let cas = process::tls::certificates(host.cluster.ca.as_bytes()).unwrap_or_default();
+    let is_same = cas.iter().any(|ca| crate::pki::pin(ca).is_ok_and(|pin| pin == token.pin));
+    ensure!(is_same, "this host is part of another cluster: run `wladm reset` first");
+    ensure!(
+        host.machine.control_plane == args.control_plane,
+        "this host has another role in the cluster: run `wladm reset` first to change it"
+    );
+    args.host.ensure_same(host)
+}
+
+async fn admit(args: &JoinArgs, token: &Token) -> Result<Admission> {
+    let contact = discovery::contact(&args.server, token).await?;
+    let data =
+        record::read_secret(&contact.client, record::NAME).await.map_err(|error| match error.code() {
+            Some(401) => {
+                anyhow!("the token is wrong, expired or deleted: run `wladm token create` on a control plane")
+            }
+            _ => error.into(),
+        })?;
+    let keys =
+        if args.control_plane { Some(shared_keys::fetch_with(&contact.client, token).await?) } else { None };
+    Ok(Admission { cluster: Cluster::from_data(&data)?, contact, keys })
+}
+
+/// Other nodes that have this host's name or address.
+async fn conflicts(client: &Client, host: &Host) -> Result<Problems> {
+    let own = &host.machine;
+    let mut problems = Vec::new();
+    let is_taken = host.cluster.control_planes.iter().any(|one| one.name == own.name)
+        || node::network::is_dns_name(&own.name)
+            && client.api::<Node>().get(&Key::new("", &own.name)).await?.is_some();
+    if is_taken {
+        problems.push(format!(
+            "the cluster has a node named {0}: choose another --name or, if this host replaces it, run \
+             `wladm node remove {0}` on a control plane",
+            own.name
+        ));
+    } else if let Some(other) = host.cluster.control_planes.iter().find(|one| one.address == own.address) {
+        problems.push(format!(
+            "{} is the address of the control plane {1}: if this host replaces it, run `wladm node remove {1}` \
+             on a control plane",
+            own.address, other.name
+        ));
+    }
+    Ok(problems)
+}
+
+async fn start(host: &mut Host, admission: Option<Admission>, progress: &mut Progress) -> Result<()> {
+    progress.show("Creating certificates");
+    match admission {
+        Some(Admission { keys: Some(keys), .. }) => {
+            keys.write(Path::new(PKI))?;
+            leaves::sign_all(host, &keys)?;
+        }
+        Some(Admission { contact, .. }) => {
+            files::write_public(&host.pki("ca.crt"), &host.cluster.ca)?;
+            for leaf in leaves::of(host).iter().filter(|leaf| leaf.name == KUBELET_CLIENT) {
+                progress
+                    .step("Waiting for the node's certificate", leaf.request(host, &contact.client))
+                    .await?;
+            }
+        }
+        None => {}
+    }
+    setup::start_runtime(host, progress)?;
+    if host.machine.control_plane {
+        join_control_plane(host, progress).await?;
+    } else {
+        let client = connect::open(host).await?;
+        for leaf in leaves::of(host).iter().filter(|leaf| !leaf.exists(host)) {
+            let text = format!("Waiting for the certificate {}", leaf.name);
+            progress.step(&text, leaf.request(host, &client)).await?;
+        }
+    }
+    setup::finish(host, progress).await
+}
+
+/// A learner does not count towards the quorum, so a host that fails on the way cannot stop the cluster.
+async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<()> {
+    let own = host.machine.clone();
+    if host.store.is_none() {
+        // Recorded before it is a member, so that `wladm node remove` finds it whenever this command dies.
+        let add = |cluster: &mut Cluster| {
+            if !cluster.control_planes.contains(&own) {
+                let is_free = cluster.control_planes.iter().all(|one| one.name != own.name);
+                ensure!(is_free, "another control plane named {} has joined meanwhile", own.name);
+                cluster.control_planes.push(own.clone());
+            }
+            Ok(())
+        };
+        host.cluster = Cluster::update(&connect::open(host).await?, add).await?;
+        let add = async || Store::open(host, Some(&own.name)).await?.add_learner(&own).await;
+        host.store = Some(progress.until("Adding a learner to the store", add).await?);
+        host.save()?;
+    }
+    host.supervisor.start(&[services::component(host, Component::Store)])?;
+    let promote = async || Store::open(host, None).await?.promote(&own).await;
+    progress.until("Waiting for the learner to catch up", promote).await?;
+    host.supervisor.start(&[services::component(host, Component::Apiserver)])?;
+    setup::own_api_server(host, progress).await.map(drop)
+}

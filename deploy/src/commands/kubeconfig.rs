@@ -1,0 +1,54 @@
+//! `wladm kubeconfig`: a kubeconfig for a named user.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+
+use crate::node::{API_PORT, Host};
+use crate::pki::Subject;
+use crate::pki::keys::CLUSTER_CA;
+
+/// Flags of `wladm kubeconfig`.
+#[derive(Args, Debug)]
+pub(crate) struct KubeconfigArgs {
+    /// The user's name. It may do nothing until a role is bound to it or to its group.
+    user: String,
+    /// The user's group; system:masters may do everything.
+    #[arg(long)]
+    group: Option<String>,
+    /// How long the certificate is valid. It cannot be revoked, short of a CA rotation.
+    #[arg(long, default_value = "8760h", value_name = "DURATION", value_parser = process::flags::duration)]
+    ttl: Duration,
+    /// The API server's URL [default: the virtual IP, else this host]
+    #[arg(long, value_name = "URL")]
+    server: Option<String>,
+}
+
+/// Prints it.
+pub(crate) fn run(args: &KubeconfigArgs) -> Result<()> {
+    ensure!(!args.user.is_empty(), "the user's name is empty");
+    ensure!((1..=87_600 * 3600).contains(&args.ttl.as_secs()), "--ttl must be between 1s and 87600h");
+    let is_url = |url: &String| url.starts_with("https://") && url.parse::<http::Uri>().is_ok();
+    ensure!(args.server.as_ref().is_none_or(is_url), "--server must be an https:// URL");
+    let host = Host::open_control_plane()?;
+    let address = host.cluster.config.virtual_ip.unwrap_or(host.machine.address);
+    let server =
+        args.server.clone().unwrap_or_else(|| format!("https://{}", SocketAddr::new(address, API_PORT)));
+    print!("{}", issue(&host, &Subject::user(&args.user, args.group.as_deref()), &server, args.ttl)?);
+    Ok(())
+}
+
+/// A kubeconfig with a new certificate for `user`, signed on the control plane `host`.
+pub(crate) fn issue(host: &Host, user: &Subject, server: &str, lifetime: Duration) -> Result<String> {
+    let keys = host.keys()?;
+    let identity = keys.ca(CLUSTER_CA)?.issue(user, lifetime)?;
+    Ok(crate::kubeconfig::text(
+        &host.cluster.config.name,
+        server,
+        keys.file("ca.crt")?,
+        &user.name,
+        &identity,
+    ))
+}

@@ -1,0 +1,107 @@
+//! `wladm node remove`: takes another host out of the cluster.
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Subcommand;
+use client::{Client, Key, ListOptions, Object, PatchKind, Target};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use serde_json::json;
+
+use crate::cluster::members::Store;
+use crate::cluster::record::Cluster;
+use crate::cluster::{self, connect};
+use crate::node::{Host, Machine};
+use crate::progress::{Progress, Timeout};
+
+/// What to do with a node.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Drain a node within its disruption budgets, remove its store member and delete it.
+    Remove {
+        /// The node.
+        name: String,
+        /// Do not drain it. Only for a host that is powered off or gone: its pods start elsewhere at once.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
+}
+
+/// Carries it out.
+pub(crate) async fn run(command: NodeCommand) -> Result<()> {
+    let NodeCommand::Remove { name, force, timeout } = command;
+    let mut host = Host::open_control_plane()?;
+    ensure!(
+        name != host.machine.name,
+        "{name} is this host: run this on another control plane, or `wladm reset`"
+    );
+    let mut progress = Progress::new(timeout);
+    let client = super::setup::own_api_server(&host, &mut progress).await?;
+    host.cluster = Cluster::fetch(&client).await?;
+    let node = client.api::<Node>().get(&Key::new("", &name)).await?;
+    let control_plane = host.cluster.control_planes.iter().find(|one| one.name == name);
+    ensure!(node.is_some() || control_plane.is_some(), "the cluster has no node {name}: see `wladm status`");
+    if let Some(node) = node.as_ref().filter(|_| !force) {
+        ensure!(
+            cluster::is_ready(node),
+            "{name} is not Ready, so it cannot be drained. If the host is powered off or gone, add --force"
+        );
+        let cordon = json!({ "spec": { "unschedulable": true } });
+        client.api::<Node>().patch(&node.key(), PatchKind::Merge, &cordon).await?;
+        progress.until(&format!("Draining {name}"), async || evict(&client, &name).await).await?;
+    }
+    if let Some(machine) = control_plane {
+        remove_control_plane(&host, machine, &mut progress).await?;
+    }
+    if let Some(node) = node {
+        client.api::<Node>().delete(&node.key(), node.uid()).await?;
+    }
+    drop(progress);
+    println!("{name} is removed. If that host still exists, run `wladm reset` on it.");
+    Ok(())
+}
+
+/// Removes a store member and then its entry in the record, through the other control planes.
+pub(crate) async fn remove_control_plane(
+    host: &Host,
+    machine: &Machine,
+    progress: &mut Progress,
+) -> Result<()> {
+    let mut rest = host.clone();
+    rest.cluster.control_planes.retain(|one| one.name != machine.name);
+    progress
+        .step("Removing the store member", async { Store::open(&rest, None).await?.remove(machine).await })
+        .await?;
+    let forget = |cluster: &mut Cluster| {
+        cluster.control_planes.retain(|one| one.name != machine.name);
+        Ok(())
+    };
+    // The member may have been the leader.
+    let update = async || Cluster::update(&connect::open(&rest).await?, forget).await;
+    progress.until("Updating the cluster's record", update).await.map(drop)
+}
+
+/// Asks for the eviction of each pod that would run elsewhere, and fails while any is left.
+async fn evict(client: &Client, node: &str) -> Result<()> {
+    let options = ListOptions { fields: format!("spec.nodeName={node}"), ..ListOptions::default() };
+    let mut pods = client.api::<Pod>().list("", &options).await?;
+    pods.retain(|pod| pod.controller().is_none_or(|owner| !matches!(&*owner.kind, "DaemonSet" | "Node")));
+    let mut refusal = None;
+    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+        let eviction = json!({
+            "apiVersion": "policy/v1", "kind": "Eviction",
+            "metadata": { "namespace": pod.namespace(), "name": pod.name() },
+            "deleteOptions": { "preconditions": { "uid": pod.uid() } },
+        });
+        let target = Target::of::<Pod>().in_namespace(pod.namespace()).named(pod.name()).sub("eviction");
+        // Not through the client, which would wait out each 429 of a disruption budget.
+        let request = http::Request::post(target.path()).header("content-type", "application/json");
+        let evicted = client.rest().call(request.body(eviction.to_string().into())?).await;
+        refusal = refusal.or(evicted.with_context(|| format!("cannot evict {}", pod.key())).err());
+    }
+    match (refusal, pods.first()) {
+        (Some(error), _) => Err(error),
+        (None, Some(pod)) => bail!("{} is still terminating", pod.key()),
+        (None, None) => Ok(()),
+    }
+}

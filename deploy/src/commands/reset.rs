@@ -1,0 +1,155 @@
+//! `wladm reset`: undoes `init` or `join` on this host.
+
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use client::{Key, Object};
+use k8s_openapi::api::core::v1::Node;
+use nix::mount::{MntFlags, umount2};
+
+use super::setup;
+use crate::cluster::connect;
+use crate::config::Component;
+use crate::node::release::RELEASES;
+use crate::node::runtime::{self, Containerd, PAUSE_ARCHIVE};
+use crate::node::supervisor::Supervisor;
+use crate::node::{self, ETC, Host, STORE_DATA, services};
+use crate::progress::{Progress, Timeout};
+use crate::{command, files};
+
+const KUBELET_ROOT: &str = "/var/lib/kubelet";
+
+/// Flags of `wladm reset`.
+#[derive(Args, Debug)]
+pub(crate) struct ResetArgs {
+    /// Do not ask.
+    #[arg(long, short)]
+    yes: bool,
+    /// Do not leave the cluster first: for a control plane whose cluster is gone or has removed it.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+/// Removes pods, services, keys and state. Backups and the data of volumes stay.
+pub(crate) async fn run(args: &ResetArgs) -> Result<()> {
+    let _lock = node::lock()?;
+    let found = Host::find(Path::new("/"))?;
+    if found.is_none() && !Path::new(STORE_DATA).exists() && !Path::new(node::PKI).exists() {
+        println!("This host is not part of a cluster.");
+        return Ok(());
+    }
+    confirm(found.as_ref(), args.yes)?;
+    let supervisor = Supervisor::detect()?;
+    let mut progress = Progress::new(args.timeout);
+    let mut directories = vec![PathBuf::from(STORE_DATA), PAUSE_ARCHIVE.into()];
+    if let Some(host) = &found {
+        if !args.force {
+            leave(host, &mut progress)
+                .await
+                .context("cannot leave the cluster; --force resets all the same")?;
+        }
+        progress.show("Stopping the services");
+        supervisor.retain(|name| name == services::CONTAINERD)?;
+        let is_running = supervisor.observe()?.iter().any(|one| one.is_up);
+        if is_running || Containerd::of(host).is_none() {
+            progress.step("Removing pods", runtime::remove_pods(host)).await?;
+        }
+        clean_network(host)?;
+        directories.extend([kubelet_root(host), "/var/log/pods".into(), "/var/log/containers".into()]);
+        directories.extend(Containerd::of(host).iter().flat_map(|own| [own.state.into(), own.root.into()]));
+    }
+    supervisor.retain(|_| false)?;
+    progress.show("Removing files");
+    // host.json goes late, so that a run that was killed can be repeated.
+    for directory in directories.iter().chain(&[RELEASES.into(), node::PKI.into()]) {
+        remove(directory)?;
+    }
+    files::remove(&Path::new(ETC).join("host.json"))?;
+    remove(Path::new(ETC))?;
+    let link = setup::user_kubeconfig().filter(|path| path.read_link().is_ok_and(|to| to.starts_with(ETC)));
+    if let Some(link) = link.filter(|_| supervisor == Supervisor::Systemd) {
+        files::remove(&link)?;
+    }
+    drop(progress);
+    println!("This host is reset. Backups and the data of persistent volumes were kept.");
+    if let Some(host) = found.filter(|host| args.force && host.joined || !host.machine.control_plane) {
+        println!("If the cluster still lists it: wladm node remove {} --force", host.machine.name);
+    }
+    Ok(())
+}
+
+/// Removes the proxy's rules, routes and CNI configuration.
+pub(crate) fn clean_network(host: &Host) -> Result<()> {
+    let proxy = host.programs.binary(Component::Proxy);
+    if proxy.exists() {
+        command::run(&proxy.to_string_lossy(), &["--cleanup"])?;
+    }
+    Ok(())
+}
+
+fn confirm(host: Option<&Host>, yes: bool) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    let is_last = host.is_none_or(|host| host.cluster.control_planes == [host.machine.clone()]);
+    let loss = if is_last { "ALL OF THE CLUSTER'S STATE" } else { "this host's pods, images and keys" };
+    ensure!(std::io::stdin().is_terminal(), "this deletes {loss}: add --yes to go ahead");
+    eprint!("This deletes {loss}. Type yes to go ahead: ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    ensure!(line.trim() == "yes", "nothing was changed");
+    Ok(())
+}
+
+/// A control plane that just vanished would count against the others' quorum. A worker may not delete its node.
+async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
+    let mut rest = host.clone();
+    rest.cluster.control_planes.retain(|one| *one != host.machine);
+    if !host.machine.control_plane
+        || rest.cluster.control_planes.is_empty()
+        || connect::credentials(host).is_err()
+    {
+        return Ok(());
+    }
+    super::node::remove_control_plane(host, &host.machine, progress).await?;
+    let nodes = connect::open(&rest).await?.api::<Node>();
+    if let Some(node) = nodes.get(&Key::new("", &host.machine.name)).await? {
+        nodes.delete(&node.key(), node.uid()).await?;
+    }
+    Ok(())
+}
+
+fn kubelet_root(host: &Host) -> PathBuf {
+    let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();
+    let given = flags.filter_map(|flag| flag.strip_prefix("--root-dir=")).next_back();
+    Path::new(given.unwrap_or(KUBELET_ROOT)).join("pods")
+}
+
+/// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a
+/// disk of its own, it is emptied and stays.
+fn remove(path: &Path) -> Result<()> {
+    let Ok(real) = path.canonicalize() else { return Ok(()) };
+    let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
+    for mount in mounts.iter().rev().filter(|mount| mount.starts_with(&real) && **mount != real) {
+        // One that stays makes the removal fail, which never crosses it.
+        let _ = umount2(mount, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+    }
+    if !real.is_dir() || !path.is_symlink() && !mounts.contains(&real) {
+        return Ok(process::remove_tree(path)?);
+    }
+    for entry in std::fs::read_dir(&real)? {
+        process::remove_tree(&entry?.path())?;
+    }
+    Ok(())
+}
+
+fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
+    let unescape = |text: &str| {
+        text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
+    };
+    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(|text| unescape(text).into()).collect()
+}

@@ -1,0 +1,155 @@
+//! What `init` and `join` share: the flags that describe a host, and the steps that start it.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::Args;
+use client::Client;
+
+use crate::cluster::record::Cluster;
+use crate::cluster::{self, connect};
+use crate::node::supervisor::Supervisor;
+use crate::node::{ETC, Host, Machine, Programs, network, release, services};
+use crate::progress::{Progress, Timeout};
+
+/// Flags that describe this host.
+#[derive(Args, Debug)]
+pub(crate) struct HostArgs {
+    /// The node's name; the host name if not given.
+    #[arg(long)]
+    name: Option<String>,
+    /// The address at which other nodes reach this one; in a dual-stack cluster one of each family.
+    #[arg(long, value_name = "IP[,IP]", value_delimiter = ',')]
+    address: Vec<IpAddr>,
+    /// Run the components from this directory, in place of copies of those beside wladm.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// The store's binary: etcd works too, but not with `wladm backup`.
+    #[arg(long, default_value = "windlass-store", value_name = "BINARY")]
+    store: PathBuf,
+    #[command(flatten)]
+    pub timeout: Timeout,
+}
+
+impl HostArgs {
+    /// Describes this host as a member of `cluster`, and changes nothing. `peer` is an address of the cluster.
+    pub(crate) fn plan(&self, cluster: Cluster, control_plane: bool, peer: Option<IpAddr>) -> Result<Host> {
+        let name = match &self.name {
+            Some(name) => name.clone(),
+            None => nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
+        };
+        let mut addresses = Vec::new();
+        for range in &cluster.config.service_ranges {
+            let ipv4 = range.0.addr().is_ipv4();
+            let given = self.address.iter().find(|address| address.is_ipv4() == ipv4).copied();
+            addresses.push(given.map_or_else(|| network::own_address(ipv4, peer), Ok)?);
+        }
+        ensure!(
+            self.address.iter().all(|given| addresses.contains(given)),
+            "--address takes one address for each IP family of the cluster's ranges"
+        );
+        let folder = match &self.programs {
+            Some(path) => path.canonicalize().with_context(|| format!("--programs {}", path.display()))?,
+            None => release::installed()?,
+        };
+        Ok(Host {
+            machine: Machine { name, address: addresses[0], control_plane },
+            secondary_address: addresses.get(1).copied(),
+            supervisor: Supervisor::detect()?,
+            programs: Programs { folder, store: self.store.clone() },
+            wladm: std::env::current_exe()?,
+            store: None,
+            joined: peer.is_some(),
+            cluster,
+            root: "/".into(),
+        })
+    }
+
+    /// The first change to a host: from here on the same command goes on where it stopped.
+    pub(crate) fn claim(&self, host: &mut Host) -> Result<()> {
+        if self.programs.is_none() && host.supervisor == Supervisor::Systemd {
+            host.programs.folder = release::keep(&host.programs.folder)?;
+            host.wladm = host.programs.folder.join("wladm");
+        }
+        host.save()
+    }
+
+    /// Fails if a flag contradicts what an earlier run made of this host.
+    pub(crate) fn ensure_same(&self, host: &Host) -> Result<()> {
+        let programs = self.programs.as_ref().and_then(|path| path.canonicalize().ok());
+        for (flag, is_same) in [
+            ("--name", self.name.as_ref().is_none_or(|name| *name == host.machine.name)),
+            ("--address", self.address.iter().all(|given| host.addresses().any(|own| own == *given))),
+            ("--programs", programs.is_none_or(|path| path == host.programs.folder)),
+            ("--store", self.store == host.programs.store),
+        ] {
+            ensure!(
+                is_same,
+                "this host was set up with another {flag}: run `wladm reset` first to change it"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Writes the host's files and starts its container runtime.
+pub(crate) fn start_runtime(host: &Host, progress: &mut Progress) -> Result<()> {
+    progress.show("Starting the container runtime");
+    if host.write_files()? && host.supervisor.observe()?.iter().any(|one| one.name == services::CONTAINERD) {
+        host.supervisor.restart(services::CONTAINERD)?;
+    }
+    host.supervisor.start(&services::container_runtime(host))
+}
+
+/// Waits until the API server of this control plane is ready, and returns a client for it.
+pub(crate) async fn own_api_server(host: &Host, progress: &mut Progress) -> Result<Client> {
+    let mut alone = host.clone();
+    alone.cluster.control_planes = vec![host.machine.clone()];
+    progress.until("Waiting for the API server", async || connect::open(&alone).await).await
+}
+
+/// Brings all services in line with the host's state, and waits until they are up and the node is Ready.
+pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
+    progress.show("Starting the node");
+    let wanted = services::all(host);
+    host.supervisor.start(&wanted)?;
+    host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))?;
+    let ready = async || {
+        if let Some(down) = host.supervisor.observe()?.iter().find(|one| !one.is_up) {
+            anyhow::bail!("{} is {}", down.name, down.state);
+        }
+        cluster::ensure_ready(&connect::open(host).await?, &host.machine, &host.cluster.config).await
+    };
+    progress.until("Waiting for the node", ready).await
+}
+
+/// Adds which services fail, and where their logs are, to the error of a step that started them.
+pub(crate) fn diagnosed(host: &Host, error: &anyhow::Error) -> anyhow::Error {
+    anyhow!(
+        "{error:#}{}\nRun the command again to go on, or `wladm reset` to undo it.",
+        host.supervisor.diagnosis()
+    )
+}
+
+/// Links `~/.kube/config` to the administrator's kubeconfig if there is none. Returns how to use kubectl.
+pub(crate) fn offer_kubeconfig(host: &Host) -> Result<String> {
+    let admin = Path::new(ETC).join("admin.conf");
+    // A lab's nodes share the machine's home directories.
+    if let Some(path) = user_kubeconfig().filter(|_| host.supervisor == Supervisor::Systemd) {
+        if path.symlink_metadata().is_err() {
+            std::fs::create_dir_all(path.parent().context("a file is in a directory")?)?;
+            std::os::unix::fs::symlink(&admin, &path)
+                .with_context(|| format!("cannot create {}", path.display()))?;
+        }
+        if path.read_link().is_ok_and(|target| target == admin) {
+            return Ok("wlctl get nodes".to_owned());
+        }
+    }
+    Ok(format!("export KUBECONFIG={}; wlctl get nodes", admin.display()))
+}
+
+/// Where kubectl looks by default.
+pub(crate) fn user_kubeconfig() -> Option<PathBuf> {
+    std::env::home_dir().map(|home| home.join(".kube/config"))
+}

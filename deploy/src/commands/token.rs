@@ -1,0 +1,71 @@
+//! `wladm token`: the tokens by which hosts join.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::Subcommand;
+use k8s_openapi::api::core::v1::Secret;
+
+use crate::cluster::token::{self, CONTROL_PLANE_TTL, Token, WORKER_TTL};
+use crate::cluster::{connect, shared_keys};
+use crate::node::{API_PORT, Host};
+
+/// What to do with tokens.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a token and print the command that joins with it.
+    Create {
+        /// Admit control planes too. Such a token gives access to the cluster's CA keys.
+        #[arg(long)]
+        control_plane: bool,
+        /// How long it is valid [default: 24h, or 2h with --control-plane]
+        #[arg(long, value_name = "DURATION", value_parser = process::flags::duration)]
+        ttl: Option<Duration>,
+    },
+    /// List the tokens that are valid.
+    List,
+    /// Revoke a token. Hosts that have joined with it stay.
+    Delete {
+        /// The token, or its first six characters.
+        id: String,
+    },
+}
+
+/// Carries it out.
+pub(crate) async fn run(command: TokenCommand) -> Result<()> {
+    let host = Host::open_control_plane()?;
+    let client = connect::open(&host).await?;
+    match command {
+        TokenCommand::Create { control_plane, ttl } => {
+            let ttl = ttl.unwrap_or(if control_plane { CONTROL_PLANE_TTL } else { WORKER_TTL });
+            println!(
+                "{}",
+                join_command(&host, &Token::create(&client, &host.keys()?, control_plane, ttl).await?)
+            );
+        }
+        TokenCommand::List => {
+            println!("{:<9}{:<16}EXPIRES", "ID", "ADMITS");
+            for one in token::list(&client).await? {
+                let admits = if one.control_plane { "control planes" } else { "workers" };
+                let expires = one.expires.map_or_else(|| "never".to_owned(), |time| time.to_string());
+                println!("{:<9}{admits:<16}{expires}", one.id);
+            }
+        }
+        TokenCommand::Delete { id } => {
+            let id = id.split('.').next().unwrap_or_default();
+            let found = token::list(&client).await?.into_iter().find(|one| one.id == id);
+            let (key, uid) =
+                found.with_context(|| format!("there is no token {id}: see `wladm token list`"))?.secret;
+            client.api::<Secret>().delete(&key, &uid).await?;
+            println!("The token {id} is revoked.");
+        }
+    }
+    shared_keys::prune(&client).await
+}
+
+/// The command by which a host joins through this control plane.
+pub(crate) fn join_command(host: &Host, token: &Token) -> String {
+    let role = if token.key.is_some() { " --control-plane" } else { "" };
+    format!("wladm join {} --token {token}{role}", SocketAddr::new(host.machine.address, API_PORT))
+}

@@ -1,0 +1,218 @@
+//! The cluster's configuration: the one optional YAML file of `wladm init`. See docs/configuration.md.
+
+mod validate;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use ipnet::{IpAdd, IpNet};
+use jiff::SignedDuration;
+use serde::{Deserialize, Serialize};
+
+use crate::files;
+use crate::text::Text;
+
+const API_VERSION: &str = "wladm/v1";
+const KIND: &str = "ClusterConfig";
+
+/// What all hosts of a cluster agree on. It holds registry passwords, so it is kept as a secret.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct Config {
+    pub api_version: String,
+    pub kind: String,
+    /// The cluster's name in kubeconfig files.
+    pub name: String,
+    /// One CIDR, or one of each IP family.
+    pub pod_ranges: Vec<Text<IpNet>>,
+    /// Likewise; the first is the primary family.
+    pub service_ranges: Vec<Text<IpNet>>,
+    pub cluster_domain: String,
+    /// As the controller manager's `--load-balancer-range`.
+    pub load_balancer_range: Option<String>,
+    /// An address that one healthy control plane holds.
+    #[serde(rename = "virtualIP")]
+    pub virtual_ip: Option<IpAddr>,
+    /// More names and addresses for the API servers' certificates.
+    #[serde(rename = "extraSANs")]
+    pub extra_sans: Vec<String>,
+    /// Whether control planes register with a NoSchedule taint.
+    pub taint_control_planes: bool,
+    /// By registry host.
+    pub registries: BTreeMap<String, Registry>,
+    /// The CRI socket of a runtime that the user runs; without it each host runs its own containerd.
+    pub container_runtime_endpoint: Option<String>,
+    /// Flags as `--name=value`; one replaces wladm's of the same name.
+    pub extra_flags: BTreeMap<Component, Vec<String>>,
+    pub disable: BTreeSet<BuiltIn>,
+    /// Of leaf certificates.
+    pub certificate_lifetime: Text<SignedDuration>,
+    pub backup: Backup,
+}
+
+/// How to reach an image registry.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct Registry {
+    /// URLs that are tried first. A mirror's own CA and credentials are an entry under its host.
+    pub mirrors: Vec<String>,
+    /// PEM.
+    pub ca: Option<String>,
+    /// Read into `ca` when the configuration is loaded.
+    #[serde(skip_serializing)]
+    pub ca_file: Option<PathBuf>,
+    pub username: Option<String>,
+    pub password: Option<String>,
+}
+
+/// Scheduled backups, which each control plane writes to its own disk.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(crate) struct Backup {
+    pub interval: Text<SignedDuration>,
+    /// How many scheduled backups stay.
+    pub keep: usize,
+    pub directory: PathBuf,
+}
+
+/// A daemon that takes extra flags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Component {
+    Store,
+    Apiserver,
+    Scheduler,
+    ControllerManager,
+    Kubelet,
+    Proxy,
+}
+
+/// What can be turned off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum BuiltIn {
+    Dns,
+    PodNetwork,
+    Proxy,
+    SecretsEncryption,
+    Backups,
+}
+
+impl Config {
+    /// Reads and validates a file. A relative `caFile` is relative to its directory.
+    pub(crate) fn load(path: &Path) -> Result<Self> {
+        let directory = path.parent().unwrap_or(Path::new(""));
+        Self::parse(&files::read(path)?, directory).with_context(|| format!("cannot use {}", path.display()))
+    }
+
+    fn parse(text: &str, directory: &Path) -> Result<Self> {
+        let text = text.trim_start_matches('\u{feff}');
+        // First, because a newer version may have other fields. This also rejects duplicate keys.
+        let header: serde_yaml::Value = serde_yaml::from_str(text)?;
+        for (field, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
+            let found = header[field].as_str().unwrap_or_default();
+            ensure!(found == expected, "{field} is {found:?}; this wladm reads `{field}: {expected}`");
+        }
+        let mut config: Self = serde_yaml::from_str(text)?;
+        for (host, registry) in &mut config.registries {
+            if let Some(file) = registry.ca_file.take() {
+                ensure!(registry.ca.is_none(), "registries.{host} has both ca and caFile");
+                registry.ca = Some(files::read(&directory.join(file))?);
+            }
+        }
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// As YAML that [`Config::load`] reads.
+    pub(crate) fn to_yaml(&self) -> Result<String> {
+        Ok(serde_yaml::to_string(self)?)
+    }
+
+    /// Whether a built-in is on.
+    pub(crate) fn has(&self, built_in: BuiltIn) -> bool {
+        !self.disable.contains(&built_in)
+    }
+
+    /// The pod and Service ranges.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = IpNet> {
+        self.pod_ranges.iter().chain(&self.service_ranges).map(|range| range.0)
+    }
+
+    /// The address of the Service `kubernetes`.
+    pub(crate) fn api_service_address(&self) -> IpAddr {
+        self.service_address(1)
+    }
+
+    /// The address of the Service `kube-dns`.
+    pub(crate) fn dns_address(&self) -> IpAddr {
+        self.service_address(10)
+    }
+
+    fn service_address(&self, offset: u32) -> IpAddr {
+        match self.service_ranges[0].0.network() {
+            IpAddr::V4(first) => first.saturating_add(offset).into(),
+            IpAddr::V6(first) => first.saturating_add(offset.into()).into(),
+        }
+    }
+
+    /// How long a new leaf certificate is valid.
+    pub(crate) fn lifetime(&self) -> Duration {
+        self.certificate_lifetime.0.unsigned_abs()
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        let range = |address: [u8; 4]| vec![Text(IpNet::new_assert(address.into(), 16))];
+        Self {
+            api_version: API_VERSION.to_owned(),
+            kind: KIND.to_owned(),
+            name: "windlass".to_owned(),
+            pod_ranges: range([10, 244, 0, 0]),
+            service_ranges: range([10, 96, 0, 0]),
+            cluster_domain: "cluster.local".to_owned(),
+            load_balancer_range: None,
+            virtual_ip: None,
+            extra_sans: Vec::new(),
+            taint_control_planes: false,
+            registries: BTreeMap::new(),
+            container_runtime_endpoint: None,
+            extra_flags: BTreeMap::new(),
+            disable: BTreeSet::new(),
+            certificate_lifetime: Text(SignedDuration::from_hours(365 * 24)),
+            backup: Backup::default(),
+        }
+    }
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        let directory = "/var/lib/windlass/backups".into();
+        Self { interval: Text(SignedDuration::from_hours(12)), keep: 6, directory }
+    }
+}
+
+impl Component {
+    /// All of them, in the order in which they start.
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Store, Self::Apiserver, Self::Scheduler, Self::ControllerManager, Self::Kubelet, Self::Proxy];
+
+    /// The name of its service; its binary is `windlass-NAME`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Store => "store",
+            Self::Apiserver => "apiserver",
+            Self::Scheduler => "scheduler",
+            Self::ControllerManager => "controller-manager",
+            Self::Kubelet => "kubelet",
+            Self::Proxy => "proxy",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,125 @@
+//! What a configuration must satisfy, and what may change in a running cluster.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+use ipnet::IpNet;
+use jiff::SignedDuration;
+
+use super::{BuiltIn, Config, Registry};
+use crate::node::network::{is_dns_name, overlap};
+use crate::text::Text;
+
+impl Config {
+    /// Names the first field that is wrong.
+    pub(crate) fn validate(&self) -> Result<()> {
+        ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
+        ensure!(is_dns_name(&self.cluster_domain), "clusterDomain is not a lower-case DNS name");
+        self.validate_ranges()?;
+        for name in &self.extra_sans {
+            let is_valid = name.parse::<IpAddr>().is_ok() || is_dns_name(name.trim_start_matches("*."));
+            ensure!(is_valid, "extraSANs: {name:?} is neither an IP address nor a lower-case DNS name");
+        }
+        for (host, registry) in &self.registries {
+            validate_registry(host, registry).with_context(|| format!("registries.{host}"))?;
+        }
+        if let Some(endpoint) = &self.container_runtime_endpoint {
+            ensure!(endpoint.starts_with("unix:///"), "containerRuntimeEndpoint must be unix:///PATH");
+            ensure!(
+                self.registries.is_empty(),
+                "registries have no effect with containerRuntimeEndpoint: configure them in that runtime"
+            );
+        }
+        for (component, flags) in &self.extra_flags {
+            for flag in flags {
+                let is_valid = flag.starts_with("--") && !flag.contains(char::is_control);
+                ensure!(is_valid, "extraFlags.{}: write {flag:?} as --name=value", component.name());
+            }
+        }
+        ensure!(
+            (SignedDuration::from_mins(1)..=SignedDuration::from_hours(87_600))
+                .contains(&self.certificate_lifetime.0),
+            "certificateLifetime must be between 1m and 87600h"
+        );
+        ensure!(
+            self.backup.interval.0 >= SignedDuration::from_secs(1),
+            "backup.interval must be at least 1s"
+        );
+        ensure!(self.backup.keep > 0, "backup.keep must be at least 1; `disable: [backups]` turns them off");
+        ensure!(self.backup.directory.is_absolute(), "backup.directory must be an absolute path");
+        Ok(())
+    }
+
+    /// Fails if going from `running` to this configuration would break the cluster.
+    pub(crate) fn validate_change(&self, running: &Self) -> Result<()> {
+        let encrypts = |config: &Self| config.has(BuiltIn::SecretsEncryption);
+        for (field, is_same) in [
+            ("name", self.name == running.name),
+            ("podRanges", self.pod_ranges == running.pod_ranges),
+            ("serviceRanges", self.service_ranges == running.service_ranges),
+            ("clusterDomain", self.cluster_domain == running.cluster_domain),
+            (
+                "containerRuntimeEndpoint",
+                self.container_runtime_endpoint == running.container_runtime_endpoint,
+            ),
+            ("secrets-encryption in disable", encrypts(self) == encrypts(running)),
+        ] {
+            ensure!(
+                is_same,
+                "{field} cannot change in a running cluster; `wladm config show` prints its value"
+            );
+        }
+        Ok(())
+    }
+
+    fn validate_ranges(&self) -> Result<()> {
+        let families =
+            |ranges: &[Text<IpNet>]| ranges.iter().map(|range| range.0.addr().is_ipv4()).collect::<Vec<_>>();
+        for (field, ranges, longest) in
+            [("podRanges", &self.pod_ranges, (24, 64)), ("serviceRanges", &self.service_ranges, (28, 124))]
+        {
+            let is_valid = matches!(families(ranges)[..], [_] | [true, false] | [false, true]);
+            ensure!(is_valid, "{field} takes one CIDR, or one of each IP family");
+            for Text(range) in ranges {
+                ensure!(
+                    *range == range.trunc(),
+                    "{field}: {range} has host bits set; write {}",
+                    range.trunc()
+                );
+                let longest = if range.addr().is_ipv4() { longest.0 } else { longest.1 };
+                ensure!(
+                    range.prefix_len() <= longest,
+                    "{field}: {range} is too small; the least is a /{longest}"
+                );
+            }
+        }
+        ensure!(
+            families(&self.pod_ranges) == families(&self.service_ranges),
+            "podRanges and serviceRanges must have the same IP families in the same order"
+        );
+        for (Text(pods), Text(services)) in self.pod_ranges.iter().zip(&self.service_ranges) {
+            ensure!(!overlap(pods, services), "podRanges {pods} overlaps serviceRanges {services}");
+        }
+        if let Some(address) = self.virtual_ip {
+            let is_free = !self.ranges().any(|range| range.contains(&address));
+            ensure!(is_free, "virtualIP {address} is in podRanges or serviceRanges");
+        }
+        Ok(())
+    }
+}
+
+fn validate_registry(host: &str, registry: &Registry) -> Result<()> {
+    let is_host =
+        host.parse::<http::uri::Authority>().is_ok() && !host.starts_with('.') && !host.contains('@');
+    ensure!(is_host, "a registry is named by HOST or HOST:PORT");
+    for mirror in &registry.mirrors {
+        let url = mirror.parse::<http::Uri>().ok();
+        let is_url = url.is_some_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        ensure!(is_url, "the mirror {mirror:?} is not an http:// or https:// URL");
+    }
+    if let Some(ca) = &registry.ca {
+        process::tls::certificates(ca.as_bytes())?;
+    }
+    ensure!(registry.username.is_some() == registry.password.is_some(), "username and password go together");
+    Ok(())
+}

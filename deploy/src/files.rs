@@ -1,0 +1,69 @@
+//! Files that appear whole or not at all, also across a power cut.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+/// Reads a text file; the error names it.
+pub(crate) fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// As [`read`], but a missing file is `None`.
+pub(crate) fn read_optional(path: &Path) -> Result<Option<String>> {
+    if path.try_exists().with_context(|| format!("cannot read {}", path.display()))? {
+        read(path).map(Some)
+    } else {
+        Ok(None)
+    }
+}
+
+/// Writes a file that only its owner can read. Returns whether the content changed.
+pub(crate) fn write_secret(path: &Path, content: impl AsRef<[u8]>) -> Result<bool> {
+    write(path, content.as_ref(), 0o600)
+}
+
+/// Writes a file that everybody can read. Returns whether the content changed.
+pub(crate) fn write_public(path: &Path, content: impl AsRef<[u8]>) -> Result<bool> {
+    write(path, content.as_ref(), 0o644)
+}
+
+/// Writes `value` as JSON that everybody can read.
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    write_public(path, serde_json::to_vec_pretty(value)?).map(drop)
+}
+
+/// Removes a file. Returns whether it existed.
+pub(crate) fn remove(path: &Path) -> Result<bool> {
+    match fs::remove_file(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+fn write(path: &Path, content: &[u8], mode: u32) -> Result<bool> {
+    // Components reconnect when a file's timestamp changes.
+    if fs::read(path).is_ok_and(|present| present == content) {
+        return Ok(false);
+    }
+    let write = || {
+        let path = std::path::absolute(path)?;
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        fs::create_dir_all(directory)?;
+        let partial = directory.join(format!(".wladm-{:016x}", rand::random::<u64>()));
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(&partial)?;
+        let written = file.write_all(content).and_then(|()| file.sync_all());
+        if let Err(error) = written.and_then(|()| fs::rename(&partial, &path)) {
+            let _ = fs::remove_file(&partial);
+            return Err(error);
+        }
+        File::open(directory)?.sync_all()
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(true)
+}

@@ -1,0 +1,43 @@
+//! Versioned JSON documents: a newer one is rejected by name, never reported as damage.
+
+use anyhow::{Context, Result, ensure};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// A kind of document and the newest version of it that this release reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Format {
+    /// As error messages name it.
+    pub name: &'static str,
+    /// Written into each document. A document without one has version 1.
+    pub version: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Versioned<T> {
+    version: Option<u64>,
+    #[serde(flatten)]
+    state: T,
+}
+
+impl Format {
+    /// Parses a document; `origin` says in errors where it came from.
+    pub(crate) fn decode<T: DeserializeOwned>(self, json: &[u8], origin: &str) -> Result<T> {
+        let damaged = || format!("{origin} is damaged");
+        let Versioned { version, state } = serde_json::from_slice(json).with_context(damaged)?;
+        let version = version.unwrap_or(1);
+        ensure!(
+            version <= self.version,
+            "{origin}: {} version {version} is newer than this wladm supports (version {}); \
+             use the release that wrote it, or a later one",
+            self.name,
+            self.version
+        );
+        serde_json::from_value(state).with_context(damaged)
+    }
+
+    /// The document of `state`, a struct.
+    pub(crate) fn encode(self, state: &impl Serialize) -> Result<String> {
+        Ok(serde_json::to_string_pretty(&Versioned { version: Some(self.version), state })?)
+    }
+}

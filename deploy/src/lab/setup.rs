@@ -1,0 +1,149 @@
+//! Makes a lab's machines nodes: by `wladm init` and `wladm join` inside them, or by writing their files.
+
+use std::fs;
+use std::process::{Child, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+use super::state::{Lab, Setup};
+use super::{identity, machine};
+use crate::cluster::record::Cluster;
+use crate::config::BuiltIn;
+use crate::files;
+use crate::node::supervisor::Supervisor;
+use crate::node::supervisor::lab::SERVICES;
+use crate::node::{Host, Machine, PKI, StoreStart, leaves, services};
+use crate::pki::keys::Keys;
+use crate::progress::Progress;
+
+/// Where `wladm init` finds the lab's configuration on the first node.
+const CONFIG: &str = "/var/lib/windlass/lab-config.yaml";
+/// Marks, in a machine's directory, that `init` or `join` has finished.
+const DONE: &str = "joined";
+
+/// Brings the disk of a stopped machine up to date. A node of the first release gets its host state here.
+pub(crate) fn prepare_disk(lab: &Lab, machine: &Machine) -> Result<()> {
+    let root = lab.root(&machine.name);
+    if !root.exists() {
+        // Under another name until it is complete.
+        let fresh = lab.machine_folder(&machine.name).join("new");
+        identity::write(&fresh.join("etc"), lab, machine)?;
+        fs::rename(&fresh, &root)?;
+    }
+    let is_done = lab.machine_folder(&machine.name).join(DONE).exists();
+    let mut host = match Host::find(&root)? {
+        Some(host) if is_done || lab.setup == Setup::Direct => host,
+        None if lab.setup == Setup::Direct => install(lab, machine)?,
+        _ => return Ok(()),
+    };
+    if !host.wladm.exists() {
+        host.wladm = std::env::current_exe()?;
+        host.save()?;
+    }
+    host.write_files()?;
+    let mut services = services::all(&host);
+    if lab.partial {
+        services.retain(|one| !one.program.is_absolute() || one.program.exists());
+    }
+    files::write_json(&host.path(SERVICES), &services)
+}
+
+/// Writes the state that `init` or `join` would leave, from the CAs in the lab's directory.
+fn install(lab: &Lab, machine: &Machine) -> Result<Host> {
+    let keys = Keys::create(&lab.folder.join("pki"))?;
+    let mut config = lab.cluster_config();
+    // API servers of the first release may still run, and could not read encrypted Secrets.
+    config.disable.insert(BuiltIn::SecretsEncryption);
+    let host = Host {
+        machine: machine.clone(),
+        secondary_address: None,
+        supervisor: Supervisor::Lab,
+        programs: lab.programs.clone(),
+        wladm: std::env::current_exe()?,
+        store: machine.control_plane.then(|| StoreStart::founding(&lab.cluster.members)),
+        joined: true,
+        cluster: Cluster {
+            config,
+            control_planes: lab.cluster.members.clone(),
+            ca: keys.file("ca.crt")?.to_owned(),
+        },
+        root: lab.root(&machine.name),
+    };
+    if machine.control_plane {
+        keys.write(&host.path(PKI))?;
+    } else {
+        files::write_public(&host.pki("ca.crt"), &host.cluster.ca)?;
+    }
+    leaves::sign_all(&host, &keys)?;
+    host.save()?;
+    Ok(host)
+}
+
+/// Runs `init` on the first machine and `join` on the others, unless they have been through that.
+pub(crate) fn create_nodes(lab: &Lab, progress: &mut Progress, timeout: u64) -> Result<()> {
+    if lab.setup != Setup::Join {
+        return Ok(());
+    }
+    let done = |machine: &Machine| lab.machine_folder(&machine.name).join(DONE);
+    let finish = |machine: &Machine, child: Child| {
+        output(&machine.name, child)?;
+        files::write_public(&done(machine), "").map(drop)
+    };
+    let flags = [
+        format!("--programs={}", lab.programs.folder.display()),
+        format!("--store={}", lab.programs.store.display()),
+        format!("--timeout={timeout}"),
+    ];
+    let set_up = |machine: &Machine, command: &str| {
+        spawn(lab, machine, command.split_whitespace().chain(flags.iter().map(String::as_str)))
+    };
+    let members = &lab.cluster.members;
+    let source = members.iter().find(|one| done(one).exists()).unwrap_or(&members[0]);
+    if !done(source).exists() {
+        progress.show(&format!("Creating the cluster on {}", source.name));
+        files::write_secret(&lab.root(&source.name).join(&CONFIG[1..]), lab.cluster_config().to_yaml()?)?;
+        finish(source, set_up(source, &format!("init --config={CONFIG}"))?)?;
+    }
+    for control_plane in [true, false] {
+        let new = lab.machines.iter().filter(|one| one.control_plane == control_plane && !done(one).exists());
+        let new: Vec<_> = new.collect();
+        if new.is_empty() {
+            continue;
+        }
+        let create = ["token", "create"].into_iter().chain(control_plane.then_some("--control-plane"));
+        let command = output(&source.name, spawn(lab, source, create)?)?;
+        let command = command.strip_prefix("wladm ").context("`wladm token create` printed no command")?;
+        // The store takes one new member at a time.
+        for batch in new.chunks(if control_plane { 1 } else { 8 }) {
+            progress.show(&format!(
+                "Joining {}",
+                crate::text::comma_separated(batch.iter().map(|one| &one.name))
+            ));
+            let children =
+                batch.iter().map(|machine| set_up(machine, command)).collect::<Result<Vec<_>>>()?;
+            let results: Vec<_> = batch.iter().zip(children).map(|(one, child)| finish(one, child)).collect();
+            results.into_iter().collect::<Result<()>>()?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts wladm inside a machine.
+pub(crate) fn spawn<'a>(
+    lab: &Lab,
+    machine: &Machine,
+    arguments: impl Iterator<Item = &'a str>,
+) -> Result<Child> {
+    let mut command = machine::lab_command(lab)?;
+    command.args(["exec", &machine.name, "--"]).arg(std::env::current_exe()?).args(arguments);
+    Ok(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
+}
+
+/// Waits for what [`spawn`] started, and returns what it printed.
+pub(crate) fn output(name: &str, child: Child) -> Result<String> {
+    let output = child.wait_with_output()?;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    let complaint = complaint.split_once("wladm: ").map_or(&*complaint, |(_progress, error)| error);
+    ensure!(output.status.success(), "on {name}: {}", complaint.trim());
+    Ok(String::from_utf8(output.stdout)?)
+}

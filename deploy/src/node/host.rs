@@ -1,0 +1,171 @@
+//! What a host knows about itself and its cluster: `host.json` and `cluster.json` in `/etc/windlass`.
+
+use std::fs::{self, File, TryLockError};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::leaves::{self, KUBECONFIGS};
+use super::supervisor::Supervisor;
+use super::{ETC, LOCAL_API, Machine, PKI, Programs, runtime};
+use crate::cluster::record::{self, Cluster};
+use crate::format::Format;
+use crate::pki::keys::Keys;
+use crate::{files, kubeconfig};
+
+const FORMAT: Format = Format { name: "host state", version: 1 };
+const HOST: &str = "/etc/windlass/host.json";
+const CLUSTER: &str = "/etc/windlass/cluster.json";
+const LOCK: &str = "/run/windlass/wladm.lock";
+
+/// A host that is part of a cluster, or on its way there. Commands write `host.json`; the agent keeps
+/// `cluster.json` current.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Host {
+    /// Its name, primary address and role.
+    pub machine: Machine,
+    /// Its address of the other IP family, in a dual-stack cluster.
+    pub secondary_address: Option<IpAddr>,
+    /// What runs its services.
+    pub supervisor: Supervisor,
+    /// The components' binaries.
+    pub programs: Programs,
+    /// The binary that runs as the agent.
+    pub wladm: PathBuf,
+    /// How its store member first starts; `None` on a worker and before the member is added.
+    pub store: Option<StoreStart>,
+    /// Whether it came by `wladm join` and not by `wladm init`.
+    pub joined: bool,
+    /// Its copy of the cluster's record.
+    #[serde(skip)]
+    pub cluster: Cluster,
+    /// `/`, or a lab node's directory as seen from outside.
+    #[serde(skip)]
+    pub root: PathBuf,
+}
+
+/// The store's `--initial-*` flags. They count only while its data directory is empty.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoreStart {
+    /// `NAME=PEER-URL` of each member.
+    pub members: Vec<String>,
+    /// Whether the member joins a running store.
+    pub existing: bool,
+}
+
+impl Host {
+    /// The state below `root`, if there is any.
+    pub(crate) fn find(root: &Path) -> Result<Option<Self>> {
+        let (own, shared) = (below(root, HOST), below(root, CLUSTER));
+        let Some(text) = files::read_optional(&own)? else { return Ok(None) };
+        let host: Self = FORMAT.decode(text.as_bytes(), &own.to_string_lossy())?;
+        let cluster = record::FORMAT.decode(files::read(&shared)?.as_bytes(), &shared.to_string_lossy())?;
+        Ok(Some(Self { cluster, root: root.to_owned(), ..host }))
+    }
+
+    /// The state of this host.
+    pub(crate) fn open() -> Result<Self> {
+        super::preflight::ensure_root()?;
+        Self::find(Path::new("/"))?
+            .context("this host is not part of a cluster: `wladm init` creates one, `wladm join` joins one")
+    }
+
+    /// The state of this host, which must be a control plane.
+    pub(crate) fn open_control_plane() -> Result<Self> {
+        let host = Self::open()?;
+        ensure!(
+            host.machine.control_plane,
+            "this host is a worker: run the command on a control plane ({})",
+            crate::text::comma_separated(host.cluster.control_planes.iter().map(|one| &one.name))
+        );
+        Ok(host)
+    }
+
+    /// Writes both files; `host.json` last, as it marks the host as taken.
+    pub(crate) fn save(&self) -> Result<()> {
+        self.save_cluster()?;
+        files::write_public(&self.path(HOST), FORMAT.encode(self)?).map(drop)
+    }
+
+    /// Writes `cluster.json` alone.
+    pub(crate) fn save_cluster(&self) -> Result<()> {
+        files::write_secret(&self.path(CLUSTER), record::FORMAT.encode(&self.cluster)?).map(drop)
+    }
+
+    /// Where an absolute path of the host is for this process.
+    pub(crate) fn path(&self, path: impl AsRef<Path>) -> PathBuf {
+        below(&self.root, path)
+    }
+
+    /// A file in its PKI directory.
+    pub(crate) fn pki(&self, file: &str) -> PathBuf {
+        self.path(PKI).join(file)
+    }
+
+    /// The shared keys, which only a control plane has.
+    pub(crate) fn keys(&self) -> Result<Keys> {
+        Keys::read(&self.path(PKI))
+    }
+
+    /// Its addresses, the primary one first.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        std::iter::once(self.machine.address).chain(self.secondary_address)
+    }
+
+    /// Writes the kubeconfigs and the container runtime's files. Returns whether the runtime must restart.
+    pub(crate) fn write_files(&self) -> Result<bool> {
+        let (name, server) = (&self.cluster.config.name, format!("https://{LOCAL_API}"));
+        let own = leaves::of(self);
+        for (file, leaf) in KUBECONFIGS.iter().filter(|(_, leaf)| own.iter().any(|one| one.name == *leaf)) {
+            files::write_secret(&self.path(ETC).join(file), kubeconfig::for_leaf(name, &server, leaf))?;
+        }
+        runtime::write_files(self)
+    }
+}
+
+impl StoreStart {
+    /// A new store of these members.
+    pub(crate) fn founding(members: &[Machine]) -> Self {
+        let member = |one: &Machine| format!("{}={}", one.name, one.url(super::STORE_PEER_PORT));
+        Self { members: members.iter().map(member).collect(), existing: false }
+    }
+}
+
+/// Keeps other commands that change this host out for as long as the file is open.
+pub(crate) fn lock() -> Result<File> {
+    super::preflight::ensure_root()?;
+    let file = fs::create_dir_all("/run/windlass").and_then(|()| File::create(LOCK));
+    let file = file.with_context(|| format!("cannot open {LOCK}"))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => bail!("another wladm command is changing this host; wait for it"),
+        Err(TryLockError::Error(error)) => Err(error).context(format!("cannot lock {LOCK}")),
+    }
+}
+
+fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
+    let path = path.as_ref();
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+#[cfg(test)]
+impl Host {
+    /// The first control plane of a cluster with the default configuration.
+    pub(crate) fn example(root: &Path) -> Self {
+        let machine =
+            Machine { name: "cp1".to_owned(), address: [192, 0, 2, 11].into(), control_plane: true };
+        Self {
+            secondary_address: None,
+            supervisor: Supervisor::Lab,
+            programs: Programs { folder: "/nonexistent".into(), store: "windlass-store".into() },
+            wladm: "/nonexistent/wladm".into(),
+            store: Some(StoreStart::founding(std::slice::from_ref(&machine))),
+            joined: false,
+            cluster: Cluster { control_planes: vec![machine.clone()], ..Cluster::default() },
+            machine,
+            root: root.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! What keeps a host's services running: systemd, or the init of a lab's node. All calls block.
+
+pub(crate) mod lab;
+mod systemd;
+
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use serde::{Deserialize, Serialize};
+
+use super::Service;
+
+/// The supervisor of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Supervisor {
+    Systemd,
+    Lab,
+}
+
+/// A service as it is now.
+#[derive(Clone, Debug)]
+pub(crate) struct Observed {
+    pub name: String,
+    /// The supervisor's word for its state.
+    pub state: String,
+    /// Whether it runs or, if it runs once, has succeeded.
+    pub is_up: bool,
+    /// How often it was started again after it had ended.
+    pub restarts: u32,
+}
+
+impl Supervisor {
+    /// That of this host.
+    pub(crate) fn detect() -> Result<Self> {
+        if Path::new(lab::REPORT).exists() {
+            Ok(Self::Lab)
+        } else if Path::new("/run/systemd/system").exists() {
+            Ok(Self::Systemd)
+        } else {
+            bail!("this host does not run systemd, which wladm needs; `wladm lab up` works without it")
+        }
+    }
+
+    /// Has `services` run now and at every boot. One that runs with another binary or other flags is restarted,
+    /// and its old process is gone when this returns.
+    pub(crate) fn start(self, services: &[Service]) -> Result<()> {
+        match self {
+            Self::Systemd => systemd::start(services),
+            Self::Lab => lab::start(services),
+        }
+    }
+
+    /// Stops and uninstalls the services for which `keep` is false.
+    pub(crate) fn retain(self, keep: impl Fn(&str) -> bool) -> Result<()> {
+        match self {
+            Self::Systemd => systemd::retain(&keep),
+            Self::Lab => lab::retain(&keep),
+        }
+    }
+
+    /// Restarts a service if it runs.
+    pub(crate) fn restart(self, name: &str) -> Result<()> {
+        match self {
+            Self::Systemd => systemd::restart(name),
+            Self::Lab => lab::restart(name),
+        }
+    }
+
+    /// The installed services.
+    pub(crate) fn observe(self) -> Result<Vec<Observed>> {
+        match self {
+            Self::Systemd => systemd::observe(),
+            Self::Lab => lab::observe(),
+        }
+    }
+
+    /// Where to read why services failed: a line for each that is down or was restarted.
+    pub(crate) fn diagnosis(self) -> String {
+        let observed = self.observe().unwrap_or_default();
+        let line = |one: &Observed| {
+            let log = match self {
+                Self::Systemd => format!("journalctl -u windlass-{}", one.name),
+                Self::Lab => format!("{}/{}.log", lab::LOGS, one.name),
+            };
+            format!("\n{} is {} after {} restarts: see {log}", one.name, one.state, one.restarts)
+        };
+        observed.iter().filter(|one| !one.is_up || one.restarts > 0).map(line).collect()
+    }
+}

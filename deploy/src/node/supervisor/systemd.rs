@@ -1,0 +1,143 @@
+//! Services under systemd: the unit `windlass-NAME.service`, and a drop-in with its binary and flags.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use super::Observed;
+use crate::command::run;
+use crate::files;
+use crate::node::Service;
+
+macro_rules! units {
+    ($($name:literal),*) => {
+        [$(($name, include_str!(concat!("../../../systemd/windlass-", $name, ".service")))),*]
+    };
+}
+
+/// In the order in which they start.
+const UNITS: [(&str, &str); 9] = units![
+    "containerd",
+    "pause-image",
+    "store",
+    "apiserver",
+    "agent",
+    "scheduler",
+    "controller-manager",
+    "kubelet",
+    "proxy"
+];
+const LOCAL: &str = "/etc/systemd/system";
+const PACKAGED: &str = "/usr/lib/systemd/system";
+/// Lets the kubelet delay a shutdown for its grace period; logind's default is 5 s.
+const LOGIND: &str = "/etc/systemd/logind.conf.d/windlass.conf";
+
+pub(super) fn start(services: &[Service]) -> Result<()> {
+    for service in services {
+        let (name, unit) = (&service.name, unit(&service.name));
+        let text =
+            UNITS.iter().find(|(own, _)| own == name).with_context(|| format!("no unit for {name}"))?.1;
+        if !Path::new(PACKAGED).join(&unit).exists() {
+            files::write_public(&Path::new(LOCAL).join(&unit), text)?;
+        }
+        if name == "kubelet" && files::write_public(Path::new(LOGIND), "[Login]\nInhibitDelayMaxSec=30\n")? {
+            // Fails on a host without logind, where the kubelet warns.
+            let _ = systemctl(&["kill", "--kill-who=main", "--signal=HUP", "systemd-logind"]);
+        }
+        // Stopped first: a command that is killed after the write must not leave the old process running.
+        let command = drop_in_text(service);
+        if files::read_optional(&drop_in(name))?.is_some_and(|present| present != command) {
+            systemctl(&["stop", &unit])?;
+        }
+        files::write_public(&drop_in(name), command)?;
+    }
+    let units: Vec<_> = services.iter().map(|service| unit(&service.name)).collect();
+    let units: Vec<_> = units.iter().map(String::as_str).collect();
+    if units.is_empty() {
+        return Ok(());
+    }
+    // `enable` reloads the units as well.
+    systemctl(&[&["enable", "--quiet"], &units[..]].concat())?;
+    systemctl(&[&["start", "--no-block"], &units[..]].concat()).map(drop)
+}
+
+pub(super) fn retain(keep: &dyn Fn(&str) -> bool) -> Result<()> {
+    let unwanted: Vec<_> = installed().rev().filter(|name| !keep(name)).collect();
+    for name in &unwanted {
+        systemctl(&["disable", "--now", "--quiet", &unit(name)])?;
+        files::remove(&Path::new(LOCAL).join(unit(name)))?;
+        if *name == "kubelet" {
+            files::remove(Path::new(LOGIND))?;
+        }
+        files::remove(&drop_in(name))?;
+        // It stays if an administrator has drop-ins there.
+        let _ = drop_in(name).parent().map(fs::remove_dir);
+    }
+    if unwanted.is_empty() { Ok(()) } else { systemctl(&["daemon-reload"]).map(drop) }
+}
+
+pub(super) fn restart(name: &str) -> Result<()> {
+    systemctl(&["try-restart", &unit(name)]).map(drop)
+}
+
+pub(super) fn observe() -> Result<Vec<Observed>> {
+    let observe = |name: &str| {
+        let shown = systemctl(&["show", "--property=ActiveState,SubState,NRestarts", &unit(name)])?;
+        let property = |key: &str| shown.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+        Ok(Observed {
+            name: name.to_owned(),
+            state: property("SubState=").to_owned(),
+            is_up: property("ActiveState=") == "active",
+            restarts: property("NRestarts=").parse().unwrap_or(0),
+        })
+    };
+    installed().map(observe).collect()
+}
+
+fn installed() -> impl DoubleEndedIterator<Item = &'static str> {
+    UNITS.into_iter().map(|(name, _)| name).filter(|name| drop_in(name).exists())
+}
+
+fn unit(name: &str) -> String {
+    format!("windlass-{name}.service")
+}
+
+fn drop_in(name: &str) -> PathBuf {
+    Path::new(LOCAL).join(format!("{}.d/10-wladm.conf", unit(name)))
+}
+
+fn drop_in_text(service: &Service) -> String {
+    let program = service.program.to_string_lossy();
+    let words = std::iter::once(&*program).chain(service.arguments.iter().map(String::as_str));
+    let command = words.map(quoted).collect::<Vec<_>>().join(" \\\n  ");
+    format!(
+        "# Written by wladm; change flags with `wladm config apply`.\n[Service]\nExecStart=\nExecStart={command}\n"
+    )
+}
+
+/// One word of a command line, safe from the splitting and expansion of systemd.service(5).
+fn quoted(word: &str) -> String {
+    let escaped = word.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
+    format!("\"{escaped}\"")
+}
+
+fn systemctl(arguments: &[&str]) -> Result<String> {
+    run("systemctl", arguments)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_reach_the_binary_as_written() {
+        assert_eq!(quoted(r#"--a=x<10% "$HOME" \n"#), r#""--a=x<10%% \"$$HOME\" \\n""#);
+    }
+
+    #[test]
+    fn every_service_has_a_unit() {
+        let services = crate::node::services::all(&crate::node::Host::example(Path::new("/")));
+        assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), UNITS.map(|(name, _)| name));
+    }
+}

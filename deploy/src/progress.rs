@@ -1,0 +1,87 @@
+//! Shows that something goes on: one line that changes on a terminal, a line for each change else.
+
+use std::io::{IsTerminal, Write, stderr};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow};
+use clap::Args;
+use tokio::time::{sleep, timeout};
+
+const POLL: Duration = Duration::from_millis(100);
+/// An attempt that takes longer is abandoned for a new one: its peer may be frozen.
+const ATTEMPT: Duration = Duration::from_secs(15);
+
+/// The flag of every command that waits for a cluster.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Timeout {
+    /// Seconds to wait for any one step.
+    #[arg(long, default_value_t = 180, value_name = "SECONDS")]
+    pub timeout: u64,
+}
+
+/// The line. Dropping it clears the line.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    is_terminal: bool,
+    begun: Instant,
+    shown: String,
+    limit: Duration,
+}
+
+impl Progress {
+    /// Nothing is shown yet.
+    pub(crate) fn new(limit: Timeout) -> Self {
+        Self {
+            is_terminal: stderr().is_terminal(),
+            begun: Instant::now(),
+            shown: String::new(),
+            limit: Duration::from_secs(limit.timeout),
+        }
+    }
+
+    /// Shows what is being done now.
+    pub(crate) fn show(&mut self, text: &str) {
+        let seconds = self.begun.elapsed().as_secs();
+        if self.is_terminal {
+            eprint!("\r\x1b[K{text} ({seconds} s)");
+            let _ = stderr().flush();
+        } else if self.shown != text {
+            eprintln!("{text}");
+        }
+        text.clone_into(&mut self.shown);
+    }
+
+    /// Shows `text` and runs `step` once, within the time limit.
+    pub(crate) async fn step<T>(&mut self, text: &str, step: impl Future<Output = Result<T>>) -> Result<T> {
+        self.show(text);
+        let result = timeout(self.limit, step).await;
+        result.unwrap_or_else(|_| Err(anyhow!("{text}: gave up after {} s", self.limit.as_secs())))
+    }
+
+    /// Shows `text` and polls `attempt` until it succeeds. At the time limit its last error is returned.
+    pub(crate) async fn until<T>(
+        &mut self,
+        text: &str,
+        mut attempt: impl AsyncFnMut() -> Result<T>,
+    ) -> Result<T> {
+        let begun = Instant::now();
+        loop {
+            self.show(text);
+            match timeout(ATTEMPT, attempt()).await.unwrap_or_else(|_| Err(anyhow!("no response"))) {
+                Ok(value) => return Ok(value),
+                Err(error) if begun.elapsed() > self.limit => {
+                    return Err(error.context(format!("{text}: gave up after {} s", self.limit.as_secs())));
+                }
+                Err(_) => sleep(POLL).await,
+            }
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.is_terminal {
+            eprint!("\r\x1b[K");
+        }
+    }
+}
