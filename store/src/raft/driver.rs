@@ -3,6 +3,7 @@
 //! small writes cheap. It waits for nothing but the disk and knows no clock, so that a simulation can run it.
 
 mod membership;
+mod proposals;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,21 +11,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thiserror::Error;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use super::input::{Input, Network, Refused, Waiter};
 use super::node::{Node, NodeError, Work};
 use super::reads::{Confirmation, Reads};
 use super::types::{Change, Envelope, MemberChange, MemberId, Payload, Position, Role};
-use crate::command::{Batch, Proposal, UnknownCommand, commands};
+use crate::command::{Proposal, UnknownCommand, commands};
 use crate::metrics::{METRICS, time};
 use crate::planted::{Mistake, planted};
 use crate::shared::Shared;
 use crate::state::State;
 use crate::wal::{Wal, WalError};
-
-/// Bytes of commands in one entry.
-const ENTRY_SIZE: usize = 1 << 20;
 
 /// How often a member whose disk is full tries to get along with less.
 const ROOM_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,6 +52,8 @@ pub(crate) struct Driver {
     next_id: u64,
     /// Commands for which there is no leader yet.
     unproposed: Vec<(u64, Bytes)>,
+    /// Those that a leader has, with its term, unless they may be part of a state that was taken over.
+    proposed: HashMap<u64, (u64, Bytes)>,
     membership: Vec<(MemberId, Confirmation)>,
     reads: Reads,
     offered: Option<Box<State>>,
@@ -66,6 +66,7 @@ pub(crate) struct Driver {
     /// To be looked at with the next tick: reports that came meanwhile, and changes of members that must wait.
     deferred: Vec<Input>,
     applied: u64,
+    applied_term: u64,
     term: u64,
     stopping: bool,
     /// The entry that removed this member, while it waits to hear that another one knows.
@@ -95,6 +96,7 @@ impl Driver {
             waiting: HashMap::new(),
             next_id: seed,
             unproposed: Vec::new(),
+            proposed: HashMap::new(),
             membership: Vec::new(),
             reads: Reads::new(seed),
             offered: None,
@@ -103,6 +105,7 @@ impl Driver {
             is_making_room: false,
             deferred: Vec::new(),
             applied,
+            applied_term: 0,
             term: 0,
             stopping: false,
             lingers_since: None,
@@ -211,36 +214,13 @@ impl Driver {
             self.node.tick();
         }
         self.waiting.retain(|_, waiter| !waiter.is_closed());
+        self.proposed.retain(|id, _| self.waiting.contains_key(id));
         self.membership.retain(|(_, waiter)| !waiter.is_closed());
         self.notice_leader();
         if self.node.wants_checkpoint() {
             self.shared.housekeeping.checkpoint();
         }
         true
-    }
-
-    /// Puts commands into as few entries as possible. Without a leader they wait.
-    fn propose(&mut self) {
-        let mut commands = std::mem::take(&mut self.unproposed).into_iter().peekable();
-        while commands.peek().is_some() {
-            let mut batch = Batch::default();
-            let mut taken = Vec::new();
-            while let Some((id, command)) = commands.next_if(|_| batch.len() < ENTRY_SIZE) {
-                batch.push(id, &command);
-                taken.push((id, command));
-            }
-            let entry = batch.finish();
-            if planted(Mistake::ProposedTwice) && self.node.standing().role == Role::Follower {
-                let _ = self.node.propose(entry.clone());
-            }
-            if self.node.propose(entry).is_err() {
-                self.unproposed = taken;
-                self.unproposed.extend(commands);
-                self.unproposed
-                    .retain(|(id, _)| self.waiting.get(id).is_some_and(|waiter| !waiter.is_closed()));
-                return;
-            }
-        }
     }
 
     /// Does what the node asks for until it is content.
@@ -308,6 +288,8 @@ impl Driver {
         let state = offered.ok_or(DriverError::StateMissing(position.index))?;
         info!(index = position.index, "took over the state of another member");
         self.applied = position.index;
+        self.proposed.clear();
+        self.settle_terms_before(position.term);
         let members = state.members.values().cloned().collect();
         self.shared.replace(*state);
         self.network.update(members);
@@ -321,6 +303,7 @@ impl Driver {
                 Change::Configuration(change) => self.apply_configuration(payload.position, &change)?,
             }
             self.applied = payload.position.index;
+            self.settle_terms_before(payload.position.term);
         }
         Ok(())
     }
@@ -335,14 +318,14 @@ impl Driver {
         self.shared.housekeeping.applied(size);
         for (proposal, outcome) in commands.iter().zip(outcomes) {
             if let Some(waiter) = self.waiting.remove(&proposal.id) {
+                self.proposed.remove(&proposal.id);
                 let _ = waiter.send(Ok(outcome));
             }
         }
         Ok(())
     }
 
-    /// Tells the rest of the member who leads. Commands given to a former leader may be lost: their
-    /// senders need not wait to find out.
+    /// Tells the rest of the member who leads.
     fn notice_standing(&mut self) {
         let standing = self.node.standing();
         let before = *self.shared.standing.borrow();
@@ -355,9 +338,6 @@ impl Driver {
         if standing.term != self.term && standing.leader != 0 {
             info!(leader = %format!("{:x}", standing.leader), term = standing.term, "the cluster has a leader");
             METRICS.leader_changes.inc();
-            if self.term != 0 {
-                self.give_up_lost();
-            }
             self.term = standing.term;
         }
         self.shared.standing.send_if_modified(|known| std::mem::replace(known, standing) != standing);
@@ -368,16 +348,5 @@ impl Driver {
     fn notice_leader(&self) {
         let is_led = self.stuck.is_none() && self.node.is_alive(self.node.standing().leader);
         self.shared.is_led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
-    }
-
-    fn give_up_lost(&mut self) {
-        let unproposed: Vec<_> = self.unproposed.iter().map(|(id, _)| *id).collect();
-        let before = self.waiting.len();
-        for (_, waiter) in self.waiting.extract_if(|id, _| !unproposed.contains(id)) {
-            let _ = waiter.send(Err(Refused::LeaderLost));
-        }
-        if self.waiting.len() < before {
-            warn!(count = before - self.waiting.len(), "requests may have been lost with the former leader");
-        }
     }
 }

@@ -147,9 +147,9 @@ impl Node {
         self.remind_heir();
     }
 
-    /// Asks for an entry. It may still be lost with its leader.
+    /// Asks for an entry. It may still be lost with its leader, and no leader of another term will take it.
     pub(crate) fn propose(&mut self, commands: Bytes) -> Result<(), NoLeader> {
-        self.propose_entry(Entry { data: commands, ..Default::default() })
+        self.propose_entry(Entry { data: commands, term: self.raw.raft.term, ..Default::default() })
     }
 
     fn propose_entry(&mut self, entry: Entry) -> Result<(), NoLeader> {
@@ -162,6 +162,11 @@ impl Node {
     /// A message from another member. Nonsense is ignored, as a network may deliver it.
     pub(crate) fn receive(&mut self, message: &[u8]) {
         match Message::parse_from_bytes(message) {
+            // It is for the leader of that term alone, and raft-rs would panic passing it on.
+            Ok(message)
+                if message.msg_type == MessageType::MsgPropose
+                    && message.term != 0
+                    && self.raw.raft.state != StateRole::Leader => {}
             Ok(message) => {
                 let from = message.from;
                 self.heard(from);
@@ -336,7 +341,11 @@ fn position(snapshot: &Snapshot) -> Position {
 }
 
 fn envelopes(messages: Vec<Message>) -> Vec<Envelope> {
-    let seal = |message: Message| {
+    let seal = |mut message: Message| {
+        // raft-rs sends a proposal without a term, and ignores any message of an earlier one.
+        if message.msg_type == MessageType::MsgPropose {
+            message.term = message.entries.first().map_or(0, |entry| entry.term);
+        }
         let checkpoint =
             (message.msg_type == MessageType::MsgSnapshot).then(|| position(message.get_snapshot()).index);
         // A message that was built in memory can be written to memory.

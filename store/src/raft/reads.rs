@@ -56,6 +56,11 @@ impl Reads {
         Some(context)
     }
 
+    /// A new leader knows nothing of the questions so far.
+    pub(super) fn ask_again(&mut self) {
+        self.arrived.extend(self.asked.drain(..).flat_map(|asked| asked.waiters));
+    }
+
     /// The leader's answer. It holds for earlier questions, too.
     pub(super) fn answer(&mut self, context: &Bytes, index: u64) {
         let Some(place) = self.asked.iter().position(|asked| asked.context == context) else { return };

@@ -1,0 +1,76 @@
+//! How commands get into the log, and what becomes of those that a lost leader had.
+//!
+//! A command can only enter the log in the term in which it was proposed (see `Node::propose`). Terms never decrease
+//! along the log, so one that has not been applied when an entry of a later term is will never be: it is proposed again.
+
+use std::collections::HashSet;
+
+use tracing::{info, warn};
+
+use super::Driver;
+use crate::command::Batch;
+use crate::planted::{Mistake, planted};
+use crate::raft::input::Refused;
+use crate::raft::types::Role;
+
+/// Bytes of commands in one entry.
+const ENTRY_SIZE: usize = 1 << 20;
+
+impl Driver {
+    /// Puts commands into as few entries as possible. Without a leader they wait.
+    pub(super) fn propose(&mut self) {
+        let mut commands = std::mem::take(&mut self.unproposed).into_iter().peekable();
+        while commands.peek().is_some() {
+            let mut batch = Batch::default();
+            let mut taken = Vec::new();
+            while let Some((id, command)) = commands.next_if(|_| batch.len() < ENTRY_SIZE) {
+                batch.push(id, &command);
+                taken.push((id, command));
+            }
+            let (entry, standing) = (batch.finish(), self.node.standing());
+            if planted(Mistake::ProposedTwice) && standing.role == Role::Follower {
+                let _ = self.node.propose(entry.clone());
+            }
+            if self.node.propose(entry).is_err() {
+                self.unproposed = taken;
+                self.unproposed.extend(commands);
+                self.unproposed
+                    .retain(|(id, _)| self.waiting.get(id).is_some_and(|waiter| !waiter.is_closed()));
+                return;
+            }
+            self.proposed.extend(taken.into_iter().map(|(id, command)| (id, (standing.term, command))));
+        }
+    }
+
+    /// An entry of `term` has been applied. If it is the first, earlier leaders can add nothing any more.
+    pub(super) fn settle_terms_before(&mut self, term: u64) {
+        if term <= self.applied_term {
+            return;
+        }
+        self.applied_term = term;
+        self.reads.ask_again();
+        let (mut repeated, mut unknown) = (0, 0);
+        let mut ids: Vec<u64> = self.waiting.keys().copied().collect();
+        ids.sort_unstable();
+        let queued: HashSet<u64> = self.unproposed.iter().map(|(id, _)| *id).collect();
+        for id in ids.into_iter().filter(|id| !queued.contains(id)) {
+            match self.proposed.remove(&id) {
+                Some((proposed_in, command)) if proposed_in < term => {
+                    self.unproposed.push((id, command));
+                    repeated += 1;
+                }
+                Some(current) => drop(self.proposed.insert(id, current)),
+                None => {
+                    self.waiting.remove(&id).map(|waiter| waiter.send(Err(Refused::LeaderLost)));
+                    unknown += 1;
+                }
+            }
+        }
+        if repeated > 0 {
+            info!(count = repeated, "proposing again what the former leader has not committed");
+        }
+        if unknown > 0 {
+            warn!(count = unknown, "requests may have been lost with the former leader");
+        }
+    }
+}
