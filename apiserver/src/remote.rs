@@ -1,6 +1,7 @@
 //! A server that takes audit events or reviews, as a kubeconfig with one cluster and one user names it.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -9,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
+use process::Reloading;
 use serde::Deserialize;
 
 use crate::rest::unverified;
@@ -56,7 +58,9 @@ struct Credentials {
 }
 
 /// A server and how to speak to it.
-pub(crate) struct Remote {
+pub(crate) struct Remote(Reloading<Arc<Server>>);
+
+struct Server {
     server: Uri,
     client: HttpClient,
     token: Option<String>,
@@ -65,13 +69,15 @@ pub(crate) struct Remote {
 impl Remote {
     /// Sends JSON once; the body of a good answer, or why there is none.
     pub(crate) async fn post(&self, text: Bytes) -> Result<Bytes, String> {
-        let mut request = Request::post(self.server.clone()).header(header::CONTENT_TYPE, "application/json");
-        if let Some(token) = &self.token {
+        let current = self.0.current();
+        let mut request =
+            Request::post(current.server.clone()).header(header::CONTENT_TYPE, "application/json");
+        if let Some(token) = &current.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Full::from(text)).map_err(|error| error.to_string())?;
         let exchange = async {
-            let answer = self.client.request(request).await.map_err(|error| error.to_string())?;
+            let answer = current.client.request(request).await.map_err(|error| error.to_string())?;
             if !answer.status().is_success() {
                 return Err(answer.status().to_string());
             }
@@ -82,20 +88,37 @@ impl Remote {
     }
 }
 
-/// Reads the kubeconfig.
+/// Reads the kubeconfig, and again whenever it changes, or a file that it named at the start.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Remote> {
+    let file = parse(path)?;
+    let users = file.users.iter().flat_map(|named| [&named.user.client_certificate, &named.user.client_key]);
+    let named = tls::paths(users.chain([&file.clusters[0].cluster.certificate_authority]));
+    let files = named.iter().map(|name| beside(path, name)).chain([path.to_owned()]).collect::<Vec<_>>();
+    let path = path.to_owned();
+    Ok(Remote(Reloading::new(files, move || connect(&path).map(Arc::new))?))
+}
+
+fn beside(kubeconfig: &Path, name: &Path) -> PathBuf {
+    kubeconfig.parent().unwrap_or(Path::new("")).join(name)
+}
+
+fn parse(path: &Path) -> anyhow::Result<Kubeconfig> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let file: Kubeconfig =
         api::yaml::from_str(&text).with_context(|| format!("{} is no kubeconfig", path.display()))?;
     ensure!(file.clusters.len() == 1, "{} must name one cluster", path.display());
+    Ok(file)
+}
+
+fn connect(path: &Path) -> anyhow::Result<Server> {
+    let file = parse(path)?;
     let cluster = &file.clusters[0].cluster;
-    // Files that it names are beside it.
     let load = |data: &Option<String>, name: &Option<PathBuf>| -> anyhow::Result<Option<Vec<u8>>> {
         if let Some(data) = data {
             return Ok(Some(STANDARD.decode(data)?));
         }
         let Some(name) = name else { return Ok(None) };
-        let name = path.parent().unwrap_or(Path::new("")).join(name);
+        let name = beside(path, name);
         let text = std::fs::read(&name).with_context(|| format!("cannot read {}", name.display()))?;
         Ok(Some(text))
     };
@@ -115,5 +138,5 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Remote> {
         tls::client(&ca.unwrap_or_default(), identity)?
     };
     let server = cluster.server.parse().with_context(|| format!("{:?} is no URL", cluster.server))?;
-    Ok(Remote { server, client: tls::http_client(tls), token: user.token.clone() })
+    Ok(Server { server, client: tls::http_client(tls), token: user.token.clone() })
 }

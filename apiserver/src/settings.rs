@@ -37,7 +37,7 @@ pub(crate) struct Settings {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Store")]
 pub(crate) struct StoreArgs {
-    /// Client addresses of the store's members, as https://10.0.0.1:2379.
+    /// Client addresses of the store's members, as https://10.0.0.1:2379, in the order of preference.
     #[arg(long, value_delimiter = ',', required = true, value_name = "URL")]
     pub(crate) etcd_servers: Vec<String>,
     /// CA that signed the store's certificates.

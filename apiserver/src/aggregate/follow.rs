@@ -10,6 +10,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceSpec, ServiceReference,
 };
+use process::Reloading;
 use process::health::Check;
 use serde_json::Value;
 use tracing::{info, warn};
@@ -191,8 +192,10 @@ async fn examine(
     let documents = known.map_or_else(Arc::<Documents>::default, |known| known.delegate.documents.clone());
     let port = u16::try_from(available::port(reference)).unwrap_or_default();
     let (tls, trust) = match trust(state, spec) {
-        Ok(tls) => (Arc::new(tls), Ok(())),
-        Err(message) => (state.any_tls.clone(), Err(Fault { reason: "FailedDiscoveryCheck", message })),
+        Ok(tls) => (tls, Ok(())),
+        Err(message) => {
+            (state.any_tls.clone().into(), Err(Fault { reason: "FailedDiscoveryCheck", message }))
+        }
     };
     let mut delegate = Delegate {
         group: text(&spec.group),
@@ -228,15 +231,18 @@ async fn answers(state: &Arc<State>, delegate: &Delegate) -> Result<(), Fault> {
 }
 
 /// How to know the server, and how it knows us.
-fn trust(state: &State, spec: &APIServiceSpec) -> Result<rustls::ClientConfig, String> {
+fn trust(state: &State, spec: &APIServiceSpec) -> Result<Reloading<Arc<rustls::ClientConfig>>, String> {
     let flags = &state.settings.aggregation;
-    let identity = tls::identity(&flags.proxy_client_cert_file, &flags.proxy_client_key_file)
-        .map_err(|error| error.to_string())?;
-    let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
-    let ca = spec.ca_bundle.as_ref().map(|ca| ca.0.as_slice()).unwrap_or_default();
+    let (certificate, key) = (flags.proxy_client_cert_file.clone(), flags.proxy_client_key_file.clone());
+    let ca = spec.ca_bundle.clone().unwrap_or_default().0;
     let is_unverified = spec.insecure_skip_tls_verify == Some(true);
-    let config = if is_unverified { unverified(identity) } else { tls::client(ca, identity) };
-    config.map_err(|error| match std::error::Error::source(&error) {
+    let config = Reloading::new(tls::paths([&certificate, &key]), move || {
+        let identity = tls::identity(&certificate, &key)?;
+        let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
+        let config = if is_unverified { unverified(identity) } else { tls::client(&ca, identity) };
+        config.map(Arc::new)
+    });
+    config.map_err(|error: process::tls::TlsError| match std::error::Error::source(&error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),
     })

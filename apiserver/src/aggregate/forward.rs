@@ -90,7 +90,7 @@ async fn target(state: &State, delegate: &Delegate, path: String) -> Result<Targ
         _ => endpoint::pick(state, namespace, name, &port.to_string(), Who::Anybody).await?,
     };
     let name = Some(format!("{name}.{namespace}.svc"));
-    Ok(Target { host, port, path, tls: Some(delegate.tls.clone()), name, caller_host: None })
+    Ok(Target { host, port, path, tls: Some(delegate.tls.current()), name, caller_host: None })
 }
 
 /// Says who calls, and lets nothing pass that the caller said about it.

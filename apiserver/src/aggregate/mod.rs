@@ -14,6 +14,7 @@ pub(crate) use forward::forward;
 
 use std::sync::Arc;
 
+use process::Reloading;
 use rustls::ClientConfig;
 use serde_json::{Value, json};
 
@@ -31,7 +32,7 @@ pub(crate) struct Delegate {
     pub(crate) priorities: (i32, i32),
     /// Namespace, name and port of the service.
     service: (String, String, u16),
-    tls: Arc<ClientConfig>,
+    tls: Reloading<Arc<ClientConfig>>,
     /// Whether it answered lately.
     is_available: bool,
     /// What it said of itself when it last answered.

@@ -1,6 +1,6 @@
 //! Who calls: client certificate, bearer token, or nobody.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -212,6 +212,7 @@ fn columns(line: &str) -> Vec<String> {
 /// Tokens `id.secret` that a secret `bootstrap-token-id` in kube-system vouches for.
 async fn bootstrap(caches: &Caches, token: &str) -> Option<User> {
     let (id, secret) = token.split_once('.').filter(|(id, secret)| id.len() == 6 && secret.len() == 16)?;
+    id.bytes().chain(secret.bytes()).all(is_lowercase_or_digit).then_some(())?;
     let object: Arc<_> =
         caches.of("", "secrets").await.ok()?.get("kube-system", &format!("bootstrap-token-{id}"))?;
     let found: Secret = serde_json::from_slice(&object.json()).ok()?;
@@ -230,9 +231,21 @@ async fn bootstrap(caches: &Caches, token: &str) -> Option<User> {
         && !expired;
     let extra = text("auth-extra-groups").split(',').filter(|group| !group.is_empty());
     // Who may write secrets must not become anybody else by that.
-    let valid = valid && extra.clone().all(|group| group.starts_with("system:bootstrappers:"));
-    let groups = std::iter::once("system:bootstrappers".to_owned()).chain(extra.map(str::to_owned)).collect();
+    let valid = valid && extra.clone().all(is_bootstrap_group);
+    let groups: BTreeSet<_> = extra.chain(["system:bootstrappers"]).collect();
+    let groups = groups.into_iter().map(str::to_owned).collect();
     valid.then(|| User { name: format!("system:bootstrap:{id}"), groups, ..User::default() })
+}
+
+fn is_lowercase_or_digit(byte: u8) -> bool {
+    byte.is_ascii_lowercase() || byte.is_ascii_digit()
+}
+
+fn is_bootstrap_group(group: &str) -> bool {
+    let rest = group.strip_prefix("system:bootstrappers:").unwrap_or_default();
+    rest.len() <= 256
+        && rest.bytes().next_back().is_some_and(is_lowercase_or_digit)
+        && rest.bytes().all(|byte| is_lowercase_or_digit(byte) || b":-".contains(&byte))
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! Service-account tokens: what they say, and whether what they are bound to still exists.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use process::Reloading;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -79,23 +80,27 @@ struct Legacy {
 /// Issues and verifies service-account tokens.
 pub(crate) struct Tokens {
     pub(crate) issuers: Vec<String>,
-    pub(crate) verifiers: Vec<Verifier>,
+    keys: Reloading<Arc<Keys>>,
+}
+
+/// What the key files held at one time.
+struct Keys {
+    verifiers: Vec<Verifier>,
     signer: Option<Signer>,
+    /// Goes with the keys, so that the tokens of a removed key end with it.
     verified: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
 }
 
-impl Tokens {
-    /// Reads the keys that the flags name.
-    pub(crate) fn new(settings: &Settings) -> anyhow::Result<Self> {
-        let flags = &settings.authentication;
+impl Keys {
+    fn read(public: &[PathBuf], private: Option<&Path>) -> anyhow::Result<Self> {
         let read =
             |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
         let mut verifiers = Vec::new();
-        for path in &flags.service_account_key_file {
+        for path in public {
             let found = Verifier::from_pem(&read(path)?).with_context(|| format!("in {}", path.display()))?;
             verifiers.extend(found);
         }
-        let signer = match &flags.service_account_signing_key_file {
+        let signer = match private {
             Some(path) => {
                 let pem = read(path)?;
                 if verifiers.is_empty() {
@@ -105,17 +110,29 @@ impl Tokens {
             }
             None => None,
         };
-        Ok(Self {
-            issuers: flags.service_account_issuer.clone(),
-            verifiers,
-            signer,
-            verified: Mutex::default(),
-        })
+        Ok(Self { verifiers, signer, verified: Mutex::default() })
+    }
+}
+
+impl Tokens {
+    /// Reads the keys that the flags name, and again whenever their files change.
+    pub(crate) fn new(settings: &Settings) -> anyhow::Result<Self> {
+        let flags = &settings.authentication;
+        let (public, private) =
+            (flags.service_account_key_file.clone(), flags.service_account_signing_key_file.clone());
+        let files: Vec<_> = public.iter().chain(&private).cloned().collect();
+        let keys = Reloading::new(files, move || Keys::read(&public, private.as_deref()).map(Arc::new))?;
+        Ok(Self { issuers: flags.service_account_issuer.clone(), keys })
+    }
+
+    /// The keys that verify tokens, as JSON Web Keys.
+    pub(crate) fn public_keys(&self) -> Vec<Value> {
+        self.keys.current().verifiers.iter().map(|verifier| verifier.jwk.clone()).collect()
     }
 
     /// Signs a token; `None` without a signing key.
     pub(crate) fn sign(&self, claims: &Claims) -> Option<String> {
-        self.signer.as_ref()?.sign(claims).ok()
+        self.keys.current().signer.as_ref()?.sign(claims).ok()
     }
 
     /// The claims of a token that one of our keys signed, `None` for any other text.
@@ -123,13 +140,14 @@ impl Tokens {
         if token.bytes().filter(|byte| *byte == b'.').count() != 2 {
             return None;
         }
+        let keys = self.keys.current();
         let digest = Sha256::digest(token).into();
-        if let Some(known) = self.verified.lock().get(&digest) {
+        if let Some(known) = keys.verified.lock().get(&digest) {
             return Some(known.clone());
         }
-        let claims: Value = self.verifiers.iter().find_map(|verifier| verifier.claims(token))?;
+        let claims: Value = keys.verifiers.iter().find_map(|verifier| verifier.claims(token))?;
         let claims = Arc::new(self.understand(claims)?);
-        let mut verified = self.verified.lock();
+        let mut verified = keys.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }

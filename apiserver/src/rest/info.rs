@@ -1,5 +1,6 @@
 //! Paths that are no resources: discovery, health, version, metrics, keys.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
@@ -71,8 +72,7 @@ pub(super) fn answer(
         [".well-known", "openid-configuration"] => openid(state),
         ["openid", "v1", "jwks"] => {
             check_route(headers, &["application/jwk-set+json"])?;
-            let keys: Vec<&Value> =
-                state.authenticator.tokens.verifiers.iter().map(|verifier| &verifier.jwk).collect();
+            let keys = state.authenticator.tokens.public_keys();
             let mut response = value_response(StatusCode::OK, &json!({"keys": keys}), &Wanted::default());
             response
                 .headers_mut()
@@ -184,8 +184,8 @@ fn openid(state: &State) -> Value {
     let issuer = &state.settings.authentication.service_account_issuer[0];
     let keys = state.settings.authentication.service_account_jwks_uri.clone();
     let keys = keys.unwrap_or_else(|| format!("https://{}/openid/v1/jwks", state.own_address()));
-    let algorithms: Vec<&Value> =
-        state.authenticator.tokens.verifiers.iter().map(|verifier| &verifier.jwk["alg"]).collect();
+    let public = state.authenticator.tokens.public_keys();
+    let algorithms: BTreeSet<&str> = public.iter().filter_map(|key| key["alg"].as_str()).collect();
     json!({"issuer": issuer, "jwks_uri": keys, "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": algorithms})
 }

@@ -7,6 +7,7 @@ mod identity;
 mod objects;
 mod retired_roles;
 mod roles;
+mod store_check;
 mod trust;
 
 pub(crate) use endpoints::withdraw;
@@ -47,7 +48,7 @@ pub(crate) fn check_known(state: &State, access: &Access) -> Result<(), Error> {
 
 /// Creates what is missing, then reports ready and keeps up what needs keeping.
 pub(crate) async fn run(state: Arc<State>) {
-    state.drain.spawn_until_drain("store check", watch_store(state.clone()));
+    state.drain.spawn_until_drain("store check", store_check::keep(state.clone()));
     let ready = state.health.check("poststarthook/start-system-objects");
     let [kinds_known, groups_known] = EXTENSIONS.map(|name| state.health.check(name));
     while let Err(why) = begin(&state).await {
@@ -73,20 +74,6 @@ pub(crate) async fn run(state: Arc<State>) {
     drain.spawn_until_drain("aggregation", aggregate::run(state.clone(), groups_known));
     drain.spawn_until_drain("trust", trust::keep(state.clone()));
     drain.spawn_until_drain("compaction", compaction::keep(state.clone()));
-}
-
-/// Whoever spreads requests over servers should know of one that has lost the store.
-async fn watch_store(state: Arc<State>) {
-    const PATIENCE: Duration = Duration::from_secs(2);
-    let check = state.health.check("etcd");
-    loop {
-        match tokio::time::timeout(PATIENCE, state.caches.fresh()).await {
-            Ok(Ok(_)) => check.pass(),
-            Ok(Err(why)) => check.fail(why.to_string()),
-            Err(_) => check.fail("the store does not answer"),
-        }
-        tokio::time::sleep(PATIENCE).await;
-    }
 }
 
 async fn begin(state: &Arc<State>) -> Result<(), Error> {

@@ -23,15 +23,19 @@ use crate::state::State;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
-/// How often the files are read again.
+/// How often the config map is compared with the files, and how often these are checked for a change.
 const EVERY: Duration = Duration::from_secs(60);
+const FILES_EVERY: Duration = Duration::from_secs(1);
 const REQUEST_HEADERS: &str = "requestheader-";
 
 /// Keeps the config map until the server ends.
 pub(super) async fn keep(state: Arc<State>) {
     loop {
-        if let Err(why) = publish(&state).await {
+        let published = own(&state);
+        if let Err(why) = publish(&state, published.clone()).await {
             warn!(%why, "cannot publish the authorities of clients");
+            tokio::time::sleep(FILES_EVERY).await;
+            continue;
         }
         let Ok(cache) = state.caches.of("", "configmaps").await else { continue };
         let mut changes = cache.follow();
@@ -43,13 +47,20 @@ pub(super) async fn keep(state: Arc<State>) {
                 }
             }
         };
-        let _ = tokio::time::timeout(EVERY, changed).await;
+        let renewed = async {
+            while own(&state) == published {
+                tokio::time::sleep(FILES_EVERY).await;
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(EVERY, changed) => {}
+            () = renewed => {}
+        }
     }
 }
 
-async fn publish(state: &Arc<State>) -> Result<(), Error> {
+async fn publish(state: &Arc<State>, own: Map<String, Value>) -> Result<(), Error> {
     let resource = builtin("", "v1", "configmaps");
-    let own = own(state);
     if own.is_empty() {
         return Ok(());
     }

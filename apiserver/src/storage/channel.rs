@@ -1,40 +1,56 @@
-//! The way to the store: one member at a time, and the next as soon as that one fails.
+//! The way to the store: one member at a time, and another as soon as that one fails or is outdone.
+//!
+//! Slowness alone proves nothing on a loaded machine. A slow member is left only for one that has just served the
+//! same read, and its calls under way are failed only if it responds to nothing at all.
 //!
 //! `docs/decisions/0011-cost-of-a-request.md` says why this is not tonic's channel.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use http::{Request, Response};
+use proto::etcd::kv_client::KvClient;
 use tokio::sync::Mutex;
-use tokio::time::{Duration, Instant, timeout_at};
+use tokio::time::{Duration, Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
-use tracing::debug;
+use tracing::{debug, info};
 
-use super::connection::{Answer, Connection, Member};
+use super::connection::{Answer, CALL_TIMEOUT, Connection, Member};
+use super::kv::cheapest_read;
 use crate::settings::StoreArgs;
 
-/// How long one call may take, the search for a member included.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Head start of a member over the next one in the search for one that serves.
+const STAGGER: Duration = Duration::from_millis(250);
+/// After this long the other members are asked the read that one has not served.
+const SLOW: Duration = Duration::from_millis(400);
+/// By so much another member must be faster. After an election all serve again at about the same time.
+const LEAD: Duration = Duration::from_millis(200);
+/// A member that was left and has not responded for so long since it was found slow is frozen or cut off.
+const SILENCE: Duration = Duration::from_millis(1500);
 
 /// Carries the calls of tonic's clients; none is ever sent twice. Clones share the connection.
 #[derive(Clone)]
-pub(super) struct Channel(Arc<Mutex<Members>>);
+pub(super) struct Channel(Arc<Members>);
 
 struct Members {
-    /// The first was tried last.
+    /// In the order of preference.
     all: Vec<Member>,
-    connection: Option<Connection>,
+    /// With the place of its member. Locked during a search.
+    current: Mutex<Option<(usize, Connection)>>,
 }
 
 /// New certificates make a new channel. No call would notice if the member of a watch that stayed here fell silent.
 impl Drop for Members {
     fn drop(&mut self) {
-        self.connection.iter().for_each(Connection::abandon);
+        self.current.get_mut().iter().for_each(|(_, connection)| connection.abandon());
     }
 }
 
@@ -42,30 +58,105 @@ impl Channel {
     /// Checks addresses and certificates; connects with the first call.
     pub(super) fn new(flags: &StoreArgs) -> anyhow::Result<Self> {
         let member = |url: &String| Member::new(url, flags).with_context(|| url.clone());
-        let mut all = flags.etcd_servers.iter().map(member).collect::<anyhow::Result<Vec<_>>>()?;
-        // Servers with the same flags spread over the members.
-        rand::seq::SliceRandom::shuffle(&mut all[..], &mut rand::rng());
-        Ok(Self(Arc::new(Mutex::new(Members { all, connection: None }))))
+        let all = flags.etcd_servers.iter().map(member).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(Self(Arc::new(Members { all, current: Mutex::default() })))
+    }
+
+    /// To be polled beside a linearizable read that costs next to nothing, for as long as that takes.
+    pub(super) async fn leave_slow_members(&self) -> Infallible {
+        loop {
+            sleep(SLOW).await;
+            let current = self.0.current.try_lock().ok().and_then(|current| current.clone());
+            if let Some((place, slow)) = current.filter(|_| self.0.all.len() > 1) {
+                Box::pin(self.replace(place, slow)).await;
+            }
+        }
+    }
+
+    async fn replace(&self, place: usize, slow: Connection) {
+        let silence = AbortOnDropHandle::new(tokio::spawn(is_silent(slow.clone())));
+        let Ok(faster) = self.search(self.others(Some(place)).collect()).await else { return };
+        sleep(LEAD).await;
+        let mut current = self.0.current.lock().await;
+        if current.as_ref().is_some_and(|(_, connection)| connection.is(&slow)) {
+            info!(from = %slow.uri(), to = %faster.1.uri(), "leaving a member of the store that does not serve");
+            *current = Some(faster);
+        }
+        slow.abandon();
+        // Ends within `SILENCE`.
+        tokio::spawn(async move {
+            if silence.await.unwrap_or(false) {
+                slow.sever();
+            }
+        });
     }
 
     async fn connection(&self) -> Result<Connection, Status> {
-        let mut members = self.0.lock().await;
-        if let Some(connection) = &mut members.connection
+        let mut current = self.0.current.lock().await;
+        if let Some((_, connection)) = &mut *current
             && connection.is_usable()
         {
             return Ok(connection.clone());
         }
-        members.connection = None;
-        let mut why = String::new();
-        for _ in 0..members.all.len() {
-            members.all.rotate_left(1);
-            match Box::pin(members.all[0].connect()).await {
-                Ok(connection) => return Ok(members.connection.insert(connection).clone()),
-                Err(error) => why = format!("{error:#}"),
+        let failed = current.as_ref().map(|(place, _)| *place);
+        let found = Box::pin(self.search(self.others(failed).chain(failed).collect())).await?;
+        Ok(current.insert(found).1.clone())
+    }
+
+    fn others(&self, except: Option<usize>) -> impl Iterator<Item = usize> + use<> {
+        (0..self.0.all.len()).filter(move |place| Some(*place) != except)
+    }
+
+    /// The first of these members to serve. One that hangs does not hold up the next.
+    async fn search(&self, places: Vec<usize>) -> Result<(usize, Connection), Status> {
+        let (mut places, mut attempts, mut why) =
+            (places.into_iter(), FuturesUnordered::new(), String::new());
+        loop {
+            if let Some(place) = places.next() {
+                attempts.push(self.attempt(place));
             }
-            debug!(why, "cannot reach a member of the store");
+            tokio::select! {
+                biased;
+                attempt = attempts.next() => match attempt {
+                    Some(Ok(found)) => return Ok(found),
+                    Some(Err(error)) => {
+                        why = format!("{error:#}");
+                        debug!(why, "cannot use a member of the store");
+                    }
+                    None => return Err(Status::unavailable(why)),
+                },
+                () = sleep(STAGGER), if !places.as_slice().is_empty() => {}
+            }
         }
-        Err(Status::unavailable(why))
+    }
+
+    /// Where there is a choice, no write goes to a member that is cut off, far behind, or one of etcd's learners.
+    async fn attempt(&self, place: usize) -> anyhow::Result<(usize, Connection)> {
+        let mut connection = self.0.all[place].connect().await?;
+        if self.0.all.len() > 1
+            && let Err(status) = KvClient::new(connection.clone()).range(cheapest_read(false)).await
+        {
+            anyhow::ensure!(connection.is_usable(), "{}: {}", connection.uri(), status.message());
+        }
+        Ok((place, connection))
+    }
+}
+
+/// Whether a member leaves even a read without a response that needs neither its disk nor the others.
+async fn is_silent(connection: Connection) -> bool {
+    let mut client = KvClient::new(connection);
+    tokio::select! {
+        biased;
+        _ = client.range(cheapest_read(true)) => false,
+        () = sleep_awake(SILENCE) => true,
+    }
+}
+
+/// Sleeps in steps, so that a pause of this process or of its machine counts as one step.
+pub(crate) async fn sleep_awake(duration: Duration) {
+    const STEP: Duration = Duration::from_millis(100);
+    for _ in 0..duration.as_millis() / STEP.as_millis() {
+        sleep(STEP).await;
     }
 }
 
@@ -84,7 +175,7 @@ impl Service<Request<Body>> for Channel {
             let found = timeout_at(deadline, channel.connection()).await;
             found
                 .map_err(|_| Status::unavailable("no member was reached in time"))??
-                .call(request, deadline)
+                .exchange(request, deadline)
                 .await
         })
     }
@@ -92,18 +183,27 @@ impl Service<Request<Body>> for Channel {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use axum::Router;
     use axum::routing::any;
     use clap::{Args, Command, FromArgMatches};
     use http_body_util::{BodyExt, Full};
     use process::Drain;
     use process::server::Server;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::storage::connection::Probe;
 
+    const RANGE: &str = "/etcdserverpb.KV/Range";
+
     /// A member that says its name and the body again, with the status that the path names.
     async fn member(name: &'static str, drain: &Drain) -> String {
+        member_with(name, drain, Router::new().route(RANGE, any(async || [("grpc-status", "0")]))).await
+    }
+
+    async fn member_with(name: &'static str, drain: &Drain, routes: Router) -> String {
         let server = Server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", server.address().unwrap());
         let answer = async move |uri: http::Uri, body: String| {
@@ -114,10 +214,7 @@ mod tests {
             )
         };
         let silent = any(async || axum::body::Body::new(endless()));
-        drain.spawn(
-            "member",
-            server.run(Router::new().route("/silent", silent).fallback(answer), drain.clone()),
-        );
+        drain.spawn("member", server.run(routes.route("/silent", silent).fallback(answer), drain.clone()));
         url
     }
 
@@ -187,14 +284,59 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_probe_leaves_a_silent_member_before_the_call_timeout() {
+    async fn a_member_that_serves_no_read_gets_no_call() {
         let drain = Drain::new();
-        let mut channel = channel(&[member("0", &drain).await, member("1", &drain).await]).unwrap();
-        let first = ask(&mut channel, "0").await.unwrap();
-        let request = Request::post("/silent").extension(Probe).body(Body::empty()).unwrap();
-        let probe = async { channel.call(request).await?.into_body().collect().await };
-        tokio::time::timeout(CALL_TIMEOUT * 9 / 10, probe).await.unwrap().unwrap_err();
-        assert_ne!(ask(&mut channel, "0").await.unwrap(), first);
+        let learner = Router::new().route(RANGE, any(async || [("grpc-status", "9")]));
+        let behind = Router::new().route(RANGE, any(std::future::pending::<()>));
+        let urls = [
+            member_with("learner", &drain, learner).await,
+            member_with("behind", &drain, behind).await,
+            member("voter", &drain).await,
+        ];
+        assert_eq!(ask(&mut channel(&urls).unwrap(), "0").await.unwrap(), "voter");
+    }
+
+    /// The first of two members, which is in use, stalls a probe and a write. Whether the write gets its response.
+    async fn write_outlives_the_change(is_frozen: bool) -> bool {
+        let (drain, released) = (Drain::new(), CancellationToken::new());
+        let (reads, waiting) = (Arc::new(AtomicUsize::new(0)), released.clone());
+        let read = any(move || {
+            let hangs = reads.fetch_add(1, Ordering::Relaxed) > 0 && is_frozen;
+            async move {
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+                [("grpc-status", "0")]
+            }
+        });
+        let routes = Router::new().route(RANGE, read).route("/write", any(move || waiting.cancelled_owned()));
+        let other = Router::new().route(RANGE, any(async || [("grpc-status", "0")]));
+        let urls = [member_with("0", &drain, routes).await, member_with("1", &drain, other).await];
+        let mut channel = channel(&urls).unwrap();
+        *channel.0.current.lock().await = Some(channel.attempt(0).await.unwrap());
+
+        let write = channel.connection().await.unwrap();
+        let request = Request::post("/write").body(Body::empty()).unwrap();
+        let write = tokio::spawn(write.exchange(request, Instant::now() + CALL_TIMEOUT * 100));
+        let probe = channel.call(Request::post("/silent").extension(Probe).body(Body::empty()).unwrap());
+        tokio::select! {
+            ended = async { probe.await?.into_body().collect().await } => assert!(ended.is_err()),
+            never = channel.leave_slow_members() => match never {},
+        }
+        assert_eq!(ask(&mut channel, "0").await.unwrap(), "1");
+        if !is_frozen {
+            sleep_awake(SILENCE).await;
+            released.cancel();
+        }
+        tokio::time::timeout(CALL_TIMEOUT * 5, write).await.unwrap().unwrap().is_ok()
+    }
+
+    #[tokio::test]
+    async fn a_slow_member_is_left_and_only_a_silent_one_loses_its_writes() {
+        assert_eq!(
+            tokio::join!(write_outlives_the_change(false), write_outlives_the_change(true)),
+            (true, false)
+        );
     }
 
     #[tokio::test]

@@ -24,24 +24,25 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tonic::{Code, Status};
+use tower::Service;
 use tracing::warn;
 
 use crate::settings::StoreArgs;
 use crate::tls;
 
+/// How long one call may take, the search for a member included.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// etcd sends away who asks more often than every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than an election in the store, and well within the 10 s in which a leader must renew its Lease.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes of one answer that may be on their way, and of all.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Holders of a connection that carries a single call: its task, the channel, the watch and that call.
 const QUIET: usize = 4;
 
-/// Request extension of a read so cheap that a member which is slow with it is left for another.
+/// Request extension of a read that ends when its member is left, to be tried again on the next.
 #[derive(Clone, Copy)]
 pub(super) struct Probe;
 
@@ -88,6 +89,7 @@ impl Member {
                 uri: self.uri.clone(),
                 has_others: self.has_others,
                 failure: CancellationToken::new(),
+                severed: CancellationToken::new(),
             });
             let (holders, (answered, alive)) = (standing.clone(), oneshot::channel());
             // Ends with the last call of the last holder, or when the member falls silent.
@@ -98,6 +100,7 @@ impl Member {
                         ended.map_err(|error| error.to_string())
                     }
                     () = keep_alive(pings, answered) => Err("it does not answer".to_owned()),
+                    () = holders.severed.cancelled() => Err("it is silent, unlike the others".to_owned()),
                 };
                 if let Err(why) = ended {
                     warn!(why, member = %holders.uri, "lost the connection to the store");
@@ -146,6 +149,7 @@ struct Standing {
     uri: Uri,
     has_others: bool,
     failure: CancellationToken,
+    severed: CancellationToken,
 }
 
 impl Connection {
@@ -156,21 +160,32 @@ impl Connection {
         !is_closed && !self.standing.failure.is_cancelled()
     }
 
-    /// Ends its watch; single calls are still answered.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.standing, &other.standing)
+    }
+
+    pub(super) fn uri(&self) -> &Uri {
+        &self.standing.uri
+    }
+
+    /// Fails all calls under way. Their writes may have happened, or may still.
+    pub(super) fn sever(&self) {
+        self.standing.severed.cancel();
+    }
+
+    /// Ends its watch and its probes; other calls are still answered.
     pub(super) fn abandon(&self) {
         self.standing.failure.cancel();
     }
 
     /// Dropping the future or the answer cancels the call.
-    pub(super) async fn call(
+    pub(super) async fn exchange(
         self,
         request: Request<Body>,
-        mut deadline: Instant,
+        deadline: Instant,
     ) -> Result<Response<Answer>, Status> {
         let (Self { mut sender, standing }, (mut head, body)) = (self, request.into_parts());
-        if standing.has_others && head.extensions.get::<Probe>().is_some() {
-            deadline = deadline.min(Instant::now() + PROBE_TIMEOUT);
-        }
+        let is_probe = standing.has_others && head.extensions.get::<Probe>().is_some();
         let mut uri = standing.uri.clone().into_parts();
         uri.path_and_query = head.uri.path_and_query().cloned();
         head.uri = Uri::from_parts(uri).expect("a member has scheme and host, a call has a path");
@@ -178,7 +193,10 @@ impl Connection {
         let (response, stream) = sent.map_err(|error| standing.fail(error))?;
         // A single message is there at once, and needs no task.
         let mut sending = Box::pin(send(body, stream));
-        let (_sending, patience) = match sending.as_mut().now_or_never() {
+        let (_sending, mut patience) = match sending.as_mut().now_or_never() {
+            Some(_) if is_probe => {
+                (None, timeout_at(deadline, standing.failure.clone().cancelled_owned()).map(drop).boxed())
+            }
             Some(_) => (None, sleep_until(deadline).boxed()),
             // A watch has no deadline, but goes where the other calls go: a member whose disk hangs just falls silent.
             None => (
@@ -186,11 +204,29 @@ impl Connection {
                 standing.failure.clone().cancelled_owned().boxed(),
             ),
         };
-        let response =
-            timeout_at(deadline, response).await.map_err(|_| standing.fail("no answer in time"))?;
+        let response = tokio::select! {
+            biased;
+            response = timeout_at(deadline, response) => response.map_err(|_| standing.fail("no answer in time"))?,
+            () = &mut patience => return Err(standing.fail("it was given up")),
+        };
         let response = response.map_err(|error| standing.fail(error))?;
         standing.judge(response.headers());
         Ok(response.map(|stream| Answer { stream, standing, patience, _sending }))
+    }
+}
+
+/// For calls that must go to this very member.
+impl Service<Request<Body>> for Connection {
+    type Response = Response<Answer>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Self::Response, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        self.clone().exchange(request, Instant::now() + CALL_TIMEOUT).boxed()
     }
 }
 

@@ -151,22 +151,32 @@ impl Kv {
 
     /// The same with the ID of the cluster that has it.
     pub(super) async fn header(&self) -> Result<ResponseHeader, KvError> {
-        let request = RangeRequest { key: Bytes::from_static(b"/"), count_only: true, ..Default::default() };
-        // Every consistent read waits for this. Only the first try is short: all members may be slow.
-        let mut probe = tonic::Request::new(request.clone());
-        probe.extensions_mut().insert(Probe);
-        let response = match self.kv().range(probe).await {
-            Ok(response) => response.into_inner(),
-            Err(_) => self.read(request).await?,
-        };
-        Ok(response.header.unwrap_or_default())
+        let channel = self.channel.current();
+        // Every consistent read and the readiness check wait for this, so here a member that hangs shows first.
+        tokio::select! {
+            biased;
+            response = self.read(cheapest_read(false)) => Ok(response?.header.unwrap_or_default()),
+            never = channel.leave_slow_members() => match never {},
+        }
+    }
+
+    /// Fails unless the member in use says that it has a leader. That waits for no disk and no other member.
+    pub(crate) async fn check_leader(&self) -> Result<(), KvError> {
+        let mut request = tonic::Request::new(cheapest_read(true));
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        Ok(self.kv().range(request).await.map(drop)?)
     }
 
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, KvError> {
         let mut tries = 0;
         loop {
             tries += 1;
-            match self.kv().range(request.clone()).await.map_err(KvError::from) {
+            let mut request = tonic::Request::new(request.clone());
+            // Only the first try: where all members are slow, changes between them must not use up the tries.
+            if tries == 1 {
+                request.extensions_mut().insert(Probe);
+            }
+            match self.kv().range(request).await.map_err(KvError::from) {
                 Err(KvError::Unavailable(why)) if tries < READ_TRIES => {
                     tracing::debug!(why, "the store did not answer; trying again");
                     tokio::time::sleep(Duration::from_millis(50) * tries).await;
@@ -257,6 +267,11 @@ impl Kv {
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), KvError> {
         Ok(self.kv().compact(CompactionRequest { revision, physical: false }).await.map(drop)?)
     }
+}
+
+/// A read for the sake of its header. A `serializable` one is served from the member's own memory.
+pub(super) fn cheapest_read(serializable: bool) -> RangeRequest {
+    RangeRequest { key: Bytes::from_static(b"/"), count_only: true, serializable, ..Default::default() }
 }
 
 pub(super) fn revision(header: Option<ResponseHeader>) -> i64 {

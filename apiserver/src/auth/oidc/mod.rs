@@ -71,16 +71,21 @@ impl Issuers {
                 let configuration = Configuration::parse(&text, &flags.service_account_issuer);
                 (text, configuration.with_context(|| format!("in {}", path.display()))?, &ALGORITHMS[..])
             }
-            None => (String::new(), Configuration::of(flags)?, &flags.oidc.oidc_signing_algs[..]),
+            None => {
+                let ca = flags.oidc.oidc_ca_file.as_deref().and_then(|path| read(path).ok());
+                (ca.unwrap_or_default(), Configuration::of(flags)?, &flags.oidc.oidc_signing_algs[..])
+            }
         };
         let issuers = build(&configuration.jwt, algorithms)?;
         let issuers = ArcSwap::from_pointee(issuers);
         Ok((Self { issuers, text, told: AtomicI64::default() }, configuration.anonymous))
     }
 
-    /// Reads the file again whenever it changes. A faulty one changes nothing.
+    /// Reads the file, or that of `--oidc-ca-file`, again whenever it changes. A faulty one changes nothing.
     pub(crate) async fn follow(&self, flags: &AuthenticationArgs) {
-        let Some(path) = &flags.authentication_config else { return };
+        let Some(path) = flags.authentication_config.as_ref().or(flags.oidc.oidc_ca_file.as_ref()) else {
+            return;
+        };
         let mut last = self.text.clone();
         loop {
             tokio::time::sleep(LOOK).await;
@@ -88,8 +93,12 @@ impl Issuers {
             if text == last {
                 continue;
             }
-            let built = Configuration::parse(&text, &flags.service_account_issuer)
-                .and_then(|configuration| build(&configuration.jwt, &ALGORITHMS));
+            let built = match flags.authentication_config {
+                Some(_) => Configuration::parse(&text, &flags.service_account_issuer)
+                    .and_then(|configuration| build(&configuration.jwt, &ALGORITHMS)),
+                None => Configuration::of(flags)
+                    .and_then(|configuration| build(&configuration.jwt, &flags.oidc.oidc_signing_algs)),
+            };
             match built {
                 Ok(issuers) => {
                     info!(path = %path.display(), "read the authentication configuration again");

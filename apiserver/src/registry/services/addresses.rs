@@ -16,7 +16,14 @@ use crate::state::State;
 
 /// The families the cluster has ranges for, the preferred one first.
 pub(super) fn families(state: &State) -> Vec<Family> {
-    state.settings.cluster.service_cluster_ip_range.iter().map(|range| Family::of(range.addr())).collect()
+    let mut families = Vec::new();
+    for family in state.settings.cluster.service_cluster_ip_range.iter().map(|range| Family::of(range.addr()))
+    {
+        if !families.contains(&family) {
+            families.push(family);
+        }
+    }
+    families
 }
 
 /// A writer who names no address keeps those there are.
