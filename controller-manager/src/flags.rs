@@ -1,13 +1,17 @@
 //! Flags, named as upstream's where they mean the same.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::ensure;
 use clap::{ArgAction, Parser};
+use client::kubeadm::{NO_SECURE_PORT, SecurePortArgs, warn_if};
 use client::kubeconfig::{Kubeconfig, KubeconfigArgs};
+use client::leader::LeaderArgs;
 use ipnet::IpNet;
 use process::flags::duration;
-use process::{OpsArgs, logging::LogArgs};
+use process::{OpsArgs, Reloading, logging::LogArgs};
 
 use crate::controllers::loadbalancer::AddressRange;
 use crate::controllers::token_secrets::Signer;
@@ -23,22 +27,30 @@ pub(crate) struct Flags {
     pub(crate) ops: OpsArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
-    /// Controllers to run: * is all but service-ca-certificate-publisher-controller; name one to run it, -name to
-    /// leave it out.
+    /// Controllers to run: * is all but bootstrap-signer-controller and service-ca-certificate-publisher-controller;
+    /// name one to run it, -name to leave it out.
     #[arg(long, value_delimiter = ',', default_value = "*", allow_hyphen_values = true)]
     pub(crate) controllers: Vec<String>,
-    /// Act only while holding the lease kube-system/kube-controller-manager.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
-    pub(crate) leader_elect: bool,
+    #[command(flatten)]
+    pub(crate) leader: LeaderArgs,
+    /// Let each controller act as its own service account in kube-system instead of the kubeconfig's user.
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) use_service_account_credentials: bool,
     /// Addresses of the pods; each node gets a part. With two families, separated by a comma.
     #[arg(long, value_delimiter = ',', default_value = "10.244.0.0/16")]
     pub(crate) cluster_cidr: Vec<IpNet>,
-    /// Prefix length of a node's part for IPv4.
-    #[arg(long, default_value_t = 24)]
-    pub(crate) node_cidr_mask_size: u8,
-    /// Prefix length of a node's part for IPv6.
-    #[arg(long, default_value_t = 64)]
-    pub(crate) node_cidr_mask_size_ipv6: u8,
+    /// Addresses of Services; no node gets a part that overlaps them.
+    #[arg(long, value_delimiter = ',', value_name = "CIDR")]
+    pub(crate) service_cluster_ip_range: Vec<IpNet>,
+    /// Prefix length of a node's part for IPv4, or for IPv6 in a cluster without IPv4.
+    #[arg(long, value_name = "LENGTH", conflicts_with = "node_cidr_mask_size_ipv4")]
+    node_cidr_mask_size: Option<u8>,
+    /// Prefix length of a node's part for IPv4 [default: 24].
+    #[arg(long, value_name = "LENGTH")]
+    node_cidr_mask_size_ipv4: Option<u8>,
+    /// Prefix length of a node's part for IPv6 [default: 64].
+    #[arg(long, value_name = "LENGTH")]
+    node_cidr_mask_size_ipv6: Option<u8>,
     /// Give nodes their part of the cluster's pod addresses.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) allocate_node_cidrs: bool,
@@ -50,18 +62,19 @@ pub(crate) struct Flags {
     pub(crate) node_monitor_grace_period: Duration,
     /// Certificate authority that is published to every namespace for clients of the API server.
     /// Defaults to the kubeconfig's CA.
-    #[arg(long = "root-ca-file", value_name = "FILE", value_parser = certificates)]
-    root_ca: Option<String>,
+    #[arg(long = "root-ca-file", value_name = "FILE", value_parser = |path: &str| reloading(path, certificates))]
+    root_ca: Option<Reloading<String>>,
     /// Private key that signs the tokens in Secrets of type kubernetes.io/service-account-token. The API server
     /// must have its public key. Without it such Secrets stay empty.
-    #[arg(long = "service-account-private-key-file", value_name = "FILE", value_parser = Signer::read)]
-    pub(crate) token_signer: Option<Signer>,
+    #[arg(long = "service-account-private-key-file", value_name = "FILE")]
+    #[arg(value_parser = |path: &str| reloading(path, Signer::read))]
+    pub(crate) token_signer: Option<Reloading<Signer>>,
     /// Certificate of the authority that signs approved certificate requests. Without it nobody signs.
     #[arg(long, value_name = "FILE", requires = "cluster_signing_key_file")]
-    pub(crate) cluster_signing_cert_file: Option<PathBuf>,
+    cluster_signing_cert_file: Option<OsString>,
     /// Private key of that authority.
     #[arg(long, value_name = "FILE", requires = "cluster_signing_cert_file")]
-    pub(crate) cluster_signing_key_file: Option<PathBuf>,
+    cluster_signing_key_file: Option<OsString>,
     /// How long signed certificates are valid; a request may ask for less.
     #[arg(long, default_value = "8760h", value_parser = duration)]
     pub(crate) cluster_signing_duration: Duration,
@@ -72,23 +85,105 @@ pub(crate) struct Flags {
     /// Finished pods that may exist before the oldest are deleted; 0 keeps all.
     #[arg(long, default_value_t = 12_500)]
     pub(crate) terminated_pod_gc_threshold: usize,
+    #[command(flatten)]
+    secure_port: SecurePortArgs,
+    /// No effect.
+    #[arg(long, value_name = "FILE")]
+    client_ca_file: Option<String>,
+    /// No effect.
+    #[arg(long, value_name = "FILE")]
+    requestheader_client_ca_file: Option<String>,
+    /// No effect.
+    #[arg(long, value_name = "NAME")]
+    cluster_name: Option<String>,
 }
 
 impl Flags {
     /// The PEM bundle by which pods verify the API server.
-    pub(crate) fn root_ca(&self) -> Option<String> {
-        self.root_ca.clone().or_else(|| {
-            // The client was built from this file, and reported any error in it.
-            let config = Kubeconfig::read(&self.api.kubeconfig).ok()?.config(None).ok()?;
-            String::from_utf8(config.ca).ok().filter(|ca| !ca.is_empty())
-        })
+    pub(crate) fn root_ca(&self) -> Option<Reloading<String>> {
+        // The client was built from the kubeconfig, and reported any error in it.
+        self.root_ca.clone().or_else(|| kubeconfig_ca(self.api.kubeconfig.clone()).ok())
     }
+
+    /// The files of the CA that signs certificate requests. kubeadm passes empty names if that CA is external.
+    pub(crate) fn signing_files(&self) -> Option<(PathBuf, PathBuf)> {
+        let path = |name: &Option<OsString>| name.clone().filter(|name| !name.is_empty()).map(PathBuf::from);
+        path(&self.cluster_signing_cert_file).zip(path(&self.cluster_signing_key_file))
+    }
+
+    /// The prefix length of a node's part of `range`.
+    pub(crate) fn node_prefix(&self, range: &IpNet) -> u8 {
+        if range.addr().is_ipv4() {
+            return self.node_cidr_mask_size_ipv4.or(self.node_cidr_mask_size).unwrap_or(24);
+        }
+        let is_only_family = self.cluster_cidr.iter().all(|range| range.addr().is_ipv6());
+        self.node_cidr_mask_size_ipv6.or(self.node_cidr_mask_size.filter(|_| is_only_family)).unwrap_or(64)
+    }
+
+    /// Fails for flags that cannot work together.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        let is_empty = |name: &Option<OsString>| name.as_ref().is_none_or(|name| name.is_empty());
+        ensure!(
+            is_empty(&self.cluster_signing_cert_file) == is_empty(&self.cluster_signing_key_file),
+            "--cluster-signing-cert-file and --cluster-signing-key-file must both name a file, or neither"
+        );
+        if !self.allocate_node_cidrs {
+            return Ok(());
+        }
+        let ipv4 = self.cluster_cidr.iter().filter(|range| range.addr().is_ipv4()).count();
+        ensure!(
+            ipv4 <= 1 && self.cluster_cidr.len() - ipv4 <= 1,
+            "--cluster-cidr takes one range, or one IPv4 and one IPv6 range"
+        );
+        for range in &self.cluster_cidr {
+            let prefix = self.node_prefix(range);
+            ensure!(
+                (range.prefix_len()..=range.max_prefix_len()).contains(&prefix),
+                "--cluster-cidr {range} has no /{prefix} for a node: change it or the --node-cidr-mask-size flags"
+            );
+        }
+        Ok(())
+    }
+
+    /// Names the flags that were given and have no effect.
+    pub(crate) fn warn(&self) {
+        self.secure_port.warn();
+        warn_if(self.client_ca_file.is_some(), "--client-ca-file", NO_SECURE_PORT);
+        warn_if(
+            self.requestheader_client_ca_file.is_some(),
+            "--requestheader-client-ca-file",
+            NO_SECURE_PORT,
+        );
+        warn_if(self.cluster_name.is_some(), "--cluster-name", "only cloud providers use it");
+    }
+}
+
+/// Reads a file now, and again when it changes.
+fn reloading<T: Clone + Send + 'static>(
+    path: &str,
+    read: fn(&str) -> anyhow::Result<T>,
+) -> anyhow::Result<Reloading<T>> {
+    let path = path.to_owned();
+    Reloading::new([PathBuf::from(&path)], move || read(&path))
 }
 
 fn certificates(path: &str) -> anyhow::Result<String> {
     let pem = std::fs::read_to_string(path)?;
     process::tls::certificates(pem.as_bytes())?;
     Ok(pem)
+}
+
+fn kubeconfig_ca(path: PathBuf) -> anyhow::Result<Reloading<String>> {
+    // The configuration of a pod is a directory.
+    let directory = if path.is_dir() { path.as_path() } else { path.parent().unwrap_or(Path::new("")) };
+    let named =
+        Kubeconfig::read(&path)?.clusters.into_iter().filter_map(|it| it.cluster.certificate_authority);
+    let files: Vec<_> = named.map(|file| directory.join(file)).chain([path.clone()]).collect();
+    Reloading::new(files, move || -> anyhow::Result<String> {
+        let ca = Kubeconfig::read(&path)?.config(None)?.ca;
+        process::tls::certificates(&ca)?;
+        Ok(String::from_utf8(ca)?)
+    })
 }
 
 #[cfg(test)]
@@ -104,7 +199,44 @@ mod tests {
             "--leader-elect=false",
         ]);
         assert_eq!(flags.controllers, ["*", "-job-controller"]);
-        assert!(!flags.leader_elect);
+        assert!(flags.leader.options("lease").unwrap().is_none());
+    }
+
+    fn parse(flags: &str) -> Flags {
+        Flags::parse_from(["cm", "--kubeconfig=x"].into_iter().chain(flags.split(' ')))
+    }
+
+    #[test]
+    fn each_family_has_its_mask() {
+        for (flags, expected) in [
+            ("--cluster-cidr=10.0.0.0/8,fd00::/48 --node-cidr-mask-size=20", &[20, 64][..]),
+            (
+                "--cluster-cidr=fd00::/48,10.0.0.0/8 --node-cidr-mask-size-ipv4=22 --node-cidr-mask-size-ipv6=56",
+                &[56, 22],
+            ),
+            ("--cluster-cidr=fd00::/104 --node-cidr-mask-size=120", &[120]),
+        ] {
+            let flags = parse(flags);
+            flags.check().unwrap();
+            assert_eq!(
+                Vec::from_iter(flags.cluster_cidr.iter().map(|range| flags.node_prefix(range))),
+                expected
+            );
+        }
+        for flags in [
+            "--cluster-cidr=10.0.0.0/16,10.1.0.0/16",
+            "--cluster-cidr=fd00::/104",
+            "--node-cidr-mask-size=33",
+        ] {
+            assert!(parse(flags).check().is_err(), "{flags}");
+        }
+    }
+
+    #[test]
+    fn empty_signing_files_mean_an_external_ca() {
+        let flags = parse("--cluster-signing-cert-file= --cluster-signing-key-file=");
+        assert!(flags.check().is_ok() && flags.signing_files().is_none());
+        assert!(parse("--cluster-signing-cert-file=ca.crt --cluster-signing-key-file=").check().is_err());
     }
 
     #[test]

@@ -19,9 +19,9 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Parser;
-use client::Client;
 use client::kubeconfig::KubeconfigArgs;
-use client::leader::{self, Election};
+use client::leader::{self, Election, LeaseOptions};
+use client::{Client, Key, ServiceAccounts};
 use process::logging::LogArgs;
 use process::{Drain, Health, OpsArgs};
 
@@ -35,13 +35,23 @@ pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 pub struct ControllerManager {
     flags: Flags,
     selected: Vec<&'static controllers::Controller>,
+    lease: Option<LeaseOptions>,
+    accounts: Option<ServiceAccounts>,
 }
 
 impl ControllerManager {
     /// Reads a command line, the binary's name first. Exits the process on `--help` or a malformed flag.
+    /// With `--use-service-account-credentials` it needs a tokio runtime.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> anyhow::Result<Self> {
         let flags = Flags::parse_from(args);
-        Ok(Self { selected: controllers::select(&flags.controllers)?, flags })
+        flags.check()?;
+        let accounts = || ServiceAccounts::new(&flags.api, "windlass-controller-manager");
+        Ok(Self {
+            selected: controllers::select(&flags.controllers)?,
+            lease: flags.leader.options("kube-controller-manager")?,
+            accounts: flags.use_service_account_credentials.then(accounts).transpose()?,
+            flags,
+        })
     }
 
     /// The flags that the process acts on, not the controllers.
@@ -52,14 +62,21 @@ impl ControllerManager {
     /// Runs the controllers, once elected, until the drain begins.
     /// A standby keeps no caches: it costs the API server one lease read every two or three seconds.
     pub fn start(self, client: Client, health: Health, drain: &Drain) -> Election {
-        let (lease, running) = (self.flags.leader_elect.then_some("kube-controller-manager"), drain.clone());
-        leader::start(client, lease, drain, |client| self.run(client, health, running))
+        self.flags.warn();
+        let (lease, running) = (self.lease.clone(), drain.clone());
+        leader::start_with(client, lease, drain, |client| self.run(client, health, running))
     }
 
     async fn run(self, client: Client, health: Health, drain: Drain) {
         let synced = health.check("caches");
         let mut setup = Setup::new(client, self.flags, drain);
         for controller in self.selected {
+            setup.client = match self.accounts.as_ref().zip(controller.account) {
+                Some((accounts, name)) => {
+                    accounts.client(&setup.shared_client, Key::new("kube-system", name))
+                }
+                None => setup.shared_client.clone(),
+            };
             (controller.add)(&mut setup);
         }
         setup.start().await;

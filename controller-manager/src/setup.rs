@@ -19,10 +19,13 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
-use process::Drain;
+use process::{Drain, Reloading};
 use tracing::warn;
 
 use crate::flags::Flags;
+
+/// How often a reloaded file is checked for a change.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 macro_rules! shared {
     (
@@ -136,7 +139,10 @@ fn service_name(slice: &EndpointSlice) -> Option<&str> {
 
 /// Where controllers add themselves: handlers now, workers once the caches are filled.
 pub(crate) struct Setup {
+    /// Acts as the controller that is being added.
     pub(crate) client: Client,
+    /// Acts as the kubeconfig's user, who may list and watch everything.
+    pub(crate) shared_client: Client,
     pub(crate) flags: Arc<Flags>,
     pub(crate) drain: Drain,
     pub(crate) informers: Informers,
@@ -148,7 +154,8 @@ impl Setup {
     pub(crate) fn new(client: Client, flags: Flags, drain: Drain) -> Self {
         let informers = Informers::new(&client);
         let caches = Arc::new(informers.caches());
-        Self { client, flags: Arc::new(flags), drain, informers, caches, starts: Vec::new() }
+        let shared_client = client.clone();
+        Self { client, shared_client, flags: Arc::new(flags), drain, informers, caches, starts: Vec::new() }
     }
 
     /// Writes events in the name of a controller.
@@ -194,6 +201,21 @@ impl Setup {
                     tokio::time::sleep(pause).await;
                 }
             });
+        });
+    }
+
+    /// Calls `changed` whenever the text of a file has changed.
+    pub(crate) fn on_reload(&self, text: Reloading<String>, changed: impl Fn() + Send + 'static) {
+        let mut known = text.current();
+        self.drain.spawn_until_drain("reload", async move {
+            loop {
+                tokio::time::sleep(RELOAD_INTERVAL).await;
+                let current = text.current();
+                if current != known {
+                    known = current;
+                    changed();
+                }
+            }
         });
     }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api::selector::{Labels, Operator};
-use client::{Api, Cache, Client, DeleteRequest, Error, ListOptions, Object, PatchKind, Target};
+use client::{Api, Cache, Client, DeleteRequest, Error, Key, ListOptions, Object, PatchKind, Target};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions, Status};
 use serde::de::DeserializeOwned;
@@ -32,6 +32,13 @@ pub(crate) fn changed<K: Object>(cached: &K) -> Error {
         message: Some(format!("{} {} has changed since it was read", K::KIND, cached.key())),
         ..Status::default()
     }))
+}
+
+/// Reads one object by a list: for some kinds upstream's roles give a controller `list` but not `get`.
+pub(crate) async fn find<K: Object>(api: &Api<K>, key: &Key) -> Result<Option<K>, Error> {
+    let name = key.name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+    let options = ListOptions { fields: format!("metadata.name={name}"), ..ListOptions::default() };
+    Ok(api.list(&key.namespace, &options).await?.into_iter().find(|object| object.name() == key.name))
 }
 
 /// Shows `visit` each object of a collection, read consistently and in pages. `labels` is a label selector.

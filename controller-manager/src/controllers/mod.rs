@@ -5,6 +5,7 @@ pub(crate) mod live;
 pub(crate) mod loadbalancer;
 pub(crate) mod token_secrets;
 
+mod bootstrap_signer;
 mod certificates;
 mod cronjob;
 mod daemonset;
@@ -39,55 +40,117 @@ use crate::setup::Setup;
 /// A controller, by the name that upstream gives it.
 pub(crate) struct Controller {
     pub(crate) name: &'static str,
+    /// Upstream's service account for it in `kube-system`; `None` if it always acts as the kubeconfig's user.
+    pub(crate) account: Option<&'static str>,
     /// Adds handlers and workers.
     pub(crate) add: fn(&mut Setup),
 }
 
+const fn controller(name: &'static str, account: &'static str, add: fn(&mut Setup)) -> Controller {
+    Controller { name, account: Some(account), add }
+}
+
 const ALL: &[Controller] = &[
-    Controller { name: "certificatesigningrequest-approving-controller", add: certificates::add_approver },
-    Controller { name: "certificatesigningrequest-cleaner-controller", add: certificates::add_cleaner },
-    Controller { name: "certificatesigningrequest-signing-controller", add: certificates::add_signer },
-    Controller { name: "clusterrole-aggregation-controller", add: role_aggregation::add },
-    Controller { name: "cronjob-controller", add: cronjob::add },
-    Controller { name: "daemonset-controller", add: daemonset::add },
-    Controller { name: "deployment-controller", add: deployment::add },
-    Controller { name: "disruption-controller", add: disruption::add },
-    Controller { name: "endpoints-controller", add: endpoints::add },
-    Controller { name: "endpointslice-controller", add: endpointslice::add },
-    Controller { name: "endpointslice-mirroring-controller", add: endpoint_mirroring::add },
-    Controller { name: "ephemeral-volume-controller", add: ephemeral_volumes::add },
-    Controller { name: "garbage-collector-controller", add: garbage::add },
-    Controller { name: "job-controller", add: job::add },
-    Controller { name: "namespace-controller", add: namespace::add },
-    Controller { name: "node-ipam-controller", add: node_ipam::add },
-    Controller { name: "node-lifecycle-controller", add: node_lifecycle::add },
-    Controller { name: "persistentvolume-binder-controller", add: volumes::add_binder },
-    Controller { name: "persistentvolume-protection-controller", add: volumes::add_volume_protection },
-    Controller { name: "persistentvolumeclaim-protection-controller", add: volumes::add_claim_protection },
-    Controller { name: "pod-garbage-collector-controller", add: pod_gc::add },
-    Controller { name: "replicaset-controller", add: replicaset::add },
-    Controller { name: "replicationcontroller-controller", add: replicaset::add_replication_controllers },
-    Controller { name: "resourcequota-controller", add: resource_quota::add },
-    Controller { name: "root-ca-certificate-publisher-controller", add: namespace_defaults::add_root_ca },
-    Controller {
-        name: "service-ca-certificate-publisher-controller",
-        add: namespace_defaults::add_service_ca,
-    },
-    Controller { name: "serviceaccount-controller", add: namespace_defaults::add_service_accounts },
-    Controller { name: "serviceaccount-token-controller", add: token_secrets::add },
-    Controller { name: "service-lb-controller", add: loadbalancer::add },
-    Controller { name: "statefulset-controller", add: statefulset::add },
-    Controller { name: "taint-eviction-controller", add: taint_eviction::add },
-    Controller { name: "token-cleaner-controller", add: token_cleaner::add },
-    Controller { name: "ttl-after-finished-controller", add: ttl_after_finished::add },
-    Controller { name: "volumeattributesclass-protection-controller", add: volumes::add_class_protection },
+    controller("bootstrap-signer-controller", "bootstrap-signer", bootstrap_signer::add),
+    controller(
+        "certificatesigningrequest-approving-controller",
+        "certificate-controller",
+        certificates::add_approver,
+    ),
+    controller(
+        "certificatesigningrequest-cleaner-controller",
+        "certificate-controller",
+        certificates::add_cleaner,
+    ),
+    controller(
+        "certificatesigningrequest-signing-controller",
+        "certificate-controller",
+        certificates::add_signer,
+    ),
+    controller(
+        "clusterrole-aggregation-controller",
+        "clusterrole-aggregation-controller",
+        role_aggregation::add,
+    ),
+    controller("cronjob-controller", "cronjob-controller", cronjob::add),
+    controller("daemonset-controller", "daemon-set-controller", daemonset::add),
+    controller("deployment-controller", "deployment-controller", deployment::add),
+    controller("disruption-controller", "disruption-controller", disruption::add),
+    controller("endpoints-controller", "endpoint-controller", endpoints::add),
+    controller("endpointslice-controller", "endpointslice-controller", endpointslice::add),
+    controller(
+        "endpointslice-mirroring-controller",
+        "endpointslicemirroring-controller",
+        endpoint_mirroring::add,
+    ),
+    controller("ephemeral-volume-controller", "ephemeral-volume-controller", ephemeral_volumes::add),
+    controller("garbage-collector-controller", "generic-garbage-collector", garbage::add),
+    controller("job-controller", "job-controller", job::add),
+    controller("namespace-controller", "namespace-controller", namespace::add),
+    controller("node-ipam-controller", "node-controller", node_ipam::add),
+    controller("node-lifecycle-controller", "node-controller", node_lifecycle::add),
+    controller("persistentvolume-binder-controller", "persistent-volume-binder", volumes::add_binder),
+    controller(
+        "persistentvolume-protection-controller",
+        "pv-protection-controller",
+        volumes::add_volume_protection,
+    ),
+    controller(
+        "persistentvolumeclaim-protection-controller",
+        "pvc-protection-controller",
+        volumes::add_claim_protection,
+    ),
+    controller("pod-garbage-collector-controller", "pod-garbage-collector", pod_gc::add),
+    controller("replicaset-controller", "replicaset-controller", replicaset::add),
+    controller(
+        "replicationcontroller-controller",
+        "replication-controller",
+        replicaset::add_replication_controllers,
+    ),
+    controller("resourcequota-controller", "resourcequota-controller", resource_quota::add),
+    controller(
+        "root-ca-certificate-publisher-controller",
+        "root-ca-cert-publisher",
+        namespace_defaults::add_root_ca,
+    ),
+    controller(
+        "service-ca-certificate-publisher-controller",
+        "root-ca-cert-publisher",
+        namespace_defaults::add_service_ca,
+    ),
+    controller(
+        "serviceaccount-controller",
+        "service-account-controller",
+        namespace_defaults::add_service_accounts,
+    ),
+    Controller { name: "serviceaccount-token-controller", account: None, add: token_secrets::add },
+    controller("service-lb-controller", "service-controller", loadbalancer::add),
+    controller("statefulset-controller", "statefulset-controller", statefulset::add),
+    controller("taint-eviction-controller", "node-controller", taint_eviction::add),
+    controller("token-cleaner-controller", "token-cleaner", token_cleaner::add),
+    controller("ttl-after-finished-controller", "ttl-after-finished-controller", ttl_after_finished::add),
+    controller(
+        "volumeattributesclass-protection-controller",
+        "volumeattributesclass-protection-controller",
+        volumes::add_class_protection,
+    ),
 ];
 
 /// Controllers that `*` leaves out; they run only when named.
-const OPT_IN: [&str; 1] = ["service-ca-certificate-publisher-controller"];
+const OPT_IN: [&str; 2] = ["bootstrap-signer-controller", "service-ca-certificate-publisher-controller"];
+
+/// The older names that kubeadm uses.
+const ALIASES: [(&str, &str); 2] =
+    [("bootstrapsigner", "bootstrap-signer-controller"), ("tokencleaner", "token-cleaner-controller")];
 
 /// The controllers that `--controllers` asks for.
 pub(crate) fn select(wanted: &[String]) -> anyhow::Result<Vec<&'static Controller>> {
+    let canonical =
+        |word: &String| match ALIASES.iter().find(|(alias, _)| *alias == word.trim_start_matches('-')) {
+            Some((alias, name)) => word.replace(*alias, name),
+            None => word.clone(),
+        };
+    let wanted: Vec<String> = wanted.iter().map(canonical).collect();
     for name in wanted.iter().map(|name| name.trim_start_matches('-')).filter(|name| *name != "*") {
         if !ALL.iter().any(|controller| controller.name == name) {
             let known: Vec<_> = ALL.iter().map(|controller| controller.name).collect();
@@ -112,9 +175,14 @@ mod tests {
         };
         assert_eq!(names(&["deployment-controller"]).unwrap(), ["deployment-controller"]);
         let rest = names(&["*", "-deployment-controller"]).unwrap();
-        assert!(rest.len() == ALL.len() - 2 && !rest.contains(&"deployment-controller"));
+        assert!(rest.len() == ALL.len() - 3 && !rest.contains(&"deployment-controller"));
         let publisher = "service-ca-certificate-publisher-controller";
         assert!(!rest.contains(&publisher) && names(&["*", publisher]).unwrap().contains(&publisher));
+        let kubeadm = names(&["*", "bootstrapsigner", "-tokencleaner"]).unwrap();
+        assert!(
+            kubeadm.contains(&"bootstrap-signer-controller")
+                && !kubeadm.contains(&"token-cleaner-controller")
+        );
         assert!(names(&["*", "-deploymant"]).unwrap_err().to_string().contains("deploymant"));
     }
 }

@@ -82,10 +82,14 @@ fn publish(
             "nothing to publish: the kubeconfig has no CA and --root-ca-file is not set"
         );
     };
-    let wanted = move |namespace: &str, current: Option<&ConfigMap>| {
-        authority.wanted(&certificate, namespace, current)
-    };
     let queue = WorkQueue::new();
+    let (changed, namespaces) = (queue.clone(), setup.caches.namespaces.clone());
+    setup.on_reload(certificate.clone(), move || {
+        namespaces.list().iter().for_each(|namespace| changed.add(namespace.key()));
+    });
+    let wanted = move |namespace: &str, current: Option<&ConfigMap>| {
+        authority.wanted(&certificate.current(), namespace, current)
+    };
     let changed = queue.clone();
     told(
         &mut setup.informers,

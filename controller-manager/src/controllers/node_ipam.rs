@@ -27,11 +27,9 @@ pub(super) fn add(setup: &mut Setup) {
         return;
     }
     let flags = &setup.flags;
-    let prefix = |range: &IpNet| {
-        if range.addr().is_ipv4() { flags.node_cidr_mask_size } else { flags.node_cidr_mask_size_ipv6 }
-    };
-    let pools: Vec<_> =
-        flags.cluster_cidr.iter().map(|range| Pool { range: range.trunc(), prefix: prefix(range) }).collect();
+    let pool = |range: &IpNet| Pool { range: range.trunc(), prefix: flags.node_prefix(range) };
+    let pools: Vec<_> = flags.cluster_cidr.iter().map(pool).collect();
+    let reserved = flags.service_cluster_ip_range.iter().map(IpNet::trunc).collect();
     let queue = WorkQueue::new();
     let changed = queue.clone();
     setup.informers.nodes.tell(move |change| {
@@ -44,6 +42,7 @@ pub(super) fn add(setup: &mut Setup) {
         nodes: setup.caches.nodes.clone(),
         recorder: setup.recorder("cidrAllocator"),
         pools,
+        reserved,
     });
     // One worker: two would give one share to two nodes.
     setup.run(NAME, 1, &queue, move |key| {
@@ -56,10 +55,11 @@ fn shares(node: &Node) -> &[String] {
     node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_deref()).unwrap_or_default()
 }
 
-/// A share of each pool that no node has; `None` if a pool is used up.
-fn plan(pools: &[Pool], nodes: &[Arc<Node>]) -> Option<Vec<String>> {
-    let taken: HashSet<IpNet> =
+/// A share of each pool that no node has and that overlaps nothing `reserved`; `None` if a pool is used up.
+fn plan(pools: &[Pool], reserved: &[IpNet], nodes: &[Arc<Node>]) -> Option<Vec<String>> {
+    let mut taken: HashSet<IpNet> =
         nodes.iter().flat_map(|node| shares(node)).filter_map(|text| text.parse().ok()).collect();
+    taken.extend(reserved);
     let free = |pool: &Pool| {
         // Shares given out when they had another size.
         let odd: Vec<_> = taken.iter().filter(|share| share.prefix_len() != pool.prefix).collect();
@@ -75,6 +75,7 @@ struct Controller {
     nodes: Cache<Node>,
     recorder: Recorder,
     pools: Vec<Pool>,
+    reserved: Vec<IpNet>,
 }
 
 impl Controller {
@@ -82,7 +83,7 @@ impl Controller {
         let Some(node) = self.nodes.get(key).filter(|node| shares(node).is_empty()) else {
             return Ok(Next::Wait);
         };
-        let Some(shares) = plan(&self.pools, &self.nodes.list()) else {
+        let Some(shares) = plan(&self.pools, &self.reserved, &self.nodes.list()) else {
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.recorder.event(reference(&*node), EventType::Normal, "CIDRNotAvailable", message);
             return Err(Error::Config("--cluster-cidr has no addresses left for another node".to_owned()));
@@ -110,15 +111,17 @@ mod tests {
         };
         let mut nodes = Vec::new();
         for expected in ["10.244.0.0/24", "10.244.1.0/24", "10.244.2.0/24", "10.244.3.0/24"] {
-            assert_eq!(plan(&[pool], &nodes).unwrap(), [expected]);
+            assert_eq!(plan(&[pool], &[], &nodes).unwrap(), [expected]);
             nodes.push(node(expected));
         }
-        assert!(plan(&[pool], &nodes).is_none());
+        assert!(plan(&[pool], &[], &nodes).is_none());
         nodes.remove(1);
-        assert_eq!(plan(&[pool], &nodes).unwrap(), ["10.244.1.0/24"]);
+        assert_eq!(plan(&[pool], &[], &nodes).unwrap(), ["10.244.1.0/24"]);
         let smaller = Pool { prefix: 25, ..pool };
-        assert_eq!(plan(&[smaller], &nodes).unwrap(), ["10.244.1.0/25"]);
+        assert_eq!(plan(&[smaller], &[], &nodes).unwrap(), ["10.244.1.0/25"]);
         let v6 = Pool { range: "fd00::/48".parse().unwrap(), prefix: 64 };
-        assert_eq!(plan(&[pool, v6], &[]).unwrap(), ["10.244.0.0/24", "fd00::/64"]);
+        assert_eq!(plan(&[pool, v6], &[], &[]).unwrap(), ["10.244.0.0/24", "fd00::/64"]);
+        let services = ["10.244.0.0/23".parse().unwrap(), "fd00::/112".parse().unwrap()];
+        assert_eq!(plan(&[pool, v6], &services, &[]).unwrap(), ["10.244.2.0/24", "fd00:0:0:1::/64"]);
     }
 }

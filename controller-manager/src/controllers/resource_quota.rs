@@ -96,7 +96,7 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self, key: &Key) -> Result<Next, Error> {
-        let Some(quota) = self.api.get(key).await? else { return Ok(Next::Wait) };
+        let Some(quota) = live::find(&self.api, key).await? else { return Ok(Next::Wait) };
         let Some(spec) = quota.spec.as_ref() else { return Ok(Next::Wait) };
         let limited = spec.hard.iter().flat_map(BTreeMap::keys).map(|name| quota::limited_resource(name));
         let (watched, others): (BTreeSet<_>, BTreeSet<_>) =

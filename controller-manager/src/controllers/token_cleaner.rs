@@ -13,14 +13,14 @@ use crate::controllers::live;
 use crate::setup::Setup;
 
 const PERIOD: Duration = Duration::from_secs(60);
-const TYPE: &str = "bootstrap.kubernetes.io/token";
+pub(super) const TYPE: &str = "bootstrap.kubernetes.io/token";
 
 /// Whether the secret is a token whose time has passed. One whose expiration cannot be read is no
 /// longer honoured either.
-fn is_expired(secret: &Secret, now: Timestamp) -> bool {
+pub(super) fn is_expired(secret: &Secret, now: Timestamp) -> bool {
     let expiration = secret.data.as_ref().and_then(|data| data.get("expiration"));
     secret.type_.as_deref() == Some(TYPE)
-        && expiration.is_some_and(|time| {
+        && expiration.filter(|time| !time.0.is_empty()).is_some_and(|time| {
             let time = std::str::from_utf8(&time.0).ok().and_then(|text| text.parse::<Timestamp>().ok());
             time.is_none_or(|time| time <= now)
         })
@@ -58,6 +58,7 @@ mod tests {
         let now = "2026-06-01T00:00:00Z".parse().unwrap();
         assert!(is_expired(&token(TYPE, "2026-05-31T23:59:59Z"), now));
         assert!(!is_expired(&token(TYPE, "2026-06-01T00:00:01Z"), now));
+        assert!(!is_expired(&token(TYPE, ""), now) && is_expired(&token(TYPE, "soon"), now));
         assert!(!is_expired(&token("Opaque", "2020-01-01T00:00:00Z"), now));
         assert!(!is_expired(&Secret { type_: Some(TYPE.to_owned()), ..Default::default() }, now));
     }

@@ -16,7 +16,8 @@ use super::request::Request;
 const BACKDATE: i64 = 5 * 60;
 /// Shorter certificates do not lose that time at their end.
 const SHORT: i64 = 8 * 3600;
-/// Nobody gets less than this.
+/// No request gets less than this by asking. The flag may give less: such a certificate is not backdated, because
+/// its holder renews after a part of the whole validity, which would be over from the start.
 const LEAST: i64 = 10 * 60;
 /// Position of the subject in a version 3 TBSCertificate (RFC 5280, 4.1).
 const SUBJECT: usize = 5;
@@ -38,13 +39,15 @@ impl Authority {
         now: Timestamp,
     ) -> anyhow::Result<String> {
         let now = now.as_second();
-        let end =
-            expiry(self.certificate.as_bytes()).context("the authority's certificate is not readable")?;
+        let key = tls::private_key(self.key.as_bytes()).context("the authority's key is not readable")?;
+        let key = KeyPair::try_from(&key).context("the authority's key is of an unknown kind")?;
+        let (end, issuer) = self.certificate_of(&key)?;
         if now >= end {
             bail!("the authority's certificate has expired");
         }
         let longest = i64::try_from(self.longest.as_secs())?;
         let lasts = seconds.map_or(longest, |seconds| i64::from(seconds).max(LEAST).min(longest));
+        let from = if lasts < LEAST { now } else { now - BACKDATE };
         let until = now + if lasts < SHORT { lasts } else { lasts - BACKDATE };
 
         let date = |seconds: i64| {
@@ -56,7 +59,7 @@ impl Authority {
             // Makes the alternative names critical (RFC 5280, 4.2.1.6).
             params.distinguished_name = rcgen::DistinguishedName::new();
         }
-        (params.not_before, params.not_after) = (date(now - BACKDATE), date(until.min(end)));
+        (params.not_before, params.not_after) = (date(from), date(until.min(end)));
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         let mut serial = rand::random::<[u8; 16]>();
@@ -71,10 +74,22 @@ impl Authority {
                 _ => {}
             }
         }
-        let key = tls::private_key(self.key.as_bytes()).context("the authority's key is not readable")?;
-        let key = KeyPair::try_from(&key).context("the authority's key is of an unknown kind")?;
-        let draft = params.signed_by(&request.key, &Issuer::from_ca_cert_pem(&self.certificate, &key)?)?;
+        let draft = params.signed_by(&request.key, &Issuer::from_ca_cert_pem(&issuer, &key)?)?;
         Ok(der::pem("CERTIFICATE", &der::with_field(draft.der(), SUBJECT, request.subject, &key)?))
+    }
+
+    /// The end and the PEM text of the key's longest-lived certificate. The file may be a bundle, and during a
+    /// rotation it may be replaced a moment before the key.
+    fn certificate_of(&self, key: &KeyPair) -> anyhow::Result<(i64, String)> {
+        let all =
+            tls::certificates(self.certificate.as_bytes()).context("the CA certificate is not readable")?;
+        let own = all.iter().filter_map(|certificate| {
+            let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+            let is_own = *parsed.public_key().subject_public_key.data == *key.public_key_raw();
+            is_own.then(|| (parsed.validity().not_after.timestamp(), der::pem("CERTIFICATE", certificate)))
+        });
+        own.max()
+            .context("no certificate in --cluster-signing-cert-file belongs to --cluster-signing-key-file")
     }
 }
 

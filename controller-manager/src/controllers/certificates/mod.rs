@@ -32,8 +32,9 @@ const CLEANED_EVERY: Duration = Duration::from_secs(3600);
 /// Decided requests are kept so long, and undecided ones a day.
 const KEPT: SignedDuration = SignedDuration::from_hours(1);
 const KEPT_UNDECIDED: SignedDuration = SignedDuration::from_hours(24);
-/// When to ask again for a permission that was refused.
-const ASKED_AGAIN: Duration = Duration::from_secs(60);
+/// Bounds of the time until a request is tried again after a refused permission or unusable CA files.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// What to do about a request for a certificate.
 enum Signing {
@@ -81,6 +82,14 @@ fn is_old(object: &CertificateSigningRequest, now: Timestamp) -> bool {
             _ => false,
         }
     })
+}
+
+/// Waits as long as the request is old: a binding or a renewed key may be just a moment behind it.
+fn retry(object: &CertificateSigningRequest) -> Next {
+    let age = object.metadata.creation_timestamp.as_ref().map(|time| Timestamp::now().duration_since(time.0));
+    Next::After(
+        age.and_then(|age| Duration::try_from(age).ok()).unwrap_or_default().clamp(RETRY_MIN, RETRY_MAX),
+    )
 }
 
 fn is_issued(object: &CertificateSigningRequest) -> bool {
@@ -140,7 +149,7 @@ pub(super) fn add_approver(setup: &mut Setup) {
                     return Ok(Next::Wait);
                 }
             }
-            Ok(if approvals.is_empty() { Next::Wait } else { Next::After(ASKED_AGAIN) })
+            Ok(if approvals.is_empty() { Next::Wait } else { retry(&object) })
         }
     });
 }
@@ -175,8 +184,7 @@ async fn is_allowed(
 /// Adds the controller that signs approved requests, if there is an authority to sign with.
 pub(super) fn add_signer(setup: &mut Setup) {
     let flags = setup.flags.clone();
-    let files = flags.cluster_signing_cert_file.clone().zip(flags.cluster_signing_key_file.clone());
-    let Some(files) = files else { return };
+    let Some(files) = flags.signing_files() else { return };
     let queue = WorkQueue::new();
     let changed = queue.clone();
     setup.informers.certificate_requests.tell(move |change| changed.add(change.object().key()));
@@ -194,7 +202,7 @@ pub(super) fn add_signer(setup: &mut Setup) {
                     Ok(signed) => signed,
                     Err(error) => {
                         warn!(request = %key, error = format!("{error:#}"), "cannot sign a certificate");
-                        return Ok(Next::After(ASKED_AGAIN));
+                        return Ok(retry(&object));
                     }
                 },
             };

@@ -159,3 +159,30 @@ fn a_user_may_have_several_groups_but_one_name() {
     let node = with_subject(&[&[(10, "system:nodes")], &[ops], &[(3, "system:node:n")]]).unwrap();
     assert!(node.check(request::KUBELET_CLIENT, &NODE_USAGES.map(String::from)).unwrap().is_err());
 }
+
+#[test]
+fn the_key_picks_its_ca_from_a_bundle_and_a_minute_is_a_minute() {
+    let ca = |name: &str| {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    };
+    let ((old, _), (new, key)) = (ca("old"), ca("new"));
+    let sign = |certificate: String, seconds| {
+        let authority = Authority { certificate, key: key.clone(), longest: Duration::from_secs(61) };
+        let now = Timestamp::from_second(2_000_000_000).unwrap();
+        authority.sign(with_subject(&[&[(3, "jane")]]).unwrap(), &[], seconds, now)
+    };
+    assert!(sign(old.clone(), None).unwrap_err().to_string().contains("belongs to"));
+    for seconds in [None, Some(600)] {
+        let signed = sign(format!("{old}{new}"), seconds).unwrap();
+        let (_, pem) = parse_x509_pem(signed.as_bytes()).unwrap();
+        let certificate = pem.parse_x509().unwrap();
+        assert_eq!(certificate.issuer().to_string(), "CN=new");
+        let validity = certificate.validity();
+        assert_eq!(
+            [validity.not_before, validity.not_after].map(|at| at.timestamp()),
+            [2_000_000_000, 2_000_000_061]
+        );
+    }
+}

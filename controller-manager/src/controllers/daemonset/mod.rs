@@ -150,7 +150,7 @@ impl Controller {
         for pod in std::mem::take(&mut plan.delete).into_iter().take(BURST) {
             let name = placement::node_of(&pod).unwrap_or_default();
             let cached = world.places.iter().find(|place| place.node == name).map(|place| place.fit);
-            let node = if name.is_empty() { None } else { api.get(&Key::new("", name)).await? };
+            let node = if name.is_empty() { None } else { live::find(&api, &Key::new("", name)).await? };
             if node.map(|node| placement::fit(&spec, &node)) == cached {
                 plan.delete.push(pod);
             }

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use self::health::{Health, Signs};
 use self::zones::Zones;
+use crate::controllers::live;
 use crate::flags::Flags;
 use crate::setup::{Caches, Setup};
 use crate::{batch, pods};
@@ -33,7 +34,7 @@ pub(super) fn add(setup: &mut Setup) {
     let changed = queue.clone();
     setup.informers.nodes.tell(move |change| changed.add(change.object().key()));
     let controller = Arc::new(Controller {
-        leases: setup.client.api(),
+        leases: setup.shared_client.api(),
         nodes: setup.client.api(),
         pods: setup.client.api(),
         caches: setup.caches.clone(),
@@ -78,7 +79,7 @@ impl Controller {
         let mut silence = self.silence(&node);
         if silence > grace && health::ready(&node) != Some("Unknown") {
             // It may be our watch that is silent.
-            if let Some(lease) = self.leases.get(&Key::new("kube-node-lease", node.name())).await? {
+            if let Some(lease) = live::find(&self.leases, &Key::new("kube-node-lease", node.name())).await? {
                 self.caches.node_leases.observe(&lease);
             }
             silence = self.silence(&node);

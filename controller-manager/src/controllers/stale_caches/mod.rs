@@ -146,10 +146,11 @@ async fn volumes_and_claims_in_use_are_kept() {
     guarded(binder, "Released", json!([volume, recreated(&claim)]), json!([volume, claim])).await;
     guarded(binder, "Lost", json!([claim]), json!([volume, claim])).await;
     let volume = deleted(&volume, "kubernetes.io/pv-protection");
-    guarded("persistentvolume-protection", UNPROTECT, json!([volume]), json!([volume, claim])).await;
+    guarded("persistentvolume-protection", r#""finalizers":[]"#, json!([volume]), json!([volume, claim]))
+        .await;
     let claim = deleted(&claim, "kubernetes.io/pvc-protection");
     for live in [json!([recreated(&claim)]), json!([claim, pod("p", "Job")])] {
-        guarded("persistentvolumeclaim-protection", UNPROTECT, json!([claim]), live).await;
+        guarded("persistentvolumeclaim-protection", r#""finalizers":[]"#, json!([claim]), live).await;
     }
 }
 

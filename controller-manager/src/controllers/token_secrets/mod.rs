@@ -10,6 +10,7 @@ use std::sync::Arc;
 use client::{Api, Cache, Error, EventType, Informer, Key, Next, Object, Recorder, WorkQueue, reference};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use process::Reloading;
 
 pub(crate) use self::signer::Signer;
 use crate::controllers::live;
@@ -37,13 +38,18 @@ pub(super) fn add(setup: &mut Setup) {
             }
         }
     });
+    let ca = setup.flags.root_ca();
+    if let Some(ca) = ca.clone() {
+        let (changed, secrets) = (queue.clone(), informer.cache());
+        setup.on_reload(ca, move || secrets.list().iter().for_each(|secret| changed.add(secret.key())));
+    }
     let controller = Arc::new(Controller {
         secrets: setup.client.api(),
         accounts: setup.client.api(),
         cache: informer.cache(),
         cached_accounts: setup.caches.service_accounts.clone(),
         signer: setup.flags.token_signer.clone(),
-        ca: setup.flags.root_ca(),
+        ca,
         recorder: setup.recorder(NAME),
     });
     let (drain, unlinker) = (setup.drain.clone(), controller.clone());
@@ -98,8 +104,8 @@ struct Controller {
     accounts: Api<ServiceAccount>,
     cache: Cache<Secret>,
     cached_accounts: Cache<ServiceAccount>,
-    signer: Option<Signer>,
-    ca: Option<String>,
+    signer: Option<Reloading<Signer>>,
+    ca: Option<Reloading<String>>,
     recorder: Recorder,
 }
 
@@ -129,7 +135,8 @@ impl Controller {
             }
             return Ok(());
         };
-        let filled = filled(&secret, &account, signer, self.ca.as_deref())?;
+        let ca = self.ca.as_ref().map(Reloading::current);
+        let filled = filled(&secret, &account, &signer.current(), ca.as_deref())?;
         if filled.data != secret.data && secret.immutable == Some(true) {
             warn("the Secret is immutable, so its data cannot be filled in");
         } else if filled != *secret {

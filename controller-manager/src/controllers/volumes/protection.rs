@@ -4,7 +4,6 @@
 use api::quota::attributes_classes;
 use client::{Cache, Client, Error, Key, Next, Object, Target, WorkQueue};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use serde_json::json;
 
 use super::RESYNC;
 use crate::controllers::live;
@@ -31,8 +30,17 @@ async fn apply<K: Object>(
     finalizer: &str,
     put_on: bool,
 ) -> Result<Next, Error> {
-    let field = if put_on { "finalizers" } else { "$deleteFromPrimitiveList/finalizers" };
-    live::patch_metadata(&client.api(), cache, object, json!({field: [finalizer]})).await.map(|_| Next::Wait)
+    // An update, since upstream's roles for these controllers do not allow a patch.
+    let mut updated = object.clone();
+    let finalizers = updated.metadata_mut().finalizers.get_or_insert_default();
+    finalizers.retain(|one| one != finalizer);
+    finalizers.extend(put_on.then(|| finalizer.to_owned()));
+    match client.api::<K>().update(&updated).await {
+        Ok(updated) => cache.observe(&updated),
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error),
+    }
+    Ok(Next::Wait)
 }
 
 /// Whether a live object of the namespace, or of any (`""`), matches.
@@ -106,8 +114,9 @@ pub(in crate::controllers) fn add_volume_protection(setup: &mut Setup) {
     let changed = queue.clone();
     setup.informers.volumes.tell(move |change| changed.add(change.object().key()));
     let (client, caches) = (setup.client.clone(), setup.caches.clone());
+    let claims = setup.shared_client.api::<PersistentVolumeClaim>();
     setup.run("persistentvolume-protection-controller", 1, &queue, move |key: Key| {
-        let (client, caches) = (client.clone(), caches.clone());
+        let (client, caches, claims) = (client.clone(), caches.clone(), claims.clone());
         async move {
             let Some(volume) = caches.volumes.get(&key) else { return Ok(Next::Wait) };
             let is_used = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
@@ -117,7 +126,7 @@ pub(in crate::controllers) fn add_volume_protection(setup: &mut Setup) {
             if let (false, Some(namespace), Some(name), Some(uid)) =
                 (put_on, bound.namespace, bound.name, bound.uid)
             {
-                let claim = client.api::<PersistentVolumeClaim>().get(&Key::new(namespace, name)).await?;
+                let claim = live::find(&claims, &Key::new(namespace, name)).await?;
                 if claim.is_some_and(|claim| claim.uid() == uid) {
                     return Ok(Next::After(RESYNC));
                 }
@@ -166,6 +175,8 @@ pub(in crate::controllers) fn add_class_protection(setup: &mut Setup) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
