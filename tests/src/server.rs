@@ -106,6 +106,11 @@ impl ApiServer {
         Self::new(self.store.clone())?.serve(flags)
     }
 
+    /// An API server on a store that the caller runs: `members` as for `--etcd-servers`. It may not be ready yet.
+    pub fn on(members: &str) -> Result<Self> {
+        Self::new(members.to_owned())?.serve(&[])
+    }
+
     fn new(store: String) -> Result<Self> {
         let url = format!("https://127.0.0.1:{}", free_port()?);
         Ok(Self { children: Vec::new(), folder: tempfile::tempdir()?, store, url })
@@ -254,7 +259,7 @@ impl Drop for ApiServer {
 }
 
 /// A port that is this process's until it ends. The kernel gives none of these to connections.
-fn free_port() -> Result<u16> {
+pub fn free_port() -> Result<u16> {
     let claim = |port: &u16| {
         // Other tests ask for the UDP port of the same number first, too.
         let claim = UdpSocket::bind(("127.0.0.1", *port)).map(std::mem::forget);

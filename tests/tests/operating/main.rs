@@ -1,11 +1,14 @@
 //! API servers as operators set them up: with certificates, webhooks, keys, audit and limits, and several at once.
 
 mod audit;
+mod controller_manager;
 mod definitions;
 mod encryption;
+mod failover;
 mod grpc;
 mod identity;
 mod limits;
+mod rotation;
 mod several;
 mod surroundings;
 mod upgrade;

@@ -1,5 +1,6 @@
 //! What stands around an API server: files that its flags name, and servers that it calls.
 
+use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::Result;
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
+use windlass_tests::lab::binary;
 
 pub(crate) const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub(crate) const NONE: &Value = &Value::Null;
@@ -33,6 +35,18 @@ impl Surroundings {
         Ok(format!("--{name}={}", self.path(name)))
     }
 
+    /// Replaces a file by a rename.
+    pub(crate) fn replace(&self, name: &str, text: &str) -> Result<()> {
+        std::fs::write(self.path("next"), text)?;
+        Ok(std::fs::rename(self.path("next"), self.path(name))?)
+    }
+
+    /// Starts one of our binaries. Its log goes to the file `log`.
+    pub(crate) fn spawn(&self, name: &str, log: &str, flags: &[&str]) -> Result<Process> {
+        let log = std::fs::File::create(self.path(log))?;
+        Ok(Process(Command::new(binary(name)).args(flags).stdout(log.try_clone()?).stderr(log).spawn()?))
+    }
+
     /// Starts a server that answers with a status. The flag that names its kubeconfig, and all that it is sent.
     pub(crate) fn webhook(
         &self,
@@ -50,6 +64,24 @@ impl Surroundings {
             json!({"clusters": [{"cluster": {"server": format!("http://{}/", listener.local_addr()?)}}]});
         self.runtime.spawn(axum::serve(listener, Router::new().route("/", post(answer))).into_future());
         Ok((self.flag(flag, config)?, heard))
+    }
+}
+
+/// Killed when dropped.
+pub(crate) struct Process(Child);
+
+impl Process {
+    /// Sends a signal, as `-STOP`.
+    pub(crate) fn signal(&self, signal: &str) -> Result<()> {
+        anyhow::ensure!(Command::new("kill").args([signal, &self.0.id().to_string()]).status()?.success());
+        Ok(())
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
