@@ -76,6 +76,14 @@ pub(crate) struct Recovery {
 #[derive(Debug)]
 pub(crate) struct Recovered(pub(super) MemoryLog);
 
+impl Recovered {
+    /// The batches of commands after the checkpoint, also those not known to be committed.
+    pub(crate) fn into_commands(self) -> impl Iterator<Item = (Position, Bytes)> {
+        let normal = self.0.entries.into_iter().filter(|entry| entry.entry_type == EntryType::EntryNormal);
+        normal.map(|entry| (Position { index: entry.index, term: entry.term }, entry.data))
+    }
+}
+
 impl Recovery {
     /// Begins with the position and members of the checkpoint that the state was loaded from.
     pub(crate) fn new(checkpoint: Position, configuration: &Configuration) -> Self {
