@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use client::Client;
 use k8s_openapi::ByteString;
 
-use super::record::{Data, read_secret, update_secret};
+use super::record::{Cluster, Data, read_secret, update_secret};
 use super::token::Token;
 use crate::format::Format;
 use crate::pki::keys::{Keys, SEALING_KEY};
@@ -25,6 +25,44 @@ pub(crate) async fn publish(client: &Client, keys: &Keys) -> Result<()> {
         Ok(())
     };
     update_secret(client, NAME, create).await.map(drop)
+}
+
+/// The stored keys.
+pub(crate) async fn fetch(client: &Client, sealing_key: &str) -> Result<Keys> {
+    opened(&read_secret(client, NAME).await?, sealing_key)
+}
+
+/// Stores `keys` unless the cluster has that generation or a later one.
+pub(crate) async fn raise(client: &Client, keys: &Keys) -> Result<()> {
+    let raise = |data: &mut Data| {
+        if !data.contains_key(KEYS) || opened(data, keys.file(SEALING_KEY)?)?.generation() < keys.generation()
+        {
+            data.insert(KEYS.to_owned(), sealed(keys)?);
+        }
+        Ok(())
+    };
+    update_secret(client, NAME, raise).await.map(drop)
+}
+
+/// Copies the stored keys' CA bundle to the cluster's record, where workers read it. Returns both.
+pub(crate) async fn share_bundle(client: &Client, sealing_key: &str) -> Result<(Keys, Cluster)> {
+    let mut keys = fetch(client, sealing_key).await?;
+    loop {
+        let copy = |cluster: &mut Cluster| {
+            keys.file("ca.crt")?.clone_into(&mut cluster.ca);
+            Ok(())
+        };
+        let mut cluster = Cluster::fetch(client).await?;
+        if cluster.ca != keys.file("ca.crt")? {
+            cluster = Cluster::update(client, copy).await?;
+        }
+        // No transaction covers two Secrets: somebody may have stored and shared newer keys meanwhile.
+        let newest = fetch(client, sealing_key).await?;
+        if newest == keys {
+            return Ok((keys, cluster));
+        }
+        keys = newest;
+    }
 }
 
 /// Lets the holder of a token decrypt the keys with the token's `key`.

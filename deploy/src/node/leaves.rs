@@ -1,14 +1,18 @@
 //! The leaf certificates of a host. A control plane signs its own; a worker sends CSRs.
 
-use anyhow::{Context, Result};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
 use client::Client;
+use jiff::Timestamp;
 use rcgen::KeyPair;
 
 use super::Host;
 use crate::cluster::csr::{self, Signer};
 use crate::files;
+use crate::pki::certificate::Certificate;
 use crate::pki::keys::{CLUSTER_CA, FRONT_PROXY_CA, Keys, STORE_CA};
-use crate::pki::{self, Subject};
+use crate::pki::{self, BACKDATE, Subject};
 
 /// The identity of a node towards the API server.
 pub(crate) const KUBELET_CLIENT: &str = "kubelet-client";
@@ -40,6 +44,19 @@ pub(crate) struct Leaf {
     pub subject: Subject,
     /// Who signs it for a worker.
     signer: Option<Signer>,
+}
+
+/// Why a leaf needs a new certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Defect {
+    /// Certificate or key is missing or damaged, or they do not match.
+    Unreadable,
+    /// It is not from the CA that signs now.
+    Issuer,
+    /// It is in the last third of its lifetime, or not valid now.
+    Validity,
+    /// Its subject or its subjectAltNames are not those of the configuration.
+    Subject,
 }
 
 /// All leaves that `host` needs, [`KUBELET_CLIENT`] first: a worker asks for the others with that one.
@@ -90,42 +107,158 @@ pub(crate) fn identity(host: &Host, leaf: &str) -> Result<(Vec<u8>, Vec<u8>)> {
     Ok((read("crt")?, read("key")?))
 }
 
+/// The CAs that `host` trusts under the name `ca`, the one that signs first.
+pub(crate) fn bundle(host: &Host, ca: &str) -> Result<Vec<Certificate>> {
+    let path = host.pki(&format!("{ca}.crt"));
+    Certificate::parse_all(&files::read(&path)?).with_context(|| format!("cannot use {}", path.display()))
+}
+
 impl Leaf {
-    /// Whether `host` has a certificate for it.
+    /// Whether `host` has a certificate for it that needs no renewal.
     pub(crate) fn exists(&self, host: &Host) -> bool {
-        host.pki(&format!("{}.crt", self.name)).exists()
+        self.defect(host, Timestamp::now()).is_ok_and(|defect| defect.is_none())
+    }
+
+    /// Its certificate and what follows that in its file. Fails unless the key is there and matches.
+    pub(crate) fn read(&self, host: &Host) -> Result<Vec<Certificate>> {
+        let path = self.path(host, "crt");
+        let chain = Certificate::parse_all(&files::read(&path)?)
+            .with_context(|| format!("cannot use {}", path.display()))?;
+        let path = self.path(host, "key");
+        let key =
+            pki::parse_key(&files::read(&path)?).with_context(|| format!("cannot use {}", path.display()))?;
+        ensure!(chain[0].is_for(&key), "{} is not the certificate's key", path.display());
+        Ok(chain)
+    }
+
+    /// Why it needs a new certificate, if it does. Fails if the host's CA files are unusable.
+    pub(crate) fn defect(&self, host: &Host, now: Timestamp) -> Result<Option<Defect>> {
+        let signer = bundle(host, self.ca)?.swap_remove(0);
+        let Ok(chain) = self.read(host) else { return Ok(Some(Defect::Unreadable)) };
+        let (own, is_local) = (&chain[0], host.machine.control_plane);
+        let rest: String = chain[1..].iter().map(|one| one.pem.as_str()).collect();
+        // Its own lifetime, not the configured one: while a change of that is under way the signer may have either.
+        let span = own.not_after.duration_since(own.not_before).unsigned_abs();
+        let lifetime = span.checked_sub(BACKDATE).filter(|_| is_local).unwrap_or(span);
+        Ok(
+            if !own.is_issued_by(&signer)
+                || self.name == API_SERVER && rest != host.keys()?.serving_chain()?
+            {
+                Some(Defect::Issuer)
+            } else if now >= own.not_after - lifetime / 3 || is_local && now < own.not_before {
+                Some(Defect::Validity)
+            } else if !own.subject.is_same(&self.subject) {
+                Some(Defect::Subject)
+            } else {
+                None
+            },
+        )
     }
 
     /// Writes a new certificate, signed here.
     pub(crate) fn sign(&self, host: &Host, keys: &Keys) -> Result<()> {
-        let ca = keys.ca(self.ca)?;
-        let mut chain = ca.sign(&self.subject, &self.key(host)?, host.cluster.config.lifetime())?;
+        self.sign_for(host, keys, &self.key(host)?)
+    }
+
+    /// As [`Leaf::sign`], and `key` becomes the leaf's key.
+    pub(crate) fn sign_for(&self, host: &Host, keys: &Keys, key: &KeyPair) -> Result<()> {
+        let mut chain = keys.ca(self.ca)?.sign(&self.subject, key, host.cluster.config.lifetime())?;
         if self.name == API_SERVER {
-            // A joining host finds the CA that its token pins in the TLS handshake.
-            chain.push_str(&ca.certificate);
+            chain.push_str(&keys.serving_chain()?);
         }
-        self.write(host, &chain)
+        self.write(host, key, &chain)
     }
 
     /// Writes a new certificate, obtained by a CSR. Waits for as long as nobody approves or signs it.
     pub(crate) async fn request(&self, host: &Host, client: &Client) -> Result<()> {
+        self.request_for(host, client, &self.key(host)?).await
+    }
+
+    /// As [`Leaf::request`], and `key` becomes the leaf's key.
+    pub(crate) async fn request_for(&self, host: &Host, client: &Client, key: &KeyPair) -> Result<()> {
         let signer = self.signer.with_context(|| format!("only a control plane can sign {}", self.name))?;
-        let request = self.subject.request(&self.key(host)?)?;
         let prefix = format!("{}-{}-", self.name, host.machine.name);
-        self.write(host, &csr::submit(client, &prefix, signer, &request).await?)
+        self.write(host, key, &csr::submit(client, &prefix, signer, &self.subject.request(key)?).await?)
     }
 
+    /// Its key, or a new one in the place of one that is missing or damaged.
     fn key(&self, host: &Host) -> Result<KeyPair> {
-        let path = host.pki(&format!("{}.key", self.name));
-        if let Some(pem) = files::read_optional(&path)? {
-            return pki::parse_key(&pem).with_context(|| format!("cannot use {}", path.display()));
-        }
-        let key = pki::new_key()?;
-        files::write_secret(&path, key.serialize_pem())?;
-        Ok(key)
+        let pem = std::fs::read_to_string(self.path(host, "key"));
+        pem.ok().and_then(|pem| pki::parse_key(&pem).ok()).map_or_else(pki::new_key, Ok)
     }
 
-    fn write(&self, host: &Host, chain: &str) -> Result<()> {
-        files::write_public(&host.pki(&format!("{}.crt", self.name)), chain).map(drop)
+    fn write(&self, host: &Host, key: &KeyPair, chain: &str) -> Result<()> {
+        files::write_secret(&self.path(host, "key"), key.serialize_pem())?;
+        files::write_public(&self.path(host, "crt"), chain).map(drop)
+    }
+
+    fn path(&self, host: &Host, extension: &str) -> PathBuf {
+        host.pki(&format!("{}.{extension}", self.name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::SignedDuration;
+
+    use super::*;
+    use crate::node::PKI;
+    use crate::pki::rotation::Rotation;
+    use crate::text::Text;
+
+    fn signed(root: &std::path::Path) -> (Host, Keys) {
+        let mut host = Host::example(root);
+        host.cluster.config.certificate_lifetime = Text(SignedDuration::from_hours(3));
+        host.cluster.config.extra_sans = vec!["FD00:0::1".to_owned(), "api.example.com".to_owned()];
+        let keys = Keys::create(&host.path(PKI)).unwrap();
+        sign_all(&host, &keys).unwrap();
+        (host, keys)
+    }
+
+    fn defects(host: &Host, minutes_on: i64) -> Vec<(&'static str, Defect)> {
+        let now = Timestamp::now() + SignedDuration::from_mins(minutes_on);
+        of(host).iter().filter_map(|leaf| Some((leaf.name, leaf.defect(host, now).unwrap()?))).collect()
+    }
+
+    #[test]
+    fn leaves_are_due_in_their_last_third_and_before_their_start() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut host, _) = signed(root.path());
+        let all: Vec<_> = of(&host).iter().map(|leaf| (leaf.name, Defect::Validity)).collect();
+        assert_eq!(defects(&host, 110), []);
+        assert_eq!((defects(&host, 121), defects(&host, -25 * 60)), (all.clone(), all));
+        host.cluster.config.certificate_lifetime = Text(SignedDuration::from_hours(8760));
+        assert_eq!(defects(&host, 0), []);
+    }
+
+    #[test]
+    fn damage_and_other_names_are_found_and_signing_fixes_them() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut host, keys) = signed(root.path());
+        std::fs::remove_file(host.pki("kubelet.crt")).unwrap();
+        std::fs::write(host.pki("store.key"), b"\xff").unwrap();
+        std::fs::copy(host.pki("kubelet.key"), host.pki("admin.key")).unwrap();
+        host.cluster.config.extra_sans.pop();
+        let unreadable = |name| (name, Defect::Unreadable);
+        assert_eq!(
+            defects(&host, 0),
+            [unreadable("kubelet"), unreadable("store"), (API_SERVER, Defect::Subject), unreadable(ADMIN)]
+        );
+        let key = identity(&host, API_SERVER).unwrap().1;
+        sign_all(&host, &keys).unwrap();
+        assert_eq!((defects(&host, 0), identity(&host, API_SERVER).unwrap().1), (Vec::new(), key));
+    }
+
+    #[test]
+    fn a_rotation_reissues_all_at_the_switch_and_the_serving_chain_at_its_end() {
+        let root = tempfile::tempdir().unwrap();
+        let (host, mut keys) = signed(root.path());
+        let all = of(&host).iter().map(|leaf| (leaf.name, Defect::Issuer)).collect();
+        for expected in [Vec::new(), all, vec![(API_SERVER, Defect::Issuer)]] {
+            keys = Rotation::Cas.advance(&keys, Timestamp::now()).unwrap();
+            keys.write(&host.path(PKI)).unwrap();
+            assert_eq!(defects(&host, 0), expected);
+            sign_all(&host, &keys).unwrap();
+        }
     }
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::{Ca, new_key};
 use crate::files;
@@ -23,19 +24,33 @@ pub(crate) const CAS: [&str; 3] = [CLUSTER_CA, STORE_CA, FRONT_PROXY_CA];
 pub(crate) const ENCRYPTION: &str = "encryption.yaml";
 /// Encrypts these keys where the cluster stores them. It is never stored in the cluster in the clear.
 pub(crate) const SEALING_KEY: &str = "sealing.key";
+/// The new cluster CA as signed by the old one, during a rotation.
+pub(crate) const CROSS_CERTIFICATE: &str = "ca.cross.crt";
+/// Counts the steps of all rotations, so that older keys never replace newer ones.
+pub(crate) const GENERATION: &str = "generation";
 
-/// Each private file comes before the public one that proves both were written.
-const FILES: [&str; 10] = [
-    "ca.key",
+/// No rotation changes these.
+const FIXED: [&str; 2] = [ENCRYPTION, SEALING_KEY];
+/// In the order of writing. A bundle precedes its key: it has the certificate of the key before as well, so the
+/// pair is usable at every moment.
+const ROTATED: [&str; 8] = [
     "ca.crt",
-    "store-ca.key",
+    "ca.key",
     "store-ca.crt",
-    "front-proxy-ca.key",
+    "store-ca.key",
     "front-proxy-ca.crt",
-    "sa.key",
+    "front-proxy-ca.key",
     "sa.pub",
-    ENCRYPTION,
-    SEALING_KEY,
+    "sa.key",
+];
+/// Only rotations create these. The last proves that all before it were written.
+const OPTIONAL: [&str; 6] = [
+    "ca.next.key",
+    "store-ca.next.key",
+    "front-proxy-ca.next.key",
+    "sa.next.key",
+    CROSS_CERTIFICATE,
+    GENERATION,
 ];
 
 /// The contents of the files in a control plane's PKI directory, by name.
@@ -68,24 +83,62 @@ impl Keys {
         Self::read(directory)
     }
 
-    /// Those in `directory`; all must be there.
+    /// Those in `directory`; all must be there but those of a rotation.
     pub(crate) fn read(directory: &Path) -> Result<Self> {
-        let read = |name: &&str| Ok(((*name).to_owned(), files::read(&directory.join(name))?));
-        Ok(Self { files: FILES.iter().map(read).collect::<Result<_>>()? })
+        let mut all = BTreeMap::new();
+        for name in ROTATED.into_iter().chain(FIXED) {
+            all.insert(name.to_owned(), files::read(&directory.join(name))?);
+        }
+        for name in OPTIONAL {
+            all.extend(files::read_optional(&directory.join(name))?.map(|text| (name.to_owned(), text)));
+        }
+        Ok(Self { files: all })
     }
 
     /// Puts them into `directory`. Returns whether a file changed.
     pub(crate) fn write(&self, directory: &Path) -> Result<bool> {
         let mut changed = false;
-        for name in FILES {
-            let (path, content) = (directory.join(name), self.file(name)?);
-            changed |= if name.ends_with(".crt") || name.ends_with(".pub") {
-                files::write_public(&path, content)?
-            } else {
-                files::write_secret(&path, content)?
+        for name in FIXED {
+            changed |= files::write_secret(&directory.join(name), self.file(name)?)?;
+        }
+        Ok(self.write_rotated(directory)? | changed)
+    }
+
+    /// As [`Keys::write`], but leaves the encryption keys in `directory` alone.
+    pub(crate) fn write_rotated(&self, directory: &Path) -> Result<bool> {
+        ROTATED.into_iter().try_for_each(|name| self.file(name).map(drop))?;
+        let mut changed = false;
+        for name in ROTATED.into_iter().chain(OPTIONAL) {
+            let path = directory.join(name);
+            changed |= match self.files.get(name) {
+                None => files::remove(&path)?,
+                Some(content) if name.ends_with(".key") => files::write_secret(&path, content)?,
+                Some(content) => files::write_public(&path, content)?,
             };
         }
         Ok(changed)
+    }
+
+    /// See [`GENERATION`].
+    pub(crate) fn generation(&self) -> u64 {
+        self.files.get(GENERATION).and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+    }
+
+    /// Tells apart all states that rotations lead through.
+    pub(crate) fn digest(&self) -> String {
+        let rotated = ROTATED.into_iter().chain(OPTIONAL).filter_map(|name| self.files.get(name));
+        digest(&rotated.map(String::as_str).collect::<String>())
+    }
+
+    /// What follows an API server's certificate in the TLS handshake. A joining host finds there the CA that its
+    /// token pins and, once a new CA signs, a client that has only the old one finds a path to that.
+    pub(crate) fn serving_chain(&self) -> Result<String> {
+        match self.files.get(CROSS_CERTIFICATE) {
+            Some(cross) if !self.files.contains_key("ca.next.key") => {
+                Ok(cross.clone() + self.file("ca.crt")?)
+            }
+            _ => Ok(self.ca(CLUSTER_CA)?.certificate),
+        }
     }
 
     /// The content of one file.
@@ -98,6 +151,11 @@ impl Keys {
         Ca::new(self.file(&format!("{name}.crt"))?, self.file(&format!("{name}.key"))?)
             .with_context(|| format!("cannot use {name}.crt and {name}.key"))
     }
+}
+
+/// A short name for the content of files.
+pub(crate) fn digest(content: &str) -> String {
+    crate::text::hex(&Sha256::digest(content)[..16])
 }
 
 /// Secretbox has a 192-bit nonce, so unlike AES-GCM its key does not wear out with use.

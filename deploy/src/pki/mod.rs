@@ -1,8 +1,12 @@
 //! CAs and the certificates they sign.
 
+pub(crate) mod certificate;
 pub(crate) mod keys;
+pub(crate) mod rotation;
 pub(crate) mod seal;
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,9 +18,11 @@ use rcgen::{
 };
 use sha2::{Digest, Sha256};
 
+use self::certificate::Certificate;
+
 const CA_LIFETIME: Duration = Duration::from_secs(3653 * 24 * 3600);
 /// Certificates are valid from so long ago, so that a clock somewhat behind accepts them.
-const BACKDATE: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
 /// A PEM certificate or public key, and its private key.
 #[derive(Clone, Debug)]
@@ -52,6 +58,14 @@ impl Subject {
         Self { name: name.to_owned(), group: group.map(str::to_owned), addresses: Vec::new() }
     }
 
+    /// Whether `other` says the same, however its addresses are ordered and spelled.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        let canonical =
+            |one: &String| one.parse::<IpAddr>().map_or_else(|_| one.clone(), |ip| ip.to_string());
+        let addresses = |subject: &Self| subject.addresses.iter().map(canonical).collect::<BTreeSet<_>>();
+        self.name == other.name && self.group == other.group && addresses(self) == addresses(other)
+    }
+
     /// A PEM certificate signing request for `key`.
     pub(crate) fn request(&self, key: &KeyPair) -> Result<String> {
         Ok(self.params()?.serialize_request(key)?.pem()?)
@@ -82,20 +96,25 @@ impl Subject {
 impl Ca {
     /// A new self-signed CA.
     pub(crate) fn create(name: &str) -> Result<Pair> {
-        let mut params = Subject::user(name, None).params_for(CA_LIFETIME)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key()?;
-        Ok(Pair { public: params.self_signed(&key)?.pem(), private: key.serialize_pem() })
+        Ok(Pair { public: ca_params(name)?.self_signed(&key)?.pem(), private: key.serialize_pem() })
     }
 
-    /// The first CA of a PEM bundle, with its key.
+    /// The CA of a PEM bundle that `key` belongs to.
     pub(crate) fn new(bundle: &str, key: &str) -> Result<Self> {
-        let certificate = split_pem(bundle).into_iter().next().context("the CA bundle is empty")?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, parse_key(key)?)
-            .context("the CA's certificate is damaged")?;
+        let key = parse_key(key)?;
+        let own = Certificate::parse_all(bundle)?.into_iter().find(|one| one.is_for(&key));
+        let certificate = own.context("the key belongs to no certificate of the bundle")?.pem;
+        let issuer =
+            Issuer::from_ca_cert_pem(&certificate, key).context("the CA's certificate is damaged")?;
         Ok(Self { certificate, issuer })
+    }
+
+    /// A PEM certificate by which those who trust this CA can verify what `other` signs.
+    pub(crate) fn cross_sign(&self, other: &Pair) -> Result<String> {
+        let mut params = ca_params(&Certificate::parse_all(&other.public)?[0].subject.name)?;
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(&parse_key(&other.private)?, &self.issuer)?.pem())
     }
 
     /// A PEM certificate for `key`, good as a client's and, with addresses, as a server's.
@@ -115,6 +134,14 @@ impl Ca {
         let key = new_key()?;
         Ok(Pair { public: self.sign(subject, &key, lifetime)?, private: key.serialize_pem() })
     }
+}
+
+fn ca_params(name: &str) -> Result<CertificateParams> {
+    let mut params = Subject::user(name, None).params_for(CA_LIFETIME)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages =
+        vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
 }
 
 /// P-256: signing is the dear part of a TLS handshake, and much cheaper with it than with larger curves.

@@ -1,0 +1,50 @@
+//! Keeps a control plane's keys and the Secret `windlass-keys` equal. The later generation wins, so a store that
+//! went back in time does not bring back a CA that was dropped.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use client::{Client, ListOptions, RawKind, Target};
+use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::Secret;
+use tokio::sync::Notify;
+use tracing::info;
+
+use crate::cluster::{NAMESPACE, shared_keys};
+use crate::files;
+use crate::node::{Host, PKI};
+use crate::pki::keys::SEALING_KEY;
+
+/// Follows the Secret until the watch ends, and notifies `new_keys` when a file has changed.
+pub(super) async fn run(client: Client, host: Host, new_keys: Arc<Notify>) -> Result<()> {
+    let options =
+        ListOptions { fields: format!("metadata.name={}", shared_keys::NAME), ..ListOptions::default() };
+    let mut events = client.watch(&Target::of::<Secret>().in_namespace(NAMESPACE), &options).await?;
+    loop {
+        if reconcile(&client, &host).await? {
+            new_keys.notify_one();
+        }
+        loop {
+            match events.next().await.transpose()? {
+                None => return Ok(()),
+                Some(event) if event.kind == RawKind::Bookmark => {}
+                Some(_) => break,
+            }
+        }
+    }
+}
+
+async fn reconcile(client: &Client, host: &Host) -> Result<bool> {
+    // Keys that cannot be read are replaced by the stored ones.
+    if let Ok(own) = host.keys() {
+        shared_keys::raise(client, &own).await?;
+    }
+    let (stored, _) = shared_keys::share_bundle(client, &files::read(&host.pki(SEALING_KEY))?).await?;
+    let (generation, directory) = (stored.generation(), host.path(PKI));
+    // The balancer shares this thread, and must not wait for the disk.
+    let changed = tokio::task::spawn_blocking(move || stored.write_rotated(&directory)).await??;
+    if changed {
+        info!(generation, "installed the cluster's keys");
+    }
+    Ok(changed)
+}

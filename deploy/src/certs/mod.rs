@@ -1,0 +1,65 @@
+//! Certificates over the years: `wladm certs`, and the agent's tasks that renew them and follow rotations.
+
+mod check;
+mod follow;
+mod renew;
+mod report;
+mod rotate;
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use clap::Subcommand;
+use client::Client;
+use process::Drain;
+use tokio::sync::{Notify, watch};
+
+pub(crate) use self::renew::repair;
+use crate::agent::{self, Current};
+use crate::pki::rotation::Rotation;
+
+/// What to do with certificates and keys.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertsCommand {
+    /// List this host's CAs and certificates. Fails if any is expired, unreadable or untrusted.
+    Check,
+    /// Renew this host's certificates now. The agent does so by itself before they expire.
+    Renew(renew::RenewArgs),
+    /// Replace the cluster, store and front-proxy CAs, and reissue every host's certificates.
+    ///
+    /// The old CAs stay trusted until `--finish`, which ends the kubeconfigs and join tokens from before.
+    RotateCa(rotate::RotateArgs),
+    /// Replace the key that signs service-account tokens.
+    ///
+    /// The old key stays trusted until `--finish`, which ends the tokens from before.
+    RotateServiceAccountKey(rotate::RotateArgs),
+}
+
+/// Carries it out.
+pub(crate) async fn run(command: CertsCommand) -> Result<()> {
+    match command {
+        CertsCommand::Check => check::run(),
+        CertsCommand::Renew(args) => renew::run(&args).await,
+        CertsCommand::RotateCa(args) => rotate::run(Rotation::Cas, &args).await,
+        CertsCommand::RotateServiceAccountKey(args) => rotate::run(Rotation::ServiceAccountKey, &args).await,
+    }
+}
+
+/// Starts the agent's tasks.
+pub(crate) fn spawn(client: &Client, current: &Current, drain: &Drain) {
+    let (host, new_keys) = (current.borrow().clone(), Arc::new(Notify::new()));
+    let (state, reported) = watch::channel(None);
+    let renewer = renew::Renewer {
+        client: client.clone(),
+        current: current.clone(),
+        new_keys: new_keys.clone(),
+        state,
+    };
+    drain.spawn_until_drain("certificates", renewer.run());
+    let (own, name) = (client.clone(), host.machine.name.clone());
+    agent::keep(drain, "trust", move || report::run(own.clone(), name.clone(), reported.clone()));
+    if host.machine.control_plane {
+        let client = client.clone();
+        agent::keep(drain, "keys", move || follow::run(client.clone(), host.clone(), new_keys.clone()));
+    }
+}

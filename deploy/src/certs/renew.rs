@@ -1,0 +1,230 @@
+//! Renews a host's leaves: the agent when they need it, `wladm certs renew` at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use client::Client;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::report;
+use crate::agent::Current;
+use crate::cluster::connect;
+use crate::node::leaves::{self, Defect, KUBELET_CLIENT, Leaf};
+use crate::node::{self, Host};
+use crate::progress::{Progress, Timeout};
+use crate::{files, pki};
+
+/// Leaves are polled, not scheduled: the clock may jump, and files may vanish.
+const LONGEST_POLL: Duration = Duration::from_secs(10);
+const FIRST_RETRY: Duration = Duration::from_millis(500);
+/// Each attempt of a worker may leave a CSR behind.
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+/// For a CSR to be approved and signed.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Flags of `wladm certs renew`.
+#[derive(Args, Debug)]
+pub(crate) struct RenewArgs {
+    /// Replace the certificates' private keys too.
+    #[arg(long)]
+    new_keys: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+/// Renews all leaves of this host.
+pub(super) async fn run(args: &RenewArgs) -> Result<()> {
+    let _lock = node::lock()?;
+    let (host, mut progress) = (Host::open()?, Progress::new(args.timeout));
+    let all = leaves::of(&host);
+    if host.machine.control_plane {
+        let keys = host.keys()?;
+        for leaf in &all {
+            if args.new_keys {
+                leaf.sign_for(&host, &keys, &pki::new_key()?)?
+            } else {
+                leaf.sign(&host, &keys)?
+            }
+        }
+    } else {
+        ensure_identity(&host)?;
+        let client = connect::open(&host).await?;
+        for leaf in &all {
+            let text = format!("Waiting for the certificate {}", leaf.name);
+            if args.new_keys {
+                progress.step(&text, leaf.request_for(&host, &client, &pki::new_key()?)).await?;
+            } else {
+                progress.step(&text, leaf.request(&host, &client)).await?;
+            }
+        }
+    }
+    drop(progress);
+    println!("Renewed the {} certificates of {}. No service needs a restart.", all.len(), host.machine.name);
+    Ok(())
+}
+
+/// Does what needs no API server: a control plane signs the leaves that need it, a worker installs the record's
+/// CA bundle. The agent calls it before it reads its own certificate.
+pub(crate) fn repair(host: &Host) -> Result<()> {
+    if !host.machine.control_plane {
+        pki::certificate::Certificate::parse_all(&host.cluster.ca).context("the record's CA bundle")?;
+        return files::write_public(&host.pki("ca.crt"), &host.cluster.ca).map(drop);
+    }
+    let keys = host.keys()?;
+    for (leaf, defect) in defective(host)? {
+        if defect != Defect::Subject || is_configuration_final(host)? {
+            leaf.sign(host, &keys)?;
+            info!(leaf = leaf.name, ?defect, "renewed a certificate");
+        }
+    }
+    Ok(())
+}
+
+/// The agent's task.
+pub(super) struct Renewer {
+    pub client: Client,
+    pub current: Current,
+    pub new_keys: Arc<Notify>,
+    /// What to report; see [`report`].
+    pub state: watch::Sender<Option<String>>,
+}
+
+impl Renewer {
+    /// Never ends.
+    pub(super) async fn run(mut self) {
+        let mut retry = FIRST_RETRY;
+        loop {
+            let (root, lifetime) = {
+                let host = self.current.borrow_and_update();
+                (host.root.clone(), host.cluster.config.lifetime())
+            };
+            // From the disk: `wladm join` and `wladm config apply` know of a change before the agent does.
+            let pass = async { self.pass(Host::find(&root)?.context("the host's state is gone")?).await };
+            let delay = match pass.await {
+                Ok(()) => {
+                    retry = FIRST_RETRY;
+                    LONGEST_POLL
+                }
+                Err(error) => {
+                    warn!("cannot renew certificates: {error:#}");
+                    let next = (retry * 2).min(LONGEST_RETRY);
+                    std::mem::replace(&mut retry, next)
+                }
+            };
+            // The jitter spreads the CSRs of hosts that joined together.
+            let delay = delay.min(lifetime / 40).mul_f64(rand::random_range(0.8..1.2));
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = self.new_keys.notified() => {}
+                Ok(()) = self.current.changed() => retry = FIRST_RETRY,
+            }
+        }
+    }
+
+    async fn pass(&self, host: Host) -> Result<()> {
+        let own = host.clone();
+        // The balancer shares this thread, and must not wait for the disk.
+        spawn_blocking(move || repair(&own)).await??;
+        let due = self.publish(&host)?;
+        if host.machine.control_plane || due.is_empty() {
+            return Ok(());
+        }
+        ensure_identity(&host)?;
+        let results = join_all(due.iter().map(|(leaf, defect)| self.request(&host, leaf, *defect))).await;
+        self.publish(&host)?;
+        due.iter().zip(results).try_for_each(|((leaf, _), result)| result.context(leaf.name))
+    }
+
+    async fn request(&self, host: &Host, leaf: &Leaf, defect: Defect) -> Result<()> {
+        let patience = PATIENCE.min(host.cluster.config.lifetime() / 4);
+        let issued = timeout(patience, leaf.request(host, &self.client)).await;
+        issued.with_context(|| format!("the CSR was not approved and signed in {patience:?}"))??;
+        // In a rotation the controller manager may get the new CA a moment after this host.
+        if let Some(defect) = leaf.defect(host, Timestamp::now())? {
+            bail!("the new certificate needs renewal too: {defect:?}");
+        }
+        info!(leaf = leaf.name, ?defect, "renewed a certificate");
+        Ok(())
+    }
+
+    /// Updates the state to report, and returns the leaves that need renewal.
+    fn publish(&self, host: &Host) -> Result<Vec<(Leaf, Defect)>> {
+        // In this order: if keys arrive in between, the digest is that of the earlier ones.
+        let (installed, due) = (report::installed(host)?, defective(host)?);
+        let is_behind = due.iter().any(|(_, defect)| matches!(defect, Defect::Issuer | Defect::Unreadable));
+        let state = Some(if is_behind { report::REISSUING.to_owned() } else { installed });
+        self.state.send_if_modified(|present| std::mem::replace(present, state.clone()) != state);
+        Ok(due)
+    }
+}
+
+fn defective(host: &Host) -> Result<Vec<(Leaf, Defect)>> {
+    let mut found = Vec::new();
+    for leaf in leaves::of(host) {
+        found.extend(leaf.defect(host, Timestamp::now())?.map(|defect| (leaf, defect)));
+    }
+    Ok(found)
+}
+
+/// `wladm config apply` holds the host's lock from signing with new names until it has saved them.
+fn is_configuration_final(host: &Host) -> Result<bool> {
+    let is_idle = node::lock().is_ok();
+    Ok(is_idle && Host::find(&host.root)?.is_some_and(|saved| saved.cluster == host.cluster))
+}
+
+/// Fails unless a worker can still prove who it is.
+fn ensure_identity(host: &Host) -> Result<()> {
+    let own = leaves::of(host).into_iter().find(|leaf| leaf.name == KUBELET_CLIENT);
+    let is_valid = |leaf: Leaf| leaf.read(host).is_ok_and(|chain| Timestamp::now() <= chain[0].not_after);
+    ensure!(
+        own.is_some_and(is_valid),
+        "{KUBELET_CLIENT}.crt is expired or unreadable: run `wladm token create` on a control plane, and the \
+         command that it prints on this host"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::PKI;
+    use crate::pki::keys::Keys;
+
+    #[test]
+    fn a_control_plane_replaces_expired_and_missing_leaves_without_an_api_server() {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::example(root.path());
+        let keys = Keys::create(&host.path(PKI)).unwrap();
+        let mut brief = host.clone();
+        brief.cluster.config.certificate_lifetime.0 = jiff::SignedDuration::ZERO;
+        leaves::sign_all(&brief, &keys).unwrap();
+        files::remove(&host.pki("admin.key")).unwrap();
+        assert_eq!(defective(&host).unwrap().len(), leaves::of(&host).len());
+        assert!(ensure_identity(&host).unwrap_err().to_string().contains("wladm token create"));
+
+        repair(&host).unwrap();
+        assert!(defective(&host).unwrap().is_empty() && ensure_identity(&host).is_ok());
+        let renewed = leaves::identity(&host, leaves::ADMIN).unwrap();
+        repair(&host).unwrap();
+        assert_eq!(leaves::identity(&host, leaves::ADMIN).unwrap(), renewed);
+    }
+
+    #[test]
+    fn a_worker_installs_the_records_bundle_unless_it_is_damaged() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let bundle = pki::Ca::create("ca").unwrap().public;
+        (host.machine.control_plane, host.cluster.ca) = (false, bundle.clone());
+        repair(&host).unwrap();
+        host.cluster.ca = "nonsense".to_owned();
+        assert!(repair(&host).is_err());
+        assert_eq!(files::read(&host.pki("ca.crt")).unwrap(), bundle);
+    }
+}

@@ -1,0 +1,76 @@
+//! Each agent says in an annotation of its Node which CAs and keys its host uses. Rotations wait for that.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use client::{Client, Key, ListOptions, PatchKind, RawKind, Target};
+use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::node::Host;
+use crate::pki::keys::{self, Keys};
+
+/// Its value is [`expected`] once the host has those files and all its leaves are from their signers.
+const ANNOTATION: &str = "windlass.dev/trust";
+/// The value until then.
+pub(super) const REISSUING: &str = "reissuing";
+/// Components use no file content older than a second, so they have a change before it is reported.
+const SETTLE: Duration = Duration::from_secs(2);
+
+/// What a host reports when it has caught up with `keys`.
+pub(super) fn expected(keys: &Keys, control_plane: bool) -> Result<String> {
+    Ok(if control_plane { keys.digest() } else { keys::digest(keys.file("ca.crt")?) })
+}
+
+/// The same for the files that `host` has now.
+pub(super) fn installed(host: &Host) -> Result<String> {
+    Ok(if host.machine.control_plane {
+        host.keys()?.digest()
+    } else {
+        keys::digest(&crate::files::read(&host.pki("ca.crt"))?)
+    })
+}
+
+/// What the agent of `node` has reported.
+pub(super) fn reported(node: &Node) -> Option<&str> {
+    node.metadata.annotations.as_ref()?.get(ANNOTATION).map(String::as_str)
+}
+
+/// Keeps the annotation of the Node `name` at `state` until the watch ends.
+pub(super) async fn run(
+    client: Client,
+    name: String,
+    mut state: watch::Receiver<Option<String>>,
+) -> Result<()> {
+    let options = ListOptions { fields: format!("metadata.name={name}"), ..ListOptions::default() };
+    let mut events = client.watch(&Target::of::<Node>(), &options).await?;
+    let (mut node, mut settled) = (None::<Node>, Instant::now() + SETTLE);
+    loop {
+        let wanted = state.borrow_and_update().clone();
+        let is_stale =
+            wanted.is_some() && node.as_ref().is_some_and(|node| reported(node) != wanted.as_deref());
+        tokio::select! {
+            changed = state.changed() => {
+                changed.context("renewal has ended")?;
+                settled = Instant::now() + SETTLE;
+            }
+            event = events.next() => match event.transpose()? {
+                None => return Ok(()),
+                Some(event) if event.kind == RawKind::Bookmark => {}
+                Some(event) if event.kind == RawKind::Deleted => node = None,
+                Some(event) => node = Some(serde_json::from_slice(&event.object)?),
+            },
+            () = sleep_until(settled), if is_stale => {
+                let patch = json!({ "metadata": { "annotations": { ANNOTATION: wanted } } });
+                node = Some(client.api::<Node>().patch(&Key::new("", &name), PatchKind::Merge, &patch).await?);
+            }
+        }
+        // A change that lost the race against another branch must still restart the delay.
+        if state.has_changed()? {
+            settled = Instant::now() + SETTLE;
+        }
+    }
+}

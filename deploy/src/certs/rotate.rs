@@ -1,0 +1,260 @@
+//! `wladm certs rotate-ca` and `rotate-service-account-key`: each step is stored once every host has the one before.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Args;
+use client::{Client, Key, ListOptions, Object, PatchKind};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::report;
+use crate::cluster::record::Cluster;
+use crate::cluster::{self, NAMESPACE, connect, shared_keys};
+use crate::files;
+use crate::node::Host;
+use crate::pki::keys::{Keys, SEALING_KEY};
+use crate::pki::rotation::{Phase, Rotation};
+use crate::progress::{Progress, Timeout};
+use crate::text::comma_separated;
+
+const POLL: Duration = Duration::from_millis(400);
+/// A poll that takes longer is abandoned for a new one: its API server may be frozen.
+const ATTEMPT: Duration = Duration::from_secs(30);
+/// Hosts named in the progress line.
+const NAMED: usize = 5;
+
+/// Flags of both rotations.
+#[derive(Args, Debug)]
+pub(crate) struct RotateArgs {
+    /// End a rotation: stop trusting the old one.
+    #[arg(long)]
+    finish: bool,
+    /// Do not wait for these nodes. One that misses the switch and `--finish` must run `wladm join` again.
+    #[arg(long, value_name = "NODE[,NODE]", value_delimiter = ',')]
+    skip: Vec<String>,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+struct Run<'a> {
+    rotation: Rotation,
+    args: &'a RotateArgs,
+    host: Host,
+    sealing_key: String,
+}
+
+/// The cluster at one poll.
+struct Observed {
+    client: Client,
+    keys: Keys,
+    cluster: Cluster,
+    nodes: Vec<Node>,
+}
+
+/// Starts the rotation, resumes it or finishes it.
+pub(super) async fn run(rotation: Rotation, args: &RotateArgs) -> Result<()> {
+    let host = Host::open_control_plane()?;
+    let run = Run { rotation, args, sealing_key: files::read(&host.pki(SEALING_KEY))?, host };
+    let mut progress = Progress::new(args.timeout);
+    let first = progress.step("Reading the cluster's keys", run.observe()).await?;
+    check_skipped(&args.skip, &first.cluster, &first.nodes)?;
+    let began = run.phase(&first.keys)?;
+    let last = loop {
+        let observed = run.wait_for_hosts(&mut progress).await?;
+        if run.phase(&observed.keys)? == if args.finish { Phase::Idle } else { Phase::Switched } {
+            break observed;
+        }
+        let next = rotation.advance(&observed.keys, Timestamp::now())?;
+        progress.step("Storing the keys", shared_keys::raise(&observed.client, &next)).await?;
+    };
+    if args.finish && rotation == Rotation::Cas {
+        progress.step("Updating the CAs of aggregated API servers", withdraw_old_cas(&last)).await?;
+    }
+    drop(progress);
+    println!("{}", summary(rotation, args.finish, began));
+    Ok(())
+}
+
+impl Run<'_> {
+    fn phase(&self, keys: &Keys) -> Result<Phase> {
+        let phase = self.rotation.phase(keys)?;
+        ensure!(
+            !(self.args.finish && phase == Phase::Staged),
+            "the rotation was interrupted before the new key signed anything: run `wladm certs {}` without \
+             --finish first",
+            self.rotation.command()
+        );
+        Ok(phase)
+    }
+
+    /// On a new connection, as the agent replaces this host's certificate meanwhile.
+    async fn observe(&self) -> Result<Observed> {
+        let client = connect::open(&self.host).await?;
+        let (keys, cluster) = shared_keys::share_bundle(&client, &self.sealing_key).await?;
+        let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
+        Ok(Observed { client, keys, cluster, nodes })
+    }
+
+    /// Waits until every host uses the stored keys.
+    async fn wait_for_hosts(&self, progress: &mut Progress) -> Result<Observed> {
+        let (begun, limit) = (Instant::now(), self.args.timeout.timeout);
+        loop {
+            let observed =
+                timeout(ATTEMPT, self.observe()).await.unwrap_or_else(|_| Err(anyhow!("no response")));
+            let obstacle = match observed {
+                Ok(observed) => {
+                    let Observed { keys, cluster, nodes, .. } = &observed;
+                    let mut behind = behind(self.rotation, keys, cluster, nodes)?;
+                    behind.retain(|name, _| !self.args.skip.contains(name));
+                    if behind.is_empty() {
+                        return Ok(observed);
+                    }
+                    progress.show(&waiting(self.rotation.phase(keys)?, &behind));
+                    let lines: String =
+                        behind.iter().map(|(name, why)| format!("\n- {name} {why}")).collect();
+                    anyhow!(
+                        "these hosts hold it up:{lines}\nBring them back, remove them with `wladm node remove`, \
+                         or leave them behind with --skip"
+                    )
+                }
+                Err(error) => error,
+            };
+            if begun.elapsed().as_secs() >= limit {
+                bail!("gave up after {limit} s: {obstacle:#}\nRun the command again to go on.");
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+fn check_skipped(names: &[String], cluster: &Cluster, nodes: &[Node]) -> Result<()> {
+    for name in names {
+        let node = nodes.iter().find(|node| node.name() == name);
+        let is_control_plane = cluster.control_planes.iter().any(|one| one.name == *name);
+        ensure!(node.is_some() || is_control_plane, "--skip: the cluster has no node {name}");
+        ensure!(
+            !(is_control_plane && node.is_some_and(cluster::is_ready)),
+            "--skip: {name} is a running control plane, and would reject what the others sign"
+        );
+    }
+    Ok(())
+}
+
+/// The hosts that do not use `keys` yet, each with the reason. Workers have no service-account key.
+fn behind(
+    rotation: Rotation,
+    keys: &Keys,
+    cluster: &Cluster,
+    nodes: &[Node],
+) -> Result<BTreeMap<String, &'static str>> {
+    let mut behind: BTreeMap<_, _> =
+        cluster.control_planes.iter().map(|one| (one.name.clone(), "has not registered a node")).collect();
+    let expected = [report::expected(keys, false)?, report::expected(keys, true)?];
+    for node in nodes {
+        let is_control_plane = behind.remove(node.name()).is_some();
+        let why = match report::reported(node) {
+            _ if !is_control_plane && rotation == Rotation::ServiceAccountKey => continue,
+            Some(state) if state == expected[usize::from(is_control_plane)] => continue,
+            _ if !cluster::is_ready(node) => "is not Ready",
+            None => "has no wladm agent that reports",
+            Some(report::REISSUING) => "does not get new certificates: see its agent's log",
+            Some(_) => "has not installed the keys: see its agent's log",
+        };
+        behind.insert(node.name().to_owned(), why);
+    }
+    Ok(behind)
+}
+
+fn waiting(phase: Phase, behind: &BTreeMap<String, &str>) -> String {
+    let mut names = comma_separated(behind.keys().take(NAMED));
+    if behind.len() > NAMED {
+        names = format!("{names} and {} more", behind.len() - NAMED);
+    }
+    let goal = match phase {
+        Phase::Idle => "trust only the current keys",
+        Phase::Staged => "trust the new keys",
+        Phase::Switched => "switch to the new keys",
+    };
+    format!("Waiting for {names} to {goal}")
+}
+
+/// API servers add their CAs to this ConfigMap, and remove only expired ones.
+async fn withdraw_old_cas(Observed { client, keys, .. }: &Observed) -> Result<()> {
+    let key = Key::new(NAMESPACE, "extension-apiserver-authentication");
+    let patch = json!({ "data": {
+        "client-ca-file": keys.file("ca.crt")?,
+        "requestheader-client-ca-file": keys.file("front-proxy-ca.crt")?,
+    } });
+    match client.api::<ConfigMap>().patch(&key, PatchKind::Merge, &patch).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        patched => patched.map(drop).with_context(|| format!("cannot update the ConfigMap {key}")),
+    }
+}
+
+fn summary(rotation: Rotation, finish: bool, began: Phase) -> &'static str {
+    match (rotation, finish) {
+        (_, true) if began == Phase::Idle => "No rotation is under way: only the current keys are trusted.",
+        (Rotation::Cas, true) => {
+            "The old CAs are no longer trusted. Take a new backup: older ones have the old keys."
+        }
+        (Rotation::ServiceAccountKey, true) => {
+            "Tokens of the old key are no longer accepted. Take a new backup: older ones have the old key."
+        }
+        (Rotation::Cas, false) => {
+            "The new CAs sign, and the old ones are still trusted. Give users new kubeconfigs (`wladm kubeconfig`) \
+             and restart pods that read their ca.crt only once. Then run:\n  wladm certs rotate-ca --finish"
+        }
+        (Rotation::ServiceAccountKey, false) => {
+            "The new key signs, and the old one is still trusted. Pods get new tokens within an hour, or a day if \
+             they asked for longer ones; recreate token Secrets and tokens in use elsewhere. Then run:\n  \
+             wladm certs rotate-service-account-key --finish"
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Machine;
+
+    fn node(name: &str, ready: &str, state: Option<&str>) -> Node {
+        let annotations = state.map(|state| json!({ "windlass.dev/trust": state }));
+        let status = json!({ "conditions": [{ "type": "Ready", "status": ready }] });
+        serde_json::from_value(
+            json!({ "metadata": { "name": name, "annotations": annotations }, "status": status }),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_step_waits_for_every_host_that_it_concerns_and_only_a_stopped_control_plane_is_skipped() {
+        let old = Keys::create(tempfile::tempdir().unwrap().path()).unwrap();
+        let new = Rotation::Cas.advance(&old, Timestamp::now()).unwrap();
+        let state = |keys, control_plane| report::expected(keys, control_plane).unwrap();
+        let mut cluster = Host::example("/".as_ref()).cluster;
+        for name in ["off", "joining"] {
+            cluster
+                .control_planes
+                .push(Machine { name: name.to_owned(), ..cluster.control_planes[0].clone() });
+        }
+        let nodes = [
+            node("cp1", "True", Some(&state(&new, true))),
+            node("off", "Unknown", Some(&state(&old, true))),
+            node("done", "True", Some(&state(&new, false))),
+            node("slow", "True", Some(&state(&old, false))),
+            node("foreign", "True", None),
+        ];
+        let names = |rotation| comma_separated(behind(rotation, &new, &cluster, &nodes).unwrap().keys());
+        assert_eq!(names(Rotation::Cas), "foreign,joining,off,slow");
+        assert_eq!(names(Rotation::ServiceAccountKey), "joining,off");
+
+        let may_skip = |name: &str| check_skipped(&[name.to_owned()], &cluster, &nodes).is_ok();
+        assert!(
+            ["off", "joining", "foreign"].map(may_skip) == [true; 3] && !may_skip("cp1") && !may_skip("typo")
+        );
+    }
+}
