@@ -22,6 +22,8 @@ use crate::node::pressure::Thresholds;
 
 /// The default of `--resolv-conf`.
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The value of `--resolv-conf` with which pods inherit nothing.
+pub(crate) const NO_RESOLV_CONF: &str = "/dev/null";
 
 /// Makes the pods of its node real through a CRI runtime, and reports how they are.
 #[derive(Clone, Debug, Parser)]

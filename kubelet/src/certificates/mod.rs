@@ -115,7 +115,9 @@ impl Manager {
         if state.is_bootstrap {
             store::write_kubeconfig(&self.kubeconfig, &state.config, &file)?;
         }
-        self.store.publish(&state.config, Some(&identity))?;
+        // As the next round will read it, which then finds nothing to change.
+        let saved = self.store.current().context("the saved certificate cannot be read")?;
+        self.store.publish(&state.config, Some(&saved))?;
         info!(expires = %identity.not_after, "got a client certificate");
         Ok(())
     }

@@ -139,10 +139,13 @@ async fn an_embedded_certificate_is_rotated_without_touching_its_kubeconfig() {
     let before = std::fs::read(&manager.kubeconfig).unwrap();
     assert!(reconcile(&manager, 4000, true).await.is_err());
     assert_eq!(certificate(&effective).unwrap().1, 1975);
+    let mut texts = Vec::new();
     for credentials in ["certificate", "none"] {
         assert_eq!(reconcile(&manager, 4000, false).await.unwrap(), credentials);
         assert_eq!(certificate(&effective), node_since(4000));
+        texts.push(std::fs::read_to_string(&effective).unwrap());
     }
+    assert_eq!(texts[0], texts[1], "a change makes the client reconnect");
     assert_eq!(std::fs::read(&manager.kubeconfig).unwrap(), before);
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use process::flags::duration;
 use serde_json::{Map, Value};
 
+use super::NO_RESOLV_CONF;
 use super::fields::{self, Form};
 use crate::node::pressure::SIGNALS;
 
@@ -82,7 +83,7 @@ impl Translation {
             let value = match (field, form) {
                 _ if value.is_null() => None,
                 // Unlike other empty strings this is not the default: pods inherit nothing.
-                ("resolvConf", _) if value == "" => Some("/dev/null".to_owned()),
+                ("resolvConf", _) if value == "" => Some(NO_RESOLV_CONF.to_owned()),
                 (_, Form::Thresholds) => Some(self.thresholds(value)?),
                 _ => flag_value(value, form, directory)?,
             };

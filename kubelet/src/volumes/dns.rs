@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::cri::message::DnsConfig;
 use crate::pods::spec;
-use crate::settings::{RESOLV_CONF, Settings};
+use crate::settings::{NO_RESOLV_CONF, RESOLV_CONF, Settings};
 
 /// What resolvers can take: name servers, search domains, characters of the search line.
 const SERVERS: usize = 3;
@@ -40,6 +40,13 @@ pub(crate) fn config(pod: &Pod, settings: &Settings) -> (DnsConfig, Vec<String>)
             servers: settings.cluster_dns.iter().map(ToString::to_string).collect(),
             searches: own.into_iter().chain(of_node().searches).collect(),
             options: vec!["ndots:5".to_owned()],
+        }
+    } else if settings.resolv_conf == Path::new(NO_RESOLV_CONF) {
+        // A resolver's own defaults. For an empty configuration the runtime would copy the host's file.
+        DnsConfig {
+            servers: vec!["127.0.0.1".to_owned()],
+            searches: vec![".".to_owned()],
+            options: Vec::new(),
         }
     } else {
         of_node()
@@ -144,6 +151,14 @@ mod tests {
             std::fs::write(&own, text).unwrap();
             assert_eq!(inherited(&own, uplinks.map(|path| path.as_path())).servers.join(" "), expected);
         }
+    }
+
+    #[test]
+    fn without_a_resolv_conf_the_configuration_is_not_empty() {
+        let settings = Settings::parse_from(["kubelet", "--resolv-conf", NO_RESOLV_CONF]);
+        let pod = json!({"metadata": {}, "spec": {"containers": [], "dnsPolicy": "Default"}});
+        let (config, _) = config(&serde_json::from_value(pod).unwrap(), &settings);
+        assert_eq!((config.servers, config.searches), (vec!["127.0.0.1".to_owned()], vec![".".to_owned()]));
     }
 
     #[test]
