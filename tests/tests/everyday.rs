@@ -17,6 +17,15 @@ fn deployment(name: &str, replicas: u32) -> String {
     )
 }
 
+/// Waits for an event, which is written some time after what it reports.
+fn shows(event: &str, describe: impl Fn() -> Result<String>) -> Result<()> {
+    eventually(event, || {
+        let description = describe()?;
+        ensure!(description.contains(event), "{description}");
+        Ok(())
+    })
+}
+
 #[test]
 fn kubectl_drives_a_deployment_through_its_life() -> Result<()> {
     let lab = Lab::open()?;
@@ -31,11 +40,8 @@ fn kubectl_drives_a_deployment_through_its_life() -> Result<()> {
     ensure!(on("get deploy,rs,pods -o wide")?.contains("IMAGES"), "wide output has no images");
     ensure!(on("get pods -l app=web --no-headers")?.lines().count() == 2, "the label selects two pods");
     ensure!(lab.kubectl("get pods -A")?.contains("everyday"), "-A shows all namespaces");
-    ensure!(on("describe deployment web")?.contains("ScalingReplicaSet"), "describe shows events");
-    ensure!(
-        on("describe pod -l app=web --show-events")?.contains("Successfully assigned"),
-        "describe shows the pod's events"
-    );
+    shows("ScalingReplicaSet", || on("describe deployment web"))?;
+    shows("Successfully assigned", || on("describe pod -l app=web --show-events"))?;
 
     on("scale deployment web --replicas=3")?;
     eventually("three replicas", || {
@@ -67,7 +73,7 @@ fn kubectl_reaches_into_containers() -> Result<()> {
     let on = |arguments: &str| lab.kubectl(&format!("-n reach {arguments}"));
     let pod = format!(
         "{{apiVersion: v1, kind: Pod, metadata: {{name: p}}, spec: {{terminationGracePeriodSeconds: 1, containers: [\
-         {{name: c, image: '{BUSYBOX}', command: [sh, -c, 'echo first; sleep 2; echo second; mkdir /w; echo body > /w/f; httpd -p 80 -h /w; sleep 3600']}}]}}}}"
+         {{name: c, image: '{BUSYBOX}', command: [sh, -c, 'echo first; mkdir /w; echo body > /w/f; httpd -p 80 -h /w; echo second; sleep 3600']}}]}}}}"
     );
     lab.apply("reach", &pod)?;
     on("wait pod/p --for=condition=Ready --timeout=180s")?;
@@ -130,6 +136,7 @@ fn wlctl_does_what_kubectl_does() -> Result<()> {
         "deployment.apps/web unchanged",
     )?;
     lab.wlctl("-n ours rollout status deployment/web --timeout=180s")?;
+    eventually("both pods' logs", || expect(&lab.kubectl("-n ours logs -l app=web")?, "started\nstarted"))?;
     for arguments in [
         "get deployment web -o name",
         "get deployment web -o yaml",
@@ -143,10 +150,7 @@ fn wlctl_does_what_kubectl_does() -> Result<()> {
     }
     expect(&lab.wlctl("-n ours scale deployment web --replicas=1")?, "deployment.apps/web scaled")?;
     lab.wlctl("-n ours wait deployment/web --for=jsonpath={.status.readyReplicas}=1 --timeout=180s")?;
-    ensure!(
-        lab.wlctl("-n ours describe deployment web")?.contains("ScalingReplicaSet"),
-        "describe shows events"
-    );
+    shows("ScalingReplicaSet", || lab.wlctl("-n ours describe deployment web"))?;
     expect(&lab.wlctl("-n ours exec deployment/web -- echo hello")?, "hello")?;
     expect(
         &lab.wlctl("-n ours delete deployment web")?,

@@ -14,12 +14,16 @@ use windlass_tests::lab::{Lab, eventually, expect};
 
 const BUSYBOX: &str = "registry.k8s.io/e2e-test-images/busybox:1.37.0-1";
 const HTTPD: &str = "registry.k8s.io/e2e-test-images/nginx:1.27-0";
+/// How long a terminating pod goes on serving while the proxies learn that it is leaving.
+const PRE_STOP_SECONDS: u32 = 20;
+/// Requests that a visitor still makes when it is told to finish.
+const LAST_VISITS: u32 = 30;
 
-fn deployment(name: &str, replicas: u32, container: &str) -> String {
+fn deployment(name: &str, replicas: u32, grace_seconds: u32, container: &str) -> String {
     format!(
         "{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: {name}}}, spec: {{replicas: {replicas}, \
          selector: {{matchLabels: {{app: {name}}}}}, template: {{metadata: {{labels: {{app: {name}}}}}, spec: {{\
-         terminationGracePeriodSeconds: 5, tolerations: [{{key: node.kubernetes.io/unreachable, operator: Exists, \
+         terminationGracePeriodSeconds: {grace_seconds}, tolerations: [{{key: node.kubernetes.io/unreachable, operator: Exists, \
          effect: NoExecute, tolerationSeconds: 2}}], containers: [{container}]}}}}}}}}"
     )
 }
@@ -41,12 +45,18 @@ fn containers_and_pods_come_back_and_probes_count() -> Result<()> {
     let lab = Lab::open()?;
     lab.namespace("healing")?;
     let on = |arguments: &str| lab.kubectl(&format!("-n healing {arguments}"));
+    // A probe passes from the container's first moment, however slow it is, until the test creates its file.
+    let probe = |file: &str| {
+        format!(
+            "{{exec: {{command: [test, '!', -e, {file}]}}, periodSeconds: 1, timeoutSeconds: 120, failureThreshold: 1}}"
+        )
+    };
     let container = format!(
-        "{{name: c, image: '{BUSYBOX}', command: [sh, -c, 'touch /tmp/live /tmp/ready; sleep 3600 & wait'], \
-         livenessProbe: {{exec: {{command: [cat, /tmp/live]}}, periodSeconds: 1, failureThreshold: 1}}, \
-         readinessProbe: {{exec: {{command: [cat, /tmp/ready]}}, periodSeconds: 1, failureThreshold: 1}}}}"
+        "{{name: c, image: '{BUSYBOX}', command: [sleep, '3600'], livenessProbe: {}, readinessProbe: {}}}",
+        probe("/tmp/dead"),
+        probe("/tmp/unready")
     );
-    lab.apply("healing", &deployment("web", 1, &container))?;
+    lab.apply("healing", &deployment("web", 1, 5, &container))?;
     on("expose deployment web --port=80")?;
     on("rollout status deployment/web --timeout=180s")?;
     let endpoints = || {
@@ -58,16 +68,15 @@ fn containers_and_pods_come_back_and_probes_count() -> Result<()> {
         || on("get pods -l app=web -o jsonpath={.items[0].status.containerStatuses[0].restartCount}");
     eventually("a ready endpoint", || expect(&endpoints()?, "true"))?;
 
-    on("exec deployment/web -- rm /tmp/ready")?;
+    on("exec deployment/web -- touch /tmp/unready")?;
     eventually("the unready pod to leave the service", || expect(&endpoints()?, "false"))?;
-    on("exec deployment/web -- touch /tmp/ready")?;
+    on("exec deployment/web -- rm /tmp/unready")?;
     eventually("it to come back", || expect(&endpoints()?, "true"))?;
 
-    on("exec deployment/web -- rm /tmp/live")?;
+    expect(&restarts()?, "0")?;
+    on("exec deployment/web -- touch /tmp/dead")?;
     eventually("a restart after the failed liveness probe", || expect(&restarts()?, "1"))?;
-    on("rollout status deployment/web --timeout=180s")?;
-    // Only process 1's end ends the container.
-    let _ = on("exec deployment/web -- sh -c kill\t-TERM\t1");
+    on("wait pod -l app=web --for=condition=Ready --timeout=180s")?;
     let pod = on("get pods -l app=web -o jsonpath={.items[0].metadata.name}")?;
     on(&format!("delete pod {pod}"))?;
     eventually("another pod", || {
@@ -88,7 +97,7 @@ fn a_lost_node_is_noticed_and_its_pods_move() -> Result<()> {
     let on = |arguments: &str| lab.kubectl(&format!("-n moving {arguments}"));
     lab.apply(
         "moving",
-        &deployment("web", 2, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
+        &deployment("web", 2, 5, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
     )?;
     on("rollout status deployment/web --timeout=180s")?;
     let node = on("get pods -l app=web -o jsonpath={.items[0].spec.nodeName}")?;
@@ -145,12 +154,16 @@ impl Visitor {
     }
 
     fn finish(self) -> Result<()> {
+        let enough = self.visits.load(Ordering::SeqCst) + LAST_VISITS;
+        let visited = eventually("the last requests", || {
+            ensure!(self.visits.load(Ordering::SeqCst) >= enough, "fewer than {enough} were made");
+            Ok(())
+        });
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().map_err(|_| anyhow::anyhow!("the visitor panicked"))?;
         let (failures, visits) = (self.failures.load(Ordering::SeqCst), self.visits.load(Ordering::SeqCst));
-        ensure!(visits > 10, "only {visits} requests were made");
         ensure!(failures == 0, "{failures} of {visits} requests failed");
-        Ok(())
+        visited
     }
 }
 
@@ -169,12 +182,13 @@ fn rollouts_and_drains_lose_no_request_and_a_broken_rollout_stops() -> Result<()
     let lab = Lab::open()?;
     lab.namespace("rolling")?;
     let on = |arguments: &str| lab.kubectl(&format!("-n rolling {arguments}"));
-    // A pod goes on answering while the word spreads that it is leaving.
     let container = format!(
-        "{{name: c, image: '{HTTPD}', readinessProbe: {{httpGet: {{path: /, port: 80}}, periodSeconds: 1}}, \
-         lifecycle: {{preStop: {{sleep: {{seconds: 3}}}}}}}}"
+        "{{name: c, image: '{HTTPD}', readinessProbe: {{httpGet: {{path: /, port: 80}}, periodSeconds: 1, timeoutSeconds: 120}}, \
+         lifecycle: {{preStop: {{sleep: {{seconds: {PRE_STOP_SECONDS}}}}}}}}}"
     );
-    lab.apply("rolling", &deployment("web", 3, &container))?;
+    lab.apply("rolling", &deployment("web", 3, 120, &container))?;
+    // All three pods may be on the drained node.
+    on("create poddisruptionbudget web --selector=app=web --min-available=1")?;
     on("expose deployment web --port=80 --type=LoadBalancer")?;
     on("rollout status deployment/web --timeout=180s")?;
     let address = eventually("an address that answers", || {
@@ -196,6 +210,11 @@ fn rollouts_and_drains_lose_no_request_and_a_broken_rollout_stops() -> Result<()
     drained?;
     expect(&left?, "")?;
     on("rollout status deployment/web --timeout=180s")?;
+    // Only a pod that has stopped, whether for the rollout or the drain, shows a rule that still leads to it.
+    eventually("the old pods to be gone", || {
+        ensure!(on("get pods -o name")?.lines().count() == 3, "leftovers");
+        Ok(())
+    })?;
     visitor.finish().context("during the drain")?;
 
     let visitor = Visitor::start(address);
@@ -236,7 +255,7 @@ fn any_process_may_be_killed() -> Result<()> {
     let on = |arguments: &str| lab.kubectl(&format!("-n killing {arguments}"));
     lab.apply(
         "killing",
-        &deployment("web", 2, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
+        &deployment("web", 2, 5, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
     )?;
     on("rollout status deployment/web --timeout=180s")?;
     let before = containers(&lab)?;

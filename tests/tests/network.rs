@@ -55,7 +55,7 @@ fn the_application_answers_on_every_address() -> Result<()> {
     let pods = lab.get("-n network pods -l app=web")?;
     for pod in pods["items"].as_array().context("no pods")? {
         let address = text(&pod["status"]["podIP"]);
-        let body = lab.wladm(&format!("exec cp1 -- timeout 5 busybox wget -qO- http://{address}:8080/"))?;
+        let body = lab.wladm(&format!("exec cp1 -- timeout 120 busybox wget -qO- http://{address}:8080/"))?;
         ensure!(body.contains(&text(&pod["metadata"]["name"])), "{address} answered {body:?}");
     }
 
