@@ -1,0 +1,119 @@
+//! `wladm lab upgrade`: upgrades the nodes one at a time, control planes first.
+
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+
+use super::state::{Lab, Setup};
+use super::{machine, preflight, status};
+use crate::node::{Host, Machine, Programs, release};
+use crate::upgrade::{Options, first_release};
+
+/// Flags of `lab upgrade`.
+#[derive(Args, Debug)]
+pub(crate) struct UpgradeArgs {
+    /// The directory of the new binaries, if not that of this wladm. The nodes use them in place.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// Stops at the first node that fails, which has been rolled back by then.
+pub(crate) fn run(lab: Lab, args: &UpgradeArgs) -> Result<()> {
+    ensure!(lab.setup != Setup::Empty, "this lab was created with --empty: run `wladm upgrade` on its hosts");
+    let folder = match &args.programs {
+        Some(path) => path.canonicalize().with_context(|| format!("--programs {}", path.display()))?,
+        None => release::installed()?,
+    };
+    let lock = std::fs::File::open(&lab.folder)?;
+    ensure!(lock.try_lock().is_ok(), "another `wladm lab upgrade` is changing this lab; wait for it");
+    let programs = Programs { folder, ..lab.programs.clone() };
+    preflight::check(&Lab { programs: programs.clone(), ..lab.clone() })?;
+    ensure_all_run(&lab, &programs)?;
+
+    for (index, machine) in lab.machines.iter().enumerate() {
+        eprintln!("== {}", machine.name);
+        if let Err(error) = upgrade_node(&lab, machine, &programs, args.options) {
+            ensure!(index > 0, error);
+            bail!(
+                "{error:#}\nThe nodes before {} are upgraded. Run the command again to go on, or with `--programs {}` \
+                 to go back.",
+                machine.name,
+                lab.programs.folder.display()
+            );
+        }
+    }
+    let lab = Lab { programs, ..Lab::open(&lab.folder)? };
+    lab.save()?;
+    println!("The lab {:?} runs the binaries in {}.", lab.name, lab.programs.folder.display());
+    Ok(())
+}
+
+fn ensure_all_run(lab: &Lab, new: &Programs) -> Result<()> {
+    for machine in status::survey(lab).iter().filter(|one| one.name != machine::GATEWAY) {
+        let remedy = if machine.state == "stopped" { "start" } else { "heal" };
+        let (name, state) = (&machine.name, machine.state);
+        ensure!(state == "running", "{name} is {state}: run `wladm lab node {remedy} {name}` first");
+        let binaries = machine.services.iter().filter_map(|service| service.pid);
+        for binary in binaries.filter_map(|pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok()) {
+            let is_replaced = binary.to_string_lossy().ends_with(" (deleted)");
+            ensure!(
+                !(is_replaced && binary.parent() == Some(&new.folder)),
+                "the binaries that {name} runs were replaced in {}, so there are none to roll back to; \
+                 `wladm lab up` restarts the services with the new ones",
+                new.folder.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn upgrade_node(lab: &Lab, machine: &Machine, new: &Programs, options: Options) -> Result<()> {
+    let name = &machine.name;
+    if lab.setup == Setup::Direct && Host::find(&lab.root(name))?.is_none() {
+        return upgrade_first_release(lab, machine, new, options);
+    }
+    let mut command = machine::lab_command(lab)?;
+    command.args(["exec", name, "--"]).arg(std::env::current_exe()?);
+    command.args(["upgrade", "--from"]).arg(&new.folder).args(options.flags());
+    ensure!(command.status()?.success(), "{name} was not upgraded");
+    Ok(())
+}
+
+/// Such a node has no host state until its next boot, so one is made for the occasion in a scratch directory.
+fn upgrade_first_release(lab: &Lab, machine: &Machine, new: &Programs, options: Options) -> Result<()> {
+    let (name, directory) = (&machine.name, lab.machine_folder(&machine.name));
+    let init = machine::init_of(lab, name).with_context(|| format!("{name} has stopped"))?.pid;
+    let scratch = directory.join("upgrade");
+    let host = super::setup::install(lab, machine, scratch.clone())?;
+    keep_backups_on_node(&host, &lab.root(name))?;
+    let outside = |service: &str| {
+        let node = status::survey(lab).into_iter().find(|one| one.name == *name)?;
+        node.services.into_iter().find(|one| one.name == service)?.pid
+    };
+    let node = first_release::Node {
+        init,
+        record: directory.join("binaries.json"),
+        root: lab.root(name),
+        reports: &|| status::reports(lab, name, init),
+        process: &outside,
+    };
+    let upgraded = first_release::upgrade(&node, host, new, options);
+    process::remove_tree(&scratch)?;
+    println!("{}", upgraded?);
+    Ok(())
+}
+
+/// Links the backup directory of `host` to that on the node's disk `root`.
+fn keep_backups_on_node(host: &Host, root: &Path) -> Result<()> {
+    let directory = &host.cluster.config.backup.directory;
+    let (link, target) =
+        (host.path(directory), std::path::absolute(root.join(directory.strip_prefix("/")?))?);
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&target)?;
+    std::fs::create_dir_all(link.parent().context("a directory has a parent")?)?;
+    crate::files::remove(&link)?;
+    Ok(std::os::unix::fs::symlink(target, link)?)
+}

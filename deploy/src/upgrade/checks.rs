@@ -1,0 +1,57 @@
+//! What must hold before an upgrade changes anything.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::health;
+use crate::cluster::members::Store;
+use crate::node::preflight::{self, Problems};
+use crate::node::{API_PORT, Host, services};
+
+/// For a binary to print its help.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Fails unless the binaries of `host` run on this machine and accept the cluster's configuration.
+pub(super) fn binaries(host: &Host) -> Result<()> {
+    let binaries = services::components(host).map(|component| host.programs.binary(component));
+    preflight::report(&binaries.filter_map(|binary| runs(&binary, &[]).err()).collect())?;
+    preflight::report(&preflight::binaries(host))
+}
+
+/// Whether `binary ARGUMENTS --help` succeeds; the error is a preflight problem.
+pub(super) fn runs(binary: &Path, arguments: &[&str]) -> Result<(), String> {
+    let problem = |why: String| format!("{} does not run: {why}; install it again", binary.display());
+    let mut command = Command::new(binary);
+    command.args(arguments).arg("--help").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn().map_err(|error| problem(error.to_string()))?;
+    let begun = Instant::now();
+    while begun.elapsed() < PATIENCE {
+        match child.try_wait().map_err(|error| problem(error.to_string()))? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(problem(format!("--help ends with {status}"))),
+            None => std::thread::sleep(Duration::from_millis(5)),
+        }
+    }
+    let _ = child.kill().and_then(|()| child.wait());
+    Err(problem("--help does not end".to_owned()))
+}
+
+/// The API servers and store members that are unhealthy. A worker cannot ask the store; API servers do that for it.
+pub(super) async fn control_planes(host: &Host) -> Problems {
+    let mut problems = Vec::new();
+    for machine in &host.cluster.control_planes {
+        if let Err(error) = health::api_server(host, SocketAddr::new(machine.address, API_PORT)).await {
+            problems.push(format!("the API server of {} is not ready: {error:#}", machine.name));
+        }
+        if host.machine.control_plane
+            && let Err(error) = Store::through(host, machine).await
+        {
+            problems.push(format!("a store member is unavailable: {error:#}"));
+        }
+    }
+    problems
+}

@@ -1,0 +1,213 @@
+//! The upgrade of a host that has host state, in steps that the journal makes repeatable.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+
+use super::journal::{self, Journal, Pending, Release};
+use super::lease::UpgradeLease;
+use super::rollout::{Rollout, Services};
+use super::{Options, checks};
+use crate::files;
+use crate::node::release::{self, RELEASES};
+use crate::node::runtime::Containerd;
+use crate::node::supervisor::{Observed, Supervisor};
+use crate::node::{Host, Programs, Service, services};
+use crate::progress::Progress;
+
+/// One run of the command. Its methods return what to tell the user.
+pub(super) struct Upgrade {
+    host: Host,
+    journal: Journal,
+    lease: UpgradeLease,
+    options: Options,
+    progress: Progress,
+}
+
+impl Upgrade {
+    /// Of this host, which the caller has locked.
+    pub(super) fn open(options: Options) -> Result<Self> {
+        let host = Host::open()?;
+        let (journal, lease) = (Journal::open(&host)?, UpgradeLease::new(&host, options.timeout));
+        Ok(Self { host, journal, lease, options, progress: Progress::new(options.timeout) })
+    }
+
+    /// Upgrades to the binaries in `source`. An interrupted upgrade to others is undone first.
+    pub(super) async fn move_to(&mut self, source: &Path) -> Result<String> {
+        let programs = Programs { folder: source.to_owned(), ..self.host.programs.clone() };
+        self.progress.show("Checking the new binaries");
+        checks::binaries(&Host { programs: programs.clone(), ..self.host.clone() })?;
+        if let Some(pending) = self.journal.pending.clone() {
+            self.lease.renew().await?;
+            if !pending.is_undoing && pending.to.is_of(source, self.host.supervisor)? {
+                self.progress.show("Completing the interrupted upgrade");
+                return self.complete(pending).await;
+            }
+            self.progress.show("Undoing the interrupted upgrade");
+            self.undo(pending).await?;
+        }
+        let from = Release::installed(&self.host)?;
+        if from.is_of(source, self.host.supervisor)? {
+            self.lease.finish(&self.host).await?;
+            self.prune()?;
+            let name = &self.host.machine.name;
+            return Ok(format!("Nothing to do: {name} runs the binaries of {}.", source.display()));
+        }
+        let supervised = Supervised { supervisor: self.host.supervisor, restarts_runtime: false };
+        Rollout::new(&self.host, &supervised, self.options, &mut self.progress)
+            .prepare(&self.lease, &from.services, &programs)
+            .await?;
+        let to = match self.adopt(programs) {
+            Ok(to) => to,
+            Err(error) => return Err(self.lease.abandon(error).await),
+        };
+        self.complete(Pending { from, to, is_undoing: false, restarts_runtime: false }).await
+    }
+
+    /// Undoes an interrupted upgrade, or else the last one. The cluster need not be healthy.
+    pub(super) async fn roll_back(&mut self) -> Result<String> {
+        let pending = match self.journal.pending.clone() {
+            Some(pending) => {
+                self.lease.renew().await?;
+                pending
+            }
+            None => self.plan_rollback().await?,
+        };
+        self.undo(pending).await?;
+        Ok(format!("{} again.", self.runs()))
+    }
+
+    async fn plan_rollback(&mut self) -> Result<Pending> {
+        let previous =
+            self.journal.previous.take().context("this host has no previous release to return to")?;
+        checks::binaries(&Host { programs: previous.programs.clone(), ..self.host.clone() })?;
+        let (from, to) = (previous.refreshed(&self.host)?, Release::installed(&self.host)?);
+        self.lease.renew().await?;
+        let supervised = Supervised { supervisor: self.host.supervisor, restarts_runtime: false };
+        let backup = Rollout::new(&self.host, &supervised, self.options, &mut self.progress).back_up().await;
+        if let Err(error) = backup {
+            self.progress.note(&format!("Going on without a backup: {error:#}"));
+        }
+        Ok(Pending { from, to, is_undoing: true, restarts_runtime: false })
+    }
+
+    /// A real host gets its own copy of the binaries; a lab's node uses them in place.
+    fn adopt(&self, mut programs: Programs) -> Result<Release> {
+        let mut wladm = std::env::current_exe()?;
+        if self.host.supervisor == Supervisor::Systemd {
+            programs.folder = release::keep(&programs.folder)?;
+            wladm = programs.folder.join("wladm");
+        }
+        Release::planned(&self.host, programs, wladm)
+    }
+
+    async fn complete(&mut self, mut pending: Pending) -> Result<String> {
+        self.record(&pending)?;
+        if let Err(failure) = self.advance(&mut pending).await {
+            let failure = format!("the upgrade of {} failed: {failure:#}", self.host.machine.name);
+            self.progress.show("Rolling back");
+            match self.undo(pending).await {
+                Ok(()) => bail!("{failure}\nRolled back: {} again.", self.runs()),
+                Err(error) => bail!("{failure}\nThe rollback failed too: {error:#}"),
+            }
+        }
+        self.journal = Journal { previous: Some(pending.from), pending: None };
+        self.journal.save(&self.host)?;
+        let finished = self.lease.finish(&self.host).await;
+        finished
+            .with_context(|| format!("{}, but run the command again to tell the cluster", self.runs()))?;
+        self.prune()?;
+        Ok(format!("{}.", self.runs()))
+    }
+
+    async fn advance(&mut self, pending: &mut Pending) -> Result<()> {
+        self.select(&pending.to)?;
+        self.host.write_files()?;
+        let supervised = self.supervised(pending)?;
+        let wanted = &pending.to.services;
+        Rollout::new(&self.host, &supervised, self.options, &mut self.progress)
+            .advance(&self.lease, wanted)
+            .await?;
+        self.host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))
+    }
+
+    /// The journal is closed once the earlier services are installed, healthy or not: repeating that would not help.
+    async fn undo(&mut self, mut pending: Pending) -> Result<()> {
+        pending.is_undoing = true;
+        let supervised = self.supervised(&mut pending)?;
+        let from = &pending.from;
+        self.select(from)?;
+        if let (Some(containerd), Some(config)) = (Containerd::of(&self.host), &from.runtime_config) {
+            files::write_secret(&self.host.path(containerd.config), config)?;
+        }
+        self.host.supervisor.retain(|name| from.services.iter().any(|one| one.name == name))?;
+        let mut rollout = Rollout::new(&self.host, &supervised, self.options, &mut self.progress);
+        rollout.retreat(&from.services).await?;
+        let health = rollout.confirm(&from.services).await;
+        self.journal.pending = None;
+        self.journal.save(&self.host)?;
+        let finished = self.lease.finish(&self.host).await;
+        health.with_context(|| format!("{} again, but is unhealthy", self.runs()))?;
+        finished?;
+        self.prune()
+    }
+
+    /// Notes in the journal whether containerd must restart, before its file can change again.
+    fn supervised(&mut self, pending: &mut Pending) -> Result<Supervised> {
+        pending.restarts_runtime |= journal::runtime_config(&self.host)? != pending.from.runtime_config;
+        self.record(pending)?;
+        Ok(Supervised { supervisor: self.host.supervisor, restarts_runtime: pending.restarts_runtime })
+    }
+
+    fn record(&mut self, pending: &Pending) -> Result<()> {
+        self.journal.pending = Some(pending.clone());
+        self.journal.save(&self.host)
+    }
+
+    /// Before any service restarts, because the agent reads the host state when it starts.
+    fn select(&mut self, release: &Release) -> Result<()> {
+        self.host =
+            Host { programs: release.programs.clone(), wladm: release.wladm.clone(), ..Host::open()? };
+        self.host.save()
+    }
+
+    fn prune(&self) -> Result<()> {
+        let previous = self.journal.previous.iter().map(|release| &release.programs);
+        let used: Vec<_> = previous.chain([&self.host.programs]).map(|one| one.folder.as_path()).collect();
+        release::prune(&self.host.path(RELEASES), &used)
+    }
+
+    fn runs(&self) -> String {
+        format!("{} runs the binaries in {}", self.host.machine.name, self.host.programs.folder.display())
+    }
+}
+
+/// The services of this host.
+struct Supervised {
+    supervisor: Supervisor,
+    restarts_runtime: bool,
+}
+
+impl Services for Supervised {
+    fn is_installed(&self, service: &Service) -> Result<bool> {
+        let is_same = |one: &Service| one.program == service.program && one.arguments == service.arguments;
+        let is_stale = self.restarts_runtime && service.name == services::CONTAINERD;
+        Ok(!is_stale && self.supervisor.installed()?.iter().any(is_same))
+    }
+
+    fn install(&self, service: &Service) -> Result<()> {
+        self.supervisor.start(std::slice::from_ref(service))?;
+        if self.restarts_runtime && service.name == services::CONTAINERD {
+            self.supervisor.restart(&service.name)?;
+        }
+        Ok(())
+    }
+
+    fn observe(&self) -> Result<Vec<Observed>> {
+        self.supervisor.observe()
+    }
+
+    fn log(&self, name: &str) -> String {
+        self.supervisor.log(name)
+    }
+}

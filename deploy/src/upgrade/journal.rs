@@ -1,0 +1,133 @@
+//! What a host remembers about upgrades: the release before this one, and an upgrade that has not ended.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::files;
+use crate::format::Format;
+use crate::node::release::{self, RELEASES};
+use crate::node::runtime::Containerd;
+use crate::node::supervisor::Supervisor;
+use crate::node::{Host, Programs, Service, services};
+
+const FORMAT: Format = Format { name: "upgrade journal", version: 1 };
+const FILE: &str = "upgrade.json";
+
+/// Written before each change that it describes. It holds registry passwords, so it is kept as a secret.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Journal {
+    /// Where `--rollback` goes.
+    pub previous: Option<Release>,
+    pub pending: Option<Pending>,
+}
+
+/// An upgrade that has begun.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Pending {
+    pub from: Release,
+    pub to: Release,
+    /// Whether it is on its way back to `from`.
+    pub is_undoing: bool,
+    /// Whether the two releases configure containerd differently.
+    pub restarts_runtime: bool,
+}
+
+/// Binaries, and how a host runs them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Release {
+    pub programs: Programs,
+    pub wladm: PathBuf,
+    pub services: Vec<Service>,
+    /// containerd's configuration file.
+    pub runtime_config: Option<String>,
+    /// What the flags and that file were derived from.
+    inputs: Value,
+}
+
+impl Journal {
+    pub(super) fn open(host: &Host) -> Result<Self> {
+        let path = host.path(RELEASES).join(FILE);
+        let text = files::read_optional(&path)?;
+        text.map_or(Ok(Self::default()), |text| FORMAT.decode(text.as_bytes(), &path.to_string_lossy()))
+    }
+
+    pub(super) fn save(&self, host: &Host) -> Result<()> {
+        files::write_secret(&host.path(RELEASES).join(FILE), FORMAT.encode(self)?).map(drop)
+    }
+}
+
+impl Release {
+    /// What `host` runs now, with the flags that an earlier wladm may have written.
+    pub(super) fn installed(host: &Host) -> Result<Self> {
+        let mut installed = host.supervisor.installed()?;
+        let order = services::all(host);
+        installed.sort_by_key(|service| order.iter().position(|one| one.name == service.name));
+        Self::with(host, installed)
+    }
+
+    /// What `host` would run with these binaries.
+    pub(super) fn planned(host: &Host, programs: Programs, wladm: PathBuf) -> Result<Self> {
+        let host = Host { programs, wladm, ..host.clone() };
+        Self::with(&host, services::all(&host))
+    }
+
+    fn with(host: &Host, services: Vec<Service>) -> Result<Self> {
+        Ok(Self {
+            programs: host.programs.clone(),
+            wladm: host.wladm.clone(),
+            services,
+            runtime_config: runtime_config(host)?,
+            inputs: inputs(host),
+        })
+    }
+
+    /// This release for `host` as it is now: a rollback must not take back a `wladm config apply`.
+    pub(super) fn refreshed(self, host: &Host) -> Result<Self> {
+        if self.inputs == inputs(host) { Ok(self) } else { Self::planned(host, self.programs, self.wladm) }
+    }
+
+    /// Whether an upgrade to `source` by this wladm would give these binaries.
+    pub(super) fn is_of(&self, source: &Path, supervisor: Supervisor) -> Result<bool> {
+        match supervisor {
+            Supervisor::Systemd => release::is_copy(&self.programs.folder, source),
+            Supervisor::Lab => Ok(self.programs.folder == source && self.wladm == std::env::current_exe()?),
+        }
+    }
+}
+
+/// containerd's configuration file as it is now.
+pub(super) fn runtime_config(host: &Host) -> Result<Option<String>> {
+    Containerd::of(host).map_or(Ok(None), |containerd| files::read_optional(&host.path(containerd.config)))
+}
+
+fn inputs(host: &Host) -> Value {
+    json!([host.cluster.config, host.machine, host.store])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Component;
+
+    #[test]
+    fn a_rollback_has_the_earlier_flags_unless_the_configuration_has_changed() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let mut earlier = Release::planned(&host, host.programs.clone(), host.wladm.clone()).unwrap();
+        earlier.services.last_mut().unwrap().arguments = vec!["--earlier".to_owned()];
+        Journal { previous: Some(earlier), pending: None }.save(&host).unwrap();
+        host.programs.folder = "/newer".into();
+        let proxy = |host: &Host| {
+            let previous = Journal::open(host).unwrap().previous.unwrap();
+            previous.refreshed(host).unwrap().services.pop().unwrap()
+        };
+        assert_eq!(proxy(&host).arguments, ["--earlier"]);
+
+        host.cluster.config.extra_flags.insert(Component::Proxy, vec!["--v=4".to_owned()]);
+        assert_eq!(proxy(&host).arguments.last().unwrap(), "--v=4");
+        assert_eq!(proxy(&host).program, Path::new("/nonexistent/windlass-proxy"));
+    }
+}

@@ -1,0 +1,96 @@
+//! `wladm upgrade`: moves this host to other binaries, one service at a time. See docs/upgrading.md.
+//!
+//! `checks` and `lease` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
+//! and `journal` lets a run that was killed be completed or undone.
+
+pub(crate) mod first_release;
+
+mod checks;
+mod health;
+mod host;
+mod journal;
+mod lease;
+mod rollout;
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use clap::Args;
+
+use self::host::Upgrade;
+use crate::node::{self, release};
+use crate::progress::Timeout;
+
+/// Flags of `wladm upgrade`.
+#[derive(Args, Debug)]
+pub(crate) struct UpgradeArgs {
+    /// The directory of the new binaries, if not that of this wladm.
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Return to the release that this host ran before its last upgrade.
+    #[arg(long, conflicts_with_all = ["from", "force"])]
+    rollback: bool,
+    /// Set by the wladm that started this one, which therefore starts no other.
+    #[arg(long, hide = true)]
+    handed_over: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The flags that `wladm upgrade` and `wladm lab upgrade` share.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Options {
+    /// Begin although the cluster is unhealthy, or a control plane runs another release.
+    #[arg(long)]
+    pub force: bool,
+    /// Take no backup first.
+    #[arg(long)]
+    pub no_backup: bool,
+    #[command(flatten)]
+    pub timeout: Timeout,
+}
+
+impl Options {
+    /// As a command line.
+    pub(crate) fn flags(self) -> Vec<String> {
+        let switches = [self.force.then_some("--force"), self.no_backup.then_some("--no-backup")];
+        let switches = switches.into_iter().flatten().map(str::to_owned);
+        switches.chain([format!("--timeout={}", self.timeout.timeout)]).collect()
+    }
+}
+
+/// Carries it out.
+pub(crate) async fn run(args: UpgradeArgs) -> Result<()> {
+    node::preflight::ensure_root()?;
+    let source = match &args.from {
+        Some(path) => path.canonicalize().with_context(|| format!("--from {}", path.display()))?,
+        None => release::installed()?,
+    };
+    if args.from.is_some() && !args.handed_over {
+        hand_over(&source, args.options)?;
+    }
+    let _lock = node::lock()?;
+    let mut upgrade = Upgrade::open(args.options)?;
+    let outcome = if args.rollback { upgrade.roll_back().await } else { upgrade.move_to(&source).await };
+    drop(upgrade);
+    println!("{}", outcome?);
+    Ok(())
+}
+
+/// Becomes the wladm in `source`, which knows the flags of the binaries beside it. Returns if there is none, or if
+/// it is that of the first release, which can neither upgrade nor be an agent.
+fn hand_over(source: &Path, options: Options) -> Result<()> {
+    let wladm = source.join("wladm");
+    if !wladm.exists() || wladm == std::env::current_exe()? {
+        return Ok(());
+    }
+    node::preflight::report(&checks::runs(&wladm, &[]).err().into_iter().collect())?;
+    if checks::runs(&wladm, &["upgrade"]).is_err() {
+        return Ok(());
+    }
+    let mut command = Command::new(&wladm);
+    command.args(["upgrade", "--handed-over", "--from"]).arg(source).args(options.flags());
+    Err(command.exec()).with_context(|| format!("cannot run {}", wladm.display()))
+}
