@@ -25,6 +25,8 @@ const STORAGE_VERSION: &str = "3.6.0";
 pub(crate) enum BackupError {
     #[error("the member is going down")]
     Stopped,
+    #[error("the client has gone")]
+    ClientGone,
     #[error(transparent)]
     Engine(#[from] EngineError),
 }
@@ -65,41 +67,42 @@ pub(crate) fn read(path: &Path) -> Result<(State, String), RestoreError> {
     Ok((load.finish().ok_or(RestoreError::Damaged)?, format!("{sum:x}")))
 }
 
-/// Writes the current state as a snapshot: magic, frames with their lengths, an empty frame, zeros up to a
-/// whole page, SHA-256. Stops early once `deliver` returns false.
+/// Gives `put` a snapshot of these frames: magic, frames with their lengths, an empty frame, zeros up to a whole
+/// page. Returns the SHA-256 that must follow.
+pub(crate) fn encode<E>(
+    frames: impl Iterator<Item = Result<Bytes, E>>,
+    mut put: impl FnMut(Bytes) -> Result<(), E>,
+) -> Result<Bytes, E> {
+    let (mut sum, mut length) = (Sha256::new(), MAGIC.len());
+    let mut put = |bytes: Bytes| {
+        sum.update(&bytes);
+        put(bytes)
+    };
+    put(Bytes::from_static(MAGIC))?;
+    for frame in frames {
+        let frame = frame?;
+        length += 4 + frame.len();
+        put(Bytes::copy_from_slice(&(frame.len() as u32).to_le_bytes()))?;
+        put(frame)?;
+    }
+    // The empty frame is part of the zeros.
+    put(vec![0; (length + 4).next_multiple_of(PAGE) - length].into())?;
+    Ok(Bytes::copy_from_slice(&sum.finalize()))
+}
+
+/// Writes the current state as a snapshot. Stops early once `deliver` returns false.
 pub(crate) fn write(
     shared: &Shared,
     engine: &dyn Engine,
     deliver: &mut dyn FnMut(Result<SnapshotResponse, Status>) -> bool,
 ) -> Result<(), BackupError> {
     let index = shared.housekeeping.checkpoint_now().recv().map_err(|_| BackupError::Stopped)?;
-    let (mut sum, mut length) = (Sha256::new(), 0);
-    let mut send = |blob: Bytes| {
+    let mut send = |blob: Bytes, remaining_bytes: u64| {
         let version = STORAGE_VERSION.to_owned();
-        deliver(Ok(SnapshotResponse { header: shared.header(0), remaining_bytes: 1, blob, version }))
+        let response = SnapshotResponse { header: shared.header(0), remaining_bytes, blob, version };
+        deliver(Ok(response)).then_some(()).ok_or(BackupError::ClientGone)
     };
-    let mut put = |bytes: Bytes| {
-        sum.update(&bytes);
-        length += bytes.len();
-        send(bytes)
-    };
-    if !put(Bytes::from_static(MAGIC)) {
-        return Ok(());
-    }
-    for frame in engine.load(index)? {
-        let frame = frame?;
-        let header = Bytes::copy_from_slice(&(frame.len() as u32).to_le_bytes());
-        if !put(header) || !put(frame) {
-            return Ok(());
-        }
-    }
-    // The empty frame is part of the zeros.
-    let end = length + 4;
-    let padding = vec![0; end.next_multiple_of(PAGE) - length];
-    sum.update(&padding);
-    send(padding.into());
-    let version = STORAGE_VERSION.to_owned();
-    let blob = Bytes::copy_from_slice(&sum.finalize());
-    deliver(Ok(SnapshotResponse { header: shared.header(0), remaining_bytes: 0, blob, version }));
-    Ok(())
+    let frames = engine.load(index)?.map(|frame| frame.map_err(BackupError::from));
+    let sum = encode(frames, |blob| send(blob, 1))?;
+    send(sum, 0)
 }

@@ -1,7 +1,7 @@
 //! A member's first start, and its return.
 
 use std::fs::{self, File, TryLockError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,30 +62,56 @@ pub(crate) async fn restore(
     engine: &dyn Engine,
     tls: Option<&PeerTls>,
 ) -> anyhow::Result<Restored> {
-    let (identity_file, wal_dir) = (config.data_dir().join("identity.json"), config.wal_dir());
-    let (returns, has_log) = (identity_file.try_exists()?, Wal::exists(&RealDisk, &wal_dir)?);
+    let (identity_file, wal_dir) = (identity_file(config), config.wal_dir());
+    let returns = identity_file.try_exists()?;
     let identity = if returns {
+        let has_log = Wal::exists(&RealDisk, &wal_dir)?;
         ensure!(has_log, "the log is missing from {}. {REPLACE_MEMBER}", wal_dir.display());
         read_identity(&identity_file)?
     } else {
-        if has_log {
-            // An empty one is what a first start leaves that did not get to its end.
-            Wal::open(Arc::new(RealDisk), &wal_dir, SEGMENT_SIZE, |_, _| {
-                bail!("there is a log, but {} is missing. {REPLACE_MEMBER}", identity_file.display())
-            })?;
-        }
+        ensure_no_log(config)?;
         match config.initial_cluster_state {
-            ClusterState::New => found(config, engine, &ask_others(config, tls, FOUNDING_PATIENCE).await)?,
+            ClusterState::New => {
+                let others = ask_others(config, tls, FOUNDING_PATIENCE).await;
+                found(config, engine, initial_state(config)?, &others)?
+            }
             ClusterState::Existing => join(config, engine, &ask_others(config, tls, JOINING_PATIENCE).await)?,
         }
     };
     let (state, wal, log) = recover(engine, Arc::new(RealDisk), &wal_dir, SEGMENT_SIZE)?;
     if !returns {
-        // The identity comes last, so that it proves there was a log, even after a power cut.
-        RealDisk.sync_directory(&wal_dir.join(".."))?;
-        write_identity(&identity_file, &identity)?;
+        write_identity(config, &identity)?;
     }
     Ok(Restored { identity, state, wal, log })
+}
+
+/// Fills empty directories as the first start of a founding member would. `first` is the state, and what tells it
+/// from other states.
+pub(crate) fn create(config: &Config, engine: &dyn Engine, first: (State, String)) -> anyhow::Result<()> {
+    ensure_no_log(config)?;
+    let identity = found(config, engine, first, &[])?;
+    recover(engine, Arc::new(RealDisk), &config.wal_dir(), SEGMENT_SIZE)?;
+    write_identity(config, &identity)
+}
+
+/// The file that marks a data directory as a member's.
+pub(crate) fn identity_file(config: &Config) -> PathBuf {
+    config.data_dir().join("identity.json")
+}
+
+fn ensure_no_log(config: &Config) -> anyhow::Result<()> {
+    if Wal::exists(&RealDisk, &config.wal_dir())? {
+        // An empty one is what a first start leaves that did not get to its end.
+        Wal::open(Arc::new(RealDisk), &config.wal_dir(), SEGMENT_SIZE, |_, _| {
+            bail!("there is a log, but {} is missing. {REPLACE_MEMBER}", identity_file(config).display())
+        })?;
+    }
+    Ok(())
+}
+
+fn initial_state(config: &Config) -> anyhow::Result<(State, String)> {
+    let Some(path) = &config.initial_snapshot else { return Ok(Default::default()) };
+    backup::read(path).with_context(|| format!("cannot begin with {}", path.display()))
 }
 
 /// The state as the newest checkpoint has it, and the log that goes on from there.
@@ -138,12 +164,14 @@ fn load(engine: &dyn Engine, index: u64) -> anyhow::Result<State> {
 }
 
 /// Every founding member makes the same first checkpoint from the same flags, and so they agree.
-fn found(config: &Config, engine: &dyn Engine, others: &[MemberListResponse]) -> anyhow::Result<Identity> {
+fn found(
+    config: &Config,
+    engine: &dyn Engine,
+    first: (State, String),
+    others: &[MemberListResponse],
+) -> anyhow::Result<Identity> {
     // Its members and alarms stay behind.
-    let (State { kv, auth, .. }, sum) = match &config.initial_snapshot {
-        Some(path) => backup::read(path).with_context(|| format!("cannot begin with {}", path.display()))?,
-        None => Default::default(),
-    };
+    let (State { kv, auth, .. }, sum) = first;
     // Neither members of the old cluster nor those given another snapshot may pass for members of this one.
     let token = &format!("{}{sum}", config.initial_cluster_token);
     let members: Vec<Member> = config
@@ -244,7 +272,10 @@ fn read_identity(path: &Path) -> anyhow::Result<Identity> {
     serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))
 }
 
-fn write_identity(path: &Path, identity: &Identity) -> anyhow::Result<()> {
-    disk::replace_file(path, &serde_json::to_vec(identity)?)
+/// The identity comes last, so that it proves there was a log, even after a power cut.
+fn write_identity(config: &Config, identity: &Identity) -> anyhow::Result<()> {
+    RealDisk.sync_directory(&config.wal_dir().join(".."))?;
+    let path = identity_file(config);
+    disk::replace_file(&path, &serde_json::to_vec(identity)?)
         .with_context(|| format!("cannot write {}", path.display()))
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use process::Drain;
-use process::logging::{self, LogArgs};
-use windlass_store::{Config, Member};
+use process::logging;
+use windlass_store::{Member, MemberFlags, SnapshotCommand};
 
 /// Time for open requests to finish and for another member to take over the lead.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
@@ -15,17 +15,27 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 /// One member alone needs no flags. Three members each need --name, their own URLs, and the same
 /// --initial-cluster.
 #[derive(Parser)]
-#[command(version, about)]
+#[command(version, about, args_conflicts_with_subcommands = true)]
 struct Flags {
     #[command(flatten)]
-    config: Config,
-    #[command(flatten)]
-    log: LogArgs,
+    member: MemberFlags,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Verify, export and restore snapshots while no member runs.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let flags = Flags::parse();
+    let Flags { member: flags, command } = Flags::parse();
+    if let Some(Command::Snapshot(command)) = command {
+        return command.run();
+    }
     logging::init(&flags.log);
     let drain = Drain::new();
     let member = Member::start(&flags.config, &drain).await?;

@@ -59,6 +59,11 @@ impl Store {
         self.keys.len()
     }
 
+    /// Keys that exist at the newest revision.
+    pub(crate) fn live_key_count(&self) -> usize {
+        self.keys.all(self.revision).count()
+    }
+
     /// The lease, if it exists.
     pub(crate) fn lease(&self, id: i64) -> Option<&Lease> {
         self.leases.get(id)
@@ -95,6 +100,12 @@ impl Store {
         }
         self.compacted = revision;
         Ok(())
+    }
+
+    /// Moves to a later revision without a change, and compacts all before it.
+    pub(crate) fn skip_to(&mut self, revision: i64) {
+        assert!(revision > self.revision, "revisions only grow");
+        (self.revision, self.compacted) = (revision, revision);
     }
 
     /// Frees what compaction made unreadable, at most `limit` changes at a time so that the caller can

@@ -14,6 +14,7 @@ mod limits;
 mod operating;
 mod operations;
 mod server;
+mod snapshots;
 mod starting;
 mod steady;
 mod streams;
