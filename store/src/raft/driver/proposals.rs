@@ -61,7 +61,9 @@ impl Driver {
                 }
                 Some(current) => drop(self.proposed.insert(id, current)),
                 None => {
-                    self.waiting.remove(&id).map(|waiter| waiter.send(Err(Refused::LeaderLost)));
+                    if let Some(waiter) = self.waiting.remove(&id) {
+                        let _ = waiter.send(Err(Refused::LeaderLost));
+                    }
                     unknown += 1;
                 }
             }
