@@ -38,6 +38,8 @@ pub struct Recording {
     pub actions: Vec<Action>,
     /// Everything that was observed, in order.
     pub watched: Vec<Seen>,
+    /// The second of each recorded observation.
+    pub times: Vec<f64>,
 }
 
 impl Recording {
@@ -57,6 +59,7 @@ impl Recording {
             name: value["case"].as_str().unwrap_or_default().to_owned(),
             manifests: list("manifests"),
             actions: actions.collect(),
+            times: watched.iter().map(time).collect(),
             watched: watched
                 .iter()
                 .map(|seen| Seen {
@@ -102,6 +105,15 @@ fn compare(recorded: &Life, ours: &Life) -> Vec<String> {
     let compared = recorded.iter().filter_map(|(thread, expected)| {
         let seen = ours.get(thread).unwrap_or(&nothing);
         let fault = match thread.split(' ').next() {
+            _ if matches!(thread.as_str(), "condition Ready" | "condition ContainersReady")
+                && flaps_alike(recorded, expected, seen) =>
+            {
+                None
+            }
+            // The reference made a sandbox before it had written that there is none.
+            _ if thread == "condition PodReadyToStartContainers" && expected[0] == "True" => {
+                states(expected, seen.strip_prefix(&["False".to_owned()]).unwrap_or(seen))
+            }
             Some("events") => events(expected, seen),
             Some("status") if ends && expected.iter().any(|state| state.parse::<i64>().is_ok()) => None,
             _ => states(expected, seen),
@@ -109,6 +121,18 @@ fn compare(recorded: &Life, ours: &Life) -> Vec<String> {
         fault.map(|fault| format!("{thread}: {fault}"))
     });
     compared.collect()
+}
+
+/// How often a pod is ready while its container keeps restarting depends on how fast the kubelet notices. It ends
+/// as recorded and has been ready, unless the container exits at once.
+fn flaps_alike(recorded: &Life, expected: &[String], seen: &[String]) -> bool {
+    let mut restarted =
+        recorded.values().flatten().filter(|state| state.contains(", before terminated")).peekable();
+    restarted.peek().is_some()
+        && seen.last() == expected.last()
+        && seen.iter().all(|state| expected.contains(state))
+        && (restarted.any(|state| state.starts_with("terminated"))
+            || expected.iter().all(|state| seen.contains(state)))
 }
 
 /// Events come in the recorded order, none is missing, none is between them. Those that one batch

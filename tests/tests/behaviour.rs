@@ -13,20 +13,25 @@ use windlass_tests::golden::scenarios;
 use windlass_tests::lab::{Lab, PATIENCE};
 use windlass_tests::{recordings, timing};
 
-/// Workloads played at a time: more only slow each other down.
+/// Workloads in play at a time. Most of them only wait, for a back-off or a deadline.
 const AT_ONCE: usize = 8;
+/// Observations within this time share one comparison, which takes CPU from the lab.
+const BATCH: Duration = Duration::from_millis(250);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the recordings: set WINDLASS_RECORDINGS"]
 async fn workloads_behave_as_recorded() -> Result<()> {
     let client = Lab::open()?.client()?;
     let paths = scenarios(&recordings("reference/behaviour")?)?;
+    let mut recordings = paths.iter().map(|path| Recording::read(path)).collect::<Result<Vec<_>>>()?;
+    // The longest first: the crash loops pass their shortest back-off before the busy workloads begin.
+    let length = |recording: &Recording| recording.times.last().copied().unwrap_or_default();
+    recordings.sort_by(|one, other| length(other).total_cmp(&length(one)));
     let places = Arc::new(Semaphore::new(AT_ONCE));
     let wanted = std::env::var("WINDLASS_TEST_CASE").unwrap_or_default();
     let mut cases = Vec::new();
-    for path in paths {
-        let mut recording = Recording::read(&path)?;
-        recording.manifests.iter_mut().for_each(timing::widen);
+    for mut recording in recordings {
+        timing::widen(&mut recording);
         for seen in &mut recording.watched {
             // The recorded cluster had OpenShift's ConfigMap beside kube-root-ca.crt.
             if let Some(count) = seen.object.pointer_mut("/status/used/count~1configmaps") {
@@ -36,9 +41,9 @@ async fn workloads_behave_as_recorded() -> Result<()> {
         if !recording.name.contains(&wanted) {
             continue;
         }
-        let (client, places) = (client.clone(), places.clone());
+        let (client, place) = (client.clone(), places.clone().acquire_owned().await?);
         cases.push(tokio::spawn(async move {
-            let _place = places.acquire_owned().await?;
+            let _place = place;
             let outcome = outcome(&client, &recording).await;
             anyhow::Ok((recording, outcome))
         }));
@@ -58,10 +63,11 @@ async fn workloads_behave_as_recorded() -> Result<()> {
 
 /// Plays a workload and says where it differs.
 async fn outcome(client: &Client, recording: &Recording) -> Vec<String> {
+    let begun = Instant::now();
     let played = play(client, recording).await;
     let different = played.unwrap_or_else(|error| vec![format!("cannot be played: {error:#}")]);
     match different.as_slice() {
-        [] => eprintln!("{}: equal", recording.name),
+        [] => eprintln!("{}: equal after {} s", recording.name, begun.elapsed().as_secs()),
         _ => eprintln!("{}: different\n    {}", recording.name, different.join("\n    ")),
     }
     different
@@ -116,10 +122,14 @@ async fn play(client: &Client, recording: &Recording) -> Result<Vec<String>> {
     // The reference's binder saw the new volume only when it looked again, after everything else.
     let (volumes, others): (Vec<_>, Vec<_>) =
         recording.manifests.iter().partition(|manifest| manifest["kind"] == "PersistentVolume");
+    let mut ours = Vec::new();
     for manifest in others {
         create(client, &namespace, manifest).await?;
+        while !timing::is_settled(manifest, &ours) {
+            let seen = tokio::time::timeout(PATIENCE, news.recv()).await.ok().flatten();
+            ours.push(seen.with_context(|| format!("no controller saw to the {}", manifest["kind"]))?);
+        }
     }
-    let mut ours = Vec::new();
     for action in &recording.actions {
         let early = follow(&recording.watched[..action.after], &mut ours, &mut news).await;
         if !early.is_empty() {
@@ -138,17 +148,17 @@ async fn play(client: &Client, recording: &Recording) -> Result<Vec<String>> {
 
 /// Collects observations until ours is as the recording, or too late.
 async fn follow(recorded: &[Seen], ours: &mut Vec<Seen>, news: &mut mpsc::Receiver<Seen>) -> Vec<String> {
-    let begun = Instant::now();
+    let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
         let different = differences(recorded, ours);
-        if different.is_empty() || begun.elapsed() > PATIENCE {
+        if different.is_empty() || tokio::time::Instant::now() > deadline {
             return different;
         }
-        if let Ok(Some(seen)) = tokio::time::timeout(Duration::from_secs(1), news.recv()).await {
+        let Ok(Some(seen)) = tokio::time::timeout_at(deadline, news.recv()).await else { return different };
+        ours.push(seen);
+        tokio::time::sleep(BATCH).await;
+        while let Ok(seen) = news.try_recv() {
             ours.push(seen);
-            while let Ok(seen) = news.try_recv() {
-                ours.push(seen);
-            }
         }
     }
 }
@@ -226,6 +236,21 @@ async fn act(client: &Client, namespace: &str, words: &str) -> Result<()> {
         ["delete", pod] => {
             let pod = target("Pod")?.in_namespace(namespace).named(pod.trim_start_matches("pod/"));
             client.delete(&pod, &DeleteRequest::default()).await?;
+        }
+        ["release", pod] => {
+            let pod = target("Pod")?.in_namespace(namespace).named(pod.trim_start_matches("pod/"));
+            let patch = json!({"metadata": {"annotations": {timing::RELEASED: "yes"}}});
+            client
+                .patch(&pod, PatchKind::Strategic, patch.to_string().into(), &WriteOptions::default())
+                .await?;
+        }
+        ["suspend", name] => {
+            let cron_job =
+                target("CronJob")?.in_namespace(namespace).named(name.trim_start_matches("cronjob/"));
+            let patch = json!({"spec": {"suspend": true}});
+            client
+                .patch(&cron_job, PatchKind::Strategic, patch.to_string().into(), &WriteOptions::default())
+                .await?;
         }
         ["delete-foreground", path] => {
             let name = path.rsplit('/').next().unwrap_or_default();
