@@ -1,0 +1,234 @@
+//! `wladm restore`: decides what to restore, and checks all it can before the host changes.
+
+mod journal;
+mod steps;
+
+use std::io::IsTerminal;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::{ArgGroup, Args};
+use futures_util::future::join_all;
+use jiff::{SignedDuration, Timestamp};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::archive::Archive;
+use super::data_directory::DataDirectory;
+use super::reconnect;
+use super::save::Draft;
+use super::store_binary::{self, StoreBinary};
+use crate::commands::setup::{self, HostArgs};
+use crate::config::Component;
+use crate::node::{self, Host, Machine, STORE_PORT, StoreStart, preflight, services};
+use crate::pki::keys::SEALING_KEY;
+use crate::progress::Progress;
+use crate::text::comma_separated;
+use journal::{Journal, Stage};
+use steps::Plan;
+
+/// For another control plane to accept a connection.
+const PROBE: Duration = Duration::from_secs(3);
+/// By how much this host's clock may be behind that of the archive's writer.
+const SKEW: SignedDuration = SignedDuration::from_mins(5);
+
+/// Flags of `wladm restore`.
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("source").required(true).args(["file", "from_local_data", "reconnect"])))]
+pub(crate) struct RestoreArgs {
+    /// An archive of `wladm backup`. This host becomes the only control plane, with the archive's state.
+    file: Option<PathBuf>,
+    /// After the other control planes are lost: go on alone with this control plane's own data.
+    #[arg(long)]
+    from_local_data: bool,
+    /// On a worker: use the control plane that was restored at this new address.
+    #[arg(long, value_name = "IP", conflicts_with_all = ["name", "address", "programs", "store"])]
+    reconnect: Option<IpAddr>,
+    /// Do not ask before replacing a control plane's data.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// Restores the cluster, or completes what an earlier run began.
+pub(crate) async fn restore(args: RestoreArgs) -> Result<()> {
+    let _lock = node::lock()?;
+    let mut progress = Progress::new(args.host.timeout);
+    if let Some(address) = args.reconnect {
+        return reconnect::run(address, progress).await;
+    }
+    let mut plan = match &args.file {
+        Some(file) => from_archive(file, &args, &mut progress).await?,
+        None => from_local_data(&args, &mut progress).await?,
+    };
+    plan.carry_out(&mut progress).await.map_err(|error| {
+        anyhow!("{error:#}{}\nRun the command again to go on.", plan.host.supervisor.diagnosis())
+    })?;
+    drop(progress);
+    report(&plan)
+}
+
+async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) -> Result<Plan> {
+    progress.show("Verifying the archive");
+    let archive = Archive::open(file)?;
+    let (cluster, created) = (&archive.manifest.cluster, archive.manifest.created);
+    let present = Host::find(Path::new("/"))?;
+    let mut host = match &present {
+        Some(present) => {
+            ensure_replaceable(present, &archive)?;
+            args.host.ensure_same(present)?;
+            Host { cluster: cluster.clone(), ..present.clone() }
+        }
+        None => args.host.plan(cluster.clone(), true, None)?,
+    };
+    make_sole(&mut host);
+    store_binary::ensure_windlass(&host)?;
+    let binary = StoreBinary::find(Some(&host))?;
+    let revision = binary.verify(&archive)?.revision;
+
+    progress.show("Checking this host");
+    let mut problems = if present.is_some() { preflight::binaries(&host) } else { preflight::check(&host)? };
+    if Timestamp::now().duration_until(created) > SKEW {
+        problems.push(format!("this host's clock is before the archive's date, {created:.0}: set the clock"));
+    }
+    let known = present.iter().flat_map(|present| &present.cluster.control_planes);
+    let former: Vec<_> = cluster.control_planes.iter().chain(known).cloned().collect();
+    problems.extend(still_running(&host, &former).await);
+    preflight::report(&problems)?;
+
+    let journal = match Journal::find(&host)?.filter(|_| present.is_some()) {
+        Some(journal) if journal.sum == archive.sum => journal,
+        earlier => {
+            if present.as_ref().is_some_and(|present| DataDirectory::of(present).has_member()) {
+                confirm(&format!("this takes the whole cluster back to {created:.0}"), args.yes)?;
+            }
+            Journal::new(&archive, false, former, earlier)
+        }
+    };
+    if present.is_none() {
+        args.host.claim(&mut host)?;
+    }
+    Ok(Plan { host, archive, binary, revision, journal })
+}
+
+/// Makes an archive of the member's data, which is then restored like any other.
+async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<Plan> {
+    let mut host = Host::open_control_plane()?;
+    args.host.ensure_same(&host)?;
+    store_binary::ensure_windlass(&host)?;
+    let binary = StoreBinary::find(Some(&host))?;
+    let (archive, journal) = match Journal::find(&host)? {
+        Some(journal) if journal.is_local => (Archive::open(&journal.archive)?, journal),
+        Some(Journal { archive, stage: Stage::Begun | Stage::Emptied, .. }) => {
+            anyhow::bail!("a restore was interrupted: complete it with `wladm restore {}`", archive.display())
+        }
+        _ => {
+            let data = DataDirectory::of(&host);
+            ensure!(data.has_member(), "{} holds no member's data: restore an archive", data.path.display());
+            progress.show("Checking the other control planes");
+            preflight::report(&still_running(&host, &host.cluster.control_planes).await)?;
+            confirm("this removes all other control planes, and writes that only they have", args.yes)?;
+            progress.show("Saving this member's data");
+            let archive = export(&host, &binary)?;
+            let journal = Journal::new(&archive, true, host.cluster.control_planes.clone(), None);
+            (archive, journal)
+        }
+    };
+    let revision = binary.verify(&archive)?.revision;
+    make_sole(&mut host);
+    Ok(Plan { host, archive, binary, revision, journal })
+}
+
+/// Leaves the member stopped, unless it fails.
+fn export(host: &Host, binary: &StoreBinary) -> Result<Archive> {
+    let draft = Draft::new(host, "local-data", None)?;
+    host.supervisor.retain(|name| name != Component::Store.name())?;
+    let archive = draft.write(|out| binary.export(host, out)).and_then(|path| Archive::open(&path));
+    if archive.is_err() {
+        host.supervisor.start(&[services::component(host, Component::Store)])?;
+    }
+    archive.context("nothing was changed")
+}
+
+fn make_sole(host: &mut Host) {
+    host.cluster.control_planes = vec![host.machine.clone()];
+    // As an existing member, the store refuses to start on an empty data directory.
+    host.store = Some(StoreStart { existing: true, ..StoreStart::founding(&host.cluster.control_planes) });
+    // Keeps `wladm init` from starting an empty store with these keys: workers would stop all their pods.
+    host.joined = true;
+}
+
+fn ensure_replaceable(present: &Host, archive: &Archive) -> Result<()> {
+    ensure!(
+        present.machine.control_plane,
+        "this host is a worker: restore on a control plane or a fresh host, or run `wladm reset` first"
+    );
+    let manifest = &archive.manifest;
+    // The CA may have been rotated since.
+    let is_same = present.cluster.ca == manifest.cluster.ca
+        || present
+            .keys()
+            .is_ok_and(|keys| keys.files.get(SEALING_KEY) == manifest.keys.files.get(SEALING_KEY));
+    ensure!(is_same, "the archive is of another cluster than this host: run `wladm reset` first");
+    Ok(())
+}
+
+/// Two control planes with the same keys and different state would split the workers between them.
+async fn still_running(host: &Host, planes: &[Machine]) -> preflight::Problems {
+    let probe = async |one: &Machine| {
+        let connected = timeout(PROBE, TcpStream::connect((one.address, STORE_PORT))).await;
+        matches!(connected, Ok(Ok(_))).then(|| {
+            format!(
+                "the store of {} still runs at {}: power that host off, or run \
+                 `systemctl disable --now windlass-store` or `wladm reset --force` there",
+                one.name, one.address
+            )
+        })
+    };
+    let others = planes.iter().filter(|one| host.addresses().all(|own| own != one.address));
+    let mut problems: Vec<_> = join_all(others.map(probe)).await.into_iter().flatten().collect();
+    problems.sort();
+    problems.dedup();
+    problems
+}
+
+fn confirm(effect: &str, yes: bool) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    ensure!(std::io::stdin().is_terminal(), "{effect}: add --yes to go ahead");
+    eprint!("\nWarning: {effect}. Type yes to go ahead: ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    ensure!(line.trim() == "yes", "nothing was changed");
+    Ok(())
+}
+
+fn report(Plan { host, archive, journal, .. }: &Plan) -> Result<()> {
+    let own = &host.machine;
+    println!("{} is the only control plane, with the state of {:.0}.", own.name, archive.manifest.created);
+    println!("Try: {}", setup::offer_kubeconfig(host)?);
+    let aside = DataDirectory::of(host).path.join(&journal.aside);
+    if aside.exists() {
+        println!("The earlier data is in {}; delete it when you no longer need it.", aside.display());
+    }
+    if journal.former.iter().all(|one| one.address != own.address) {
+        println!(
+            "\nNo earlier control plane had this address. Run on each worker:\n  wladm restore --reconnect {}",
+            own.address
+        );
+    }
+    let mut lost: Vec<_> =
+        journal.former.iter().map(|one| &one.name).filter(|name| **name != own.name).collect();
+    lost.sort();
+    lost.dedup();
+    if !lost.is_empty() {
+        println!("\nNo longer in the cluster: {}.", comma_separated(lost));
+        println!("If such a host comes back, run `wladm reset --force` on it at once.");
+        println!("To add control planes: wladm token create --control-plane");
+    }
+    Ok(())
+}

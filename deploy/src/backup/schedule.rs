@@ -1,0 +1,70 @@
+//! Scheduled backups. The archives on disk are the schedule's only state, so a restart does not shift it.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use jiff::{SignedDuration, Timestamp};
+use process::Drain;
+use tokio::time::timeout;
+use tracing::{error, info, warn};
+
+use super::catalog::{self, SCHEDULED};
+use super::store_binary;
+use crate::agent::{self, Current};
+use crate::config::BuiltIn;
+use crate::node::{ETC, Host};
+
+/// From the setup of a host to its first backup, unless the interval is shorter.
+const FIRST: SignedDuration = SignedDuration::from_mins(10);
+/// After a failure, unless the interval is shorter.
+const RETRY: Duration = Duration::from_secs(60);
+/// The wall clock may jump, so it is read at least this often.
+const LONGEST_SLEEP: Duration = Duration::from_secs(300);
+
+/// Has the agent of a control plane write and prune archives as the cluster's configuration says.
+pub(crate) fn spawn(current: &Current, drain: &Drain) {
+    if let Err(error) = store_binary::ensure_windlass(&current.borrow()) {
+        return warn!("no scheduled backups: {error:#}");
+    }
+    let current = current.clone();
+    agent::keep(drain, "backup", move || run(current.clone()));
+}
+
+/// When the next scheduled archive is due. Dates in the future, left by a wrong clock, do not postpone it.
+pub(super) fn due(host: &Host, now: Timestamp) -> Result<Timestamp> {
+    let interval = host.cluster.config.backup.interval.0;
+    if let Some((last, _)) = catalog::scheduled(host)?.into_iter().rfind(|(created, _)| *created <= now) {
+        return Ok(last.saturating_add(interval)?);
+    }
+    let set_up = Timestamp::try_from(host.path(ETC).join("host.json").metadata()?.modified()?)?;
+    Ok(if set_up > now { now } else { set_up.saturating_add(interval.min(FIRST))? })
+}
+
+async fn run(mut current: Current) -> Result<()> {
+    loop {
+        let host = current.borrow_and_update().clone();
+        let pause = back_up_if_due(&host).await.unwrap_or_else(|error| {
+            error!("the scheduled backup failed: {error:#}");
+            RETRY.min(host.cluster.config.backup.interval.0.unsigned_abs())
+        });
+        if let Ok(changed) = timeout(pause.min(LONGEST_SLEEP), current.changed()).await {
+            changed?;
+        }
+    }
+}
+
+/// Returns how long there is nothing to do.
+async fn back_up_if_due(host: &Host) -> Result<Duration> {
+    if !host.cluster.config.has(BuiltIn::Backups) {
+        return Ok(LONGEST_SLEEP);
+    }
+    let now = Timestamp::now();
+    let wait = now.duration_until(due(host, now)?);
+    if wait.is_positive() {
+        return Ok(wait.unsigned_abs());
+    }
+    let path = super::create(host, SCHEDULED).await?;
+    info!(path = %path.display(), "wrote a backup");
+    catalog::prune(host, &path)?;
+    Ok(Duration::ZERO)
+}

@@ -1,0 +1,194 @@
+//! The archive's format, retention, the schedule, and setting data aside.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use jiff::{SignedDuration, Timestamp};
+use sha2::{Digest, Sha256};
+use tempfile::TempDir;
+
+use super::archive::{self, Archive, Manifest};
+use super::catalog::{self, SCHEDULED};
+use super::data_directory::DataDirectory;
+use super::save::Draft;
+use super::schedule::due;
+use crate::config::Component;
+use crate::node::{Host, PKI};
+use crate::pki::keys::Keys;
+
+fn host() -> (TempDir, Host) {
+    let root = tempfile::tempdir().unwrap();
+    let host = Host::example(root.path());
+    Keys::create(&host.path(PKI)).unwrap();
+    host.save().unwrap();
+    (root, host)
+}
+
+/// All that wladm itself knows of a snapshot: a tag, and a SHA-256 at the end.
+fn snapshot(length: usize) -> Vec<u8> {
+    let content: Vec<_> = b"wlsnap01".iter().copied().chain((0..length).map(|at| (at % 251) as u8)).collect();
+    [&content[..], &Sha256::digest(&content)].concat()
+}
+
+fn encoded(host: &Host, snapshot: &[u8]) -> Vec<u8> {
+    let manifest = Manifest {
+        created: Timestamp::UNIX_EPOCH,
+        reason: "manual".to_owned(),
+        node: host.machine.name.clone(),
+        release: "0.1.0".to_owned(),
+        cluster: host.cluster.clone(),
+        keys: host.keys().unwrap(),
+    };
+    let mut bytes = Vec::new();
+    archive::write(&mut bytes, &manifest, |out| Ok(out.write_all(snapshot)?)).unwrap();
+    bytes
+}
+
+fn open(host: &Host, bytes: &[u8]) -> Result<Archive> {
+    let path = host.path("archive");
+    // Unlinked first: ext4 flushes a file that is truncated and written again.
+    let _ = fs::remove_file(&path);
+    fs::write(&path, bytes).unwrap();
+    Archive::open(&path)
+}
+
+fn refusal(host: &Host, bytes: &[u8]) -> String {
+    format!("{:#}", open(host, bytes).err().expect("the archive was accepted"))
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+fn at(hour: i64) -> Timestamp {
+    Timestamp::from_second(1_800_000_000 + hour * 3600).unwrap()
+}
+
+fn plant(host: &Host, hour: i64, reason: &str) -> PathBuf {
+    let path = catalog::directory(host).join(catalog::name(host, at(hour), reason));
+    crate::files::write_secret(&path, "archive").unwrap();
+    path
+}
+
+#[test]
+fn an_archive_gives_back_its_keys_record_and_snapshot() {
+    let (_root, host) = host();
+    let archive = open(&host, &encoded(&host, &snapshot(300_000))).unwrap();
+    assert!(archive.manifest.keys == host.keys().unwrap());
+    assert_eq!(archive.manifest.cluster, host.cluster);
+    let mut read = Vec::new();
+    archive.snapshot().unwrap().read_to_end(&mut read).unwrap();
+    assert!(read == snapshot(300_000));
+}
+
+#[test]
+fn damage_at_any_offset_and_truncation_at_any_length_are_refused() {
+    let (_root, host) = host();
+    let whole = encoded(&host, &snapshot(500));
+    for offset in 0..whole.len() {
+        let mut flipped = whole.clone();
+        flipped[offset] ^= 1;
+        for bytes in [&flipped[..], &whole[..offset]] {
+            let error = refusal(&host, bytes);
+            assert!(error.contains("damaged"), "at {offset}: {error}");
+        }
+    }
+    assert!(refusal(&host, &[&whole[..], b"\n"].concat()).contains("damaged"));
+}
+
+#[test]
+fn a_sound_archive_of_a_bad_snapshot_is_refused() {
+    let (_root, host) = host();
+    assert!(refusal(&host, &encoded(&host, &snapshot(500)[..400])).contains("snapshot is damaged"));
+    assert!(refusal(&host, &encoded(&host, &[0; 4096])).contains("not one of windlass-store"));
+}
+
+#[test]
+fn a_newer_format_is_refused_by_name() {
+    let (_root, host) = host();
+    let error = refusal(&host, b"windlass-backup 2\nanything");
+    assert!(error.contains("backup format version 2 is newer") && !error.contains("damaged"), "{error}");
+}
+
+#[test]
+fn a_failed_backup_leaves_nothing_and_replaces_nothing() {
+    let (_root, host) = host();
+    let draft = || Draft::new(&host, "manual", None).unwrap();
+    assert!(draft().write(|_| bail!("the store went away")).is_err());
+    assert!(draft().write(|out| Ok(out.write_all(&snapshot(500)[..400])?)).is_err());
+    assert_eq!(names(&catalog::directory(&host)), [""; 0]);
+    let existing = plant(&host, 0, "manual");
+    assert!(Draft::new(&host, "manual", Some(&existing)).is_err());
+}
+
+#[test]
+fn the_remains_of_a_killed_backup_are_removed_but_not_a_running_one() {
+    let (_root, host) = host();
+    let directory = catalog::directory(&host);
+    let _running = Draft::new(&host, "manual", None).unwrap();
+    let running = names(&directory);
+    fs::write(directory.join(&running[0]), "half").unwrap();
+    assert_eq!(directory.join(&running[0]).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    fs::write(directory.join(".wladm-backup-killed"), "half").unwrap();
+    drop(Draft::new(&host, "manual", None).unwrap());
+    assert_eq!(names(&directory), running);
+}
+
+#[test]
+fn retention_removes_only_the_oldest_scheduled_archives_of_this_host() {
+    let (_root, mut host) = host();
+    host.cluster.config.backup.keep = 2;
+    let mut other = host.clone();
+    other.machine.name = "cp1-b".to_owned();
+    let foreign = [plant(&host, 0, "manual"), plant(&host, 0, "upgrade"), plant(&other, 0, SCHEDULED)];
+    let own = [1, 2, 3, 4].map(|hour| plant(&host, hour, SCHEDULED));
+    catalog::prune(&host, &own[3]).unwrap();
+    assert_eq!(own.each_ref().map(|path| path.exists()), [false, false, true, true]);
+
+    let after_the_clock_was_set_back = plant(&host, -5, SCHEDULED);
+    catalog::prune(&host, &after_the_clock_was_set_back).unwrap();
+    assert!(after_the_clock_was_set_back.exists() && own[3].exists() && !own[2].exists());
+    assert!(foreign.iter().all(|path| path.exists()));
+}
+
+#[test]
+fn the_schedule_follows_from_the_archives_on_disk() {
+    let (_root, host) = host();
+    File::open(host.path("/etc/windlass/host.json")).unwrap().set_modified(at(0).into()).unwrap();
+    assert_eq!(due(&host, at(0)).unwrap(), at(0) + SignedDuration::from_mins(10));
+    for (hour, reason) in [(1, SCHEDULED), (5, "manual"), (1_000, SCHEDULED)] {
+        plant(&host, hour, reason);
+    }
+    assert_eq!(due(&host, at(6)).unwrap(), at(13));
+    assert_eq!(due(&host, at(20)).unwrap(), at(13));
+}
+
+#[test]
+fn old_data_is_set_aside_whole_and_never_under_a_running_member() {
+    for log in ["/var/lib/windlass/store/wal", "/disk/log"] {
+        let (_root, mut host) = host();
+        host.cluster.config.extra_flags.insert(Component::Store, vec![format!("--wal-dir={log}")]);
+        let data = DataDirectory::of(&host);
+        for file in [data.path.join("identity.json"), host.path(log).join("1.wal")] {
+            crate::files::write_public(&file, "old").unwrap();
+        }
+        let member = File::open(&data.path).unwrap();
+        member.lock().unwrap();
+        assert!(data.set_aside("replaced-1").is_err() && data.has_member());
+        member.unlock().unwrap();
+
+        for name in ["replaced-1", "replaced-1", "replaced-2"] {
+            data.set_aside(name).unwrap();
+        }
+        assert_eq!(names(&data.path), ["replaced-1"]);
+        assert!(data.path.join("replaced-1/identity.json").exists());
+        let kept = [data.path.join("replaced-1/wal/1.wal"), host.path("/disk/log/replaced-1/1.wal")];
+        assert!(kept.iter().any(|path| path.exists()) && !host.path(log).join("1.wal").exists());
+    }
+}
