@@ -58,7 +58,11 @@ async fn get(server: &str, path: &str) -> Result<()> {
     let config = Config { server: server.to_owned(), protocol: Protocol::Rest, ..Config::default() };
     let (client, request) = (Client::new(&config)?, http::Request::get(path).body(Default::default())?);
     let response = tokio::time::timeout(PROBE, client.rest().call(request)).await;
-    Ok(response.map_err(|_| anyhow!("no response in {PROBE:?}"))?.map(drop)?)
+    match response.map_err(|_| anyhow!("no response in {PROBE:?}"))? {
+        // Its own message speaks of the API server.
+        Err(client::Error::Unreachable(why)) => Err(anyhow!(why)),
+        response => Ok(response.map(drop)?),
+    }
 }
 
 /// Passes a service once it has been healthy, in one process, for some time.

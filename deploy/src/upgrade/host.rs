@@ -126,7 +126,7 @@ impl Upgrade {
         let supervised = self.supervised(pending)?;
         let wanted = &pending.to.services;
         Rollout::new(&self.host, &supervised, self.options, &mut self.progress)
-            .advance(&self.lease, wanted)
+            .advance(&self.lease, &pending.from.services, wanted)
             .await?;
         self.host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))
     }

@@ -106,12 +106,19 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Installs `wanted` in its order. Stops at the first service that does not become healthy or stay up.
-    pub(super) async fn advance(&mut self, lease: &UpgradeLease, wanted: &[Service]) -> Result<()> {
+    /// Replaces `earlier` by `wanted`, in its order. Stops at the first service that does not become healthy or stay up.
+    pub(super) async fn advance(
+        &mut self,
+        lease: &UpgradeLease,
+        earlier: &[Service],
+        wanted: &[Service],
+    ) -> Result<()> {
         let mut passed = Vec::new();
         for service in wanted {
             lease.renew().await?;
-            let is_new = !self.services.is_installed(service)?;
+            // What an interrupted run has installed must still prove itself.
+            let is_new = !self.services.is_installed(service)?
+                || earlier.iter().all(|one| one.program != service.program);
             if is_new {
                 self.progress.show(&format!("Upgrading {}", service.name));
             }
