@@ -73,3 +73,24 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: 'windlass:keys'}
 subjects:
 - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: 'system:bootstrappers:windlass:control-plane'}
+---
+# A worker holds the upgrade Lease as its proxy: NodeRestriction allows a kubelet no Lease but its node's.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: windlass:upgrade
+  namespace: kube-system
+rules:
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  resourceNames: [windlass-upgrade]
+  verbs: [get, update]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: windlass:upgrade
+  namespace: kube-system
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: 'windlass:upgrade'}
+subjects:
+- {apiGroup: rbac.authorization.k8s.io, kind: User, name: 'system:kube-proxy'}

@@ -1,6 +1,8 @@
 //! `wladm`: creates and maintains Windlass clusters.
 
 mod agent;
+mod backup;
+mod certs;
 mod cluster;
 mod command;
 mod commands;
@@ -14,6 +16,7 @@ mod node;
 mod pki;
 mod progress;
 mod text;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -45,6 +48,15 @@ enum Command {
     /// Show or change the cluster's configuration.
     #[command(subcommand)]
     Config(commands::config::ConfigCommand),
+    /// Check, renew and rotate certificates and keys.
+    #[command(subcommand)]
+    Certs(certs::CertsCommand),
+    /// Save the cluster's state and keys in one archive.
+    Backup(backup::BackupArgs),
+    /// Bring a cluster back from a backup, or after it has lost its quorum.
+    Restore(backup::RestoreArgs),
+    /// Move this host to newly installed binaries, and back if they fail.
+    Upgrade(upgrade::UpgradeArgs),
     /// Take another host out of the cluster.
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
@@ -83,6 +95,10 @@ fn run(command: Command) -> Result<()> {
         Command::Token(command) => block_on(commands::token::run(command)),
         Command::Kubeconfig(args) => commands::kubeconfig::run(&args),
         Command::Config(command) => block_on(commands::config::run(command)),
+        Command::Certs(command) => block_on(certs::run(command)),
+        Command::Backup(args) => block_on(backup::run(args)),
+        Command::Restore(args) => block_on(backup::restore(args)),
+        Command::Upgrade(args) => block_on(upgrade::run(args)),
         Command::Node(command) => block_on(commands::node::run(command)),
         Command::Reset(args) => block_on(commands::reset::run(&args)),
         Command::Lab(args) => lab::run(args),

@@ -51,6 +51,11 @@ impl Progress {
         text.clone_into(&mut self.shown);
     }
 
+    /// Prints a line that stays.
+    pub(crate) fn note(&self, text: &str) {
+        eprintln!("{}{text}", if self.is_terminal { "\r\x1b[K" } else { "" });
+    }
+
     /// Shows `text` and runs `step` once, within the time limit.
     pub(crate) async fn step<T>(&mut self, text: &str, step: impl Future<Output = Result<T>>) -> Result<T> {
         self.show(text);

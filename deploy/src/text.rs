@@ -12,7 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub(crate) struct Text<T>(#[serde(with = "self")] pub T);
 
 pub(crate) fn serialize<T: Display, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(value)
+    // The alternate form of a duration is `12h`, not `PT12H`.
+    serializer.collect_str(&format_args!("{value:#}"))
 }
 
 pub(crate) fn deserialize<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(

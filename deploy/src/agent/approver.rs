@@ -99,8 +99,8 @@ fn check_proxy(subject: &Subject) -> Result<()> {
 fn check_serving(subject: &Subject, node: &str, cluster: &Cluster, nodes: &[Node]) -> Result<()> {
     ensure!(subject.name == format!("system:node:{node}"), "the common name is not that of {node}");
     let mut taken = cluster.shared_api_names();
-    let others = cluster.control_planes.iter().filter(|one| one.name != node);
-    taken.extend(others.flat_map(|one| [one.name.clone(), one.address.to_string()]));
+    // Whoever asks in a control plane's name is not that host: those sign their own.
+    taken.extend(cluster.control_planes.iter().flat_map(|one| [one.name.clone(), one.address.to_string()]));
     let covers = |pattern: &str, name: &str| {
         pattern == name || pattern.strip_prefix("*.").is_some_and(|domain| name.ends_with(domain))
     };
@@ -162,7 +162,7 @@ mod tests {
         {
             assert!(check("w1", &["w1", name]).is_err(), "{name}");
         }
-        for node in ["kubernetes", "localhost", "a.api.example.com"] {
+        for node in ["cp1", "kubernetes", "localhost", "a.api.example.com"] {
             assert!(check(node, &[node]).is_err(), "{node}");
         }
         let foreign = requested("system:node:w2", Some("system:nodes"), &["w1"]);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{Client, Credentials};
+use client::Client;
+use futures_util::FutureExt;
+use futures_util::future::select_ok;
 use process::Drain;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -18,11 +20,12 @@ use crate::cluster::connect;
 use crate::files;
 use crate::node::API_PORT;
 
-/// Between probes of the server in use. With [`PROBE`] it bounds the time to leave a frozen one.
+/// Between probes of the server in use. With [`HEAD_START`] it bounds the time to leave a frozen one.
 const INTERVAL: Duration = Duration::from_millis(500);
-const PROBE: Duration = Duration::from_secs(1);
-/// For another server to prove ready, TLS handshake included.
-const SEARCH: Duration = Duration::from_secs(3);
+/// The others are asked once the server in use has not responded for so long. It may still win, as it does when all
+/// are slow: leaving it would then only add the load of reconnecting clients.
+const HEAD_START: Duration = Duration::from_secs(1);
+const PROBE: Duration = Duration::from_secs(5);
 const CONNECT: Duration = Duration::from_secs(5);
 const CONNECTIONS: usize = 4096;
 
@@ -43,20 +46,12 @@ pub(super) fn spawn(listener: TcpListener, current: Current, drain: &Drain) {
 
 /// A server is left only for one that is ready: when none is, changing would just break connections.
 async fn follow_readiness(current: Current, choose: watch::Sender<SocketAddr>) {
-    let mut probing: Option<Client> = None;
+    let mut probing = None;
     loop {
-        let (servers, ca) = {
-            let host = current.borrow();
-            (host.cluster.api_servers(), host.pki("ca.crt"))
-        };
         let chosen = *choose.borrow();
-        let is_fine = match &probing {
-            _ if servers == [chosen] => true,
-            Some(client) => servers.contains(&chosen) && connect::probe(client, PROBE).await.is_ok(),
-            None => false,
-        };
-        if !is_fine {
-            match search(&servers, probing.take().is_none().then_some(chosen), &ca).await {
+        let servers = current.borrow().cluster.api_servers();
+        if servers != [chosen] {
+            match select(&current, &servers, chosen, probing.take()).await {
                 Ok((server, client)) => {
                     if choose.send_if_modified(|chosen| std::mem::replace(chosen, server) != server) {
                         info!(from = %chosen, to = %server, "changed the API server");
@@ -70,19 +65,35 @@ async fn follow_readiness(current: Current, choose: watch::Sender<SocketAddr>) {
     }
 }
 
-/// The first server that is ready. `favourite` has not failed a probe, so the others get a late start.
-async fn search(
+/// `chosen` if it is ready, else the first other server that is; with a client for the next probe.
+async fn select(
+    current: &Current,
     servers: &[SocketAddr],
-    favourite: Option<SocketAddr>,
-    ca: &std::path::Path,
+    chosen: SocketAddr,
+    probing: Option<Client>,
 ) -> Result<(SocketAddr, Client)> {
-    let (ca, anonymous) = (files::read(ca)?, Credentials::default());
-    if let Some(server) = favourite.filter(|server| servers.contains(server))
-        && let Ok(found) = connect::first_ready(&[server], &ca, &anonymous, PROBE).await
-    {
-        return Ok(found);
+    let others: Vec<_> = servers.iter().copied().filter(|server| *server != chosen).collect();
+    if !servers.contains(&chosen) {
+        return first_ready(current, &others).await;
     }
-    connect::first_ready(servers, &ca, &anonymous, SEARCH).await
+    let mut own = Box::pin(async {
+        match probing {
+            Some(client) if connect::probe(&client, PROBE).await.is_ok() => Ok((chosen, client)),
+            // The old connection's certificate may have expired.
+            _ => first_ready(current, &[chosen]).await,
+        }
+    });
+    match timeout(HEAD_START, &mut own).await {
+        Ok(Ok(found)) => Ok(found),
+        Ok(Err(_)) => first_ready(current, &others).await,
+        Err(_) => Ok(select_ok([own.boxed(), first_ready(current, &others).boxed()]).await?.0),
+    }
+}
+
+async fn first_ready(current: &Current, servers: &[SocketAddr]) -> Result<(SocketAddr, Client)> {
+    let host = current.borrow().clone();
+    connect::first_ready(servers, &files::read(&host.pki("ca.crt"))?, &connect::credentials(&host)?, PROBE)
+        .await
 }
 
 async fn accept(listener: TcpListener, chosen: watch::Receiver<SocketAddr>, drain: Drain) {

@@ -3,6 +3,7 @@
 mod approver;
 mod balancer;
 mod follow;
+mod virtual_ip;
 
 use std::time::Duration;
 
@@ -24,6 +25,10 @@ const LONGEST_DELAY: Duration = Duration::from_secs(5);
 /// Runs until a signal.
 pub(crate) async fn run() -> Result<()> {
     let host = Host::open()?;
+    // The client below needs a certificate to start with.
+    if let Err(error) = crate::certs::repair(&host) {
+        warn!("cannot renew certificates: {error:#}");
+    }
     let listener =
         TcpListener::bind(LOCAL_API).await.with_context(|| format!("cannot listen on {LOCAL_API}"))?;
     let file = if host.machine.control_plane { "admin.conf" } else { "kubelet.conf" };
@@ -36,7 +41,11 @@ pub(crate) async fn run() -> Result<()> {
     balancer::spawn(listener, current.clone(), &drain);
     let own = client.clone();
     keep(&drain, "record", move || follow::record(own.clone(), publish.clone()));
+    crate::certs::spawn(&client, &current, &drain);
     if control_plane {
+        crate::backup::spawn(&current, &drain);
+        let own = current.clone();
+        keep(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));
         keep(&drain, "approver", move || approver::run(client.clone(), current.clone()));
     }
     Ok(drain.until_signal(Duration::from_secs(1)).await?)

@@ -58,12 +58,9 @@ pub(crate) async fn first_ready(
     Ok(select_ok(servers.iter().map(ask)).await?.0)
 }
 
-/// Fails unless the server is ready. One that does not show `/readyz` to this client counts as ready.
+/// Fails unless the server tells this client that it is ready.
 pub(crate) async fn probe(client: &Client, limit: Duration) -> Result<()> {
     let request = http::Request::get("/readyz").body(Default::default())?;
-    match timeout(limit, client.rest().call(request)).await {
-        Ok(Err(error)) if !matches!(error.code(), Some(401 | 403)) => Err(error.into()),
-        Ok(_) => Ok(()),
-        Err(_) => Err(anyhow!("no response in {limit:?}")),
-    }
+    timeout(limit, client.rest().call(request)).await.map_err(|_| anyhow!("no response in {limit:?}"))??;
+    Ok(())
 }

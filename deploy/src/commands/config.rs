@@ -1,6 +1,7 @@
 //! `wladm config`: shows and changes the cluster's configuration.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -9,8 +10,11 @@ use super::setup;
 use crate::cluster::record::Cluster;
 use crate::cluster::{self, connect};
 use crate::config::{BuiltIn, Component, Config};
-use crate::node::{self, Host, leaves, preflight};
+use crate::node::{self, Host, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
+
+/// Services must run for so long without a restart.
+const STEADY: Duration = Duration::from_secs(3);
 
 /// What to do with the configuration.
 #[derive(Debug, Subcommand)]
@@ -51,14 +55,23 @@ pub(crate) async fn run(command: ConfigCommand) -> Result<()> {
 
 /// A new configuration is stored only after this host has come up with it.
 async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -> Result<()> {
-    host.cluster = Cluster::fetch(&connect::open(host).await?).await?;
+    let client = match connect::open(host).await {
+        // An earlier run may have been killed with this host's servers down. Its copy has the last good configuration.
+        Err(_) if host.machine.control_plane => {
+            let servers = [Component::Store, Component::Apiserver].map(|one| services::component(host, one));
+            host.supervisor.start(&servers)?;
+            setup::own_api_server(host, progress).await?
+        }
+        client => client?,
+    };
+    host.cluster = Cluster::fetch(&client).await?;
     let before = host.clone();
     let had_proxy = host.supervisor.observe()?.iter().any(|one| one.name == Component::Proxy.name());
     if let Some(config) = new {
         config.validate_change(&host.cluster.config)?;
         host.cluster.config = config.clone();
     }
-    preflight::report(&preflight::binaries(host))?;
+    preflight::report(&[preflight::binaries(host), preflight::virtual_ip(host)?].concat())?;
     if let Err(error) = converge(host, progress).await {
         let failure = format!("{error:#}{}", host.supervisor.diagnosis());
         anyhow::ensure!(new.is_some(), failure);
@@ -89,5 +102,16 @@ async fn converge(host: &Host, progress: &mut Progress) -> Result<()> {
     if host.machine.control_plane {
         setup::own_api_server(host, progress).await?;
     }
-    Ok(())
+    // A service that fails at its start is up for a moment, and the node is still Ready from before.
+    let stays_up = async || {
+        let before = host.supervisor.observe()?;
+        tokio::time::sleep(STEADY).await;
+        let after = host.supervisor.observe()?;
+        match before.iter().zip(&after).find(|(then, now)| !now.is_up || then.restarts != now.restarts) {
+            Some((_, service)) => anyhow::bail!("{} does not stay up", service.name),
+            None => anyhow::ensure!(before.iter().all(|one| one.is_up), "a service was down"),
+        }
+        Ok(())
+    };
+    progress.until("Watching the services", stays_up).await
 }

@@ -35,7 +35,7 @@ pub(crate) async fn run(args: InitArgs) -> Result<()> {
         Some(host) => {
             ensure!(
                 !host.joined,
-                "this host has joined a cluster: run `wladm reset` first to create another"
+                "this host has joined a cluster or restored one: run `wladm reset` first to create another"
             );
             ensure!(
                 config.is_none_or(|config| config == host.cluster.config),
@@ -72,9 +72,8 @@ async fn start(host: &mut Host, progress: &mut Progress) -> Result<[Token; 2]> {
     leaves::sign_all(host, &keys)?;
     setup::start_runtime(host, progress)?;
 
-    progress.show("Starting the store and the API server");
-    host.supervisor
-        .start(&[Component::Store, Component::Apiserver].map(|one| services::component(host, one)))?;
+    setup::found_store(host, progress).await?;
+    host.supervisor.start(&[services::component(host, Component::Apiserver)])?;
     let client = setup::own_api_server(host, progress).await?;
     let publish = async {
         cluster::furnish(&client, &host.cluster.config).await?;

@@ -50,13 +50,17 @@ pub(crate) async fn run(args: JoinArgs) -> Result<()> {
     let _lock = node::lock()?;
     let mut progress = Progress::new(args.host.timeout);
     let (mut host, admission) = match Host::find(Path::new("/"))? {
-        Some(host) => {
-            ensure_same_cluster(&host, &args, &token)?;
-            // With its own credentials the host no longer needs the token, which may have expired.
-            let admission = match connect::credentials(&host) {
-                Ok(_) => None,
-                Err(_) => Some(progress.step("Contacting the cluster", admit(&args, &token)).await?),
-            };
+        Some(mut host) => {
+            ensure!(
+                host.machine.control_plane == args.control_plane,
+                "this host has another role in the cluster: run `wladm reset` first to change it"
+            );
+            args.host.ensure_same(&host)?;
+            let admission = progress.step("Contacting the cluster", readmit(&host, &args, &token)).await?;
+            if let Some(admission) = &admission {
+                host.cluster = admission.cluster.clone();
+                host.save_cluster()?;
+            }
             (host, admission)
         }
         None => {
@@ -83,15 +87,26 @@ pub(crate) async fn run(args: JoinArgs) -> Result<()> {
     Ok(())
 }
 
-fn ensure_same_cluster(host: &Host, args: &JoinArgs, token: &Token) -> Result<()> {
+/// For a host that has joined before. A valid token gives it new credentials, as its own may have expired or lost
+/// their CA. While those work it does not need the token, which may have expired.
+async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<Admission>> {
     let cas = process::tls::certificates(host.cluster.ca.as_bytes()).unwrap_or_default();
-    let is_same = cas.iter().any(|ca| crate::pki::pin(ca).is_ok_and(|pin| pin == token.pin));
-    ensure!(is_same, "this host is part of another cluster: run `wladm reset` first");
-    ensure!(
-        host.machine.control_plane == args.control_plane,
-        "this host has another role in the cluster: run `wladm reset` first to change it"
-    );
-    args.host.ensure_same(host)
+    let knows_ca = cas.iter().any(|ca| crate::pki::pin(ca).is_ok_and(|pin| pin == token.pin));
+    let admission = match admit(args, token).await {
+        Ok(admission) => admission,
+        Err(error) => {
+            let own = async { Cluster::fetch(&connect::open(host).await?).await };
+            return if knows_ca && own.await.is_ok() { Ok(None) } else { Err(error) };
+        }
+    };
+    // After a CA rotation or a restore, only the cluster can tell that this host is one of its nodes.
+    let own = &host.machine;
+    let node = admission.contact.client.api::<Node>().get(&Key::new("", &own.name)).await?;
+    let is_listed = admission.cluster.control_planes.contains(own)
+        || node
+            .is_some_and(|node| crate::cluster::addresses(&node).any(|one| one == own.address.to_string()));
+    ensure!(knows_ca || is_listed, "this host is part of another cluster: run `wladm reset` first");
+    Ok(Some(admission))
 }
 
 async fn admit(args: &JoinArgs, token: &Token) -> Result<Admission> {

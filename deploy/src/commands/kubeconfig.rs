@@ -33,7 +33,7 @@ pub(crate) fn run(args: &KubeconfigArgs) -> Result<()> {
     let is_url = |url: &String| url.starts_with("https://") && url.parse::<http::Uri>().is_ok();
     ensure!(args.server.as_ref().is_none_or(is_url), "--server must be an https:// URL");
     let host = Host::open_control_plane()?;
-    let address = host.cluster.config.virtual_ip.unwrap_or(host.machine.address);
+    let address = host.cluster.config.virtual_ip.map_or(host.machine.address, Into::into);
     let server =
         args.server.clone().unwrap_or_else(|| format!("https://{}", SocketAddr::new(address, API_PORT)));
     print!("{}", issue(&host, &Subject::user(&args.user, args.group.as_deref()), &server, args.ttl)?);

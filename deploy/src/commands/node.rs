@@ -46,6 +46,19 @@ pub(crate) async fn run(command: NodeCommand) -> Result<()> {
             cluster::is_ready(node),
             "{name} is not Ready, so it cannot be drained. If the host is powered off or gone, add --force"
         );
+        let mut bare = pods_to_move(&client, &name).await?;
+        let is_finished = |pod: &Pod| {
+            matches!(
+                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+                Some("Succeeded" | "Failed")
+            )
+        };
+        bare.retain(|pod| pod.controller().is_none() && !pod.is_terminating() && !is_finished(pod));
+        ensure!(
+            bare.is_empty(),
+            "no controller would recreate these pods: {}. Move or delete them first",
+            crate::text::comma_separated(bare.iter().map(Object::key))
+        );
         let cordon = json!({ "spec": { "unschedulable": true } });
         client.api::<Node>().patch(&node.key(), PatchKind::Merge, &cordon).await?;
         progress.until(&format!("Draining {name}"), async || evict(&client, &name).await).await?;
@@ -68,12 +81,12 @@ pub(crate) async fn remove_control_plane(
     progress: &mut Progress,
 ) -> Result<()> {
     let mut rest = host.clone();
-    rest.cluster.control_planes.retain(|one| one.name != machine.name);
+    rest.cluster.control_planes.retain(|one| one != machine);
     progress
         .step("Removing the store member", async { Store::open(&rest, None).await?.remove(machine).await })
         .await?;
     let forget = |cluster: &mut Cluster| {
-        cluster.control_planes.retain(|one| one.name != machine.name);
+        cluster.control_planes.retain(|one| one != machine);
         Ok(())
     };
     // The member may have been the leader.
@@ -81,11 +94,17 @@ pub(crate) async fn remove_control_plane(
     progress.until("Updating the cluster's record", update).await.map(drop)
 }
 
-/// Asks for the eviction of each pod that would run elsewhere, and fails while any is left.
-async fn evict(client: &Client, node: &str) -> Result<()> {
+/// The pods of a node, without those that are bound to it by nature.
+async fn pods_to_move(client: &Client, node: &str) -> Result<Vec<Pod>> {
     let options = ListOptions { fields: format!("spec.nodeName={node}"), ..ListOptions::default() };
     let mut pods = client.api::<Pod>().list("", &options).await?;
     pods.retain(|pod| pod.controller().is_none_or(|owner| !matches!(&*owner.kind, "DaemonSet" | "Node")));
+    Ok(pods)
+}
+
+/// Asks for the eviction of each pod that would run elsewhere, and fails while any is left.
+async fn evict(client: &Client, node: &str) -> Result<()> {
+    let pods = pods_to_move(client, node).await?;
     let mut refusal = None;
     for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
         let eviction = json!({

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use nix::mount::{MntFlags, umount2};
 
 use super::setup;
-use crate::cluster::connect;
+use crate::cluster::{self, connect};
 use crate::config::Component;
 use crate::node::release::RELEASES;
 use crate::node::runtime::{self, Containerd, PAUSE_ARCHIVE};
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: &ResetArgs) -> Result<()> {
         println!("This host is not part of a cluster.");
         return Ok(());
     }
-    confirm(found.as_ref(), args.yes)?;
+    confirm(found.as_ref(), args)?;
     let supervisor = Supervisor::detect()?;
     let mut progress = Progress::new(args.timeout);
     let mut directories = vec![PathBuf::from(STORE_DATA), PAUSE_ARCHIVE.into()];
@@ -91,12 +91,15 @@ pub(crate) fn clean_network(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn confirm(host: Option<&Host>, yes: bool) -> Result<()> {
-    if yes {
+fn confirm(host: Option<&Host>, args: &ResetArgs) -> Result<()> {
+    if args.yes {
         return Ok(());
     }
-    let is_last = host.is_none_or(|host| host.cluster.control_planes == [host.machine.clone()]);
-    let loss = if is_last { "ALL OF THE CLUSTER'S STATE" } else { "this host's pods, images and keys" };
+    let loss = match host {
+        Some(host) if host.cluster.control_planes == [host.machine.clone()] => "ALL OF THE CLUSTER'S STATE",
+        Some(host) if !host.machine.control_plane || !args.force => "this host's pods, images and keys",
+        _ => "what may be THE LAST COPY OF THE CLUSTER'S STATE",
+    };
     ensure!(std::io::stdin().is_terminal(), "this deletes {loss}: add --yes to go ahead");
     eprint!("This deletes {loss}. Type yes to go ahead: ");
     let mut line = String::new();
@@ -117,7 +120,10 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     }
     super::node::remove_control_plane(host, &host.machine, progress).await?;
     let nodes = connect::open(&rest).await?.api::<Node>();
-    if let Some(node) = nodes.get(&Key::new("", &host.machine.name)).await? {
+    // Its name may belong to its replacement by now.
+    let own = host.machine.address.to_string();
+    let is_own = |node: &Node| cluster::addresses(node).any(|address| address == own);
+    if let Some(node) = nodes.get(&Key::new("", &host.machine.name)).await?.filter(is_own) {
         nodes.delete(&node.key(), node.uid()).await?;
     }
     Ok(())
@@ -126,7 +132,8 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
 fn kubelet_root(host: &Host) -> PathBuf {
     let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();
     let given = flags.filter_map(|flag| flag.strip_prefix("--root-dir=")).next_back();
-    Path::new(given.unwrap_or(KUBELET_ROOT)).join("pods")
+    // A directory of the user's choice may hold other things.
+    given.map_or_else(|| KUBELET_ROOT.into(), |root| Path::new(root).join("pods"))
 }
 
 /// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a

@@ -7,11 +7,18 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use client::Client;
 
+use crate::cluster::members::Store;
 use crate::cluster::record::Cluster;
 use crate::cluster::{self, connect};
+use crate::config::Component;
+use crate::files;
+use crate::node::runtime::Containerd;
 use crate::node::supervisor::Supervisor;
-use crate::node::{ETC, Host, Machine, Programs, network, release, services};
+use crate::node::{ETC, Host, Machine, Programs, StoreStart, network, release, services};
 use crate::progress::{Progress, Timeout};
+
+/// The configuration that containerd runs with, while a command changes it.
+const CONTAINERD_IN_FORCE: &str = "/run/windlass/containerd-in-force.toml";
 
 /// Flags that describe this host.
 #[derive(Args, Debug)]
@@ -96,10 +103,31 @@ impl HostArgs {
 /// Writes the host's files and starts its container runtime.
 pub(crate) fn start_runtime(host: &Host, progress: &mut Progress) -> Result<()> {
     progress.show("Starting the container runtime");
-    if host.write_files()? && host.supervisor.observe()?.iter().any(|one| one.name == services::CONTAINERD) {
+    // Noted before the change, so that a run that is killed after it still restarts containerd the next time.
+    let in_force = Path::new(CONTAINERD_IN_FORCE);
+    let written = || Containerd::of(host).map_or(Ok(None), |own| files::read_optional(Path::new(own.config)));
+    if !in_force.exists() {
+        files::write_secret(in_force, written()?.unwrap_or_default())?;
+    }
+    host.write_files()?;
+    let is_installed = host.supervisor.observe()?.iter().any(|one| one.name == services::CONTAINERD);
+    if is_installed && written()? != files::read_optional(in_force)? {
         host.supervisor.restart(services::CONTAINERD)?;
     }
+    files::remove(in_force)?;
     host.supervisor.start(&services::container_runtime(host))
+}
+
+/// Starts the only member of a new store. From then on it is never started as a founder again: with a lost data
+/// directory it would serve an empty cluster under the real CA.
+pub(crate) async fn found_store(host: &mut Host, progress: &mut Progress) -> Result<()> {
+    if host.store.as_ref().is_some_and(|start| !start.existing) {
+        host.supervisor.start(&[services::component(host, Component::Store)])?;
+        progress.until("Waiting for the store", async || Store::through(host, &host.machine).await).await?;
+        host.store = host.store.take().map(|start| StoreStart { existing: true, ..start });
+        host.save()?;
+    }
+    host.supervisor.start(&[services::component(host, Component::Store)])
 }
 
 /// Waits until the API server of this control plane is ready, and returns a client for it.

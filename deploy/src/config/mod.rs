@@ -3,7 +3,7 @@
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(crate) struct Config {
     pub load_balancer_range: Option<String>,
     /// An address that one healthy control plane holds.
     #[serde(rename = "virtualIP")]
-    pub virtual_ip: Option<IpAddr>,
+    pub virtual_ip: Option<Ipv4Addr>,
     /// More names and addresses for the API servers' certificates.
     #[serde(rename = "extraSANs")]
     pub extra_sans: Vec<String>,

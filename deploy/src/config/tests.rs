@@ -44,6 +44,8 @@ fn a_mistake_is_named() {
         ("extraSANs: ['https://a']", "extraSANs"),
         ("disable: [traefik]", "unknown variant `traefik`"),
         ("extraFlags: {kubelet: [max-pods=3]}", "--name=value"),
+        ("extraFlags: {store: [--data-dir=/mnt]}", "its own --data-dir"),
+        ("extraFlags: {apiserver: [--enable-admission-plugins=AlwaysPullImages]}", "NodeRestriction"),
         ("registries: {'../x': {}}", "HOST:PORT"),
         ("registries: {a.b: {mirrors: [m.b]}}", "http://"),
         ("registries: {a.b: {username: u}}", "go together"),

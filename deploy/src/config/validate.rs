@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;
 use jiff::SignedDuration;
 
-use super::{BuiltIn, Config, Registry};
+use super::{BuiltIn, Component, Config, Registry};
 use crate::node::network::{is_dns_name, overlap};
 use crate::text::Text;
 
@@ -34,6 +34,17 @@ impl Config {
             for flag in flags {
                 let is_valid = flag.starts_with("--") && !flag.contains(char::is_control);
                 ensure!(is_valid, "extraFlags.{}: write {flag:?} as --name=value", component.name());
+                let (name, value) = flag[2..].split_once('=').unwrap_or((&flag[2..], ""));
+                ensure!(
+                    !is_reserved(*component, name),
+                    "extraFlags.{}: wladm depends on its own --{name}",
+                    component.name()
+                );
+                ensure!(
+                    name != "enable-admission-plugins"
+                        || value.split(',').any(|one| one == "NodeRestriction"),
+                    "extraFlags.apiserver: --{name} must include NodeRestriction, or any node could read any Secret"
+                );
             }
         }
         ensure!(
@@ -100,11 +111,25 @@ impl Config {
         for (Text(pods), Text(services)) in self.pod_ranges.iter().zip(&self.service_ranges) {
             ensure!(!overlap(pods, services), "podRanges {pods} overlaps serviceRanges {services}");
         }
-        if let Some(address) = self.virtual_ip {
+        if let Some(address) = self.virtual_ip.map(IpAddr::V4) {
             let is_free = !self.ranges().any(|range| range.contains(&address));
             ensure!(is_free, "virtualIP {address} is in podRanges or serviceRanges");
         }
         Ok(())
+    }
+}
+
+/// Flags that say where a host's data, identity and ports are.
+fn is_reserved(component: Component, name: &str) -> bool {
+    match component {
+        Component::Store => {
+            matches!(name, "name" | "data-dir" | "wal-dir" | "listen-client-urls" | "listen-peer-urls")
+                || name.starts_with("initial-") && name != "initial-corrupt-check"
+        }
+        Component::Apiserver => {
+            matches!(name, "etcd-servers" | "etcd-prefix" | "secure-port" | "advertise-address")
+        }
+        _ => matches!(name, "kubeconfig" | "hostname-override" | "node-ip"),
     }
 }
 

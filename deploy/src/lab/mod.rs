@@ -17,6 +17,7 @@ mod setup;
 mod state;
 mod status;
 mod up;
+mod upgrade;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -54,6 +55,8 @@ pub(crate) struct LabArgs {
 enum LabCommand {
     /// Raise a lab, or repair and enlarge the one that is there.
     Up(up::UpArgs),
+    /// Move the nodes to other binaries one at a time, as `wladm upgrade` does on hosts.
+    Upgrade(upgrade::UpgradeArgs),
     /// End a lab and remove everything it made on this machine.
     Down,
     /// Show the nodes and their processes.
@@ -100,7 +103,7 @@ enum NodeCommand {
         /// The node.
         node: String,
     },
-    /// Stop a node and erase its disk. Started again, it is an empty host.
+    /// Stop a node and erase its disk. In a lab made with --empty it starts again as an empty host.
     Wipe {
         /// The node.
         node: String,
@@ -157,6 +160,7 @@ pub(crate) fn run(args: LabArgs) -> Result<()> {
     let folder = args.state_dir.join(&args.name);
     match args.command {
         LabCommand::Up(up) => up::run(&folder, &args.name, &up),
+        LabCommand::Upgrade(upgrade) => upgrade::run(Lab::open(&folder)?, &upgrade),
         LabCommand::Down => down(&folder),
         LabCommand::Status(status) => status::run(&Lab::open(&folder)?, &status),
         LabCommand::Kubeconfig => {

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use nix::mount::{MsFlags, mount};
 
 use super::cgroups::{self, Group};
+use crate::node::ETC;
 
 /// Folders of which a node has its own: it does not see what this machine has there.
 pub(crate) const HIDDEN: [&str; 5] = ["/proc", "/run", "/sys", "/var/lib", "/var/log"];
@@ -48,6 +49,12 @@ pub(crate) fn raise(view: &View, group: &Group) -> Result<()> {
     fs::create_dir_all(&view.work)?;
     let (library, logs) =
         (Source::open(&view.root.join("var/lib"))?, Source::open(&view.root.join("var/log"))?);
+    // If this machine is a node itself, that is not the lab node's state.
+    let own_state = view.root.join(&ETC[1..]);
+    let own_state = Path::new(ETC).exists().then(|| {
+        fs::create_dir_all(&own_state)?;
+        Source::open(&own_state)
+    });
     let groups = group
         .folders()
         .map(|(hierarchy, folder)| Ok((hierarchy.mount.clone(), Source::open(&folder)?)))
@@ -63,6 +70,9 @@ pub(crate) fn raise(view: &View, group: &Group) -> Result<()> {
             )
         },
     )?;
+    if let Some(source) = own_state {
+        source?.bind(Path::new(ETC))?;
+    }
     library.bind(Path::new("/var/lib"))?;
     logs.bind(Path::new("/var/log"))?;
     fresh("tmpfs", "/run", "mode=755")?;

@@ -1,6 +1,7 @@
 //! Makes a lab's machines nodes: by `wladm init` and `wladm join` inside them, or by writing their files.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -33,7 +34,7 @@ pub(crate) fn prepare_disk(lab: &Lab, machine: &Machine) -> Result<()> {
     let is_done = lab.machine_folder(&machine.name).join(DONE).exists();
     let mut host = match Host::find(&root)? {
         Some(host) if is_done || lab.setup == Setup::Direct => host,
-        None if lab.setup == Setup::Direct => install(lab, machine)?,
+        None if lab.setup == Setup::Direct => install(lab, machine, root.clone())?,
         _ => return Ok(()),
     };
     if !host.wladm.exists() {
@@ -48,8 +49,8 @@ pub(crate) fn prepare_disk(lab: &Lab, machine: &Machine) -> Result<()> {
     files::write_json(&host.path(SERVICES), &services)
 }
 
-/// Writes the state that `init` or `join` would leave, from the CAs in the lab's directory.
-fn install(lab: &Lab, machine: &Machine) -> Result<Host> {
+/// Writes below `root` the state that `init` or `join` would leave, from the CAs in the lab's directory.
+pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Host> {
     let keys = Keys::create(&lab.folder.join("pki"))?;
     let mut config = lab.cluster_config();
     // API servers of the first release may still run, and could not read encrypted Secrets.
@@ -67,7 +68,7 @@ fn install(lab: &Lab, machine: &Machine) -> Result<Host> {
             control_planes: lab.cluster.members.clone(),
             ca: keys.file("ca.crt")?.to_owned(),
         },
-        root: lab.root(&machine.name),
+        root,
     };
     if machine.control_plane {
         keys.write(&host.path(PKI))?;

@@ -22,6 +22,9 @@ use crate::{cluster, commands, files};
 /// Of the certificate in a lab's kubeconfig, which each `lab up` renews.
 const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// What a real node has in the default directory of labs.
+const HOST_DIRECTORIES: [&str; 5] = ["backups", "containerd", "images", "releases", "store"];
+
 /// Flags of `lab up`.
 #[derive(Args, Debug)]
 pub(crate) struct UpArgs {
@@ -72,6 +75,13 @@ pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
     let mut lab = match Lab::find(folder)? {
         Some(lab) => enlarge(lab, args)?,
         None => {
+            ensure!(
+                !HOST_DIRECTORIES
+                    .map(|name| Path::new("/var/lib/windlass").join(name))
+                    .contains(&folder.to_owned()),
+                "{} is where a real node keeps data, which `lab down` would delete: choose another --name",
+                folder.display()
+            );
             let lab = Lab::plan(folder.to_owned(), name, wishes(args)?)?;
             lab.subnets().try_for_each(network::ensure_free)?;
             Lab { forwarded_before: network::forwards(), ..lab }
@@ -186,7 +196,7 @@ fn enlarge(mut lab: Lab, args: &UpArgs) -> Result<Lab> {
     let folder = given.programs.folder;
     if folder != lab.programs.folder {
         eprintln!(
-            "The lab goes on with the programs in {}; to use those in {}, `wladm lab down` first.",
+            "The lab goes on with the programs in {}; `wladm lab upgrade --programs {}` moves it to the others.",
             lab.programs.folder.display(),
             folder.display()
         );

@@ -114,8 +114,8 @@ impl Host {
         std::iter::once(self.machine.address).chain(self.secondary_address)
     }
 
-    /// Writes the kubeconfigs and the container runtime's files. Returns whether the runtime must restart.
-    pub(crate) fn write_files(&self) -> Result<bool> {
+    /// Writes the kubeconfigs and the container runtime's files.
+    pub(crate) fn write_files(&self) -> Result<()> {
         let (name, server) = (&self.cluster.config.name, format!("https://{LOCAL_API}"));
         let own = leaves::of(self);
         for (file, leaf) in KUBECONFIGS.iter().filter(|(_, leaf)| own.iter().any(|one| one.name == *leaf)) {
@@ -138,7 +138,16 @@ pub(crate) fn lock() -> Result<File> {
     super::preflight::ensure_root()?;
     let file = fs::create_dir_all("/run/windlass").and_then(|()| File::create(LOCK));
     let file = file.with_context(|| format!("cannot open {LOCK}"))?;
-    match file.try_lock() {
+    // The agent takes it for an instant, to see whether a command runs.
+    let is_held = |error: &TryLockError| matches!(error, TryLockError::WouldBlock);
+    let mut locked = file.try_lock();
+    for _ in 0..10 {
+        if locked.as_ref().is_err_and(is_held) {
+            std::thread::sleep(std::time::Duration::from_millis(20));
+            locked = file.try_lock();
+        }
+    }
+    match locked {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => bail!("another wladm command is changing this host; wait for it"),
         Err(TryLockError::Error(error)) => Err(error).context(format!("cannot lock {LOCK}")),

@@ -93,6 +93,12 @@ pub(crate) fn own_address(ipv4: bool, peer: Option<IpAddr>) -> Result<IpAddr> {
     Ok(only.network.addr())
 }
 
+/// The interface on whose subnet `address` is.
+pub(crate) fn interface_for(address: IpAddr) -> Result<Option<String>> {
+    let is_on = |one: &Address| one.network.contains(&address) && one.network.addr() != address;
+    Ok(addresses()?.into_iter().find(is_on).map(|one| one.interface))
+}
+
 /// Whether two ranges share an address.
 pub(crate) fn overlap(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)

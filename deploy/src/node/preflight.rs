@@ -141,12 +141,24 @@ fn ports(host: &Host) -> Problems {
         .collect()
 }
 
+/// Whether a control plane could hold the virtual IP.
+pub(crate) fn virtual_ip(host: &Host) -> Result<Problems> {
+    match host.cluster.config.virtual_ip.filter(|_| host.machine.control_plane) {
+        Some(address) if network::interface_for(address.into())?.is_none() => Ok(vec![format!(
+            "virtualIP {address} is this host's own address or outside its subnets: it must be a free address on a \
+             link that all control planes share"
+        )]),
+        _ => Ok(Vec::new()),
+    }
+}
+
 fn addresses(host: &Host) -> Result<Problems> {
     let mut problems = Vec::new();
     let present = network::addresses()?;
     for address in host.addresses().filter(|own| !present.iter().any(|one| one.network.addr() == *own)) {
         problems.push(format!("{address} is not an address of this host: correct --address"));
     }
+    problems.extend(virtual_ip(host)?);
     let routes = network::routes()?;
     for range in host.cluster.config.ranges() {
         // A broader route, as a VPN's, loses to the cluster's own unless this host is inside the range.

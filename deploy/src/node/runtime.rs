@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::Host;
 use super::supervisor::Supervisor;
-use crate::config::Registry;
+use crate::config::{BuiltIn, Registry};
 use crate::{command, files, image};
 
 /// Where a node keeps its pause image, which containerd needs for every pod.
@@ -78,9 +78,9 @@ pub(crate) fn cni_directory() -> Option<&'static str> {
     CNI_DIRECTORIES.into_iter().find(|directory| Path::new(directory).join("ptp").exists())
 }
 
-/// Writes containerd's configuration and the pause image. Returns whether containerd must restart.
-pub(super) fn write_files(host: &Host) -> Result<bool> {
-    let Some(containerd) = Containerd::of(host) else { return Ok(false) };
+/// Writes containerd's configuration and the pause image.
+pub(super) fn write_files(host: &Host) -> Result<()> {
+    let Some(containerd) = Containerd::of(host) else { return Ok(()) };
     let archive = host.path(PAUSE_ARCHIVE);
     fs::create_dir_all(archive.parent().context("the archive is in a directory")?)?;
     image::pause::write(&archive, PAUSE_IMAGE)?;
@@ -89,7 +89,25 @@ pub(super) fn write_files(host: &Host) -> Result<bool> {
         containerd.registries,
         &host.cluster.config.registries,
     )?;
-    files::write_secret(&host.path(containerd.config), config(host, containerd)?)
+    files::write_secret(&host.path(containerd.config), config(host, containerd)?).map(drop)
+}
+
+/// Where containerd looks for CNI plugins. A third party installs its own in the usual directory, and expects
+/// the reference plugins there.
+fn prepare_plugins(host: &Host) -> Result<&'static str> {
+    let ([debian, usual], config) = (CNI_DIRECTORIES, &host.cluster.config);
+    // A lab's nodes share the machine's /opt.
+    if host.supervisor == Supervisor::Lab || config.has(BuiltIn::Proxy) && config.has(BuiltIn::PodNetwork) {
+        return Ok(cni_directory().unwrap_or(debian));
+    }
+    fs::create_dir_all(usual)?;
+    for plugin in fs::read_dir(debian).into_iter().flatten().flatten() {
+        let copy = Path::new(usual).join(plugin.file_name());
+        if !copy.exists() {
+            fs::copy(plugin.path(), &copy).with_context(|| format!("cannot write {}", copy.display()))?;
+        }
+    }
+    Ok(usual)
 }
 
 /// Imports an image archive into this host's containerd.
@@ -143,7 +161,7 @@ state = "{state}"
   config_path = "{registries}"
 "#,
         restrict = !may_protect_processes(),
-        cni = cni_directory().unwrap_or(CNI_DIRECTORIES[0]),
+        cni = prepare_plugins(host)?,
         systemd = host.supervisor == Supervisor::Systemd,
     );
     for (name, registry) in &host.cluster.config.registries {

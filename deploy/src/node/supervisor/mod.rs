@@ -74,14 +74,27 @@ impl Supervisor {
         }
     }
 
+    /// The binaries and flags of the installed services, whichever wladm wrote them.
+    pub(crate) fn installed(self) -> Result<Vec<Service>> {
+        match self {
+            Self::Systemd => systemd::services(),
+            Self::Lab => lab::wanted(),
+        }
+    }
+
+    /// Where to read a service's log.
+    pub(crate) fn log(self, name: &str) -> String {
+        match self {
+            Self::Systemd => format!("journalctl -u windlass-{name}"),
+            Self::Lab => format!("{}/{name}.log", lab::LOGS),
+        }
+    }
+
     /// Where to read why services failed: a line for each that is down or was restarted.
     pub(crate) fn diagnosis(self) -> String {
         let observed = self.observe().unwrap_or_default();
         let line = |one: &Observed| {
-            let log = match self {
-                Self::Systemd => format!("journalctl -u windlass-{}", one.name),
-                Self::Lab => format!("{}/{}.log", lab::LOGS, one.name),
-            };
+            let log = self.log(&one.name);
             format!("\n{} is {} after {} restarts: see {log}", one.name, one.state, one.restarts)
         };
         observed.iter().filter(|one| !one.is_up || one.restarts > 0).map(line).collect()

@@ -9,6 +9,7 @@ use super::Observed;
 use crate::command::run;
 use crate::files;
 use crate::node::Service;
+use crate::node::services::CONTAINERD;
 
 macro_rules! units {
     ($($name:literal),*) => {
@@ -66,15 +67,27 @@ pub(super) fn retain(keep: &dyn Fn(&str) -> bool) -> Result<()> {
     let unwanted: Vec<_> = installed().rev().filter(|name| !keep(name)).collect();
     for name in &unwanted {
         systemctl(&["disable", "--now", "--quiet", &unit(name)])?;
-        files::remove(&Path::new(LOCAL).join(unit(name)))?;
         if *name == "kubelet" {
             files::remove(Path::new(LOGIND))?;
         }
+        // The drop-in first: it marks the service as installed, and `disable` fails without the unit.
         files::remove(&drop_in(name))?;
+        files::remove(&Path::new(LOCAL).join(unit(name)))?;
         // It stays if an administrator has drop-ins there.
         let _ = drop_in(name).parent().map(fs::remove_dir);
     }
-    if unwanted.is_empty() { Ok(()) } else { systemctl(&["daemon-reload"]).map(drop) }
+    if unwanted.is_empty() {
+        return Ok(());
+    }
+    if unwanted.contains(&CONTAINERD) && installed().next().is_none() {
+        // The pods' slices outlive the kubelet, and containers outlive a runtime that was down.
+        systemctl(&["stop", "kubepods.slice"])?;
+    }
+    systemctl(&["daemon-reload"])?;
+    // A unit that had failed stays listed, and the system degraded, after its files are gone.
+    let failed = systemctl(&["list-units", "--failed", "--plain", "--no-legend", "windlass-*"])?;
+    let mut removed = unwanted.into_iter().map(unit).filter(|unit| failed.contains(unit));
+    removed.try_for_each(|unit| systemctl(&["reset-failed", &unit]).map(drop))
 }
 
 pub(super) fn restart(name: &str) -> Result<()> {
@@ -93,6 +106,30 @@ pub(super) fn observe() -> Result<Vec<Observed>> {
         })
     };
     installed().map(observe).collect()
+}
+
+pub(super) fn services() -> Result<Vec<Service>> {
+    let read = |name: &str| {
+        let service = from_drop_in(name, &files::read(&drop_in(name))?);
+        service.with_context(|| format!("{} was edited: run `wladm config apply`", drop_in(name).display()))
+    };
+    installed().map(read).collect()
+}
+
+/// The inverse of [`drop_in_text`]. The unit, not the drop-in, says when a service runs.
+fn from_drop_in(name: &str, text: &str) -> Option<Service> {
+    let unquoted = |word: &str| {
+        let mut characters = word.strip_prefix('"')?.strip_suffix('"')?.chars();
+        let mut word = String::new();
+        while let Some(character) = characters.next() {
+            word.push(if matches!(character, '\\' | '%' | '$') { characters.next()? } else { character });
+        }
+        Some(word)
+    };
+    let mut words = text.split_once("ExecStart=\nExecStart=")?.1.trim_end().split(" \\\n  ").map(unquoted);
+    let program = words.next()??.into();
+    let arguments = words.collect::<Option<_>>()?;
+    Some(Service { name: name.to_owned(), program, arguments, once: false, after: Vec::new() })
 }
 
 fn installed() -> impl DoubleEndedIterator<Item = &'static str> {
@@ -133,6 +170,13 @@ mod tests {
     #[test]
     fn flags_reach_the_binary_as_written() {
         assert_eq!(quoted(r#"--a=x<10% "$HOME" \n"#), r#""--a=x<10%% \"$$HOME\" \\n""#);
+    }
+
+    #[test]
+    fn a_drop_in_is_read_back_as_it_was_written() {
+        let mut service = crate::node::services::agent(&crate::node::Host::example(Path::new("/")));
+        service.arguments.push(r#"--a=x<10% "$HOME" \n \"#.to_owned());
+        assert_eq!(from_drop_in(&service.name, &drop_in_text(&service)), Some(service));
     }
 
     #[test]
