@@ -43,6 +43,27 @@ impl Lab {
         Ok(raised)
     }
 
+    /// Raises a lab of hosts without a cluster. kubectl works after [`Lab::set_kubeconfig`].
+    pub fn empty(name: &str, arguments: &str) -> Result<Raised> {
+        let folder = tempfile::tempdir()?;
+        let lab = Self { kubeconfig: folder.path().join("kubeconfig"), name: name.to_owned() };
+        let raised = Raised { lab, _folder: folder };
+        raised.lab.wladm(&format!("up --empty {arguments}"))?;
+        Ok(raised)
+    }
+
+    /// Replaces the credentials that kubectl and [`Lab::client`] use.
+    pub fn set_kubeconfig(&self, text: &str) -> Result<()> {
+        let fresh = self.kubeconfig.with_extension("new");
+        std::fs::write(&fresh, text)?;
+        Ok(std::fs::rename(fresh, &self.kubeconfig)?)
+    }
+
+    /// Runs wladm on one of the lab's hosts.
+    pub fn wladm_on(&self, host: &str, arguments: &str) -> Result<String> {
+        self.wladm(&format!("exec {host} -- {} {arguments}", binary("wladm").display()))
+    }
+
     /// A client with the administrator's credentials.
     pub fn client(&self) -> Result<Client> {
         let mut config = Kubeconfig::read(&self.kubeconfig)?.config(None)?;

@@ -1,0 +1,46 @@
+//! Clusters that `wladm init` and `wladm join` make of empty hosts.
+
+mod writer;
+
+mod disruptive {
+    mod lifetime;
+    mod setup;
+}
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use windlass_tests::lab::{Lab, binary};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// Writes a cluster configuration into `directory`, and returns its path.
+fn config(directory: &Path, fields: &str) -> Result<String> {
+    let path = directory.join("cluster.yaml");
+    std::fs::write(&path, format!("apiVersion: wladm/v1\nkind: ClusterConfig\n{fields}"))?;
+    Ok(path.display().to_string())
+}
+
+/// The arguments of wladm by which a host joins through `source`.
+fn join_command(lab: &Lab, source: &str, flags: &str) -> Result<String> {
+    let command = lab.wladm_on(source, &format!("token create {flags}"))?;
+    Ok(command.strip_prefix("wladm ").context("no command")?.to_owned())
+}
+
+/// Builds the example's image into `directory`, and returns the archive's path.
+fn example_image(directory: &Path) -> Result<String> {
+    let (source, archive) =
+        (format!("{ROOT}/deploy/example/web"), directory.join("web.tar").display().to_string());
+    let arguments = ["image", "build", &source, "--tag", "example/web:1", "--output", &archive];
+    ensure!(Command::new(binary("wladm")).args(arguments).status()?.success(), "cannot build the image");
+    Ok(archive)
+}
+
+/// Fails unless `result` is an error that mentions all of `expected`.
+fn rejected(result: Result<String>, expected: &[&str]) -> Result<()> {
+    let error = format!("{:#}", result.err().with_context(|| format!("no error about {expected:?}"))?);
+    let (_command, message) = error.split_once("` failed: ").context("the command did not run")?;
+    ensure!(expected.iter().all(|words| message.contains(words)), "{expected:?} is not in: {message}");
+    Ok(())
+}
