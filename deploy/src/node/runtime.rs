@@ -191,6 +191,8 @@ fn write_registries(directory: &Path, seen_as: &str, registries: &BTreeMap<Strin
             files::write_public(&directory.join(name).join("ca.crt"), ca)?;
         }
         let mut text = format!("{GENERATED}server = \"https://{}\"\n{}", contacted(name), ca_line(name));
+        // containerd 1.6 rejects a file without this table.
+        text.push_str("\n[host]\n");
         for mirror in &registry.mirrors {
             let url: http::Uri = mirror.parse()?;
             let ca = ca_line(url.authority().map_or("", http::uri::Authority::as_str));
@@ -221,4 +223,35 @@ fn may_protect_processes() -> bool {
     // Failing to put it back would leave us protected, which harms nobody.
     let _ = fs::write(score, before.trim());
     may
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registries_reach_containerd_and_leave_with_the_configuration() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        host.cluster.config.registries = serde_yaml::from_str(
+            "{docker.io: {mirrors: ['https://m:5000']}, 'm:5000': {ca: PEM, username: u, password: 'p\"'}}",
+        )
+        .unwrap();
+        let (directory, config) = (host.path(Containerd::LAB.registries), host.path(Containerd::LAB.config));
+        files::write_public(&directory.join("by-hand/hosts.toml"), "").unwrap();
+        write_files(&host).unwrap();
+        let hosts = |name: &str| files::read(&directory.join(name).join("hosts.toml")).unwrap();
+        let ca = "ca = \"/etc/containerd/certs.d/m:5000/ca.crt\"\n";
+        assert_eq!(hosts("m:5000"), format!("{GENERATED}server = \"https://m:5000\"\n{ca}\n[host]\n"));
+        let mirror = format!("[host.\"https://m:5000\"]\ncapabilities = [\"pull\", \"resolve\"]\n{ca}");
+        assert!(hosts("docker.io").ends_with(&mirror) && hosts("docker.io").contains("registry-1.docker.io"));
+        let auth = "configs.\"m:5000\".auth]\n  username = \"u\"\n  password = \"p\\\"\"\n";
+        assert!(files::read(&config).unwrap().ends_with(auth));
+
+        host.cluster.config.registries.clear();
+        write_files(&host).unwrap();
+        let left: Vec<_> =
+            fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(left, ["by-hand"]);
+    }
 }
