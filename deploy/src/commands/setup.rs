@@ -14,7 +14,7 @@ use crate::config::Component;
 use crate::files;
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::Supervisor;
-use crate::node::{ETC, Host, Machine, Programs, StoreStart, network, release, services};
+use crate::node::{ETC, Host, Machine, Programs, Service, StoreStart, network, release, services};
 use crate::progress::{Progress, Timeout};
 
 /// The configuration that containerd runs with, while a command changes it.
@@ -127,7 +127,13 @@ pub(crate) async fn found_store(host: &mut Host, progress: &mut Progress) -> Res
         host.store = host.store.take().map(|start| StoreStart { existing: true, ..start });
         host.save()?;
     }
-    host.supervisor.start(&[services::component(host, Component::Store)])
+    start(host, vec![services::component(host, Component::Store)]).await
+}
+
+/// Off this thread: a server that is replaced waits for this command's connections to close.
+async fn start(host: &Host, services: Vec<Service>) -> Result<()> {
+    let supervisor = host.supervisor;
+    tokio::task::spawn_blocking(move || supervisor.start(&services)).await?
 }
 
 /// Waits until the API server of this control plane is ready, and returns a client for it.
@@ -141,7 +147,7 @@ pub(crate) async fn own_api_server(host: &Host, progress: &mut Progress) -> Resu
 pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
     progress.show("Starting the node");
     let wanted = services::all(host);
-    host.supervisor.start(&wanted)?;
+    start(host, wanted.clone()).await?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))?;
     let ready = async || {
         if let Some(down) = host.supervisor.observe()?.iter().find(|one| !one.is_up) {
