@@ -42,7 +42,9 @@ pub(super) fn start(services: &[Service]) -> Result<()> {
         if !Path::new(PACKAGED).join(&unit).exists() {
             files::write_public(&Path::new(LOCAL).join(&unit), text)?;
         }
-        if name == "kubelet" && files::write_public(Path::new(LOGIND), "[Login]\nInhibitDelayMaxSec=30\n")? {
+        if let Some(text) = logind_text(service)
+            && files::write_public(Path::new(LOGIND), text)?
+        {
             // Fails on a host without logind, where the kubelet warns.
             let _ = systemctl(&["kill", "--kill-who=main", "--signal=HUP", "systemd-logind"]);
         }
@@ -144,6 +146,12 @@ fn drop_in(name: &str) -> PathBuf {
     Path::new(LOCAL).join(format!("{}.d/10-wladm.conf", unit(name)))
 }
 
+/// logind must wait as long as the kubelet's grace period, which `extraFlags` may have changed.
+fn logind_text(service: &Service) -> Option<String> {
+    let period = service.arguments.iter().find_map(|flag| flag.strip_prefix("--shutdown-grace-period="))?;
+    Some(format!("[Login]\nInhibitDelayMaxSec={period}\n"))
+}
+
 fn drop_in_text(service: &Service) -> String {
     let program = service.program.to_string_lossy();
     let words = std::iter::once(&*program).chain(service.arguments.iter().map(String::as_str));
@@ -166,6 +174,16 @@ fn systemctl(arguments: &[&str]) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn logind_waits_for_the_configured_grace_period() {
+        let (mut host, kubelet) =
+            (crate::node::Host::example(Path::new("/")), crate::config::Component::Kubelet);
+        host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=240s".to_owned()]);
+        let text = logind_text(&crate::node::services::component(&host, kubelet));
+        assert_eq!(text.as_deref(), Some("[Login]\nInhibitDelayMaxSec=240s\n"));
+        assert_eq!(logind_text(&crate::node::services::agent(&host)), None);
+    }
 
     #[test]
     fn flags_reach_the_binary_as_written() {
