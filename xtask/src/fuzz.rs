@@ -19,7 +19,7 @@ const SAID: usize = 8_000;
 /// Fails with the first find, whose input it names. With `seconds`, each target hunts that long, and goes on
 /// from what it found before.
 pub(crate) fn run(root: &Path, seconds: Option<u32>) -> Result<()> {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
+    let target = crate::target_directory(root);
     // Without sanitizers, which guard against what safe code cannot do, a stable toolchain is enough.
     let fuzz = "--fuzz-dir api/fuzz --sanitizer none";
     crate::cargo(root, &format!("fuzz build {fuzz}"))?;

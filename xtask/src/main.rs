@@ -1,11 +1,14 @@
 //! Tasks for developers: `cargo xtask --help`.
 
+mod command;
+mod dist;
 mod fuzz;
 #[cfg(feature = "proto")]
 mod proto;
 mod tidy;
+mod vm;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -34,6 +37,10 @@ enum Task {
     },
     /// Generate the Rust code of the .proto files anew.
     Proto,
+    /// Build the release artifacts: a .deb, a tarball and SHA256SUMS. Needs dpkg-dev.
+    Dist(dist::DistArgs),
+    /// Install the .deb on two QEMU guests, join them and run the example. Needs root.
+    VmTest(vm::VmTestArgs),
 }
 
 fn main() -> Result<()> {
@@ -48,6 +55,8 @@ fn main() -> Result<()> {
             cargo(root, "nextest run --workspace --exclude windlass-tests")
         }
         Task::Tidy => tidy::check(root),
+        Task::Dist(args) => dist::run(root, &args).map(drop),
+        Task::VmTest(args) => vm::run(root, &args),
         Task::Fuzz { seconds } => fuzz::run(root, seconds),
         Task::Simulate { flags } => cargo(
             root,
@@ -58,6 +67,10 @@ fn main() -> Result<()> {
         #[cfg(not(feature = "proto"))]
         Task::Proto => cargo(root, "run --quiet --package xtask --features proto -- proto"),
     }
+}
+
+fn target_directory(root: &Path) -> PathBuf {
+    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
 fn cargo(root: &Path, arguments: &str) -> Result<()> {

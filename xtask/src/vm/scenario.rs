@@ -1,0 +1,139 @@
+//! What an administrator does with the package on two hosts, and what must hold after each step.
+
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+
+use super::guest::Guest;
+
+type Step = fn(&[Guest; 2]) -> Result<()>;
+
+const STEPS: [(&str, Step); 5] = [
+    ("boot and install the package", install),
+    ("init and join", create_cluster),
+    ("start the example", start_example),
+    ("reach the example from hosts and pods", check_example),
+    ("reinstall the package and restart the node's services", keep_containers),
+];
+const EXAMPLE: &str = "/usr/share/windlass/example";
+/// wladm's default suits real hosts, not emulated ones.
+const WAIT: &str = "--timeout 500";
+/// Prints the first process of each container of the example's image.
+const CONTAINERS: &str = "pgrep --full --exact '/bin/sh /bin/start'";
+
+/// Runs the steps in order. The first guest becomes the control plane and the second a worker.
+pub(super) fn run(guests: &[Guest; 2]) -> Result<()> {
+    let start = Instant::now();
+    for (name, step) in STEPS {
+        println!("== {name} (after {} s)", start.elapsed().as_secs());
+        step(guests).with_context(|| format!("step \"{name}\""))?;
+    }
+    println!("== passed (after {} s)", start.elapsed().as_secs());
+    Ok(())
+}
+
+fn install(guests: &[Guest; 2]) -> Result<()> {
+    on_both(guests, |guest| {
+        guest.wait_for_boot(None)?;
+        guest.run("systemctl is-system-running --wait; test -e /sys/fs/cgroup/cgroup.controllers")?;
+        guest.run("tar -xf /dev/vdb -C /root; dpkg --install /root/windlass.deb")?;
+        expect_none(guest, "enabled units", "find /etc/systemd/system -name 'windlass-*'")
+    })
+}
+
+fn create_cluster([control, worker]: &[Guest; 2]) -> Result<()> {
+    let printed = control.run(&format!("wladm init --config /root/cluster.yaml {WAIT}"))?;
+    println!("{printed}");
+    let mut commands = printed.lines().map(str::trim).filter(|line| line.starts_with("wladm join "));
+    let join =
+        commands.find(|line| !line.contains("--control-plane")).context("init printed no join command")?;
+    println!("{}", worker.run(&format!("{join} {WAIT}"))?);
+    println!("{}", control.run("wlctl get nodes -o wide")?);
+    Ok(())
+}
+
+fn start_example(guests: &[Guest; 2]) -> Result<()> {
+    on_both(guests, |guest| {
+        guest.run(&format!("wladm image build {EXAMPLE}/web --tag example/web:1 --output /root/web.tar"))?;
+        guest.run("wladm image load /root/web.tar").map(drop)
+    })?;
+    let control = &guests[0];
+    // Once its client runs a node has lost its not-ready taint, so the example spreads over both.
+    control.run("wlctl apply -f /root/clients.yaml")?;
+    control.poll(&format!("test $({} | wc -l) = 2", running_pods("client", None)))?;
+    control.run(&format!(
+        "wlctl apply -f {EXAMPLE}/web.yaml; wlctl rollout status deployment/web --timeout=500s"
+    ))?;
+    on_both(guests, |guest| {
+        let cgroups = guest.run(&format!("for pid in $({CONTAINERS}); do cat /proc/$pid/cgroup; done"))?;
+        let is_scope = |line: &str| line.starts_with("0::/kubepods.slice/") && line.ends_with(".scope");
+        ensure!(
+            !cgroups.is_empty() && cgroups.lines().all(is_scope),
+            "{}: containers are not in systemd scopes below kubepods.slice:\n{cgroups}",
+            guest.name
+        );
+        Ok(())
+    })
+}
+
+/// Every replica serves both hosts at both of the Service's addresses, and a pod on each node finds it by name.
+fn check_example(guests: &[Guest; 2]) -> Result<()> {
+    let control = &guests[0];
+    let replicas = control.poll(&format!(
+        "pods=$({}); echo \"$pods\"; test $(wc -w <<<\"$pods\") = 3",
+        running_pods("web", None)
+    ))?;
+    let addresses = control.poll(
+        "wlctl get service web -o 'jsonpath={.spec.clusterIP} {.status.loadBalancer.ingress[0].ip}' | grep '[0-9] [0-9]'",
+    )?;
+    for guest in guests {
+        for address in addresses.split_whitespace() {
+            guest.poll(&format!(
+                "for _ in $(seq 12); do curl -fsS --max-time 20 http://{address}/; done >/run/pages
+                 grep -q 'greeting: Hello from Windlass' /run/pages
+                 for pod in {}; do grep -x \"pod: $pod\" /run/pages; done",
+                replicas.replace('\n', " ")
+            ))?;
+        }
+        control.poll(&format!(
+            "wlctl exec $({}) -- wget -qO- http://web.default.svc/ | grep 'greeting: Hello from Windlass'",
+            running_pods("client", Some(guest))
+        ))?;
+        expect_none(guest, "failed units", "systemctl --failed --no-legend")?;
+    }
+    println!("{}", control.run("wladm status; wlctl get pods -o wide")?);
+    Ok(())
+}
+
+fn keep_containers([control, worker]: &[Guest; 2]) -> Result<()> {
+    let services = "systemctl show --property=MainPID 'windlass-*' | sort";
+    let before = (worker.run(services)?, worker.run(CONTAINERS)?);
+    worker.run("dpkg --install /root/windlass.deb")?;
+    ensure!(worker.run(services)? == before.0, "installing the package again restarted a service");
+
+    worker.run("systemctl restart windlass-{containerd,agent,kubelet,proxy}")?;
+    control.poll(&format!("wlctl exec $({}) -- true", running_pods("client", Some(worker))))?;
+    ensure!(worker.run(CONTAINERS)? == before.1, "restarting the node's services restarted a container");
+    expect_none(control, "restarted containers", "wlctl get pods --no-headers | awk '$4 != 0'")
+}
+
+/// A command that prints the names of an application's running pods, on one node or all.
+fn running_pods(app: &str, node: Option<&Guest>) -> String {
+    let node = node.map(|guest| format!(",spec.nodeName={}", guest.name)).unwrap_or_default();
+    format!("wlctl get pods -l app={app} --field-selector status.phase=Running{node} -o name | cut -d/ -f2")
+}
+
+/// Fails if the script `list` prints anything.
+fn expect_none(guest: &Guest, what: &str, list: &str) -> Result<()> {
+    let found = guest.run(list)?;
+    ensure!(found.is_empty(), "{} has {what}:\n{found}", guest.name);
+    Ok(())
+}
+
+/// Runs `action` on both guests at once.
+fn on_both([first, second]: &[Guest; 2], action: impl Fn(&Guest) -> Result<()> + Sync) -> Result<()> {
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| action(second));
+        action(first).and(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
