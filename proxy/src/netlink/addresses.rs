@@ -1,5 +1,6 @@
 //! Addresses of interfaces, and the interfaces.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
@@ -36,7 +37,11 @@ pub struct Link {
     pub name: String,
     /// Its hardware address; empty if it has none.
     pub hardware: Vec<u8>,
-    /// Its MTU.
+}
+
+/// What may change about an interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LinkState {
     pub mtu: u32,
     /// Whether it is administratively up.
     pub up: bool,
@@ -97,11 +102,20 @@ impl Socket {
                 index: u32::from_ne_bytes(body.get(4..8)?.try_into().ok()?),
                 name: text(attribute(body.get(16..)?, LINK_NAME)?),
                 hardware: attribute(body.get(16..)?, LINK_ADDRESS).unwrap_or_default().to_vec(),
-                mtu: u32::from_ne_bytes(attribute(body.get(16..)?, LINK_MTU)?.try_into().ok()?),
-                up: u32::from_ne_bytes(body.get(8..12)?.try_into().ok()?) & LINK_UP != 0,
             })
         });
         Ok(links.collect())
+    }
+
+    /// Their states, by index.
+    pub(crate) fn link_states(&mut self) -> io::Result<BTreeMap<u32, LinkState>> {
+        let responses = self.request(&Message::new(GET_LINK, DUMP, &[0; 16]))?;
+        let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
+        let states = responses.iter().filter(|(kind, _)| *kind == NEW_LINK).filter_map(|(_, body)| {
+            let mtu = number(attribute(body.get(16..)?, LINK_MTU)?)?;
+            Some((number(&body[4..8])?, LinkState { mtu, up: number(&body[8..12])? & LINK_UP != 0 }))
+        });
+        Ok(states.collect())
     }
 
     /// All addresses of the namespace.

@@ -34,13 +34,6 @@ const UNREACHABLE: u8 = 7;
 pub enum Target {
     /// To a neighbour.
     Via(IpAddr),
-    /// Into a tunnel.
-    Tunnel {
-        /// The next hop, which needs no route of its own.
-        via: IpAddr,
-        /// The index of the tunnel's device.
-        link: u32,
-    },
     /// Nowhere: the sender is told.
     Nowhere,
 }
@@ -55,7 +48,7 @@ pub struct Route {
 }
 
 impl Route {
-    fn message(&self, kind: u16, flags: u16) -> Message {
+    fn message(&self, kind: u16, flags: u16, tunnel: Option<u32>) -> Message {
         let family = if self.to.addr().is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
         let route_type = if self.target == Target::Nowhere { UNREACHABLE } else { UNICAST };
         // struct rtmsg: family, destination and source length, tos, table, protocol, scope, type, flags.
@@ -69,15 +62,16 @@ impl Route {
             0,
             route_type,
         ];
-        let route_flags = if matches!(self.target, Target::Tunnel { .. }) { ON_LINK } else { 0 };
+        let route_flags = if tunnel.is_some() { ON_LINK } else { 0 };
         let message = Message::new(kind, flags, &[&fixed[..], &route_flags.to_ne_bytes()].concat())
             .attribute(DESTINATION, &octets(self.to.network()))
             .attribute(METRIC, &DEAR.to_ne_bytes());
+        let message = match tunnel {
+            Some(link) => message.attribute(LINK, &link.to_ne_bytes()),
+            None => message,
+        };
         match self.target {
             Target::Via(gateway) => message.attribute(GATEWAY, &octets(gateway)),
-            Target::Tunnel { via, link } => {
-                message.attribute(GATEWAY, &octets(via)).attribute(LINK, &link.to_ne_bytes())
-            }
             Target::Nowhere => message,
         }
     }
@@ -129,17 +123,20 @@ impl Socket {
 
     /// All routes of ours.
     pub fn routes(&mut self) -> io::Result<Vec<Route>> {
+        Ok(self.routes_with_tunnels()?.into_iter().map(|(route, _)| route).collect())
+    }
+
+    /// The same, each with the index of its tunnel's device if it has one.
+    pub(crate) fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
         let routes = self.dump_routes()?.filter(|body| body[5] == OURS).filter_map(|body| {
             let rest = body.get(12..)?;
             let to = address(attribute(rest, DESTINATION)?)?;
             let target = match attribute(rest, GATEWAY) {
-                Some(via) if route_flags(&body)? & ON_LINK != 0 => {
-                    Target::Tunnel { via: address(via)?, link: link(rest)? }
-                }
                 Some(gateway) => Target::Via(address(gateway)?),
                 None => Target::Nowhere,
             };
-            Some(Route { to: IpNet::new(to, body[1]).ok()?, target })
+            let is_tunnelled = route_flags(&body)? & ON_LINK != 0;
+            Some((Route { to: IpNet::new(to, body[1]).ok()?, target }, link(rest).filter(|_| is_tunnelled)))
         });
         Ok(routes.collect())
     }
@@ -160,12 +157,17 @@ impl Socket {
 
     /// Makes a route, in the place of another one of ours to the same range.
     pub fn add_route(&mut self, route: &Route) -> io::Result<()> {
-        self.request(&route.message(NEW_ROUTE, CREATE | REPLACE)).map(|_| ())
+        self.add_route_through(route, None)
+    }
+
+    /// The same through a tunnel's device, where the next hop needs no route of its own.
+    pub(crate) fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
+        self.request(&route.message(NEW_ROUTE, CREATE | REPLACE, tunnel)).map(|_| ())
     }
 
     /// Removes a route of ours. One that is gone is a success.
     pub fn delete_route(&mut self, route: &Route) -> io::Result<()> {
-        match self.request(&route.message(DELETE_ROUTE, 0)) {
+        match self.request(&route.message(DELETE_ROUTE, 0, None)) {
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
             other => other.map(|_| ()),
         }

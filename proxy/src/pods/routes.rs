@@ -11,12 +11,12 @@ use crate::netlink::{Route, Socket};
 
 /// Sets tunnels and routes. One that fails does not keep the others from being set.
 pub(crate) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<()> {
-    let mut wanted: BTreeSet<_> = topology.routes.iter().copied().collect();
+    let mut wanted: BTreeSet<_> = topology.routes.iter().map(|route| (*route, None)).collect();
     let mut outcome = vxlan::apply(socket, topology).map(|tunnelled| wanted.extend(tunnelled));
-    let present: BTreeSet<_> = socket.routes()?.into_iter().collect();
-    for route in wanted.difference(&present) {
-        match socket.add_route(route) {
-            Ok(()) => info!(to = %route.to, target = ?route.target, "added a route"),
+    let present: BTreeSet<_> = socket.routes_with_tunnels()?.into_iter().collect();
+    for (route, tunnel) in wanted.difference(&present) {
+        match socket.add_route_through(route, *tunnel) {
+            Ok(()) => info!(to = %route.to, target = ?route.target, tunnel, "added a route"),
             Err(error) => outcome = Err(explain(route, &error)),
         }
     }
@@ -24,7 +24,7 @@ pub(crate) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<()> 
     // checked may still work.
     let tunnelled = topology.tunnels.values().flat_map(|tunnel| tunnel.remotes.keys());
     let kept: BTreeSet<_> = topology.routes.iter().map(|route| &route.to).chain(tunnelled).collect();
-    for route in present.iter().filter(|route| !kept.contains(&route.to)) {
+    for (route, _) in present.iter().filter(|(route, _)| !kept.contains(&route.to)) {
         socket.delete_route(route)?;
         info!(to = %route.to, "removed a route");
     }

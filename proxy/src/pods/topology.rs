@@ -43,11 +43,11 @@ pub(crate) struct Underlay {
 impl Underlay {
     pub(crate) fn read(socket: &mut Socket) -> io::Result<Self> {
         let mut underlay = Self { on_link: socket.on_link_ranges()?, mtus: BTreeMap::new() };
-        let links = socket.links()?;
+        let links = socket.link_states()?;
         for entry in socket.addresses()?.iter().filter(|entry| entry.link != LOOPBACK) {
             // An interface that is down has no routes, yet its peers have not moved.
             underlay.on_link.extend(IpNet::new(entry.address, entry.prefix).ok());
-            let link = links.iter().find(|link| link.index == entry.link);
+            let link = links.get(&entry.link);
             underlay.mtus.extend(link.map(|link| (entry.address, link.mtu)));
         }
         Ok(underlay)

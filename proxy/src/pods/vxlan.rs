@@ -9,7 +9,9 @@ use ipnet::{IpAdd, IpNet};
 use tracing::info;
 
 use super::topology::{Topology, Tunnel};
-use crate::netlink::{AddressEntry, Link, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan};
+use crate::netlink::{
+    AddressEntry, Link, LinkState, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan,
+};
 
 /// Linux's default, which flannel and k3s use too.
 pub(super) const PORT: u16 = 8472;
@@ -19,8 +21,8 @@ pub(super) const DEVICES: &str = "windlass-vx*";
 const DEVICE_V4: &str = "windlass-vx4";
 const DEVICE_V6: &str = "windlass-vx6";
 
-/// Creates, repairs and deletes devices. Returns the routes that lead through them.
-pub(super) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<Vec<Route>> {
+/// Creates, repairs and deletes devices. Returns the routes that lead through them, each with its device.
+pub(super) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<Vec<(Route, Option<u32>)>> {
     let mut links = socket.links()?;
     links.retain(|link| [DEVICE_V4, DEVICE_V6].contains(&link.name.as_str()));
     let is_for = |link: &Link, local: IpAddr| link.name == name(local) && link.hardware == mac(local);
@@ -37,10 +39,9 @@ pub(super) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<Vec<
         })?;
         set_addresses(socket, link, &topology.own_ranges)?;
         set_neighbours(socket, link, tunnel)?;
-        routes.extend(tunnel.remotes.iter().map(|(range, remote)| Route {
-            to: *range,
-            target: Target::Tunnel { via: next_hop(*range, *remote), link },
-        }));
+        for (range, remote) in &tunnel.remotes {
+            routes.push((Route { to: *range, target: Target::Via(next_hop(*range, *remote)) }, Some(link)));
+        }
     }
     Ok(routes)
 }
@@ -48,7 +49,7 @@ pub(super) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<Vec<
 /// Returns the device's index.
 fn set_device(socket: &mut Socket, local: IpAddr, mtu: u32, present: Option<&Link>) -> io::Result<u32> {
     if let Some(link) = present {
-        if !link.up || link.mtu != mtu {
+        if socket.link_states()?.get(&link.index) != Some(&LinkState { mtu, up: true }) {
             socket.set_link_up(link.index, mtu)?;
         }
         return Ok(link.index);
