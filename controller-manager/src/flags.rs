@@ -117,7 +117,9 @@ impl Flags {
             return self.node_cidr_mask_size_ipv4.or(self.node_cidr_mask_size).unwrap_or(24);
         }
         let is_only_family = self.cluster_cidr.iter().all(|range| range.addr().is_ipv6());
-        self.node_cidr_mask_size_ipv6.or(self.node_cidr_mask_size.filter(|_| is_only_family)).unwrap_or(64)
+        // A length that suits IPv4 has never applied here.
+        let shared = self.node_cidr_mask_size.filter(|length| is_only_family && *length > 32);
+        self.node_cidr_mask_size_ipv6.or(shared).unwrap_or(64)
     }
 
     /// Fails for flags that cannot work together.
@@ -127,26 +129,27 @@ impl Flags {
             is_empty(&self.cluster_signing_cert_file) == is_empty(&self.cluster_signing_key_file),
             "--cluster-signing-cert-file and --cluster-signing-key-file must both name a file, or neither"
         );
-        if !self.allocate_node_cidrs {
-            return Ok(());
-        }
-        let ipv4 = self.cluster_cidr.iter().filter(|range| range.addr().is_ipv4()).count();
-        ensure!(
-            ipv4 <= 1 && self.cluster_cidr.len() - ipv4 <= 1,
-            "--cluster-cidr takes one range, or one IPv4 and one IPv6 range"
-        );
-        for range in &self.cluster_cidr {
-            let prefix = self.node_prefix(range);
-            ensure!(
-                (range.prefix_len()..=range.max_prefix_len()).contains(&prefix),
-                "--cluster-cidr {range} has no /{prefix} for a node: change it or the --node-cidr-mask-size flags"
-            );
-        }
         Ok(())
+    }
+
+    /// Why no node will get a pod range. The other controllers work all the same.
+    fn range_problem(&self) -> Option<String> {
+        let ipv4 = self.cluster_cidr.iter().filter(|range| range.addr().is_ipv4()).count();
+        if ipv4 > 1 || self.cluster_cidr.len() - ipv4 > 1 {
+            return Some("--cluster-cidr takes one range, or one IPv4 and one IPv6 range".to_owned());
+        }
+        self.cluster_cidr.iter().find_map(|range| {
+            let prefix = self.node_prefix(range);
+            let fits = (range.prefix_len()..=range.max_prefix_len()).contains(&prefix);
+            (!fits).then(|| format!("--cluster-cidr {range} has no /{prefix} for a node"))
+        })
     }
 
     /// Names the flags that were given and have no effect.
     pub(crate) fn warn(&self) {
+        if let Some(problem) = self.range_problem().filter(|_| self.allocate_node_cidrs) {
+            tracing::warn!("{problem}: no node will get a pod range");
+        }
         self.secure_port.warn();
         warn_if(self.client_ca_file.is_some(), "--client-ca-file", NO_SECURE_PORT);
         warn_if(
@@ -215,9 +218,10 @@ mod tests {
                 &[56, 22],
             ),
             ("--cluster-cidr=fd00::/104 --node-cidr-mask-size=120", &[120]),
+            ("--cluster-cidr=fd00::/48 --node-cidr-mask-size=24", &[64]),
         ] {
             let flags = parse(flags);
-            flags.check().unwrap();
+            assert_eq!(flags.range_problem(), None);
             assert_eq!(
                 Vec::from_iter(flags.cluster_cidr.iter().map(|range| flags.node_prefix(range))),
                 expected
@@ -228,7 +232,7 @@ mod tests {
             "--cluster-cidr=fd00::/104",
             "--node-cidr-mask-size=33",
         ] {
-            assert!(parse(flags).check().is_err(), "{flags}");
+            assert!(parse(flags).check().is_ok() && parse(flags).range_problem().is_some(), "{flags}");
         }
     }
 
