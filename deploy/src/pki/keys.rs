@@ -9,7 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{Ca, new_key};
+use super::certificate::Certificate;
+use super::{Ca, new_key, parse_key};
 use crate::files;
 
 /// For everybody who talks to API servers and kubelets.
@@ -133,8 +134,10 @@ impl Keys {
     /// What follows an API server's certificate in the TLS handshake. A joining host finds there the CA that its
     /// token pins and, once a new CA signs, a client that has only the old one finds a path to that.
     pub(crate) fn serving_chain(&self) -> Result<String> {
+        // By the key that signs: the other files may be a step ahead or behind while a rotation writes them.
+        let signing = parse_key(self.file("ca.key")?)?;
         match self.files.get(CROSS_CERTIFICATE) {
-            Some(cross) if !self.files.contains_key("ca.next.key") => {
+            Some(cross) if Certificate::parse_all(cross)?.iter().any(|one| one.is_for(&signing)) => {
                 Ok(cross.clone() + self.file("ca.crt")?)
             }
             _ => Ok(self.ca(CLUSTER_CA)?.certificate),
