@@ -9,8 +9,10 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
+use super::archive;
 use crate::files;
 use crate::node::Host;
+use crate::pki::keys::SEALING_KEY;
 
 /// The reason of the archives that the agent writes and removes.
 pub(super) const SCHEDULED: &str = "scheduled";
@@ -53,7 +55,11 @@ pub(super) fn scheduled(host: &Host) -> Result<Vec<(Timestamp, PathBuf)>> {
 
 /// Removes the oldest scheduled archives beyond `backup.keep`. `verified` stays even if the clock was set back.
 pub(super) fn prune(host: &Host, verified: &Path) -> Result<()> {
-    let others = scheduled(host)?.into_iter().rev().filter(|(_, path)| path != verified);
+    // An earlier cluster on this host may have had the same name, and its archives may be all that is left of it.
+    let cluster_of = |path: &Path| archive::manifest(path).ok()?.keys.files.remove(SEALING_KEY);
+    let own = cluster_of(verified);
+    let is_ours = |path: &Path| cluster_of(path).is_none_or(|key| Some(key) == own);
+    let others = scheduled(host)?.into_iter().rev().filter(|(_, path)| path != verified && is_ours(path));
     let mut surplus = others.skip(host.cluster.config.backup.keep.saturating_sub(1));
     surplus.try_for_each(|(_, path)| files::remove(&path).map(drop))
 }

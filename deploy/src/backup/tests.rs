@@ -158,6 +158,19 @@ fn retention_removes_only_the_oldest_scheduled_archives_of_this_host() {
 }
 
 #[test]
+fn retention_spares_the_archives_of_an_earlier_cluster_of_the_same_name() {
+    let ((_root, mut host), (_other_root, earlier)) = (host(), host());
+    host.cluster.config.backup.keep = 1;
+    let paths = [(1, &earlier), (2, &host), (3, &host)].map(|(hour, writer)| {
+        let path = plant(&host, hour, SCHEDULED);
+        fs::write(&path, encoded(writer, &snapshot(10))).unwrap();
+        path
+    });
+    catalog::prune(&host, &paths[2]).unwrap();
+    assert_eq!(paths.map(|path| path.exists()), [true, false, true]);
+}
+
+#[test]
 fn the_schedule_follows_from_the_archives_on_disk() {
     let (_root, host) = host();
     File::open(host.path("/etc/windlass/host.json")).unwrap().set_modified(at(0).into()).unwrap();
