@@ -65,6 +65,7 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
         client => client?,
     };
     host.cluster = Cluster::fetch(&client).await?;
+    setup::ensure_still_member(host, &host.cluster)?;
     let before = host.clone();
     let had_proxy = host.supervisor.observe()?.iter().any(|one| one.name == Component::Proxy.name());
     if let Some(config) = new {

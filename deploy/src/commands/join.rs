@@ -96,7 +96,10 @@ async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<A
         Ok(admission) => admission,
         Err(error) => {
             let own = async { Cluster::fetch(&connect::open(host).await?).await };
-            return if knows_ca && own.await.is_ok() { Ok(None) } else { Err(error) };
+            return match own.await {
+                Ok(cluster) if knows_ca => setup::ensure_still_member(host, &cluster).map(|()| None),
+                _ => Err(error),
+            };
         }
     };
     // After a CA rotation or a restore, only the cluster can tell that this host is one of its nodes.
@@ -106,6 +109,7 @@ async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<A
         || node
             .is_some_and(|node| crate::cluster::addresses(&node).any(|one| one == own.address.to_string()));
     ensure!(knows_ca || is_listed, "this host is part of another cluster: run `wladm reset` first");
+    setup::ensure_still_member(host, &admission.cluster)?;
     Ok(Some(admission))
 }
 

@@ -1,6 +1,8 @@
 //! What `init` and `join` share: the flags that describe a host, and the steps that start it.
 
+use std::fs::Permissions;
 use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -14,7 +16,9 @@ use crate::config::Component;
 use crate::files;
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::Supervisor;
-use crate::node::{ETC, Host, Machine, Programs, Service, StoreStart, network, release, services};
+use crate::node::{
+    ETC, Host, Machine, Programs, STORE_DATA, Service, StoreStart, network, release, services,
+};
 use crate::progress::{Progress, Timeout};
 
 /// The configuration that containerd runs with, while a command changes it.
@@ -100,6 +104,16 @@ impl HostArgs {
     }
 }
 
+/// Fails for a control plane that `cluster` no longer lists, as after a restore. Its store must not start: with
+/// another such member it would be a second cluster with the same keys.
+pub(crate) fn ensure_still_member(host: &Host, cluster: &Cluster) -> Result<()> {
+    ensure!(
+        host.store.is_none() || cluster.control_planes.contains(&host.machine),
+        "the cluster has removed this control plane, or was restored without it: run `wladm reset --force`, then join"
+    );
+    Ok(())
+}
+
 /// Writes the host's files and starts its container runtime.
 pub(crate) fn start_runtime(host: &Host, progress: &mut Progress) -> Result<()> {
     progress.show("Starting the container runtime");
@@ -146,6 +160,9 @@ pub(crate) async fn own_api_server(host: &Host, progress: &mut Progress) -> Resu
 /// Brings all services in line with the host's state, and waits until they are up and the node is Ready.
 pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
     progress.show("Starting the node");
+    if Path::new(STORE_DATA).exists() {
+        std::fs::set_permissions(STORE_DATA, Permissions::from_mode(0o700))?;
+    }
     let wanted = services::all(host);
     start(host, wanted.clone()).await?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))?;

@@ -100,7 +100,7 @@ fn secrets_are_encrypted_on_disk(lab: &Lab) -> Result<()> {
     }
     let found = lab.wladm("exec cp1 -- grep -rhoaE marker-of-(ConfigMap|Secret) /var/lib/windlass/store")?;
     ensure!(found.contains("ConfigMap") && !found.contains("Secret"), "{found}");
-    Ok(())
+    expect(&lab.wladm("exec cp1 -- stat -c %a /var/lib/windlass/store")?, "700")
 }
 
 fn a_named_user_has_only_its_roles(lab: &Lab, directory: &Path) -> Result<()> {
