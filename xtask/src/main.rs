@@ -39,7 +39,7 @@ enum Task {
     Proto,
     /// Build the release artifacts: a .deb, a tarball and SHA256SUMS. Needs dpkg-dev.
     Dist(dist::DistArgs),
-    /// Install the .deb on two QEMU guests, join them and run the example. Needs root.
+    /// Install the .deb on two QEMU guests, join them, run the example, reboot and reset. Needs root.
     VmTest(vm::VmTestArgs),
 }
 

@@ -8,12 +8,15 @@ use super::guest::Guest;
 
 type Step = fn(&[Guest; 2]) -> Result<()>;
 
-const STEPS: [(&str, Step); 5] = [
+const STEPS: [(&str, Step); 8] = [
     ("boot and install the package", install),
     ("init and join", create_cluster),
     ("start the example", start_example),
     ("reach the example from hosts and pods", check_example),
     ("reinstall the package and restart the node's services", keep_containers),
+    ("reboot", reboot),
+    ("reach the example again", check_example),
+    ("reset and purge", reset),
 ];
 const EXAMPLE: &str = "/usr/share/windlass/example";
 /// wladm's default suits real hosts, not emulated ones.
@@ -115,6 +118,55 @@ fn keep_containers([control, worker]: &[Guest; 2]) -> Result<()> {
     control.poll(&format!("wlctl exec $({}) -- true", running_pods("client", Some(worker))))?;
     ensure!(worker.run(CONTAINERS)? == before.1, "restarting the node's services restarted a container");
     expect_none(control, "restarted containers", "wlctl get pods --no-headers | awk '$4 != 0'")
+}
+
+/// The worker shuts down first, while the API server is still there to record how its pods ended.
+fn reboot([control, worker]: &[Guest; 2]) -> Result<()> {
+    let shut_down = |guest: &Guest| {
+        guest.poll("systemd-inhibit --list --no-legend | grep -i kubelet")?;
+        let pods = control.run(&running_pods("web", Some(guest)))?;
+        ensure!(!pods.is_empty(), "no replica of the example runs on {}", guest.name);
+        let boot = guest.wait_for_boot(None)?;
+        guest.run("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")?;
+        Ok((boot, pods))
+    };
+    let expect_graceful_end = |pods: &str| {
+        pods.lines().try_for_each(|pod| {
+            // A pod that exits with 0 has Succeeded and no reason of its own.
+            let status = r#"{.status.conditions[?(@.type=="DisruptionTarget")].reason} {.status.containerStatuses[0].state.terminated.exitCode}"#;
+            control.poll(&format!("wlctl get pod {pod} -o 'jsonpath={status}' >/run/status; cat /run/status; grep -qx 'TerminationByKubelet 0' /run/status")).map(drop)
+        })
+    };
+    let (worker_boot, pods) = shut_down(worker)?;
+    expect_graceful_end(&pods)?;
+    let (control_boot, pods) = shut_down(control)?;
+    control.wait_for_boot(Some(&control_boot))?;
+    worker.wait_for_boot(Some(&worker_boot))?;
+    expect_graceful_end(&pods)
+}
+
+fn reset(guests: &[Guest; 2]) -> Result<()> {
+    guests.iter().rev().try_for_each(|guest| guest.run(&format!("wladm reset --yes {WAIT}")).map(drop))?;
+    on_both(guests, |guest| {
+        for (what, list) in [
+            ("processes", "ps -e -o comm= | awk '/^(windlass-|wladm|containerd-shim|pause|httpd)/'"),
+            (
+                "units",
+                "systemctl list-units --all --no-legend 'windlass-*' 'kubepods*' --state=active,activating,failed",
+            ),
+            ("unit files", "find /etc/systemd -name '*windlass*'"),
+            ("mounts", "awk '$2 ~ /windlass|kubelet|netns\\//' /proc/mounts"),
+            ("nftables tables", "nft list tables"),
+            ("veth and VXLAN devices", "ip -brief link show type veth; ip -brief link show type vxlan"),
+            (
+                "keys or data",
+                "for path in /etc/windlass /var/lib/windlass; do [ ! -e $path ] || find $path -type f; done",
+            ),
+        ] {
+            expect_none(guest, what, list)?;
+        }
+        guest.run("dpkg --purge windlass; test ! -e /usr/bin/wladm").map(drop)
+    })
 }
 
 /// A command that prints the names of an application's running pods, on one node or all.
