@@ -13,6 +13,8 @@ const DEFAULT: &str = "/api/v1/namespaces/default";
 
 fn secret_field(server: &ApiServer, name: &str, key: &str) -> Result<String> {
     let secret = server.ask("admin", &format!("GET {DEFAULT}/secrets/{name}"), NONE, 200)?;
+    // `ByteString` reads null as empty.
+    ensure!(secret["data"][key].is_string(), "{name} has no {key}");
     Ok(String::from_utf8(serde_json::from_value::<ByteString>(secret["data"][key].clone())?.0)?)
 }
 
