@@ -19,6 +19,24 @@ mod generated {
     pub mod kms {
         include!("generated/v2.rs");
     }
+    pub mod csi {
+        include!("generated/csi.v1.rs");
+    }
+    pub mod device_plugin {
+        include!("generated/v1beta1.rs");
+    }
+    pub mod dra {
+        include!("generated/k8s.io.kubelet.pkg.apis.dra.v1.rs");
+    }
+    pub mod dra_health {
+        include!("generated/v1alpha1.rs");
+    }
+    pub mod plugin_registration {
+        include!("generated/pluginregistration.rs");
+    }
+    pub mod pod_resources {
+        include!("generated/v1.rs");
+    }
     pub mod windlass {
         include!("generated/windlass.v1.rs");
     }
@@ -28,12 +46,24 @@ use codec::Codec;
 
 /// Users and roles of the etcd v3 API.
 pub use generated::authpb as etcd_auth;
+/// The Node service of the Container Storage Interface v1.
+pub use generated::csi;
+/// The device plugin API v1beta1.
+pub use generated::device_plugin;
+/// The kubelet's calls to a DRA driver, v1.
+pub use generated::dra;
+/// The health of a DRA driver's devices, v1alpha1.
+pub use generated::dra_health;
 /// Services and requests of the etcd v3 API.
 pub use generated::etcdserverpb as etcd;
 /// Key services for encryption at rest, KMS v2.
 pub use generated::kms;
 /// The stored record and its change events, etcd v3 API.
 pub use generated::mvccpb as kv;
+/// Registration of plugins with the kubelet.
+pub use generated::plugin_registration;
+/// The kubelet's pod-resources API v1.
+pub use generated::pod_resources;
 /// The Container Runtime Interface v1.
 pub use generated::runtime as cri;
 /// The Kubernetes API as gRPC: see `windlass.proto`.

@@ -3,12 +3,25 @@
 use anyhow::{Context, Result};
 use std::path::Path;
 
+const FILES: [&str; 10] = [
+    "cri",
+    "csi",
+    "device_plugin",
+    "dra",
+    "dra_health",
+    "etcd",
+    "kms",
+    "plugin_registration",
+    "pod_resources",
+    "windlass",
+];
+
 /// Compiles every .proto file of the `proto` crate; `root` is the workspace folder.
 pub(crate) fn generate(root: &Path) -> Result<()> {
     let folder = root.join("proto");
     let out = folder.join("src/generated");
     std::fs::create_dir_all(&out)?;
-    let files = protox::compile(["etcd.proto", "cri.proto", "kms.proto", "windlass.proto"], [&folder])
+    let files = protox::compile(FILES.map(|name| format!("{name}.proto")), [&folder])
         .context("the .proto files do not compile")?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
