@@ -63,19 +63,24 @@ impl Channel {
     }
 
     /// To be polled beside a linearizable read that costs next to nothing, for as long as that takes.
-    pub(super) async fn leave_slow_members(&self) -> Infallible {
-        loop {
+    /// It leaves one member at most: the read says nothing about the next.
+    pub(super) async fn leave_slow_member(&self) -> Infallible {
+        while self.0.all.len() > 1 {
             sleep(SLOW).await;
             let current = self.0.current.try_lock().ok().and_then(|current| current.clone());
-            if let Some((place, slow)) = current.filter(|_| self.0.all.len() > 1) {
-                Box::pin(self.replace(place, slow)).await;
+            if let Some((place, slow)) = current
+                && Box::pin(self.replace(place, slow)).await
+            {
+                break;
             }
         }
+        std::future::pending().await
     }
 
-    async fn replace(&self, place: usize, slow: Connection) {
+    /// False if no other member serves.
+    async fn replace(&self, place: usize, slow: Connection) -> bool {
         let silence = AbortOnDropHandle::new(tokio::spawn(is_silent(slow.clone())));
-        let Ok(faster) = self.search(self.others(Some(place)).collect()).await else { return };
+        let Ok(faster) = self.search(self.others(Some(place)).collect()).await else { return false };
         sleep(LEAD).await;
         let mut current = self.0.current.lock().await;
         if current.as_ref().is_some_and(|(_, connection)| connection.is(&slow)) {
@@ -89,6 +94,7 @@ impl Channel {
                 slow.sever();
             }
         });
+        true
     }
 
     async fn connection(&self) -> Result<Connection, Status> {
@@ -321,7 +327,7 @@ mod tests {
         let probe = channel.call(Request::post("/silent").extension(Probe).body(Body::empty()).unwrap());
         tokio::select! {
             ended = async { probe.await?.into_body().collect().await } => assert!(ended.is_err()),
-            never = channel.leave_slow_members() => match never {},
+            never = channel.leave_slow_member() => match never {},
         }
         assert_eq!(ask(&mut channel, "0").await.unwrap(), "1");
         if !is_frozen {
@@ -337,6 +343,24 @@ mod tests {
             tokio::join!(write_outlives_the_change(false), write_outlives_the_change(true)),
             (true, false)
         );
+    }
+
+    #[tokio::test]
+    async fn a_read_that_hangs_at_one_member_does_not_count_against_the_next() {
+        let drain = Drain::new();
+        let mut channel = channel(&[member("0", &drain).await, member("1", &drain).await]).unwrap();
+        *channel.0.current.lock().await = Some(channel.attempt(0).await.unwrap());
+        let timer = channel.clone();
+        let _timer = AbortOnDropHandle::new(tokio::spawn(async move { timer.leave_slow_member().await }));
+        let place = async || channel.0.current.lock().await.as_ref().unwrap().0;
+        while place().await == 0 {
+            sleep(LEAD / 4).await;
+        }
+        for _ in 0..20 {
+            sleep(LEAD / 4).await;
+            assert_eq!(place().await, 1);
+        }
+        assert_eq!(ask(&mut channel, "0").await.unwrap(), "1");
     }
 
     #[tokio::test]

@@ -151,13 +151,8 @@ impl Kv {
 
     /// The same with the ID of the cluster that has it.
     pub(super) async fn header(&self) -> Result<ResponseHeader, KvError> {
-        let channel = self.channel.current();
         // Every consistent read and the readiness check wait for this, so here a member that hangs shows first.
-        tokio::select! {
-            biased;
-            response = self.read(cheapest_read(false)) => Ok(response?.header.unwrap_or_default()),
-            never = channel.leave_slow_members() => match never {},
-        }
+        Ok(self.read_timing_members(cheapest_read(false), true).await?.header.unwrap_or_default())
     }
 
     /// Fails unless the member in use says that it has a leader. That waits for no disk and no other member.
@@ -168,6 +163,15 @@ impl Kv {
     }
 
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, KvError> {
+        self.read_timing_members(request, false).await
+    }
+
+    /// If `is_timed`, a member that is slow to serve a try is left.
+    async fn read_timing_members(
+        &self,
+        request: RangeRequest,
+        is_timed: bool,
+    ) -> Result<RangeResponse, KvError> {
         let mut tries = 0;
         loop {
             tries += 1;
@@ -176,7 +180,13 @@ impl Kv {
             if tries == 1 {
                 request.extensions_mut().insert(Probe);
             }
-            match self.kv().range(request).await.map_err(KvError::from) {
+            let (mut kv, channel) = (self.kv(), self.channel.current());
+            let response = tokio::select! {
+                biased;
+                response = kv.range(request) => response,
+                never = channel.leave_slow_member(), if is_timed => match never {},
+            };
+            match response.map_err(KvError::from) {
                 Err(KvError::Unavailable(why)) if tries < READ_TRIES => {
                     tracing::debug!(why, "the store did not answer; trying again");
                     tokio::time::sleep(Duration::from_millis(50) * tries).await;
