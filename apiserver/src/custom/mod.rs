@@ -50,7 +50,7 @@ async fn follow(state: &Arc<State>, cache: &Cache, known: &Check) {
         let definitions: Vec<Value> = cache.list("").iter().map(|object| object.value()).collect();
         serve(state, &definitions, &mut served);
         known.pass();
-        let result = settle(state, &definitions).await;
+        let result = settle(state, definitions, &mut served).await;
         let published = services::publish(state).await;
         wait(&mut changes, result.and(published)).await;
     }
@@ -91,14 +91,21 @@ fn serve(state: &State, definitions: &[Value], known: &mut Vec<Value>) {
 }
 
 /// Writes what the server decided into the definitions' status.
-async fn settle(state: &Arc<State>, definitions: &[Value]) -> Result<(), Error> {
-    for definition in
-        definitions.iter().filter(|definition| definition["metadata"]["deletionTimestamp"].is_null())
-    {
-        if let Some(status) = names::decide(definition, definitions, &crate::handle::now()) {
-            let mut changed = definition.clone();
-            changed["status"] = status;
-            update(state, &changed, "status").await?;
+async fn settle(
+    state: &Arc<State>,
+    mut definitions: Vec<Value>,
+    served: &mut Vec<Value>,
+) -> Result<(), Error> {
+    for place in 0..definitions.len() {
+        if definitions[place]["metadata"]["deletionTimestamp"].is_null()
+            && let Some(status) = names::decide(&definitions[place], &definitions, &crate::handle::now())
+        {
+            definitions[place]["status"] = status;
+            // First, because a client that sees `Established` creates objects at once.
+            serve(state, &definitions, served);
+            update(state, &definitions[place], "status").await?;
+            // A cache without this write would take the kind away again.
+            state.caches.fresh().await?;
             // Others may ask for the same names: decide on them with this result in mind.
             return Err(Error::Opaque("names were decided".to_owned()));
         }
