@@ -12,6 +12,8 @@ use crate::sysctl;
 
 const MAX: &str = "netfilter/nf_conntrack_max";
 const BUCKETS: &str = "netfilter/nf_conntrack_buckets";
+/// What many cores give at most, as in kube-proxy.
+const COMPUTED_MOST: u64 = 1 << 20;
 const ENTRIES_PER_BUCKET: u64 = 4;
 
 /// The conntrack flags. The default changes neither size nor timeouts, except that of CLOSE_WAIT.
@@ -55,7 +57,7 @@ impl ConntrackArgs {
 
     fn apply_in(&self, root: &Path, cores: u64) {
         if self.max_per_core > 0 {
-            grow(root, (u64::from(self.max_per_core) * cores).max(self.min.into()));
+            grow(root, (u64::from(self.max_per_core) * cores).min(COMPUTED_MOST).max(self.min.into()));
         }
         for (name, timeout) in [
             ("tcp_timeout_established", self.tcp_established),

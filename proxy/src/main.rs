@@ -50,10 +50,18 @@ async fn main() -> anyhow::Result<()> {
     };
     let network = NodeNetwork::open(settings.clone(), &drain)?
         .with_pod_network(flags.pod_network)
-        .with_conntrack(flags.conntrack);
+        .with_conntrack(flags.conntrack)
+        .with_bandwidth_plugin(flags.cni_bandwidth)
+        .holding_addresses(flags.hold_load_balancer_addresses)
+        .with_routes_check(health.check("routes"));
     let (cluster, network) = if flags.pod_network == PodNetwork::None {
         cleanup::pod_network(&settings.cni_folder)?;
         sysctl::forward_ipv4();
+        if settings.cluster_ranges.is_empty() {
+            warn!(
+                "without --cluster-cidr (clusterCIDR), pods outside the nodes' podCIDRs are masqueraded at Services"
+            );
+        }
         (Cluster::watch_services(&client, &settings.node, &drain), network)
     } else {
         sysctl::set();

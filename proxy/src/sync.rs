@@ -67,6 +67,9 @@ pub struct NodeNetwork {
     pod_network: PodNetwork,
     topology: Topology,
     conntrack: ConntrackArgs,
+    shapes_traffic: bool,
+    holds_addresses: bool,
+    routes_check: Option<Check>,
     balancers: Balancers,
     held: watch::Sender<Held>,
     fronts: KnownFronts,
@@ -98,6 +101,9 @@ impl NodeNetwork {
             pod_network: PodNetwork::default(),
             topology: Topology::default(),
             conntrack: ConntrackArgs::default(),
+            shapes_traffic: false,
+            holds_addresses: true,
+            routes_check: None,
             balancers: Balancers::default(),
             held: watch::Sender::default(),
             fronts: KnownFronts::default(),
@@ -131,6 +137,21 @@ impl NodeNetwork {
     /// Sizes the conntrack table once the first rules are installed.
     pub fn with_conntrack(self, conntrack: ConntrackArgs) -> Self {
         Self { conntrack, ..self }
+    }
+
+    /// Adds the CNI plugin `bandwidth` to the pod network, or not.
+    pub fn with_bandwidth_plugin(self, shapes_traffic: bool) -> Self {
+        Self { shapes_traffic, ..self }
+    }
+
+    /// Whether this node takes its share of the load-balancer addresses, as it does by default.
+    pub fn holding_addresses(self, holds_addresses: bool) -> Self {
+        Self { holds_addresses, ..self }
+    }
+
+    /// Fails the check while routes, tunnels, addresses or the CNI configuration cannot be set.
+    pub fn with_routes_check(self, check: Check) -> Self {
+        Self { routes_check: Some(check), ..self }
     }
 
     /// Keeps the node's network up to date until the drain. Rules, routes and addresses stay when it
@@ -310,8 +331,7 @@ impl NodeNetwork {
             let nodes = Pending { nodes: true, ..Pending::default() };
             self.update_network(cluster, &nodes);
         } else if let Err(error) = routes::apply(&mut self.socket, &self.topology) {
-            warn!(%error, "the routes to other nodes' pods are not complete");
-            self.unfinished = true;
+            self.note_failure(&error);
         }
         let started = Instant::now();
         self.apply(cluster).await?;

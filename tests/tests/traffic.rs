@@ -166,3 +166,20 @@ fn what_a_service_cannot_have_is_an_event() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn bandwidth_annotations_shape_a_pods_link_and_open_no_way_around_a_policy() -> Result<()> {
+    let namespace = Namespace::new("bandwidth")?;
+    let call = namespace.server("worker2", false)?;
+    namespace.close(&call)?;
+    for (role, wait, expected) in [("closed", 3, "blocked"), ("open", 120, "hello")] {
+        let mut shaped = pod(role, role, &format!("WAIT={wait}; {call} >/tmp/result; {IDLE}"));
+        shaped["metadata"]["annotations"] =
+            json!({"kubernetes.io/ingress-bandwidth": "7M", "kubernetes.io/egress-bandwidth": "9M"});
+        namespace.apply(shaped)?;
+        expect(&namespace.result(role)?, expected)?;
+    }
+    let queues = namespace.lab.wladm("exec worker1 -- tc qdisc show")?;
+    ensure!(["rate 7Mbit", "rate 9Mbit"].iter().all(|rate| queues.contains(rate)), "{queues}");
+    Ok(())
+}

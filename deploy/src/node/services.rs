@@ -214,6 +214,17 @@ fn proxy(host: &Host) -> Flags {
     if !config.has(BuiltIn::PodNetwork) {
         flags.push(("pod-network", "none".to_owned()));
     }
+    let mut newer = Vec::new();
+    let mut extra = config.extra_flags.get(&Component::ControllerManager).into_iter().flatten();
+    if config.load_balancer_range.is_none() && !extra.any(|flag| flag.starts_with("--load-balancer-range")) {
+        newer.push(("hold-load-balancer-addresses", "false".to_owned()));
+    }
+    let has_plugin =
+        runtime::cni_directory().is_some_and(|plugins| Path::new(plugins).join("bandwidth").exists());
+    if has_plugin && config.has(BuiltIn::PodNetwork) && Containerd::of(host).is_some() {
+        newer.push(("cni-bandwidth", String::new()));
+    }
+    flags.extend(if_supported(host, Component::Proxy, newer));
     flags
 }
 

@@ -33,6 +33,7 @@ pub(super) fn apply(
         let mut file = File { settings: BTreeMap::new(), warnings: Vec::new(), is_given };
         file.parse(&std::fs::read(path).map_err(|error| error.to_string())?)?;
         file.set_flags(flags)?;
+        file.warnings.extend(unsupported::defaults(&file.settings, flags));
         file.warnings
             .extend(file.settings.iter().filter_map(|(name, value)| unsupported::warning(name, value)));
         Ok(file.warnings)
@@ -153,6 +154,8 @@ fn count(text: &str) -> Result<u32, &'static str> {
 mod tests {
     use super::*;
 
+    const OPS: &str = "--ops-bind-address=0.0.0.0:10256";
+
     fn load(settings: &str, arguments: &[&str]) -> Result<(Flags, Vec<String>), String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, format!("apiVersion: {API_VERSION}\nkind: {KIND}\n{settings}")).unwrap();
@@ -168,9 +171,11 @@ mod tests {
             logging: {flushFrequency: 0, options: {json: {infoBufferSize: '0'}}, verbosity: 0}\n";
         let defaults = "configSyncPeriod: 900s\nmode: iptables\noomScoreAdj: -999\nclientConnection: {qps: 5.0}\n\
             iptables: {masqueradeBit: 14, syncPeriod: 30s}\nconntrack: {tcpCloseWaitTimeout: 1h0m0s}\n";
-        let (plain, _) = Flags::load(["windlass-proxy"]).unwrap();
+        let as_kube_proxy =
+            ["--pod-network=none", "--api-protocol=rest", "--hold-load-balancer-addresses=false"];
+        let (plain, _) = Flags::load([&["windlass-proxy", OPS][..], &as_kube_proxy].concat()).unwrap();
         for settings in [unset, defaults] {
-            let (flags, warnings) = load(settings, &[]).unwrap();
+            let (flags, warnings) = load(settings, &[OPS]).unwrap();
             assert_eq!(warnings, [""; 0]);
             assert_eq!(format!("{:?}", Flags { config: None, ..flags }), format!("{plain:?}"));
         }
@@ -209,12 +214,16 @@ mod tests {
             ("featureGates: {Some: false}", "featureGates.Some"),
             ("clusterCidr: ''", "clusterCidr"),
             ("conntrack: {maxPerCpu: 0}", "conntrack.maxPerCpu"),
-            ("mode: ''\nmode: nftables", "\"mode\" already set"),
+            ("metricsBindAddress: 127.0.0.1:10249", "metricsBindAddress"),
+            ("iptables: {localhostNodePorts: true}", "iptables.localhostNodePorts"),
+            ("mode: nftables", "primary"),
+            ("mode: ''\nmode: iptables", "\"mode\" already set"),
             ("---\nkind: InitConfiguration", "InitConfiguration"),
         ] {
-            let (_, warnings) = load(settings, &[]).unwrap();
+            let (_, warnings) = load(settings, &[OPS]).unwrap();
             assert!(warnings.len() == 1 && warnings[0].contains(name), "{settings}: {warnings:?}");
         }
+        assert!(load("", &[]).unwrap().1[0].contains("healthzBindAddress"));
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{CommandFactory, FromArgMatches, Parser};
-use client::kubeconfig::KubeconfigArgs;
+use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
+use client::kubeconfig::{KubeconfigArgs, ProtocolArg};
 use ipnet::IpNet;
 use process::OpsArgs;
 use process::logging::LogArgs;
@@ -29,7 +29,8 @@ pub const OPS_PORT: u16 = 10256;
 #[derive(Debug, Parser)]
 #[command(name = "windlass-proxy", version)]
 pub struct Flags {
-    /// A KubeProxyConfiguration file. Flags on the command line override it.
+    /// A KubeProxyConfiguration file. Flags on the command line override it. As kube-proxy does, the proxy then
+    /// defaults to REST and leaves pod network and load-balancer addresses to others.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// How to reach the API server.
@@ -44,6 +45,12 @@ pub struct Flags {
     /// How pods reach the pods of other nodes; the same on every node.
     #[arg(long, value_enum, value_name = "MODE", default_value = "auto")]
     pub pod_network: PodNetwork,
+    /// Add the CNI plugin `bandwidth` to the pod network. Without its binary no pod starts.
+    #[arg(long)]
+    pub cni_bandwidth: bool,
+    /// Answer on the nodes' link for load-balancer addresses. Turn it off beside another load balancer.
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true)]
+    pub hold_load_balancer_addresses: bool,
     /// Addresses at which this node answers cluster DNS, comma-separated; none to leave DNS to others.
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub cluster_dns: Vec<IpAddr>,
@@ -92,6 +99,13 @@ impl Flags {
         let mut flags = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let Some(path) = flags.config.clone() else { return Ok((flags, Vec::new())) };
         let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        if !is_given("pod_network") {
+            flags.pod_network = PodNetwork::None;
+        }
+        if !is_given("api_protocol") {
+            flags.api.api_protocol = ProtocolArg::Rest;
+        }
+        flags.hold_load_balancer_addresses &= is_given("hold_load_balancer_addresses");
         let warnings = config::apply(&path, &mut flags, &is_given)?;
         Ok((flags, warnings))
     }

@@ -1,7 +1,11 @@
 //! The settings of `KubeProxyConfiguration` that no flag takes.
 
+use std::collections::BTreeMap;
+
 use process::flags::duration;
 use serde_json::Value;
+
+use super::Flags;
 
 const SECTIONS: &[&str] = &[
     "clientConnection",
@@ -33,7 +37,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("detectLocal.interfaceNamePrefix", &[]),
     ("detectLocalMode", &["ClusterCIDR"]),
     ("enableProfiling", &[]),
-    ("iptables.localhostNodePorts", &["true"]),
+    ("iptables.localhostNodePorts", &[]),
     ("iptables.masqueradeAll", &[]),
     ("iptables.masqueradeBit", &["14"]),
     ("iptables.minSyncPeriod", &["1s"]),
@@ -52,7 +56,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("logging.options.text.infoBufferSize", &[]),
     ("logging.options.text.splitStream", &[]),
     ("logging.vmodule", &[]),
-    ("metricsBindAddress", &["127.0.0.1:10249", "127.0.0.1"]),
+    ("metricsBindAddress", &[]),
     ("mode", &["iptables", "nftables"]),
     ("nftables.masqueradeAll", &[]),
     ("nftables.masqueradeBit", &["14"]),
@@ -87,6 +91,22 @@ pub(super) fn warning(name: &str, value: &Value) -> Option<String> {
     // Bit 0 is a choice like any other.
     let is_unset = value.is_null() || is_zero(value) && !name.ends_with(".masqueradeBit");
     (!is_unset && !harmless.iter().any(|one| equals(value, one))).then_some(unsupported)
+}
+
+/// A warning for each setting that is left out, and whose default in kube-proxy is not what this proxy does.
+pub(super) fn defaults(
+    settings: &BTreeMap<String, Value>,
+    flags: &Flags,
+) -> impl Iterator<Item = String> + use<> {
+    let is_unset = |name: &str| settings.get(name).is_none_or(|value| value.is_null() || is_zero(value));
+    let differences = [
+        (flags.ops.ops_bind_address.is_none(), "without healthzBindAddress, /healthz is on 127.0.0.1 only"),
+        (
+            settings.get("mode").is_some_and(|mode| mode == "nftables") && is_unset("nodePortAddresses"),
+            "node ports are open on all addresses but loopback, not on the primary ones alone",
+        ),
+    ];
+    differences.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned())
 }
 
 fn is_zero(value: &Value) -> bool {

@@ -45,6 +45,8 @@ pub(crate) struct LinkState {
     pub mtu: u32,
     /// Whether it is administratively up.
     pub up: bool,
+    /// Whether a packet goes to its route's next hop. WireGuard and other tunnels go by its destination.
+    pub has_neighbours: bool,
 }
 
 /// An address on an interface.
@@ -113,7 +115,9 @@ impl Socket {
         let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
         let states = responses.iter().filter(|(kind, _)| *kind == NEW_LINK).filter_map(|(_, body)| {
             let mtu = number(attribute(body.get(16..)?, LINK_MTU)?)?;
-            Some((number(&body[4..8])?, LinkState { mtu, up: number(&body[8..12])? & LINK_UP != 0 }))
+            let flags = number(&body[8..12])?;
+            let has_neighbours = flags & (libc::IFF_NOARP | libc::IFF_POINTOPOINT).unsigned_abs() == 0;
+            Some((number(&body[4..8])?, LinkState { mtu, up: flags & LINK_UP != 0, has_neighbours }))
         });
         Ok(states.collect())
     }

@@ -15,7 +15,6 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, socket,
 };
 
-pub(crate) use addresses::LinkState;
 pub use addresses::{AddressEntry, Link};
 pub use flows::Flow;
 pub use message::{Message, attribute, attributes, encode, nested};

@@ -109,14 +109,14 @@ impl Socket {
         }))
     }
 
-    /// The ranges that the main table reaches without a gateway, except by a default route.
-    pub(crate) fn on_link_ranges(&mut self) -> io::Result<Vec<IpNet>> {
+    /// The ranges that the main table reaches without a gateway, except by a default route, each after its link.
+    pub(crate) fn on_link_ranges(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
         let routes = self.dump_routes()?.filter(|body| body[4] == MAIN_TABLE && body[7] == UNICAST);
         let ranges = routes.filter_map(|body| {
             let rest = body.get(12..)?;
-            let is_direct =
-                link(rest).is_some() && attribute(rest, GATEWAY).or(attribute(rest, VIA)).is_none();
-            IpNet::new(address(attribute(rest, DESTINATION)?)?, body[1]).ok().filter(|_| is_direct)
+            let is_direct = attribute(rest, GATEWAY).or(attribute(rest, VIA)).is_none();
+            let range = IpNet::new(address(attribute(rest, DESTINATION)?)?, body[1]).ok();
+            link(rest).zip(range).filter(|_| is_direct)
         });
         Ok(ranges.collect())
     }

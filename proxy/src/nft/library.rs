@@ -76,6 +76,9 @@ impl Library {
         // NUL-terminated strings owned by the context until its next run.
         unsafe {
             let status = (self.run)(self.context, text.as_ptr());
+            // The library frees megabytes of small blocks after a run, which glibc would keep.
+            #[cfg(target_env = "gnu")]
+            libc::malloc_trim(0);
             let errors = (self.errors)(self.context);
             let output = (self.output)(self.context);
             if status != 0 {

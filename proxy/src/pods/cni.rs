@@ -12,37 +12,46 @@ use super::topology::ETHERNET_MTU;
 /// File name in the runtime's configuration folder; the runtime takes the first in the alphabet.
 const FILE: &str = "10-windlass.conflist";
 
+/// The settings of each pod's link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PodLink {
+    pub mtu: u32,
+    /// Whether the pod's bandwidth annotations apply.
+    pub is_shaped: bool,
+}
+
+const PLAIN: PodLink = PodLink { mtu: ETHERNET_MTU, is_shaped: false };
+
 /// The configuration for pods with addresses from `ranges`.
 ///
 /// Each pod has a link of its own to the node (`ptp`), not a port of a bridge: so everything a pod
 /// sends passes the node's rules, also to its neighbours, without the kernel's br_netfilter.
-fn configuration(ranges: &[IpNet], state: &Path, mtu: u32) -> Value {
+fn configuration(ranges: &[IpNet], state: &Path, link: PodLink) -> Value {
     let everywhere = |range: &IpNet| if range.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" };
     let routes: Vec<_> = ranges.iter().map(|range| json!({"dst": everywhere(range)})).collect();
     let ranges: Vec<_> = ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect();
-    let mut configuration = json!({
-        "cniVersion": "0.3.1",
-        "name": "windlass",
-        "plugins": [{
-            "type": "ptp",
-            "ipMasq": false,
-            "ipam": {"type": "host-local", "dataDir": state, "ranges": ranges, "routes": routes},
-        }],
-    });
-    if mtu != ETHERNET_MTU {
-        configuration["plugins"][0]["mtu"] = mtu.into();
+    let mut plugins = vec![json!({
+        "type": "ptp",
+        "ipMasq": false,
+        "ipam": {"type": "host-local", "dataDir": state, "ranges": ranges, "routes": routes},
+    })];
+    if link.mtu != ETHERNET_MTU {
+        plugins[0]["mtu"] = link.mtu.into();
     }
-    configuration
+    if link.is_shaped {
+        plugins.push(json!({"type": "bandwidth", "capabilities": {"bandwidth": true}}));
+    }
+    json!({"cniVersion": "0.3.1", "name": "windlass", "plugins": plugins})
 }
 
 /// Writes the configuration if it differs from what is there. A reader sees the old or the new one.
 pub fn write(folder: &Path, ranges: &[IpNet], state: &Path) -> io::Result<()> {
-    write_with_mtu(folder, ranges, state, ETHERNET_MTU)
+    write_for(folder, ranges, state, PLAIN)
 }
 
-fn write_with_mtu(folder: &Path, ranges: &[IpNet], state: &Path, mtu: u32) -> io::Result<()> {
+fn write_for(folder: &Path, ranges: &[IpNet], state: &Path, link: PodLink) -> io::Result<()> {
     let path = folder.join(FILE);
-    let text = format!("{:#}\n", configuration(ranges, state, mtu));
+    let text = format!("{:#}\n", configuration(ranges, state, link));
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(());
     }
@@ -51,16 +60,16 @@ fn write_with_mtu(folder: &Path, ranges: &[IpNet], state: &Path, mtu: u32) -> io
     let fresh: PathBuf = folder.join(format!("{FILE}.new"));
     std::fs::write(&fresh, text)?;
     std::fs::rename(&fresh, &path)?;
-    info!(path = %path.display(), ?ranges, mtu, "wrote the pod network's configuration");
+    info!(path = %path.display(), ?ranges, link.mtu, "wrote the pod network's configuration");
     Ok(())
 }
 
 /// Writes the configuration to `state` and links it into `directory`. A reboot empties `state` along with
 /// nftables, so the runtime attaches no pod until the rules are back.
-pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path, mtu: u32) -> io::Result<()> {
+pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path, pod_link: PodLink) -> io::Result<()> {
     let (link, target) = (directory.join(FILE), std::path::absolute(state.join(FILE))?);
     let before = std::fs::read(&link).ok();
-    write_with_mtu(state, ranges, state, mtu)?;
+    write_for(state, ranges, state, pod_link)?;
     if directory == state
         || std::fs::read_link(&link).is_ok_and(|to| to == target) && before == std::fs::read(&target).ok()
     {
@@ -99,7 +108,7 @@ mod tests {
         write(directory.path(), &ranges, state.path()).unwrap();
         let expected = read();
         for _boot in 0..2 {
-            publish(directory.path(), &ranges, state.path(), ETHERNET_MTU).unwrap();
+            publish(directory.path(), &ranges, state.path(), PLAIN).unwrap();
             assert_eq!(read(), expected);
             remove(state.path()).unwrap();
             assert_eq!(read(), None);
@@ -110,7 +119,7 @@ mod tests {
     fn a_version_that_writes_a_regular_file_takes_over_from_the_link() {
         let (directory, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let ranges = ["10.244.1.0/24".parse().unwrap()];
-        publish(directory.path(), &ranges, state.path(), ETHERNET_MTU).unwrap();
+        publish(directory.path(), &ranges, state.path(), PLAIN).unwrap();
         remove(state.path()).unwrap();
         write(directory.path(), &ranges, state.path()).unwrap();
         assert!(directory.path().join(FILE).symlink_metadata().unwrap().is_file());

@@ -34,27 +34,33 @@ pub enum PodNetwork {
 /// What the kernel says of the network between the nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Underlay {
-    /// The ranges that are reached without a router.
-    on_link: Vec<IpNet>,
+    /// For each local address, the ranges that its interface reaches without a router.
+    on_link: BTreeSet<(IpAddr, IpNet)>,
     /// For each local address, the MTU of its interface.
     mtus: BTreeMap<IpAddr, u32>,
 }
 
 impl Underlay {
     pub(crate) fn read(socket: &mut Socket) -> io::Result<Self> {
-        let mut underlay = Self { on_link: socket.on_link_ranges()?, mtus: BTreeMap::new() };
-        let links = socket.link_states()?;
-        for entry in socket.addresses()?.iter().filter(|entry| entry.link != LOOPBACK) {
-            // An interface that is down has no routes, yet its peers have not moved.
-            underlay.on_link.extend(IpNet::new(entry.address, entry.prefix).ok());
-            let link = links.get(&entry.link);
-            underlay.mtus.extend(link.map(|link| (entry.address, link.mtu)));
+        let (mut ranges, links, addresses) =
+            (socket.on_link_ranges()?, socket.link_states()?, socket.addresses()?);
+        // An interface that is down has no routes, yet its peers have not moved.
+        ranges.extend(
+            addresses.iter().flat_map(|one| IpNet::new(one.address, one.prefix).map(|net| (one.link, net))),
+        );
+        let mut underlay = Self::default();
+        for entry in addresses.iter().filter(|entry| entry.link != LOOPBACK) {
+            let Some(state) = links.get(&entry.link) else { continue };
+            underlay.mtus.insert(entry.address, state.mtu);
+            let own = ranges.iter().filter(|(link, _)| *link == entry.link && state.has_neighbours);
+            underlay.on_link.extend(own.map(|(_, range)| (entry.address, *range)));
         }
         Ok(underlay)
     }
 
-    fn is_on_link(&self, address: IpAddr) -> bool {
-        self.on_link.iter().any(|range| range.contains(&address))
+    /// Another interface does not count: the peer would not find `local` on its link, and would tunnel.
+    fn is_on_link(&self, local: IpAddr, remote: IpAddr) -> bool {
+        self.on_link.iter().any(|(own, range)| *own == local && range.contains(&remote))
     }
 
     fn mtu(&self, address: IpAddr) -> u32 {
@@ -103,7 +109,7 @@ impl Topology {
             let Some((local, remote)) = Family::ALL.into_iter().find_map(ends) else { continue };
             let is_direct = |family| {
                 mode == PodNetwork::Auto
-                    && ends(family).is_some_and(|(_, remote)| underlay.is_on_link(remote))
+                    && ends(family).is_some_and(|(local, remote)| underlay.is_on_link(local, remote))
             };
             plan.indirect_nodes.extend(addresses.iter().filter(|one| !is_direct(Family::of(**one))));
             for range in ranges.iter().filter(|range| !is_direct(Family::of_range(range))) {
@@ -156,7 +162,9 @@ mod tests {
         };
         let nodes = Nodes::of(&[node("own", 1, own), node("peer", 2, peer)], "own");
         let underlay = Underlay {
-            on_link: ["10.0.0.0/24", "fd00::/64"].map(|one| one.parse().unwrap()).into(),
+            on_link: [("10.0.0.1", "10.0.0.0/24"), ("fd00::1", "fd00::/64"), ("10.0.9.1", "10.0.9.0/24")]
+                .map(|(own, range)| (own.parse().unwrap(), range.parse().unwrap()))
+                .into(),
             mtus: nodes.own_addresses().iter().map(|one| (*one, mtu)).collect(),
         };
         let plan = Topology::plan(&nodes, mode, &underlay);
@@ -176,6 +184,7 @@ mod tests {
             (Auto, 1500, "10.0.0.1", "10.0.0.2 fd00::2", "fd44:2::/64>10.0.0.2", 1450),
             (Auto, 1500, dual, "fd01::2", "10.244.2.0/24>fd01::2 fd44:2::/64>fd01::2", 1430),
             (Auto, 1280, dual, "10.0.0.2", "fd44:2::/64>10.0.0.2", 1280),
+            (Auto, 1500, dual, "10.0.9.2 fd00::2", "10.244.2.0/24>10.0.9.2", 1450),
             (Auto, 1500, dual, "", "", 1500),
             (Direct, 1500, dual, "10.0.1.2 fd01::2", "", 1500),
             (Vxlan, 1500, dual, "10.0.0.2 fd00::2", "10.244.2.0/24>10.0.0.2 fd44:2::/64>10.0.0.2", 1450),

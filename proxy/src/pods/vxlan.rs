@@ -9,9 +9,7 @@ use ipnet::{IpAdd, IpNet};
 use tracing::info;
 
 use super::topology::{Topology, Tunnel};
-use crate::netlink::{
-    AddressEntry, Link, LinkState, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan,
-};
+use crate::netlink::{AddressEntry, Link, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan};
 
 /// Linux's default, which flannel and k3s use too.
 pub(super) const PORT: u16 = 8472;
@@ -49,7 +47,7 @@ pub(super) fn apply(socket: &mut Socket, topology: &Topology) -> io::Result<Vec<
 /// Returns the device's index.
 fn set_device(socket: &mut Socket, local: IpAddr, mtu: u32, present: Option<&Link>) -> io::Result<u32> {
     if let Some(link) = present {
-        if socket.link_states()?.get(&link.index) != Some(&LinkState { mtu, up: true }) {
+        if socket.link_states()?.get(&link.index).is_none_or(|state| state.mtu != mtu || !state.up) {
             socket.set_link_up(link.index, mtu)?;
         }
         return Ok(link.index);

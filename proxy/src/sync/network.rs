@@ -2,13 +2,14 @@
 
 use std::io;
 
+use process::health::Check;
 use tracing::warn;
 
 use super::NodeNetwork;
 use crate::balancer::{self, Held};
 use crate::cluster::{Cluster, Pending};
 use crate::pods::topology::{Topology, Underlay};
-use crate::pods::{cni, routes};
+use crate::pods::{PodNetwork, cni, routes};
 use crate::sysctl;
 
 impl NodeNetwork {
@@ -38,28 +39,48 @@ impl NodeNetwork {
         if !moved {
             return;
         }
-        let network = self.set_network(pending.nodes);
-        // What failed for the nodes is finished only by another try for the nodes.
-        self.unfinished = network.is_err() || (self.unfinished && !pending.nodes);
-        if let Err(error) = network {
-            warn!(%error, "the node's network is not complete");
+        match self.set_network(pending.nodes) {
+            Err(error) => self.note_failure(&error),
+            // What failed for the nodes is finished only by another try for the nodes.
+            Ok(()) if self.unfinished && !pending.nodes => {}
+            Ok(()) => {
+                self.unfinished = false;
+                self.routes_check.iter().for_each(Check::pass);
+            }
         }
     }
 
+    pub(super) fn note_failure(&mut self, error: &io::Error) {
+        warn!(%error, "the node's network is not complete");
+        self.unfinished = true;
+        match &self.routes_check {
+            // There the routers carry what no direct route can.
+            Some(check) if self.pod_network == PodNetwork::Direct => check.pass(),
+            Some(check) => check.fail(error.to_string()),
+            None => {}
+        }
+    }
+
+    /// A step that fails does not keep the others from being taken.
     fn set_network(&mut self, nodes: bool) -> io::Result<()> {
-        let ranges = self.nodes.own_ranges();
-        if nodes && ranges.iter().chain(&self.settings.cluster_ranges).any(|one| one.addr().is_ipv6()) {
+        let (ranges, settings) = (self.nodes.own_ranges(), &self.settings);
+        if nodes && ranges.iter().chain(&settings.cluster_ranges).any(|one| one.addr().is_ipv6()) {
             sysctl::forward_ipv6();
         }
+        let mut outcome = Ok(());
         if nodes && self.ready_for_pods && !self.topology.own_ranges.is_empty() {
-            cni::publish(&self.settings.cni_folder, ranges, &self.settings.cni_state, self.topology.pod_mtu)?;
+            let link = cni::PodLink { mtu: self.topology.pod_mtu, is_shaped: self.shapes_traffic };
+            outcome = cni::publish(&settings.cni_folder, ranges, &settings.cni_state, link);
         }
-        let routes = if nodes { routes::apply(&mut self.socket, &self.topology) } else { Ok(()) };
+        if nodes {
+            outcome = outcome.and(routes::apply(&mut self.socket, &self.topology));
+        }
         if let Some(own) = self.nodes.place().address {
-            let wanted = self.balancers.held_by(&self.settings.node, &self.nodes);
+            let mut wanted = self.balancers.held_by(&settings.node, &self.nodes);
+            wanted.retain(|_| self.holds_addresses);
             balancer::hold(&mut self.socket, own, &wanted)?;
             self.held.send_replace(Held { node: Some(own), addresses: wanted });
         }
-        routes
+        outcome
     }
 }
