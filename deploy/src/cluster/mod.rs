@@ -6,12 +6,14 @@ pub(crate) mod discovery;
 pub(crate) mod members;
 pub(crate) mod record;
 pub(crate) mod shared_keys;
+mod storage_class;
 pub(crate) mod token;
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, PatchKind, Target, WriteOptions};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::config::{BuiltIn, Config};
@@ -23,6 +25,7 @@ pub(crate) const NAMESPACE: &str = "kube-system";
 const MANIFESTS: [&str; 2] =
     [include_str!("../../manifests/proxy.yaml"), include_str!("../../manifests/join.yaml")];
 const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 /// Applies the objects that every Windlass cluster has. Doing it again changes nothing.
 pub(crate) async fn furnish(client: &Client, config: &Config) -> Result<()> {
@@ -31,7 +34,13 @@ pub(crate) async fn furnish(client: &Client, config: &Config) -> Result<()> {
             apply(client, &object).await?;
         }
     }
+    storage_class::reconcile(client, config).await?;
     reserve_dns_address(client, config).await
+}
+
+/// Whether wladm created the object.
+fn is_managed(metadata: &ObjectMeta) -> bool {
+    metadata.labels.as_ref().and_then(|all| all.get(MANAGED_BY)).is_some_and(|manager| manager == "wladm")
 }
 
 /// The proxy responds at the address of `kube-dns`; the Service keeps it from being given to another, and is
@@ -40,9 +49,7 @@ async fn reserve_dns_address(client: &Client, config: &Config) -> Result<()> {
     let (services, key) = (client.api::<Service>(), Key::new(NAMESPACE, "kube-dns"));
     let is_wanted = config.has(BuiltIn::Dns) && config.has(BuiltIn::Proxy);
     if let Some(present) = services.get(&key).await? {
-        let manager =
-            present.metadata.labels.as_ref().and_then(|all| all.get("app.kubernetes.io/managed-by"));
-        if !is_wanted && manager.is_some_and(|manager| manager == "wladm") {
+        if !is_wanted && is_managed(&present.metadata) {
             services.delete(&key, client::Object::uid(&present)).await?;
         }
         return Ok(());
@@ -54,7 +61,12 @@ async fn reserve_dns_address(client: &Client, config: &Config) -> Result<()> {
         "apiVersion": "v1", "kind": "Service",
         "metadata": {
             "namespace": NAMESPACE, "name": key.name,
-            "labels": { "k8s-app": "kube-dns", "app.kubernetes.io/managed-by": "wladm" },
+            "labels": {
+                "k8s-app": "kube-dns",
+                MANAGED_BY: "wladm",
+                // Another proxy, such as Cilium's, would reject packets to a Service without endpoints.
+                "service.kubernetes.io/service-proxy-name": "windlass-dns",
+            },
         },
         "spec": {
             "clusterIP": config.dns_address(),

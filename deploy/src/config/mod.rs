@@ -99,6 +99,7 @@ pub(crate) enum BuiltIn {
     Proxy,
     SecretsEncryption,
     Backups,
+    LocalStorage,
 }
 
 impl Config {

@@ -1,0 +1,74 @@
+//! The StorageClass of the built-in local provisioner.
+
+use anyhow::Result;
+use client::{Client, Key, ListOptions, Object};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::json;
+
+use super::{MANAGED_BY, is_managed};
+use crate::config::{BuiltIn, Config};
+
+const NAME: &str = "windlass-local";
+const IS_DEFAULT: [&str; 2] =
+    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+
+/// Creates the class, or deletes it if it is disabled. One that exists is not changed, and volumes stay.
+pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
+    let (api, key, all) = (client.api::<StorageClass>(), Key::new("", NAME), ListOptions::default());
+    match (api.get(&key).await?, config.has(BuiltIn::LocalStorage)) {
+        (Some(present), false) if is_managed(&present.metadata) => {
+            Ok(api.delete(&key, present.uid()).await?)
+        }
+        (None, true) => {
+            let volumes = client.api::<PersistentVolume>().list("", &all).await?;
+            let is_default = may_be_default(&api.list("", &all).await?, &volumes);
+            let class = json!({
+                "metadata": {
+                    "name": NAME,
+                    "labels": { MANAGED_BY: "wladm" },
+                    "annotations": { IS_DEFAULT[0]: is_default.to_string() },
+                },
+                "provisioner": "windlass.dev/local",
+                "volumeBindingMode": "WaitForFirstConsumer",
+                "reclaimPolicy": "Delete",
+                "allowVolumeExpansion": true,
+            });
+            match api.create(&serde_json::from_value(class)?).await {
+                Err(error) if error.is_already_exists() => Ok(()),
+                created => Ok(created.map(drop)?),
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Not where claims without a class already lead somewhere: to another default, or to volumes without a class.
+fn may_be_default(classes: &[StorageClass], volumes: &[PersistentVolume]) -> bool {
+    let is_default = |class: &StorageClass| {
+        let mut annotations = class.metadata.annotations.iter().flatten();
+        annotations.any(|(name, value)| IS_DEFAULT.contains(&name.as_str()) && value == "true")
+    };
+    let has_class = |volume: &PersistentVolume| {
+        volume.spec.iter().flat_map(|spec| &spec.storage_class_name).any(|class| !class.is_empty())
+    };
+    !classes.iter().any(is_default) && volumes.iter().all(has_class)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_the_default_only_where_that_changes_no_claim() {
+        let class = |value: &str| {
+            let metadata = json!({"annotations": {IS_DEFAULT[0]: value}});
+            serde_json::from_value(json!({"metadata": metadata, "provisioner": "other"})).unwrap()
+        };
+        let volume = |class| serde_json::from_value(json!({"spec": {"storageClassName": class}})).unwrap();
+        assert!(may_be_default(&[], &[]));
+        assert!(may_be_default(&[class("false")], &[volume(Some("manual"))]));
+        assert!(!may_be_default(&[class("false"), class("true")], &[]));
+        assert!(!may_be_default(&[], &[volume(Some("manual")), volume(None)]));
+    }
+}
