@@ -16,9 +16,7 @@ use crate::config::Component;
 use crate::files;
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::Supervisor;
-use crate::node::{
-    ETC, Host, Machine, Programs, STORE_DATA, Service, StoreStart, network, release, services,
-};
+use crate::node::{ETC, Host, Machine, Programs, STORE_DATA, StoreStart, network, release, services};
 use crate::progress::{Progress, Timeout};
 
 /// The configuration that containerd runs with, while a command changes it.
@@ -141,13 +139,7 @@ pub(crate) async fn found_store(host: &mut Host, progress: &mut Progress) -> Res
         host.store = host.store.take().map(|start| StoreStart { existing: true, ..start });
         host.save()?;
     }
-    start(host, vec![services::component(host, Component::Store)]).await
-}
-
-/// Off this thread: a server that is replaced waits for this command's connections to close.
-async fn start(host: &Host, services: Vec<Service>) -> Result<()> {
-    let supervisor = host.supervisor;
-    tokio::task::spawn_blocking(move || supervisor.start(&services)).await?
+    host.supervisor.start_in_background(vec![services::component(host, Component::Store)]).await
 }
 
 /// Waits until the API server of this control plane is ready, and returns a client for it.
@@ -164,7 +156,7 @@ pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
         std::fs::set_permissions(STORE_DATA, Permissions::from_mode(0o700))?;
     }
     let wanted = services::all(host);
-    start(host, wanted.clone()).await?;
+    host.supervisor.start_in_background(wanted.clone()).await?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))?;
     let ready = async || {
         if let Some(down) = host.supervisor.observe()?.iter().find(|one| !one.is_up) {

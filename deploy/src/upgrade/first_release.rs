@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures_util::future::LocalBoxFuture;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
@@ -146,7 +147,7 @@ impl Mounted<'_> {
         })
     }
 
-    fn restart(&self, name: &str) -> Result<()> {
+    async fn restart(&self, name: &str) -> Result<()> {
         let Some(pid) = (self.node.process)(name) else { return Ok(()) };
         let (begun, state) = (Instant::now(), self.state(name)?);
         // An error means that it has ended.
@@ -156,7 +157,7 @@ impl Mounted<'_> {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
             ensure!(begun.elapsed() < STOP * 2, "{name} does not end");
-            std::thread::sleep(POLL);
+            tokio::time::sleep(POLL).await;
         }
         Ok(())
     }
@@ -179,24 +180,26 @@ impl Services for Mounted<'_> {
         Ok(!self.marker(service).exists() && inside == identity(&service.program))
     }
 
-    fn install(&self, service: &Service) -> Result<()> {
-        if self.is_installed(service)? {
-            return Ok(());
-        }
-        let (path, binary) = (self.path(service)?, &service.program);
-        files::write_public(&self.marker(service), "")?;
-        self.in_mount_namespace(|| {
-            // Fails unless an earlier upgrade has mounted something there.
-            let _ = umount2(path, MntFlags::MNT_DETACH);
-            if binary == path {
+    fn install<'a>(&'a self, service: &'a Service) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if self.is_installed(service)? {
                 return Ok(());
             }
-            mount(Some(binary), path, None::<&str>, MsFlags::MS_BIND, None::<&str>).with_context(|| {
-                format!("cannot mount {} over {}, which must exist", binary.display(), path.display())
-            })
-        })?;
-        self.restart(&service.name)?;
-        files::remove(&self.marker(service)).map(drop)
+            let (path, binary) = (self.path(service)?, &service.program);
+            files::write_public(&self.marker(service), "")?;
+            self.in_mount_namespace(|| {
+                // Fails unless an earlier upgrade has mounted something there.
+                let _ = umount2(path, MntFlags::MNT_DETACH);
+                if binary == path {
+                    return Ok(());
+                }
+                mount(Some(binary), path, None::<&str>, MsFlags::MS_BIND, None::<&str>).with_context(|| {
+                    format!("cannot mount {} over {}, which must exist", binary.display(), path.display())
+                })
+            })?;
+            self.restart(&service.name).await?;
+            files::remove(&self.marker(service)).map(drop)
+        })
     }
 
     fn observe(&self) -> Result<Vec<Observed>> {

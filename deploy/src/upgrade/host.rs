@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use futures_util::future::LocalBoxFuture;
 
 use super::journal::{self, Journal, Pending, Release};
 use super::lease::UpgradeLease;
@@ -195,12 +196,14 @@ impl Services for Supervised {
         Ok(!is_stale && self.supervisor.installed()?.iter().any(is_same))
     }
 
-    fn install(&self, service: &Service) -> Result<()> {
-        self.supervisor.start(std::slice::from_ref(service))?;
-        if self.restarts_runtime && service.name == services::CONTAINERD {
-            self.supervisor.restart(&service.name)?;
-        }
-        Ok(())
+    fn install<'a>(&'a self, service: &'a Service) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.supervisor.start_in_background(vec![service.clone()]).await?;
+            if self.restarts_runtime && service.name == services::CONTAINERD {
+                self.supervisor.restart(&service.name)?;
+            }
+            Ok(())
+        })
     }
 
     fn observe(&self) -> Result<Vec<Observed>> {

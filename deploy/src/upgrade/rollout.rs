@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::LocalBoxFuture;
 use tokio::time::sleep;
 
 use super::health::{self, Gate, Verdict};
@@ -28,7 +29,8 @@ pub(super) trait Services {
     /// Whether [`Self::install`] would restart nothing.
     fn is_installed(&self, service: &Service) -> Result<bool>;
     /// Has `service` run in the place of the one of its name, whose process is gone when this returns.
-    fn install(&self, service: &Service) -> Result<()>;
+    /// It must not block: a server that ends waits for this command's connections to close.
+    fn install<'a>(&'a self, service: &'a Service) -> LocalBoxFuture<'a, Result<()>>;
     /// All services as they are now.
     fn observe(&self) -> Result<Vec<Observed>>;
     /// Where a service's log is.
@@ -123,7 +125,7 @@ impl<'a> Rollout<'a> {
                 self.progress.show(&format!("Upgrading {}", service.name));
             }
             // Also if it is installed: an interrupted run may have left it stopped.
-            self.services.install(service)?;
+            self.services.install(service).await?;
             let restarts = self.gate(service, if is_new { STEADY } else { Duration::ZERO }).await?;
             // One that was not replaced may end over another's restart, as a leader that loses its Lease does.
             passed.extend(is_new.then_some((&service.name, restarts)));
@@ -149,7 +151,7 @@ impl<'a> Rollout<'a> {
             if is_new {
                 self.progress.show(&format!("Rolling back {}", service.name));
             }
-            self.services.install(service)?;
+            self.services.install(service).await?;
             if is_new && is_waiting {
                 is_waiting = self.gate(service, Duration::ZERO).await.is_ok();
             }

@@ -50,6 +50,11 @@ impl Supervisor {
         }
     }
 
+    /// As [`Self::start`], on another thread: a server that is replaced waits for this command's connections to close.
+    pub(crate) async fn start_in_background(self, services: Vec<Service>) -> Result<()> {
+        tokio::task::spawn_blocking(move || self.start(&services)).await?
+    }
+
     /// Stops and uninstalls the services for which `keep` is false.
     pub(crate) fn retain(self, keep: impl Fn(&str) -> bool) -> Result<()> {
         match self {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -29,20 +30,20 @@ const UNITS: [(&str, &str); 9] = units![
     "kubelet",
     "proxy"
 ];
+/// Units here hide the package's, so that installing or removing it changes nothing that runs.
 const LOCAL: &str = "/etc/systemd/system";
-const PACKAGED: &str = "/usr/lib/systemd/system";
 /// Lets the kubelet delay a shutdown for its grace period; logind's default is 5 s.
 const LOGIND: &str = "/etc/systemd/logind.conf.d/windlass.conf";
+/// How long the kubelet waits for the API server after that.
+const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn start(services: &[Service]) -> Result<()> {
     for service in services {
         let (name, unit) = (&service.name, unit(&service.name));
         let text =
             UNITS.iter().find(|(own, _)| own == name).with_context(|| format!("no unit for {name}"))?.1;
-        if !Path::new(PACKAGED).join(&unit).exists() {
-            files::write_public(&Path::new(LOCAL).join(&unit), text)?;
-        }
-        if let Some(text) = logind_text(service)
+        files::write_public(&Path::new(LOCAL).join(&unit), text)?;
+        if let Some(text) = needed_delay(service).filter(|needed| *needed > logind_delay()).map(logind_text)
             && files::write_public(Path::new(LOGIND), text)?
         {
             // Fails on a host without logind, where the kubelet warns.
@@ -146,10 +147,26 @@ fn drop_in(name: &str) -> PathBuf {
     Path::new(LOCAL).join(format!("{}.d/10-wladm.conf", unit(name)))
 }
 
-/// logind must wait as long as the kubelet's grace period, which `extraFlags` may have changed.
-fn logind_text(service: &Service) -> Option<String> {
+/// logind must wait for the kubelet's grace period, which `extraFlags` may have changed, and for its last statuses.
+fn needed_delay(service: &Service) -> Option<Duration> {
     let period = service.arguments.iter().find_map(|flag| flag.strip_prefix("--shutdown-grace-period="))?;
-    Some(format!("[Login]\nInhibitDelayMaxSec={period}\n"))
+    process::flags::duration(period)
+        .ok()
+        .filter(|period| !period.is_zero())
+        .map(|period| period + STATUS_WAIT)
+}
+
+/// The limit in force, which other programs' locks share: it is raised, never lowered. Zero without logind.
+fn logind_delay() -> Duration {
+    let (name, object) = ("org.freedesktop.login1", "/org/freedesktop/login1");
+    let shown =
+        run("busctl", &["get-property", name, object, &format!("{name}.Manager"), "InhibitDelayMaxUSec"]);
+    let micros = shown.ok().and_then(|shown| shown.trim().strip_prefix("t ")?.parse().ok());
+    Duration::from_micros(micros.unwrap_or(0))
+}
+
+fn logind_text(delay: Duration) -> String {
+    format!("[Login]\nInhibitDelayMaxSec={}ms\n", delay.as_millis())
 }
 
 fn drop_in_text(service: &Service) -> String {
@@ -180,9 +197,11 @@ mod tests {
         let (mut host, kubelet) =
             (crate::node::Host::example(Path::new("/")), crate::config::Component::Kubelet);
         host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=240s".to_owned()]);
-        let text = logind_text(&crate::node::services::component(&host, kubelet));
-        assert_eq!(text.as_deref(), Some("[Login]\nInhibitDelayMaxSec=240s\n"));
-        assert_eq!(logind_text(&crate::node::services::agent(&host)), None);
+        let text = needed_delay(&crate::node::services::component(&host, kubelet)).map(logind_text);
+        assert_eq!(text.as_deref(), Some("[Login]\nInhibitDelayMaxSec=243000ms\n"));
+        assert_eq!(needed_delay(&crate::node::services::agent(&host)), None);
+        host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=0".to_owned()]);
+        assert_eq!(needed_delay(&crate::node::services::component(&host, kubelet)), None);
     }
 
     #[test]
