@@ -9,7 +9,19 @@ use crate::pki::Pair;
 
 /// A kubeconfig with one cluster and one user. `name` names cluster and context.
 pub(crate) fn text(name: &str, server: &str, authority: &str, user: &str, identity: &Pair) -> String {
-    let encode = |pem: &str| STANDARD.encode(pem);
+    let [ca, certificate, key] = [authority, &identity.public, &identity.private];
+    render(name, server, user, "-data", [ca, certificate, key].map(|pem| STANDARD.encode(pem)))
+}
+
+/// A kubeconfig in a host's configuration directory that names the files of the leaf certificate `leaf`, so that
+/// renewal needs no change to it.
+pub(crate) fn for_leaf(name: &str, server: &str, leaf: &str) -> String {
+    let files = [format!("{PKI}/ca.crt"), format!("{PKI}/{leaf}.crt"), format!("{PKI}/{leaf}.key")];
+    render(name, server, leaf, "", files)
+}
+
+fn render(name: &str, server: &str, user: &str, suffix: &str, [ca, certificate, key]: [String; 3]) -> String {
+    let (name, user) = (Value::from(name), Value::from(user));
     format!(
         "apiVersion: v1
 kind: Config
@@ -23,45 +35,13 @@ clusters:
 - name: {name}
   cluster:
     server: {server}
-    certificate-authority-data: {authority}
+    certificate-authority{suffix}: {ca}
 users:
 - name: {user}
   user:
-    client-certificate-data: {certificate}
-    client-key-data: {key}
-",
-        name = Value::from(name),
-        user = Value::from(user),
-        authority = encode(authority),
-        certificate = encode(&identity.public),
-        key = encode(&identity.private),
-    )
-}
-
-/// A kubeconfig in a host's configuration directory that names the files of the leaf certificate `leaf`, so that
-/// renewal needs no change to it.
-pub(crate) fn for_leaf(name: &str, server: &str, leaf: &str) -> String {
-    format!(
-        "apiVersion: v1
-kind: Config
-current-context: {name}
-contexts:
-- name: {name}
-  context:
-    cluster: {name}
-    user: {leaf}
-clusters:
-- name: {name}
-  cluster:
-    server: {server}
-    certificate-authority: {PKI}/ca.crt
-users:
-- name: {leaf}
-  user:
-    client-certificate: {PKI}/{leaf}.crt
-    client-key: {PKI}/{leaf}.key
-",
-        name = Value::from(name),
+    client-certificate{suffix}: {certificate}
+    client-key{suffix}: {key}
+"
     )
 }
 

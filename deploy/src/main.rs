@@ -67,6 +67,11 @@ enum Command {
     /// Build container images without a container engine, and load them.
     #[command(subcommand)]
     Image(image::ImageCommand),
+    /// Write an example application, with a README, into a directory.
+    Example {
+        /// The directory; it is created.
+        directory: std::path::PathBuf,
+    },
     /// Print a shell completion script.
     Completion {
         /// The shell.
@@ -78,6 +83,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    end_quietly_on_closed_output();
     match run(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -85,6 +91,17 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// For `wladm status | head`. The default action of SIGPIPE would also end wladm when a server closes a connection.
+fn end_quietly_on_closed_output() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if panic.payload_as_str().is_some_and(|message| message.contains("Broken pipe")) {
+            std::process::exit(128 + nix::libc::SIGPIPE);
+        }
+        report(panic);
+    }));
 }
 
 fn run(command: Command) -> Result<()> {
@@ -103,6 +120,7 @@ fn run(command: Command) -> Result<()> {
         Command::Reset(args) => block_on(commands::reset::run(&args)),
         Command::Lab(args) => lab::run(args),
         Command::Image(command) => image::run_command(command),
+        Command::Example { directory } => commands::example::run(&directory),
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Arguments::command(), "wladm", &mut std::io::stdout());
             Ok(())

@@ -1,6 +1,7 @@
 //! The commands that act on this host and its cluster, one file each.
 
 pub(crate) mod config;
+pub(crate) mod example;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod kubeconfig;
