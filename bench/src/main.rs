@@ -2,6 +2,7 @@
 
 mod api;
 mod cost;
+mod idle;
 mod store;
 mod table;
 
@@ -18,6 +19,8 @@ struct Flags {
 enum Subject {
     /// The API server and upstream's, each on its store.
     Api(api::Flags),
+    /// An empty cluster: time to Ready, memory and processor time.
+    Idle(idle::Flags),
     /// The key-value store and etcd.
     Store(store::Flags),
 }
@@ -26,6 +29,7 @@ enum Subject {
 async fn main() -> anyhow::Result<()> {
     match Flags::parse().subject {
         Subject::Api(flags) => api::run(flags).await,
+        Subject::Idle(flags) => idle::run(&flags),
         Subject::Store(flags) => store::run(flags).await,
     }
 }
