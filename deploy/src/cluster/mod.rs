@@ -21,9 +21,12 @@ use crate::node::Machine;
 
 /// The namespace of all that wladm stores.
 pub(crate) const NAMESPACE: &str = "kube-system";
-/// What windlass-proxy may read, and what hosts may do to join and to renew their certificates.
-const MANIFESTS: [&str; 2] =
-    [include_str!("../../manifests/proxy.yaml"), include_str!("../../manifests/join.yaml")];
+/// The permissions of windlass-proxy, of hosts that join or renew their certificates, and of the local provisioner.
+const MANIFESTS: [&str; 3] = [
+    include_str!("../../manifests/proxy.yaml"),
+    include_str!("../../manifests/join.yaml"),
+    include_str!("../../manifests/local-storage.yaml"),
+];
 const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
