@@ -14,18 +14,20 @@ use tracing::{info, warn};
 
 use crate::cgroups::{Cgroups, Driver};
 use crate::cluster::Cluster;
-use crate::cri::message::VersionRequest;
+use crate::cri::message::{StatusRequest, VersionRequest};
 use crate::cri::{self, Remote, Runtime};
+use crate::devices::Devices;
 use crate::events::Events;
-use crate::images::{Images, collect};
-use crate::node::{Facts, Reporter, keep_lease, machine, watch_runtime};
+use crate::images::Images;
+use crate::node::{Facts, Reporter, address, allocatable, keep_lease, machine, watch_runtime};
 use crate::pods::{Ledger, Pods, Shared, relist};
-use crate::settings::Settings;
+use crate::settings::{OPS_ADDRESS, Settings};
 use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;
-use crate::{certificates, housekeeping, metrics, oom, server, shutdown, static_pods};
+use crate::{
+    certificates, eviction, housekeeping, metrics, oom, plugins, server, shutdown, static_pods, volumes,
+};
 
-const OPS_PORT: u16 = 10248;
 const RUNTIME_RETRY: Duration = Duration::from_millis(250);
 
 /// Starts everything; it runs until the drain.
@@ -41,18 +43,19 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     std::fs::create_dir_all(&settings.root_dir)
         .with_context(|| format!("cannot create {}", settings.root_dir.display()))?;
     let health = Health::new();
-    settings.ops.serve(([127, 0, 0, 1], OPS_PORT).into(), health.clone(), drain).await?;
+    settings.ops.serve(OPS_ADDRESS, health.clone(), drain).await?;
     settings.api.kubeconfig = certificates::start(&settings, drain)?;
     let client = settings.api.client("kubelet")?;
     let runtime: Arc<dyn Runtime> = Arc::new(Remote::new(settings.runtime_socket()));
     let facts = facts(&settings, &*runtime).await?;
     let own = Informer::<Pod>::new(&client).fields(&format!("spec.nodeName={}", facts.name));
     let ledger = Ledger::new(client.clone(), own.cache());
-    let cgroups = cgroups(&settings, &*runtime).await?;
-    let shared =
-        shared(settings.clone(), client.clone(), runtime.clone(), facts.clone(), ledger, cgroups, drain)?;
-    let pods = Pods::new(shared, drain);
     let news = Arc::new(Notify::new());
+    let shared =
+        shared(settings.clone(), &client, runtime.clone(), facts.clone(), ledger, &news, drain).await?;
+    let pods = Pods::new(shared, drain);
+    start_plugins(&pods, &client, &news, drain)?;
+    eviction::start(&pods, news.clone(), drain).await;
 
     if let Some(folder) = &settings.pod_manifest_path {
         static_pods::start(&pods, folder.clone(), drain);
@@ -83,32 +86,43 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
             shutdown::Manager { pods: pods.clone(), news: news.clone() }.run(),
         );
     }
-    let events = pods.shared().events.clone();
-    let reporter =
-        Reporter { client: client.clone(), runtime, facts, settings: settings.clone(), events, news };
+    let reporter = Reporter { client: client.clone(), shared: pods.shared().clone(), news };
     drain.spawn_until_drain("node status", reporter.run());
-    let collector = collect::Collector::sparing(settings.pod_infra_container_image.clone());
-    drain.spawn_until_drain("housekeeping", housekeeping::run(pods.clone(), collector));
+    drain.spawn_until_drain("housekeeping", housekeeping::run(pods.clone()));
     server::serve(pods, client, &settings, health, drain).await
 }
 
-fn shared(
-    settings: Settings,
-    client: Client,
+async fn shared(
+    mut settings: Settings,
+    client: &Client,
     runtime: Arc<dyn Runtime>,
     node: Facts,
     ledger: Ledger,
-    cgroups: Cgroups,
+    news: &Arc<Notify>,
     drain: &Drain,
 ) -> anyhow::Result<Arc<Shared>> {
     metrics::NODE_NAME.with_label_values(&[&node.name]).set(1);
+    let (cgroups, driver) = cgroups(&settings, &*runtime).await?;
+    settings.in_force["cgroupDriver"] = format!("{driver:?}").to_lowercase().into();
     let cluster: Arc<dyn Cluster> = Arc::new(client.clone());
+    let root = &settings.root_dir;
+    let images = Images::new(runtime.clone(), cluster.clone()).with_records_in(root)?;
     Ok(Arc::new(Shared {
-        events: Events::new(Recorder::new(&client, "kubelet", &node.name, drain)),
-        images: Images::new(runtime.clone(), cluster.clone()).with_records_in(&settings.root_dir)?,
-        volumes: Volumes::new(cluster.clone(), &settings.root_dir),
+        events: Events::new(Recorder::new(client, "kubelet", &node.name, drain)),
+        images: images.with_providers(&settings.images, client.clone())?,
+        volumes: Volumes::new(cluster.clone(), root),
+        devices: Devices::start(
+            &settings.devices,
+            root,
+            &node,
+            client.clone(),
+            runtime.clone(),
+            news.clone(),
+            drain,
+        )?,
         watches: Watches::new(Some(client.clone()), drain),
-        services: Informer::<Service>::new(&client).start(drain),
+        services: Informer::<Service>::new(client).start(drain),
+        evictions: Default::default(),
         settings,
         runtime,
         cluster,
@@ -118,8 +132,27 @@ fn shared(
     }))
 }
 
+/// Lets CSI drivers, device plugins and DRA drivers register. Comes before the first pod and the first status.
+fn start_plugins(pods: &Pods, client: &Client, news: &Arc<Notify>, drain: &Drain) -> anyhow::Result<()> {
+    let shared = pods.shared();
+    let mut watcher = plugins::Watcher::new(&shared.settings.root_dir);
+    let start = volumes::Start {
+        client: client.clone(),
+        node: shared.node.name.clone(),
+        flags: shared.settings.volumes.clone(),
+        events: shared.events.clone(),
+        news: news.clone(),
+    };
+    shared.volumes.start(start, &mut watcher, drain);
+    shared.devices.serve(pods.clone());
+    for (plugin_type, handler) in shared.devices.handlers() {
+        watcher.handle(plugin_type, handler);
+    }
+    Ok(watcher.start(drain)?)
+}
+
 /// Makes the cgroups of the QoS classes with the runtime's driver, or with `--cgroup-driver` if it names none.
-async fn cgroups(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<Cgroups> {
+async fn cgroups(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<(Cgroups, Driver)> {
     let of_runtime = match cri::config::cgroup_driver(runtime).await {
         // A guess for a runtime that is only restarting could be wrong for as long as we run.
         Err(error) if matches!(error.code, Code::Unavailable | Code::DeadlineExceeded) => {
@@ -141,7 +174,7 @@ async fn cgroups(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<C
         .start()
         .await
         .with_context(|| format!("cannot make the cgroups of pods with the {driver:?} driver"))?;
-    Ok(cgroups)
+    Ok((cgroups, driver))
 }
 
 /// Finds out about the node, as soon as the runtime answers.
@@ -161,21 +194,26 @@ async fn facts(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<Fac
     let mut addresses: Vec<_> = settings.node_ip.iter().map(ToString::to_string).collect();
     if addresses.is_empty() {
         let server = Kubeconfig::read(&settings.api.kubeconfig)?.config(None)?.server;
-        let place = server.split("://").last().unwrap_or_default().trim_end_matches('/').to_owned();
-        let address =
-            machine::address_towards(&place).context("cannot tell this node's address; give --node-ip")?;
+        let address = address::detect(&server, &settings.node_name());
+        let address = address.context("cannot tell this node's address; give --node-ip")?;
         addresses.push(address.to_string());
     }
-    let capacity = machine::capacity(&settings.root_dir, settings.max_pods);
-    Ok(Facts {
+    let mut capacity = machine::capacity(&settings.root_dir, settings.max_pods);
+    capacity.retain(|name, _| settings.local_storage_capacity_isolation || name != "ephemeral-storage");
+    let facts = Facts {
         name: settings.node_name(),
         addresses,
-        allocatable: machine::allocatable(&capacity),
+        allocatable: allocatable::of(&capacity, settings).map_err(anyhow::Error::msg)?,
         capacity,
         memory: i64::try_from(machine::memory() << 10).unwrap_or(i64::MAX),
         runtime: version.runtime_name,
         runtime_version: version.runtime_version,
-        health: Arc::default(),
-        shutdown: shutdown::Shutdown::default(),
-    })
+        ..Facts::default()
+    };
+    // Pods are admitted by it, and may come before the first health check.
+    match runtime.status(StatusRequest::default()).await {
+        Ok(status) => _ = facts.note_support(&status),
+        Err(error) => warn!(%error, "cannot ask the runtime for its features"),
+    }
+    Ok(facts)
 }

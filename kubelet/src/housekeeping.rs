@@ -1,10 +1,13 @@
 //! What must be done now and then: rotate logs, remove dead containers and sandboxes and unused images,
 //! weigh the classes of pods.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use client::Object;
+use k8s_openapi::api::core::v1::Pod;
 use tracing::{info, warn};
 
 use crate::cri::message::{
@@ -16,6 +19,7 @@ use crate::identity::{CONTAINER_NAME, POD_UID};
 use crate::images::collect::{Collector, Thresholds};
 use crate::logs::{self, rotate};
 use crate::pods::Pods;
+use crate::status::has_final_phase;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Rounds between looks at images.
@@ -24,7 +28,8 @@ const SELDOM: u32 = 30;
 const DEAD: usize = 1;
 
 /// Keeps house for ever.
-pub(crate) async fn run(pods: Pods, mut images: Collector) {
+pub(crate) async fn run(pods: Pods) {
+    let mut images = collector(&pods);
     let mut round = 0_u32;
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -40,13 +45,14 @@ pub(crate) async fn run(pods: Pods, mut images: Collector) {
             warn!(%error, "cannot prune the records of image pulls");
         }
         logs::unlink_gone(&settings.pod_logs_dir);
-        if let Err(error) = pods.shared().cgroups.balance(&pods.list()).await {
+        if let Err(error) = pods.shared().cgroups.balance(&pods.active()).await {
             warn!(%error, "cannot weigh the burstable pods");
         }
         round += 1;
         if round.is_multiple_of(SELDOM) {
             let thresholds =
                 Thresholds { high: settings.image_gc_high_threshold, low: settings.image_gc_low_threshold };
+            images.keep(&unfinished(&pods));
             if let Err(error) = images.run(&*pods.shared().runtime, thresholds).await {
                 warn!(%error, "cannot look after images");
             }
@@ -54,15 +60,45 @@ pub(crate) async fn run(pods: Pods, mut images: Collector) {
     }
 }
 
-async fn containers(runtime: &dyn Runtime, limits: rotate::Limits) -> Result<(), RuntimeError> {
+/// Frees disk under pressure: removes the containers of finished pods, and of the others all dead instances but
+/// the newest, which tells how the container last ended.
+pub(crate) async fn remove_dead(pods: &Pods) -> Result<(), RuntimeError> {
+    let runtime = &*pods.shared().runtime;
+    let finished = pods.list().into_iter().filter(|pod| has_final_phase(pod));
+    let finished: HashSet<_> = finished.map(|pod| pod.uid().to_owned()).collect();
     let all = runtime.list_containers(ListContainersRequest::default()).await?.containers;
-    let sandboxes = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.items;
-    // One that cannot be removed keeps nobody from the others.
-    for id in superfluous(&all) {
+    remove_all(runtime, expendable(&all, &finished)).await;
+    Ok(())
+}
+
+/// Frees disk under pressure: removes every image that no container uses and no unfinished pod names.
+pub(crate) async fn remove_unused_images(pods: &Pods) -> Result<(), RuntimeError> {
+    let mut images = collector(pods);
+    images.keep(&unfinished(pods));
+    images.remove_unused(&*pods.shared().runtime).await.map(drop)
+}
+
+fn collector(pods: &Pods) -> Collector {
+    Collector::sparing(pods.shared().settings.pod_infra_container_image.clone())
+}
+
+fn unfinished(pods: &Pods) -> Vec<Arc<Pod>> {
+    pods.list().into_iter().filter(|pod| !has_final_phase(pod)).collect()
+}
+
+/// One that cannot be removed keeps nobody from the others.
+async fn remove_all(runtime: &dyn Runtime, containers: Vec<&str>) {
+    for id in containers {
         if let Err(error) = remove(runtime, id).await {
             warn!(container = id, %error, "cannot remove a dead container");
         }
     }
+}
+
+async fn containers(runtime: &dyn Runtime, limits: rotate::Limits) -> Result<(), RuntimeError> {
+    let all = runtime.list_containers(ListContainersRequest::default()).await?.containers;
+    let sandboxes = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.items;
+    remove_all(runtime, superfluous(&all)).await;
     for id in deserted(&sandboxes, &all) {
         let request = RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         if let Err(error) = gone_is_fine(runtime.remove_pod_sandbox(request).await) {
@@ -106,20 +142,33 @@ fn deserted<'a>(sandboxes: &'a [PodSandbox], containers: &[Container]) -> Vec<&'
 
 /// Containers that do not run, beyond those to keep of each.
 fn superfluous(all: &[Container]) -> Vec<&str> {
+    let old = instances(all).flat_map(|(_, instances)| instances.into_iter().skip(1 + DEAD));
+    old.filter(|one| one.state != ContainerState::ContainerRunning as i32)
+        .map(|one| one.id.as_str())
+        .collect()
+}
+
+/// Exited containers that go under disk pressure; `finished` has the uids of finished pods.
+fn expendable<'a>(all: &'a [Container], finished: &HashSet<String>) -> Vec<&'a str> {
+    let dead = instances(all).flat_map(|(uid, instances)| {
+        let dead = instances.into_iter().filter(|one| one.state == ContainerState::ContainerExited as i32);
+        dead.skip(usize::from(!finished.contains(uid)))
+    });
+    dead.map(|one| one.id.as_str()).collect()
+}
+
+/// The instances of each container, newest first, with the uid of their pod.
+fn instances(all: &[Container]) -> impl Iterator<Item = (&str, Vec<&Container>)> {
     let mut instances: HashMap<_, Vec<&Container>> = HashMap::new();
     for one in all {
         if let (Some(uid), Some(name)) = (one.labels.get(POD_UID), one.labels.get(CONTAINER_NAME)) {
             instances.entry((uid, name)).or_default().push(one);
         }
     }
-    let old = instances.into_values().flat_map(|mut instances| {
+    instances.into_iter().map(|((uid, _), mut instances)| {
         instances.sort_by_key(|one| std::cmp::Reverse(one.created_at));
-        instances
-            .into_iter()
-            .skip(1 + DEAD)
-            .filter(|one| one.state != ContainerState::ContainerRunning as i32)
-    });
-    old.map(|one| one.id.as_str()).collect()
+        (uid.as_str(), instances)
+    })
 }
 
 #[cfg(test)]
@@ -192,5 +241,8 @@ mod tests {
         ];
         assert_eq!(superfluous(&all), ["1"]);
         assert!(superfluous(&all[1..]).is_empty());
+        assert_eq!(expendable(&all, &HashSet::new()), ["1"]);
+        assert_eq!(expendable(&all[..2], &HashSet::new()), ["1"]);
+        assert_eq!(expendable(&all, &["u".to_owned()].into()), ["2", "1"]);
     }
 }

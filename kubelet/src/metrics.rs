@@ -52,6 +52,8 @@ metrics! {
     /// Containers that ended.
     TERMINATED: IntCounterVec = register_int_counter_vec!(
         "kubelet_terminated_containers_total", "Containers that terminated.", &["container_type", "exit_code", "reason"]);
+    /// Pods evicted, by signal or limit.
+    EVICTIONS: IntCounterVec = register_int_counter_vec!("kubelet_evictions", "Pods evicted.", &["eviction_signal"]);
     /// From the first sight of a pod to its running.
     POD_START_SECONDS: Histogram = register_histogram!(histogram_opts!(
         "kubelet_pod_start_duration_seconds", "Time from the first sight of a pod to its running.", buckets()));

@@ -1,11 +1,12 @@
 //! Flags, named as upstream's.
 
 mod config_file;
+mod configz;
 mod fields;
 mod load;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,8 +19,11 @@ use process::logging::LogArgs;
 
 use crate::admission::sysctls;
 use crate::cgroups::Driver;
-use crate::node::pressure::Thresholds;
+use crate::node::allocatable;
+use crate::{devices, eviction, images, volumes};
 
+/// The default of `--ops-bind-address`.
+pub(crate) const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10248);
 /// The default of `--resolv-conf`.
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The value of `--resolv-conf` with which pods inherit nothing.
@@ -122,6 +126,9 @@ pub(crate) struct Settings {
     /// Pods that may run here at once.
     #[arg(long, default_value_t = 110)]
     pub(crate) max_pods: u32,
+    /// Processes and threads that one pod may have; -1 or 0 for no limit.
+    #[arg(long, value_name = "COUNT", default_value_t = -1, allow_negative_numbers = true)]
+    pub(crate) pod_max_pids: i64,
     /// Sysctls that pods may set beside the safe ones: names, or prefixes that end in `*`.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) allowed_unsafe_sysctls: Vec<sysctls::Pattern>,
@@ -137,14 +144,38 @@ pub(crate) struct Settings {
     /// Percent of the image disk in use down to which they are removed.
     #[arg(long, value_name = "PERCENT", default_value_t = 80)]
     pub(crate) image_gc_low_threshold: u8,
-    /// What is left of memory, disk or process ids when the node reports pressure and takes no more pods.
-    /// Running pods are not evicted.
+    /// Report ephemeral-storage as a resource, and evict pods that exceed their limits of local storage.
     #[arg(
         long,
-        value_name = "SIGNAL<LEAST,..",
-        default_value = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,pid.available<5%"
+        value_name = "BOOL",
+        action = ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = true,
+        default_missing_value = "true"
     )]
-    pub(crate) eviction_hard: Thresholds,
+    pub(crate) local_storage_capacity_isolation: bool,
+    /// Serve the files of /var/log at /logs/ of the kubelet API.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        action = ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = true,
+        default_missing_value = "true"
+    )]
+    pub(crate) enable_system_log_handler: bool,
+    #[command(flatten)]
+    pub(crate) eviction: eviction::Flags,
+    #[command(flatten)]
+    pub(crate) reservations: allocatable::Flags,
+    #[command(flatten)]
+    pub(crate) volumes: volumes::Flags,
+    #[command(flatten)]
+    pub(crate) devices: devices::Flags,
+    #[command(flatten)]
+    pub(crate) images: images::Flags,
     #[command(flatten)]
     pub(crate) ops: OpsArgs,
     #[command(flatten)]
@@ -155,6 +186,9 @@ pub(crate) struct Settings {
     /// One message for each setting of `--config` that has no effect.
     #[arg(skip)]
     pub(crate) config_warnings: Vec<String>,
+    /// These settings as a KubeletConfiguration.
+    #[arg(skip)]
+    pub(crate) in_force: serde_json::Value,
 }
 
 impl Settings {

@@ -5,13 +5,13 @@ use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::RuntimeHealth;
-use super::pressure::Pressure;
+use super::pressure::Conditions;
 
 /// All conditions in upstream's order and words. Times of a condition that has not changed stay.
 pub(crate) fn all(
     health: &RuntimeHealth,
     is_shutting_down: bool,
-    pressure: Pressure,
+    pressure: Conditions,
     old: &[NodeCondition],
     now: Timestamp,
 ) -> Vec<NodeCondition> {
@@ -27,9 +27,7 @@ pub(crate) fn all(
         let (status, (reason, message)) = match pressed {
             Some(true) => ("True", yes),
             Some(false) => ("False", no),
-            None => {
-                ("Unknown", ("KubeletCannotMeasure", "kubelet cannot measure a signal of --eviction-hard"))
-            }
+            None => ("Unknown", ("KubeletCannotMeasure", "kubelet cannot measure an eviction signal")),
         };
         (status, reason, message.to_owned())
     };
@@ -89,11 +87,6 @@ pub(super) fn events(old: &NodeStatus, new: &NodeStatus) -> Vec<&'static str> {
     reasons.collect()
 }
 
-/// Whether the status shows pressure of any kind.
-pub(super) fn has_pressure(status: &NodeStatus) -> bool {
-    status.conditions.iter().flatten().any(|one| one.type_.ends_with("Pressure") && one.status == "True")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,18 +95,18 @@ mod tests {
     fn a_node_without_network_is_not_ready_and_says_why() {
         let health = RuntimeHealth { runtime: None, network: Some("no plugin".to_owned()) };
         let at = |second| Timestamp::from_second(second).unwrap();
-        let first = all(&health, false, Pressure::default(), &[], at(1));
+        let first = all(&health, false, Conditions::default(), &[], at(1));
         let ready = first.last().unwrap();
         assert_eq!((ready.status.as_str(), ready.reason.as_deref()), ("False", Some("KubeletNotReady")));
         assert_eq!(ready.message.as_deref(), Some("no plugin"));
-        let later = all(&health, false, Pressure::default(), &first, at(9));
+        let later = all(&health, false, Conditions::default(), &first, at(9));
         assert_eq!(later[3].last_transition_time, Some(Time(at(1))));
         assert_eq!(later[3].last_heartbeat_time, Some(Time(at(9))));
         let health = RuntimeHealth { runtime: None, network: None };
-        let well = all(&health, false, Pressure::default(), &later, at(10));
+        let well = all(&health, false, Conditions::default(), &later, at(10));
         assert_eq!(well[3].message.as_deref(), Some("kubelet is posting ready status"));
         assert_eq!(well[3].last_transition_time, Some(Time(at(10))));
-        let leaving = &all(&health, true, Pressure::default(), &well, at(11))[3];
+        let leaving = &all(&health, true, Conditions::default(), &well, at(11))[3];
         assert_eq!(
             (leaving.status.as_str(), leaving.message.as_deref()),
             ("False", Some("node is shutting down"))

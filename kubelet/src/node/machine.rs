@@ -1,15 +1,11 @@
 //! What the machine is and has.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use nix::sys::statvfs::statvfs;
-
-/// Memory kept free for the system, in KiB: upstream begins to evict pods below it.
-const SYSTEM_MEMORY: u64 = 100 << 10;
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
@@ -17,9 +13,28 @@ fn read(path: &str) -> String {
 
 /// Memory in KiB.
 pub(crate) fn memory() -> u64 {
+    kibibytes(&read("/proc/meminfo"), "MemTotal:").unwrap_or_default()
+}
+
+/// Bytes that the kernel can hand out without swapping, page cache among them, and all bytes.
+pub(crate) fn available_memory() -> Option<(u64, u64)> {
     let info = read("/proc/meminfo");
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    total.and_then(|total| total.trim().trim_end_matches(" kB").parse().ok()).unwrap_or_default()
+    Some((kibibytes(&info, "MemAvailable:")? << 10, kibibytes(&info, "MemTotal:")? << 10))
+}
+
+fn kibibytes(info: &str, field: &str) -> Option<u64> {
+    info.lines().find_map(|line| line.strip_prefix(field))?.trim().trim_end_matches(" kB").parse().ok()
+}
+
+/// How many processes and threads there can be.
+pub(crate) fn pid_limit() -> Option<u64> {
+    let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"];
+    limits.into_iter().filter_map(|path| read(path).parse().ok()).min()
+}
+
+/// Processes and threads there are: `/proc/loadavg` has them as `running/all`.
+pub(crate) fn processes() -> Option<u64> {
+    read("/proc/loadavg").split(' ').nth(3)?.split('/').nth(1)?.parse().ok()
 }
 
 /// Everything that pods can ask for.
@@ -49,21 +64,6 @@ pub(crate) fn capacity(root: &Path, max_pods: u32) -> BTreeMap<String, Quantity>
         }
     }
     capacity
-}
-
-/// What is left for pods.
-pub(crate) fn allocatable(capacity: &BTreeMap<String, Quantity>) -> BTreeMap<String, Quantity> {
-    let mut allocatable = capacity.clone();
-    allocatable
-        .insert("memory".to_owned(), Quantity(format!("{}Ki", memory().saturating_sub(SYSTEM_MEMORY))));
-    allocatable
-}
-
-/// The address that traffic to the given place leaves from. Nothing is sent.
-pub(crate) fn address_towards(place: &str) -> Option<IpAddr> {
-    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    socket.connect(place).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Names and versions.

@@ -1,6 +1,10 @@
 //! The node itself: what it has, how it is, and telling the API server.
 
+pub(crate) mod address;
+pub(crate) mod allocatable;
 pub(crate) mod machine;
+pub(crate) mod storage;
+pub(crate) mod usage;
 
 mod conditions;
 mod lease;
@@ -13,6 +17,7 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::RwLock;
 
+use crate::cri::message::{RuntimeFeatures, RuntimeHandler, RuntimeHandlerFeatures, StatusResponse};
 use crate::shutdown::Shutdown;
 
 pub(crate) use lease::keep_lease;
@@ -39,6 +44,19 @@ pub(crate) struct Facts {
     pub(crate) health: Arc<RwLock<RuntimeHealth>>,
     /// Whether it is shutting down.
     pub(crate) shutdown: Shutdown,
+    /// What it is running out of.
+    pub(crate) pressure: pressure::Pressure,
+    /// What the runtime last said that it supports.
+    pub(crate) support: Arc<RwLock<RuntimeSupport>>,
+}
+
+/// The optional features of a runtime. An older one reports none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RuntimeSupport {
+    /// Its handlers in the order of their names; the default one has an empty name.
+    pub(crate) handlers: Vec<RuntimeHandler>,
+    /// What does not depend on the handler.
+    pub(crate) features: Option<RuntimeFeatures>,
 }
 
 /// Why the runtime or its network is not ready, in upstream's words.
@@ -65,6 +83,20 @@ impl Facts {
         let health = Arc::new(RwLock::new(RuntimeHealth { runtime: None, network: None }));
         let (name, runtime) = (name.to_owned(), "fake".to_owned());
         Self { name, runtime, addresses: vec![address.to_owned()], health, ..Self::default() }
+    }
+
+    /// What a runtime handler supports; `""` is the default one. Nothing, if the runtime does not list it.
+    pub(crate) fn handler(&self, name: &str) -> RuntimeHandlerFeatures {
+        let support = self.support.read();
+        support.handlers.iter().find(|one| one.name == name).and_then(|one| one.features).unwrap_or_default()
+    }
+
+    /// Remembers what the runtime supports; true if that has changed.
+    pub(crate) fn note_support(&self, status: &StatusResponse) -> bool {
+        let mut found =
+            RuntimeSupport { handlers: status.runtime_handlers.clone(), features: status.features };
+        found.handlers.sort_by(|one, other| one.name.cmp(&other.name));
+        std::mem::replace(&mut *self.support.write(), found.clone()) != found
     }
 
     /// Why no pod with an address of its own can be started, if so.

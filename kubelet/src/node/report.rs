@@ -17,13 +17,10 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::conditions;
-use super::pressure::Pressure;
 use super::{Facts, RuntimeHealth, machine};
 use crate::cri::Runtime;
 use crate::cri::message::{ListImagesRequest, RuntimeCondition, RuntimeHandler, StatusRequest};
-use crate::events::Events;
-use crate::images::collect;
-use crate::settings::Settings;
+use crate::pods::Shared;
 use crate::status::merge;
 
 /// A status without news is written this seldom: the lease is the heartbeat.
@@ -34,8 +31,14 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Images and names of one image that the status shows.
 const IMAGES: usize = 50;
 const NAMES: usize = 5;
+/// Has the attach/detach controller attach volumes to the node.
+const ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 /// What this kubelet implements of the features that a scheduler asks a node for (KEP-5328).
-const DECLARED_FEATURES: [&str; 1] = ["RestartAllContainersOnContainerExits"];
+const DECLARED_FEATURES: [&str; 3] = [
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+];
 
 /// Asks the runtime how it is, at short intervals while it is not well. `changed` hears of news.
 pub(crate) async fn watch_runtime(
@@ -46,7 +49,12 @@ pub(crate) async fn watch_runtime(
 ) {
     loop {
         let found = match runtime.status(StatusRequest { verbose: false }).await {
-            Ok(answer) => health(&answer.status.unwrap_or_default().conditions),
+            Ok(response) => {
+                if facts.note_support(&response) {
+                    changed();
+                }
+                health(&response.status.unwrap_or_default().conditions)
+            }
             Err(error) => {
                 let network = facts.network_problem();
                 RuntimeHealth { runtime: Some(format!("container runtime is down: {error}")), network }
@@ -82,14 +90,8 @@ fn health(conditions: &[RuntimeCondition]) -> RuntimeHealth {
 pub(crate) struct Reporter {
     /// The API server.
     pub(crate) client: Client,
-    /// The runtime, for its images.
-    pub(crate) runtime: Arc<dyn Runtime>,
-    /// What is known of the node.
-    pub(crate) facts: Facts,
-    /// Flags.
-    pub(crate) settings: Settings,
-    /// Where events go.
-    pub(crate) events: Events,
+    /// What is known of the node, its volumes and its devices.
+    pub(crate) shared: Arc<Shared>,
     /// Rings when there is news.
     pub(crate) news: Arc<Notify>,
 }
@@ -105,12 +107,10 @@ impl Reporter {
             tokio::time::sleep(RETRY).await;
         };
         info!(node = node.name(), "registered");
-        self.events.of_node(&self.facts.name, "Starting", "Starting kubelet.");
-        for signal in self.settings.eviction_hard.unknown() {
-            let message =
-                format!("--eviction-hard: there is no signal {signal:?}; its threshold has no effect");
+        self.shared.events.of_node(&self.shared.node.name, "Starting", "Starting kubelet.");
+        for (reason, message) in self.shared.settings.eviction.ignored() {
             warn!("{message}");
-            self.events.of_node(&self.facts.name, "UnknownEvictionSignal", message);
+            self.shared.events.warning_of_node(&self.shared.node.name, reason, message);
         }
         let mut written: Option<Instant> = None;
         let mut told = NodeStatus::default();
@@ -127,13 +127,13 @@ impl Reporter {
             told = status.clone();
             let pause =
                 if written.is_some_and(|written| written.elapsed() < REPORT) && !has_news(&old, &status) {
-                    self.settings.node_status_update_frequency
+                    self.shared.settings.node_status_update_frequency
                 } else {
                     match self.write(&node, &old, &status).await {
                         Ok(newer) => {
                             node = newer;
                             written = Some(Instant::now());
-                            self.settings.node_status_update_frequency
+                            self.shared.settings.node_status_update_frequency
                         }
                         Err(error) => {
                             warn!(%error, "cannot report the node's status");
@@ -150,26 +150,22 @@ impl Reporter {
 
     /// Records an event for each condition that has changed.
     fn announce(&self, old: &NodeStatus, new: &NodeStatus) {
-        let name = &self.facts.name;
+        let name = &self.shared.node.name;
         for reason in conditions::events(old, new) {
-            self.events.of_node(name, reason, format!("Node {name} status is now: {reason}"));
-        }
-        if conditions::has_pressure(new) && !conditions::has_pressure(old) {
-            let message = "The node is under pressure, and this kubelet does not evict pods";
-            self.events.of_node(name, "EvictionUnsupported", message);
+            self.shared.events.of_node(name, reason, format!("Node {name} status is now: {reason}"));
         }
     }
 
     /// The node as it is stored. A deleted one is waited for: registering it again would undo its cordon and
     /// change the CIDR of running pods.
     async fn read(&self) -> Result<Node, Error> {
-        let key = Key::new("", self.facts.name.as_str());
+        let key = Key::new("", self.shared.node.name.as_str());
         loop {
             if let Some(node) = self.client.api::<Node>().get(&key).await? {
                 return Ok(node);
             }
             warn!("the node was deleted, or lost in a restore: restart the kubelet to register it again");
-            tokio::time::sleep(self.settings.node_status_update_frequency).await;
+            tokio::time::sleep(self.shared.settings.node_status_update_frequency).await;
         }
     }
 
@@ -184,23 +180,26 @@ impl Reporter {
     /// Creates the node object, or sees to it that the one there has the labels we were given.
     async fn register(&self) -> Result<Node, Error> {
         let nodes = self.client.api::<Node>();
-        let key = Key::new("", self.facts.name.as_str());
+        let key = Key::new("", self.shared.node.name.as_str());
         let labels = self.labels();
         if let Some(node) = nodes.get(&key).await? {
             let missing = labels.iter().any(|(name, value)| {
                 node.metadata.labels.as_ref().and_then(|own| own.get(name)) != Some(value)
             });
-            return if missing {
-                nodes.patch(&key, PatchKind::Merge, &json!({"metadata": {"labels": labels}})).await
+            let is_attachable =
+                node.metadata.annotations.as_ref().is_some_and(|own| own.contains_key(ATTACH));
+            return if missing || !is_attachable {
+                let patch = json!({"metadata": {"labels": labels, "annotations": {ATTACH: "true"}}});
+                nodes.patch(&key, PatchKind::Merge, &patch).await
             } else {
                 Ok(node)
             };
         }
-        let attach = ("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned());
-        let taints = self.settings.register_with_taints.clone();
+        let attach = (ATTACH.to_owned(), "true".to_owned());
+        let taints = self.shared.settings.register_with_taints.clone();
         let mut node = Node {
             metadata: ObjectMeta {
-                name: Some(self.facts.name.clone()),
+                name: Some(self.shared.node.name.clone()),
                 labels: Some(labels),
                 annotations: Some(BTreeMap::from([attach])),
                 ..ObjectMeta::default()
@@ -223,55 +222,62 @@ impl Reporter {
             ("beta.kubernetes.io/arch", info.architecture.clone()),
             ("beta.kubernetes.io/os", info.operating_system.clone()),
             ("kubernetes.io/arch", info.architecture),
-            ("kubernetes.io/hostname", self.facts.name.clone()),
+            ("kubernetes.io/hostname", self.shared.node.name.clone()),
             ("kubernetes.io/os", info.operating_system),
         ];
-        own.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(self.settings.labels()).collect()
+        own.into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .chain(self.shared.settings.labels())
+            .collect()
     }
 
     async fn status(&self, node: &Node) -> NodeStatus {
         let old = node.status.clone().unwrap_or_default();
-        let addresses = self.facts.addresses.iter().map(|address| ("InternalIP", address));
-        let addresses = addresses.chain([("Hostname", &self.facts.name)]);
+        let addresses = self.shared.node.addresses.iter().map(|address| ("InternalIP", address));
+        let addresses = addresses.chain([("Hostname", &self.shared.node.name)]);
         let addresses =
             addresses.map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address: address.clone() });
-        // Together, so that a hung runtime delays the report of it by one timeout only.
-        let (image_disk, runtime, images) = tokio::join!(
-            collect::filesystem(&*self.runtime),
-            self.runtime.status(StatusRequest::default()),
-            self.images()
-        );
-        let (image_disk, runtime) = (image_disk.ok().flatten(), runtime.unwrap_or_default());
-        let pressure = Pressure::now(&self.settings.root_dir, image_disk, &self.settings.eviction_hard);
+        let images = self.images().await;
+        let (pressure, support) = (self.shared.node.pressure.get(), self.shared.node.support.read().clone());
         let before = old.conditions.clone().unwrap_or_default();
-        let health = self.facts.health.read().clone();
-        let ours =
-            conditions::all(&health, self.facts.shutdown.has_begun(), pressure, &before, Timestamp::now());
+        let health = self.shared.node.health.read().clone();
+        let ours = conditions::all(
+            &health,
+            self.shared.node.shutdown.has_begun(),
+            pressure,
+            &before,
+            Timestamp::now(),
+        );
         let theirs = before.into_iter().filter(|one| !ours.iter().any(|own| own.type_ == one.type_));
-        let mut handlers: Vec<_> = runtime.runtime_handlers.into_iter().map(handler).collect();
-        handlers.sort_by(|one, other| one.name.cmp(&other.name));
-        NodeStatus {
+        let handlers: Vec<_> = support.handlers.into_iter().map(handler).collect();
+        let mut capacity = old.capacity.clone().unwrap_or_default();
+        // Local storage may have been turned off since.
+        capacity.remove("ephemeral-storage");
+        let mut status = NodeStatus {
             addresses: Some(addresses.collect()),
             conditions: Some(theirs.chain(ours.clone()).collect()),
-            capacity: Some(merged(old.capacity.clone(), &self.facts.capacity)),
+            capacity: Some(merged(capacity.clone(), &self.shared.node.capacity)),
             // Extended resources are advertised in the capacity, and none of them is reserved.
-            allocatable: Some(merged(old.capacity.clone(), &self.facts.allocatable)),
+            allocatable: Some(merged(capacity, &self.shared.node.allocatable)),
             daemon_endpoints: Some(NodeDaemonEndpoints {
-                kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.settings.port) }),
+                kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.shared.settings.port) }),
             }),
             images: images.or(old.images.clone()),
-            node_info: Some(machine::info(&self.facts.runtime, &self.facts.runtime_version)),
+            node_info: Some(machine::info(&self.shared.node.runtime, &self.shared.node.runtime_version)),
             runtime_handlers: (!handlers.is_empty()).then_some(handlers),
-            features: runtime.features.map(|features| NodeFeatures {
+            features: support.features.map(|features| NodeFeatures {
                 supplemental_groups_policy: Some(features.supplemental_groups_policy),
             }),
             declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
             ..old
-        }
+        };
+        self.shared.volumes.advertise(&mut status);
+        self.shared.devices.advertise(&mut status);
+        status
     }
 
     async fn images(&self) -> Option<Vec<ContainerImage>> {
-        let mut images = self.runtime.list_images(ListImagesRequest::default()).await.ok()?.images;
+        let mut images = self.shared.runtime.list_images(ListImagesRequest::default()).await.ok()?.images;
         images.sort_by(|one, other| other.size.cmp(&one.size).then_with(|| one.id.cmp(&other.id)));
         let images = images.into_iter().take(IMAGES).map(|image| {
             let names = image.repo_digests.into_iter().chain(image.repo_tags).take(NAMES).collect::<Vec<_>>();
@@ -287,15 +293,13 @@ impl Reporter {
 fn handler(handler: RuntimeHandler) -> NodeRuntimeHandler {
     let features = handler.features.map(|features| NodeRuntimeHandlerFeatures {
         recursive_read_only_mounts: Some(features.recursive_read_only_mounts),
-        // Whatever the runtime can do, this kubelet allocates no ID mappings.
-        user_namespaces: Some(false),
+        user_namespaces: Some(features.user_namespaces),
     });
     NodeRuntimeHandler { name: Some(handler.name), features }
 }
 
 /// Our amounts over those that others, as device plugins, have added.
-fn merged<T: Clone>(old: Option<BTreeMap<String, T>>, own: &BTreeMap<String, T>) -> BTreeMap<String, T> {
-    let mut all = old.unwrap_or_default();
+fn merged<T: Clone>(mut all: BTreeMap<String, T>, own: &BTreeMap<String, T>) -> BTreeMap<String, T> {
     all.extend(own.iter().map(|(name, amount)| (name.clone(), amount.clone())));
     all
 }

@@ -97,6 +97,7 @@ fn subresources(path: &str) -> &'static [&'static str] {
     match path.split('/').nth(1).unwrap_or_default() {
         "pods" | "runningpods" => &["pods", "proxy"],
         "healthz" | "livez" | "readyz" => &["healthz", "proxy"],
+        "configz" => &["configz", "proxy"],
         "stats" => &["stats"],
         "metrics" => &["metrics"],
         "logs" => &["log"],
@@ -214,6 +215,8 @@ mod tests {
         assert_eq!(subresources("/exec/ns/pod/c"), ["proxy"]);
         assert_eq!(subresources("/stats/summary"), ["stats"]);
         assert_eq!(subresources("/metrics/resource"), ["metrics"]);
+        assert_eq!(subresources("/configz"), ["configz", "proxy"]);
+        assert_eq!(subresources("/logs/pods/x"), ["log"]);
         assert_eq!(subresources("/pods"), ["pods", "proxy"]);
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Options {
 }
 
 /// Go takes all of these for yes.
-fn yes(value: Option<&String>) -> bool {
+pub(super) fn yes(value: Option<&String>) -> bool {
     matches!(value.map(String::as_str), Some("true" | "1" | "t" | "T" | "TRUE" | "True"))
 }
 

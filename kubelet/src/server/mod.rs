@@ -3,10 +3,11 @@
 
 mod auth;
 mod container_logs;
+mod node_logs;
 mod numbers;
 mod streaming;
 mod tls;
-mod usage;
+mod volume_metrics;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use process::{Drain, Health};
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::node::usage;
 use crate::pods::{Pods, spec};
 use crate::settings::Settings;
 
@@ -97,6 +99,10 @@ pub(crate) async fn serve(
 fn router(context: Handlers, health: Health) -> Router {
     let own = Router::new()
         .route("/pods", get(list))
+        .route("/configz", get(configz))
+        .route("/logs", get(node_logs::get))
+        .route("/logs/", get(node_logs::get))
+        .route("/logs/{*path}", get(node_logs::get))
         .route("/stats/summary", get(numbers::summary))
         .route("/metrics/resource", get(numbers::resource))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
@@ -109,7 +115,13 @@ fn router(context: Handlers, health: Health) -> Router {
         .route("/run/{namespace}/{pod}/{container}", post(streaming::run))
         .route("/run/{namespace}/{pod}/{uid}/{container}", post(streaming::run))
         .with_state(context.clone());
-    own.merge(process::ops_routes(health)).layer(middleware::from_fn_with_state(context, auth::check))
+    let volumes = middleware::from_fn_with_state(context.clone(), volume_metrics::append);
+    let ops = process::ops_routes(health).route_layer(volumes);
+    own.merge(ops).layer(middleware::from_fn_with_state(context, auth::check))
+}
+
+async fn configz(State(context): State<Handlers>) -> Response {
+    Json(json!({"kubeletconfig": context.pods.shared().settings.in_force})).into_response()
 }
 
 async fn list(State(context): State<Handlers>) -> Response {

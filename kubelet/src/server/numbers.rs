@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::path::Path;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use client::Object;
+use futures_util::future::join_all;
 use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 use serde_json::{Value, json};
 
-use super::usage::{Use, node_memory};
 use super::{Handlers, Refusal};
+use crate::node::machine;
+use crate::node::storage::{Disk, PodStorage};
+use crate::node::usage::{self, Use, node_memory};
 
 fn by_pod(all: Vec<Use>) -> BTreeMap<(String, String, String), Vec<Use>> {
     let mut pods = BTreeMap::<_, Vec<Use>>::new();
@@ -37,62 +41,101 @@ async fn containers(handlers: &Handlers) -> Result<Vec<Use>, Refusal> {
     used.map_err(|error| Refusal(axum::http::StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-/// `GET /stats/summary`
-pub(crate) async fn summary(State(handlers): State<Handlers>) -> Result<Response, Refusal> {
-    let started: BTreeMap<_, _> =
+/// `GET /stats/summary`. With `only_cpu_and_memory=true` no disk is measured.
+pub(crate) async fn summary(
+    State(handlers): State<Handlers>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Result<Response, Refusal> {
+    let has_storage = !super::container_logs::yes(query.get("only_cpu_and_memory"));
+    let shared = handlers.pods.shared();
+    let known: BTreeMap<_, _> =
         handlers.pods.list().iter().map(|pod| (pod.uid().to_owned(), pod.clone())).collect();
-    let pods = by_pod(containers(&handlers).await?).into_iter().map(|((namespace, name, uid), used)| {
-        let start = started.get(&uid).and_then(|pod| pod.status.as_ref()?.start_time.clone());
+    let images = usage::image_filesystem(&*shared.runtime).await.ok().flatten();
+    let image_disk = images.as_ref().map(|(directory, _)| filesystem(directory)).unwrap_or_default();
+    let (known, image_disk, node_disk) = (&known, &image_disk, &filesystem(&shared.settings.root_dir));
+    let pods = by_pod(containers(&handlers).await?).into_iter().map(|((namespace, name, uid), used)| async move {
+        let pod = known.get(&uid);
         let sum = |field: fn(&Use) -> u64| used.iter().map(field).sum::<u64>();
         let time = used.first().map(|one| one.time).unwrap_or_default();
-        json!({
+        let mut stats = json!({
             "podRef": {"name": name, "namespace": namespace, "uid": uid},
-            "startTime": start,
-            "containers": used.iter().map(container).collect::<Vec<_>>(),
+            "startTime": pod.and_then(|pod| pod.status.as_ref()?.start_time.clone()),
+            "containers": used.iter().map(|one| container(one, image_disk)).collect::<Vec<_>>(),
             "cpu": cpu(time, sum(|one| one.cpu), sum(|one| one.cpu_rate)),
             "memory": memory(time, sum(|one| one.memory), sum(|one| one.memory_usage), sum(|one| one.rss)),
-            "ephemeral-storage": {"time": seconds(time), "usedBytes": sum(|one| one.disk)},
-        })
+            "ephemeral-storage": {"time": seconds(time), "usedBytes": sum(|one| one.layer.bytes)},
+        });
+        if let Some(pod) = pod.filter(|_| has_storage) {
+            add_storage(&mut stats, &PodStorage::measure(shared, pod, &used).await, node_disk);
+            stats["process_stats"] = json!({"process_count": usage::processes(&shared.cgroups, pod)});
+        }
+        stats
     });
-    let pods: Vec<_> = pods.collect();
-    Ok(Json(json!({"node": node(&handlers), "pods": pods})).into_response())
+    let pods = join_all(pods).await;
+    let mut node = node(&handlers, node_disk);
+    if let Some((_, used)) = images {
+        node["runtime"] = json!({"imageFs": part(image_disk, used), "containerFs": part(image_disk, used)});
+    }
+    Ok(Json(json!({"node": node, "pods": pods})).into_response())
+}
+
+fn add_storage(stats: &mut Value, storage: &PodStorage, node_disk: &Value) {
+    stats["ephemeral-storage"] = part(node_disk, storage.total());
+    stats["volume"] = json!(storage.volumes);
+    for container in stats["containers"].as_array_mut().into_iter().flatten() {
+        if let Some(own) = container["name"].as_str().and_then(|name| storage.containers.get(name)) {
+            container["logs"] = part(node_disk, own.logs);
+        }
+    }
+}
+
+/// `FsStats` of the filesystem that has this directory; null if it cannot be read.
+fn filesystem(directory: &Path) -> Value {
+    let Ok(disk) = statvfs(directory) else { return Value::Null };
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    json!({
+        "time": seconds(Timestamp::now()),
+        "availableBytes": bytes(disk.blocks_available()),
+        "capacityBytes": bytes(disk.blocks()),
+        "usedBytes": bytes(disk.blocks().saturating_sub(disk.blocks_free())),
+        "inodesFree": disk.files_free(),
+        "inodes": disk.files(),
+        "inodesUsed": disk.files().saturating_sub(disk.files_free()),
+    })
+}
+
+/// `FsStats` of something on that filesystem.
+fn part(filesystem: &Value, used: Disk) -> Value {
+    let mut stats = filesystem.clone();
+    stats["usedBytes"] = used.bytes.into();
+    stats["inodesUsed"] = used.inodes.into();
+    stats
 }
 
 fn memory(time: Timestamp, working_set: u64, usage: u64, rss: u64) -> Value {
     json!({"time": seconds(time), "usageBytes": usage, "workingSetBytes": working_set, "rssBytes": rss})
 }
 
-fn container(used: &Use) -> Value {
+fn container(used: &Use, image_disk: &Value) -> Value {
     json!({
         "name": used.container,
         "cpu": cpu(used.time, used.cpu, used.cpu_rate),
         "memory": memory(used.time, used.memory, used.memory_usage, used.rss),
-        "rootfs": {"time": seconds(used.time), "usedBytes": used.disk},
+        "rootfs": part(image_disk, used.layer),
     })
 }
 
-fn node(handlers: &Handlers) -> Value {
+fn node(handlers: &Handlers, disk: &Value) -> Value {
     let now = Timestamp::now();
     let shared = handlers.pods.shared();
     let (total, rate) = handlers.usage.node_cpu();
     let (used, available) = node_memory();
-    let disk = statvfs(&shared.settings.root_dir).ok().map(|disk| {
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        json!({
-            "time": seconds(now),
-            "availableBytes": bytes(disk.blocks_available()),
-            "capacityBytes": bytes(disk.blocks()),
-            "usedBytes": bytes(disk.blocks() - disk.blocks_free()),
-            "inodesFree": disk.files_free(),
-            "inodes": disk.files(),
-            "inodesUsed": disk.files() - disk.files_free(),
-        })
-    });
     json!({
         "nodeName": shared.node.name,
         "cpu": cpu(now, total, rate),
         "memory": {"time": seconds(now), "availableBytes": available, "usageBytes": used, "workingSetBytes": used},
         "fs": disk,
+        "rlimit": {"time": seconds(now), "maxpid": machine::pid_limit(), "curproc": machine::processes()},
     })
 }
 

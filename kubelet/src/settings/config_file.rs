@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::NO_RESOLV_CONF;
 use super::fields::{self, Form};
-use crate::node::pressure::SIGNALS;
+use crate::eviction::{DEFAULT_HARD, Signal};
 
 const TYPE: [(&str, &str); 2] =
     [("apiVersion", "kubelet.config.k8s.io/v1beta1"), ("kind", "KubeletConfiguration")];
@@ -51,8 +51,19 @@ pub(super) fn translate(text: &str, directory: &Path) -> Result<Translation, Str
     }
     let mut translation = Translation::default();
     translation.healthz(&mut config)?;
+    merge_default_thresholds(&mut config);
     translation.section("", &config, directory)?;
     Ok(translation)
+}
+
+/// With `mergeDefaultEvictionSettings`, a signal that `evictionHard` does not name keeps its default.
+fn merge_default_thresholds(config: &mut Map<String, Value>) {
+    let is_wanted = config.get("mergeDefaultEvictionSettings").is_some_and(|merge| merge == true);
+    if is_wanted && let Some(Value::Object(hard)) = config.get_mut("evictionHard") {
+        for (signal, least) in DEFAULT_HARD.split(',').filter_map(|part| part.split_once('<')) {
+            hard.entry(signal).or_insert(least.into());
+        }
+    }
 }
 
 impl Translation {
@@ -84,7 +95,9 @@ impl Translation {
                 _ if value.is_null() => None,
                 // Unlike other empty strings this is not the default: pods inherit nothing.
                 ("resolvConf", _) if value == "" => Some(NO_RESOLV_CONF.to_owned()),
-                (_, Form::Thresholds) => Some(self.thresholds(value)?),
+                (_, Form::Thresholds) => Some(self.signals(field, value, "<")?),
+                (_, Form::Signals) => Some(self.signals(field, value, "=")?).filter(|text| !text.is_empty()),
+                (_, Form::Enforcement) => Some(self.enforcement(value)?),
                 _ => flag_value(value, form, directory)?,
             };
             self.flags.extend(value.map(|value| Flag { field: field.to_owned(), name, value }));
@@ -130,24 +143,32 @@ impl Translation {
         Ok(())
     }
 
-    fn thresholds(&mut self, value: &Value) -> Result<String, String> {
-        let mut thresholds = Vec::new();
-        for (signal, least) in value.as_object().ok_or_else(|| format!("{value} is not a map"))? {
-            let least = scalar(least)?;
-            if !SIGNALS.contains(&signal.as_str()) {
-                self.warnings
-                    .push(format!("evictionHard: the signal {signal} is not supported and has no effect"));
-            // Upstream's two ways to turn a signal off.
-            } else if least != "0%" && least != "100%" {
-                thresholds.push(format!("{signal}<{least}"));
-            }
+    fn signals(&mut self, field: &str, value: &Value, operator: &str) -> Result<String, String> {
+        let (known, unknown): (Vec<_>, Vec<_>) =
+            pairs(value)?.into_iter().partition(|(signal, _)| signal.parse::<Signal>().is_ok());
+        for (signal, _) in unknown {
+            self.warnings.push(format!("{field}: the signal {signal} is not supported and has no effect"));
         }
-        if !thresholds.is_empty() {
-            self.warnings
-                .push("evictionHard sets the node's pressure conditions, but evicts no pods".to_owned());
-        }
-        Ok(thresholds.join(","))
+        Ok(joined(known, operator))
     }
+
+    /// Unlike the flag, the field has always been accepted with any cgroup: those that we do not limit are named.
+    fn enforcement(&mut self, value: &Value) -> Result<String, String> {
+        let names = value.as_array().ok_or_else(|| format!("{value} is not a list"))?;
+        for name in names.iter().filter(|name| *name != "pods" && *name != "none") {
+            self.warnings.push(format!("enforceNodeAllocatable: {name} is not supported and has no effect"));
+        }
+        Ok(if names.iter().any(|name| name == "pods") { "pods" } else { "none" }.to_owned())
+    }
+}
+
+fn pairs(value: &Value) -> Result<Vec<(&String, String)>, String> {
+    let map = value.as_object().ok_or_else(|| format!("{value} is not a map"))?;
+    map.iter().map(|(key, value)| Ok((key, scalar(value)?))).collect()
+}
+
+fn joined(pairs: Vec<(&String, String)>, operator: &str) -> String {
+    pairs.into_iter().map(|(key, value)| format!("{key}{operator}{value}")).collect::<Vec<_>>().join(",")
 }
 
 /// `None` if the value stands for the default.
@@ -158,6 +179,7 @@ fn flag_value(value: &Value, form: Form, directory: &Path) -> Result<Option<Stri
             let item = if form == Form::Taints { taint } else { scalar };
             items.iter().map(item).collect::<Result<Vec<_>, _>>()?.join(",")
         }
+        Form::Map => joined(pairs(value)?, "="),
         _ => scalar(value)?,
     };
     Ok(match form {

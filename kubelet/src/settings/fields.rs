@@ -1,12 +1,14 @@
 //! The fields of KubeletConfiguration v1beta1, and what becomes of each.
 
-use Form::{Duration, List, Number, Path, Scalar, Taints, Thresholds};
+use Form::{Duration, Enforcement, List, Literal, Map, Number, Path, Scalar, Signals, Taints, Thresholds};
 
 /// How a field's value is written as a flag's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// As it is; an empty string means the default.
     Scalar,
+    /// A number or a boolean, as it is.
+    Literal,
     /// 0 means the default.
     Number,
     /// `0s` means the default.
@@ -19,6 +21,12 @@ pub(super) enum Form {
     Taints,
     /// A map from eviction signal to threshold.
     Thresholds,
+    /// Any other map from eviction signals.
+    Signals,
+    /// A map of strings.
+    Map,
+    /// What allocatable is enforced on; an empty list means nothing.
+    Enforcement,
 }
 
 /// Fields that stand for a flag.
@@ -30,24 +38,39 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("cgroupRoot", "cgroup-root", Scalar),
     ("clusterDNS", "cluster-dns", List),
     ("clusterDomain", "cluster-domain", Scalar),
-    ("containerLogMaxFiles", "container-log-max-files", Scalar),
+    ("containerLogMaxFiles", "container-log-max-files", Literal),
     ("containerLogMaxSize", "container-log-max-size", Scalar),
     ("containerRuntimeEndpoint", "container-runtime-endpoint", Scalar),
+    ("cpuManagerPolicy", "cpu-manager-policy", Scalar),
+    ("cpuManagerPolicyOptions", "cpu-manager-policy-options", Map),
+    ("cpuManagerReconcilePeriod", "cpu-manager-reconcile-period", Duration),
+    ("enableSystemLogHandler", "enable-system-log-handler", Literal),
+    ("enforceNodeAllocatable", "enforce-node-allocatable", Enforcement),
     ("evictionHard", "eviction-hard", Thresholds),
-    ("imageGCHighThresholdPercent", "image-gc-high-threshold", Scalar),
-    ("imageGCLowThresholdPercent", "image-gc-low-threshold", Scalar),
+    ("evictionMaxPodGracePeriod", "eviction-max-pod-grace-period", Number),
+    ("evictionMinimumReclaim", "eviction-minimum-reclaim", Signals),
+    ("evictionPressureTransitionPeriod", "eviction-pressure-transition-period", Duration),
+    ("evictionSoft", "eviction-soft", Thresholds),
+    ("evictionSoftGracePeriod", "eviction-soft-grace-period", Signals),
+    ("imageGCHighThresholdPercent", "image-gc-high-threshold", Literal),
+    ("imageGCLowThresholdPercent", "image-gc-low-threshold", Literal),
+    ("kubeReserved", "kube-reserved", Map),
+    ("localStorageCapacityIsolation", "local-storage-capacity-isolation", Literal),
     ("logging.format", "logging-format", Scalar),
     ("logging.verbosity", "v", Number),
     ("maxPods", "max-pods", Number),
     ("nodeStatusUpdateFrequency", "node-status-update-frequency", Duration),
     ("podLogsDir", "pod-logs-dir", Path),
+    ("podPidsLimit", "pod-max-pids", Literal),
     ("port", "port", Number),
     ("registerWithTaints", "register-with-taints", Taints),
+    ("reservedSystemCPUs", "reserved-cpus", Scalar),
     ("resolvConf", "resolv-conf", Path),
-    ("rotateCertificates", "rotate-certificates", Scalar),
+    ("rotateCertificates", "rotate-certificates", Literal),
     ("shutdownGracePeriod", "shutdown-grace-period", Duration),
     ("shutdownGracePeriodCriticalPods", "shutdown-grace-period-critical-pods", Duration),
     ("staticPodPath", "pod-manifest-path", Path),
+    ("systemReserved", "system-reserved", Map),
     ("tlsCertFile", "tls-cert-file", Path),
     ("tlsPrivateKeyFile", "tls-private-key-file", Path),
 ];
@@ -60,7 +83,6 @@ pub(super) const RESTRICTING: &[(&str, &[&str])] = &[
     ("enableDebuggingHandlers", &["true"]),
     ("enableServer", &["true"]),
     ("imagePullCredentialsVerificationPolicy", &["NeverVerifyPreloadedImages"]),
-    ("podPidsLimit", &["-1", "0"]),
     ("seccompDefault", &["false"]),
     ("tlsCipherSuites", &[]),
     ("tlsCurvePreferences", &[]),
@@ -80,24 +102,14 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("contentType", &["application/vnd.kubernetes.protobuf", "application/json"]),
     ("cpuCFSQuota", &["true"]),
     ("cpuCFSQuotaPeriod", &["100ms"]),
-    ("cpuManagerPolicy", &["none"]),
-    ("cpuManagerPolicyOptions", &[]),
-    ("cpuManagerReconcilePeriod", &["0s", "10s"]),
     ("crashLoopBackOff.maxContainerRestartPeriod", &["5m"]),
     ("enableContentionProfiling", &["false"]),
     ("enableControllerAttachDetach", &["true"]),
     ("enableDebugFlagsHandler", &["true", "false"]),
     ("enableProfilingHandler", &["true", "false"]),
-    ("enableSystemLogHandler", &["true", "false"]),
     ("enableSystemLogQuery", &["false"]),
-    ("enforceNodeAllocatable", &[r#"["pods"]"#, r#"["none"]"#]),
     ("eventBurst", &["0", "100"]),
     ("eventRecordQPS", &["50"]),
-    ("evictionMaxPodGracePeriod", &["0"]),
-    ("evictionMinimumReclaim", &[]),
-    ("evictionPressureTransitionPeriod", &["0s", "5m"]),
-    ("evictionSoft", &[]),
-    ("evictionSoftGracePeriod", &[]),
     ("failCgroupV1", &["false"]),
     ("failSwapOn", &["true", "false"]),
     ("featureGates", &[]),
@@ -112,10 +124,8 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("kernelMemcgNotification", &["false"]),
     ("kubeAPIBurst", &["0", "100"]),
     ("kubeAPIQPS", &["50"]),
-    ("kubeReserved", &[]),
     ("kubeReservedCgroup", &[]),
     ("kubeletCgroups", &[]),
-    ("localStorageCapacityIsolation", &["true", "false"]),
     ("logging.flushFrequency", &["0s", "5s", "5000000000"]),
     ("logging.options.json.infoBufferSize", &["0"]),
     ("logging.options.json.splitStream", &["false"]),
@@ -128,7 +138,7 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("memoryManagerPolicy", &["None"]),
     ("memorySwap.swapBehavior", &["NoSwap"]),
     ("memoryThrottlingFactor", &["0.9"]),
-    ("mergeDefaultEvictionSettings", &["false"]),
+    ("mergeDefaultEvictionSettings", &["true", "false"]),
     ("nodeLeaseDurationSeconds", &["0", "40"]),
     ("nodeStatusMaxImages", &["50"]),
     ("nodeStatusReportFrequency", &["0s", "5m"]),
@@ -144,7 +154,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("registryBurst", &["0", "10"]),
     ("registryPullQPS", &["0", "5"]),
     ("reservedMemory", &[]),
-    ("reservedSystemCPUs", &[]),
     ("runOnce", &["false"]),
     ("runtimeRequestTimeout", &["0s", "2m"]),
     ("serializeImagePulls", &["true", "false"]),
@@ -156,7 +165,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("streamingConnectionIdleTimeout", &["0s", "4h"]),
     ("syncFrequency", &["0s", "1m"]),
     ("systemCgroups", &[]),
-    ("systemReserved", &[]),
     ("systemReservedCgroup", &[]),
     ("topologyManagerPolicy", &["none"]),
     ("topologyManagerPolicyOptions", &[]),

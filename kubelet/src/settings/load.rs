@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{ArgMatches, CommandFactory, Parser};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use client::kubeconfig::ProtocolArg;
 
 use super::Settings;
@@ -26,7 +26,10 @@ impl Settings {
             }
             warnings.extend(translation.warnings.into_iter().map(named));
         }
-        let mut settings = Self { config_warnings: warnings, ..Self::try_parse_from(args)? };
+        let matches = Self::command().try_get_matches_from(args)?;
+        let mut settings = Self { config_warnings: warnings, ..Self::from_arg_matches(&matches)? };
+        settings.in_force = super::configz::of(&matches, &settings);
+        settings.eviction.validate().map_err(invalid)?;
         if settings.shutdown_grace_period_critical_pods > settings.shutdown_grace_period {
             return Err(invalid(
                 "--shutdown-grace-period-critical-pods (shutdownGracePeriodCriticalPods) is a part of \
@@ -73,6 +76,8 @@ fn argument(flag: &Flag) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use serde_json::json;
 
     use super::*;
     use crate::cgroups::Driver;
@@ -136,11 +141,37 @@ mod tests {
             (settings.resolv_conf.as_path(), &*settings.cluster_domain),
             (Path::new("/dev/null"), "cluster.local")
         );
-        assert_eq!(settings.eviction_hard, "memory.available<1Gi".parse().unwrap());
+        assert_eq!(settings.eviction.eviction_hard, "memory.available<1Gi".parse().unwrap());
         assert_eq!(settings.shutdown_grace_period, Duration::from_secs(90));
         let values: Vec<_> =
             settings.register_with_taints.iter().map(|taint| taint.value.as_deref()).collect();
         assert_eq!(values, [None, Some("c")]);
+    }
+
+    #[test]
+    fn configz_shows_what_is_in_force_and_loads_again() {
+        let fields = "evictionHard: {memory.available: 1Gi}\nmergeDefaultEvictionSettings: true\npodPidsLimit: 100\n\
+                      evictionSoft: {nodefs.available: 20%}\nevictionSoftGracePeriod: {nodefs.available: 1m}\n\
+                      kubeReserved: {cpu: 1, memory: 1Gi}\nenforceNodeAllocatable: []\nmaxPods: 5";
+        let flags = "--max-pods=7 --register-with-taints=a=b:NoSchedule --shutdown-grace-period=1m --rotate-certificates";
+        let config = load(fields, flags).unwrap().in_force;
+        for (pointer, expected) in [
+            ("/evictionHard/memory.available", json!("1Gi")),
+            ("/evictionHard/imagefs.available", json!("15%")),
+            ("/evictionSoftGracePeriod", json!({"nodefs.available": "1m"})),
+            ("/kubeReserved", json!({"cpu": "1", "memory": "1Gi"})),
+            ("/enforceNodeAllocatable", json!(["none"])),
+            ("/registerWithTaints", json!([{"key": "a", "value": "b", "effect": "NoSchedule"}])),
+            ("/shutdownGracePeriod", json!("60s")),
+            ("/rotateCertificates", json!(true)),
+            ("/podPidsLimit", json!(100)),
+            ("/maxPods", json!(7)),
+            ("/port", json!(10250)),
+        ] {
+            assert_eq!(config.pointer(pointer), Some(&expected), "{pointer}");
+        }
+        let again = load_text(&config.to_string(), "").unwrap();
+        assert_eq!((again.in_force, again.config_warnings), (config, Vec::new()));
     }
 
     #[test]
@@ -155,6 +186,7 @@ mod tests {
             ("authentication: {anonymous: {enabled: true}}", "authentication.anonymous.enabled: true"),
             ("staticPodURLHeader: {Authorization: [x]}", "staticPodURLHeader is not supported"),
             ("evictionHard: {containerfs.available: 1%}", "the signal containerfs.available"),
+            ("enforceNodeAllocatable: [pods, kube-reserved]", "\"kube-reserved\" is not supported"),
             ("healthzPort: 0", "healthzPort: 0 is not supported"),
             ("maxpods: 0", "maxpods is an unknown field and has no effect; did you mean maxPods?"),
         ] {
@@ -176,6 +208,8 @@ mod tests {
             ("shutdownGracePeriodCriticalPods: 1s", "must not be longer"),
             ("clusterDNS: 10.0.0.1", "clusterDNS: \"10.0.0.1\" is not a list"),
             ("registerWithTaints: [a]", "registerWithTaints: \"a\" is not a taint"),
+            ("evictionSoft: {memory.available: 1Gi}", "evictionSoftGracePeriod"),
+            ("kubeReserved: {gpu: 1}", "kubeReserved: invalid value 'gpu=1'"),
             ("port: 1\nport: 2", "line 4: key \"port\" already set"),
             ("---\nport: 1", "exactly one document"),
             ("tlsCertFile: a", "--tls-private-key-file"),

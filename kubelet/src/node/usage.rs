@@ -1,11 +1,19 @@
 //! What the node and its containers use.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
-use crate::cri::message::{ContainerStats, ListContainerStatsRequest, UInt64Value};
+use super::machine;
+use super::storage::Disk;
+use crate::cgroups::Cgroups;
+use crate::cri::message::{
+    ContainerStats, ContainerStatsFilter, FilesystemUsage, ImageFsInfoRequest, ListContainerStatsRequest,
+    UInt64Value,
+};
 use crate::cri::{Runtime, RuntimeError};
 use crate::identity::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 
@@ -18,6 +26,8 @@ const NODE: &str = "";
 /// Use of one container.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Use {
+    /// The container's ID.
+    pub(crate) id: String,
     /// The pod's uid.
     pub(crate) uid: String,
     /// The pod's namespace.
@@ -36,8 +46,8 @@ pub(crate) struct Use {
     pub(crate) memory_usage: u64,
     /// Memory of its processes.
     pub(crate) rss: u64,
-    /// Bytes it has written to its own layer.
-    pub(crate) disk: u64,
+    /// What it has written to its own layer.
+    pub(crate) layer: Disk,
     /// When this was so.
     pub(crate) time: Timestamp,
 }
@@ -61,11 +71,13 @@ fn number(value: Option<UInt64Value>) -> u64 {
 impl Usage {
     /// Use of all running containers of pods.
     pub(crate) async fn containers(&self, runtime: &dyn Runtime) -> Result<Vec<Use>, RuntimeError> {
-        let stats = runtime.list_container_stats(ListContainerStatsRequest::default()).await?.stats;
+        let mut all = list(runtime, None).await?;
         let mut last = self.last.lock();
-        let ids: Vec<_> = stats.iter().filter_map(|one| Some(one.attributes.as_ref()?.id.clone())).collect();
-        last.retain(|id, _| id == NODE || ids.contains(id));
-        Ok(stats.into_iter().filter_map(|one| used(one, &mut last)).collect())
+        last.retain(|id, _| id == NODE || all.iter().any(|one| one.id == *id));
+        for one in &mut all {
+            one.cpu_rate = rate(&mut last, &one.id, one.cpu, one.time);
+        }
+        Ok(all)
     }
 
     /// CPU time of the whole node, and of late by the second.
@@ -76,7 +88,42 @@ impl Usage {
     }
 }
 
-fn used(stats: ContainerStats, last: &mut HashMap<String, (u64, Timestamp, u64)>) -> Option<Use> {
+/// Use of the running containers of one pod or of all, without CPU rates.
+pub(crate) async fn list(runtime: &dyn Runtime, uid: Option<&str>) -> Result<Vec<Use>, RuntimeError> {
+    let filter = uid.map(|uid| ContainerStatsFilter {
+        label_selector: [(POD_UID.to_owned(), uid.to_owned())].into(),
+        ..ContainerStatsFilter::default()
+    });
+    let stats = runtime.list_container_stats(ListContainerStatsRequest { filter }).await?.stats;
+    Ok(stats.into_iter().filter_map(used).collect())
+}
+
+/// The directory of the runtime's images and what they take, if the runtime names one.
+pub(crate) async fn image_filesystem(runtime: &dyn Runtime) -> Result<Option<(PathBuf, Disk)>, RuntimeError> {
+    let all = runtime.image_fs_info(ImageFsInfoRequest {}).await?.image_filesystems;
+    Ok(all.iter().find_map(|one| Some((one.fs_id.as_ref()?.mountpoint.clone().into(), disk(one)))))
+}
+
+/// Bytes of memory of one pod or of all, without inactive page cache. `None` without such a cgroup.
+pub(crate) fn working_set(cgroups: &Cgroups, pod: Option<&Pod>) -> Option<u64> {
+    let read = |name| std::fs::read_to_string(cgroups.file(pod, name)?).ok();
+    let v1 = read("memory.usage_in_bytes").map(|usage| (usage, "total_inactive_file "));
+    let (usage, field) = v1.or_else(|| Some((read("memory.current")?, "inactive_file ")))?;
+    let inactive =
+        read("memory.stat")?.lines().find_map(|line| line.strip_prefix(field)?.parse::<u64>().ok())?;
+    Some(usage.trim().parse::<u64>().ok()?.saturating_sub(inactive))
+}
+
+/// Processes and threads of a pod.
+pub(crate) fn processes(cgroups: &Cgroups, pod: &Pod) -> Option<u64> {
+    std::fs::read_to_string(cgroups.file(Some(pod), "pids.current")?).ok()?.trim().parse().ok()
+}
+
+fn disk(usage: &FilesystemUsage) -> Disk {
+    Disk { bytes: number(usage.used_bytes), inodes: number(usage.inodes_used) }
+}
+
+fn used(stats: ContainerStats) -> Option<Use> {
     let attributes = stats.attributes?;
     let label = |name: &str| attributes.labels.get(name).cloned();
     let cpu = stats.cpu.unwrap_or_default();
@@ -84,18 +131,18 @@ fn used(stats: ContainerStats, last: &mut HashMap<String, (u64, Timestamp, u64)>
     // The runtime still lists what has ended, without numbers.
     memory.working_set_bytes?;
     let time = Timestamp::from_nanosecond(i128::from(cpu.timestamp)).unwrap_or_default();
-    let used = number(cpu.usage_core_nano_seconds);
     Some(Use {
+        id: attributes.id.clone(),
         uid: label(POD_UID)?,
         namespace: label(POD_NAMESPACE)?,
         pod: label(POD_NAME)?,
         container: label(CONTAINER_NAME)?,
-        cpu: used,
-        cpu_rate: rate(last, &attributes.id, used, time),
+        cpu: number(cpu.usage_core_nano_seconds),
+        cpu_rate: 0,
         memory: number(memory.working_set_bytes),
         memory_usage: number(memory.usage_bytes),
         rss: number(memory.rss_bytes),
-        disk: number(stats.writable_layer.and_then(|layer| layer.used_bytes)),
+        layer: stats.writable_layer.as_ref().map(disk).unwrap_or_default(),
         time,
     })
 }
@@ -125,12 +172,6 @@ fn node_cpu() -> u64 {
 
 /// Memory of the node in use that the kernel could not reclaim at once, and what is available.
 pub(crate) fn node_memory() -> (u64, u64) {
-    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let field = |name: &str| {
-        let line = info.lines().find_map(|line| line.strip_prefix(name));
-        line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok()).unwrap_or_default()
-            << 10
-    };
-    let available = field("MemAvailable:");
-    (field("MemTotal:").saturating_sub(available), available)
+    let (available, all) = machine::available_memory().unwrap_or_default();
+    (all.saturating_sub(available), available)
 }

@@ -1,0 +1,138 @@
+//! Evicts pods that use more local storage than their limits allow, whatever the node has left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::pod::{Side, total};
+use api::quantity::{Notation, Quantity};
+use client::Object;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::{IMMEDIATE, evict};
+use crate::node::pressure::is_critical;
+use crate::node::storage::PodStorage;
+use crate::node::usage;
+use crate::pods::{Pods, spec};
+
+const STORAGE: &str = "ephemeral-storage";
+/// Bounds of the pause between two rounds. Within them, measuring takes a twentieth of the time at most.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const PAUSE_FACTOR: u32 = 20;
+
+/// Measures the pods that have a limit, for ever.
+pub(super) async fn enforce(pods: Pods) {
+    let mut pause = SHORTEST_PAUSE;
+    loop {
+        tokio::time::sleep(pause).await;
+        let (begun, mut evictions) = (Instant::now(), Vec::new());
+        for pod in pods.active().into_iter().filter(|pod| !is_critical(pod)) {
+            if let Some((signal, message)) = check(&pods, &pod).await {
+                evictions.push(evict(&pods, &pod, signal, message, IMMEDIATE, false));
+            }
+        }
+        pause = (begun.elapsed() * PAUSE_FACTOR).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        futures_util::future::join_all(evictions).await;
+    }
+}
+
+async fn check(pods: &Pods, pod: &Arc<Pod>) -> Option<(&'static str, String)> {
+    let (shared, pod_spec) = (pods.shared(), spec::of(pod));
+    let storage = if pod_limit(pod_spec).is_some() {
+        // Without the writable layers the sum is too low, which evicts no pod wrongly.
+        let containers = usage::list(&*shared.runtime, Some(pod.uid())).await;
+        let containers = containers.inspect_err(|error| debug!(%error, "cannot measure writable layers"));
+        PodStorage::measure(shared, pod, &containers.unwrap_or_default()).await
+    } else if size_limits(pod_spec).next().is_some() {
+        PodStorage { volumes: shared.volumes.stats(pod).await, ..PodStorage::default() }
+    } else {
+        return None;
+    };
+    let volume = |name: &str| storage.volumes.iter().find(|one| one.name == name)?.usage.used_bytes;
+    let container = |name: &str| storage.containers.get(name).map(|one| one.layer.bytes + one.logs.bytes);
+    exceeded(pod_spec, volume, storage.total().bytes, container)
+}
+
+/// The first limit that is exceeded, as the label of `kubelet_evictions` and upstream's message. The functions
+/// give the bytes in a volume and of a container.
+fn exceeded(
+    pod_spec: &PodSpec,
+    volume: impl Fn(&str) -> Option<u64>,
+    all: u64,
+    container: impl Fn(&str) -> Option<u64>,
+) -> Option<(&'static str, String)> {
+    let is_above = |used: Option<u64>, limit: &str| {
+        let limit = Quantity::parse(limit).map_or(0, Quantity::value);
+        limit > 0 && used.is_some_and(|used| i128::from(used) > i128::from(limit))
+    };
+    if let Some((name, limit)) = size_limits(pod_spec).find(|(name, limit)| is_above(volume(name), limit)) {
+        let message = format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. ");
+        return Some(("emptydirfs.limit", message));
+    }
+    if let Some(limit) = pod_limit(pod_spec).filter(|limit| is_above(Some(all), limit)) {
+        let message =
+            format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
+        return Some(("ephemeralpodfs.limit", message));
+    }
+    pod_spec.containers.iter().find_map(|one| {
+        let limit = container_limit(one).filter(|limit| is_above(container(&one.name), limit))?;
+        let message =
+            format!("Container {} exceeded its local ephemeral storage limit {limit:?}. ", one.name);
+        Some(("ephemeralcontainerfs.limit", message))
+    })
+}
+
+/// Name and `sizeLimit` of the emptyDirs on disk. The kernel enforces the size of the others.
+fn size_limits(pod_spec: &PodSpec) -> impl Iterator<Item = (&str, &str)> {
+    pod_spec.volumes.iter().flatten().filter_map(|volume| {
+        let source =
+            volume.empty_dir.as_ref().filter(|one| one.medium.as_deref().is_none_or(str::is_empty))?;
+        Some((volume.name.as_str(), source.size_limit.as_ref()?.0.as_str()))
+    })
+}
+
+fn container_limit(container: &Container) -> Option<&str> {
+    Some(&container.resources.as_ref()?.limits.as_ref()?.get(STORAGE)?.0)
+}
+
+/// The sum of the containers' limits, in the notation of the first.
+fn pod_limit(pod_spec: &PodSpec) -> Option<String> {
+    let first = pod_spec.containers.iter().chain(spec::init(pod_spec)).find_map(container_limit)?;
+    let notation = Quantity::parse_with_notation(first).map_or(Notation::Decimal, |(_, notation)| notation);
+    Some(total(pod_spec, Side::Limits).get(STORAGE)?.text(notation))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_first_exceeded_limit_is_named() {
+        let limited = |name, limit| json!({"name": name, "resources": {"limits": {STORAGE: limit}}});
+        let volumes = json!([
+            {"name": "ram", "emptyDir": {"medium": "Memory", "sizeLimit": "1"}},
+            {"name": "zero", "emptyDir": {"sizeLimit": "0"}},
+            {"name": "disk", "emptyDir": {"sizeLimit": "2Ki"}},
+        ]);
+        let containers = json!([limited("a", "4Ki"), limited("b", "1Ki"), {"name": "free"}]);
+        let pod_spec: PodSpec = from_value(json!({"containers": containers, "volumes": volumes})).unwrap();
+        let of_volume = "Usage of EmptyDir volume \"disk\" exceeds the limit \"2Ki\". ";
+        let of_pod = "Pod ephemeral local storage usage exceeds the total limit of containers 5Ki. ";
+        let of_container = "Container b exceeded its local ephemeral storage limit \"1Ki\". ";
+        for (volume, all, container, expected) in [
+            (Some(2048), 5120, Some(1024), None),
+            (None, 0, None, None),
+            (Some(2049), 5121, Some(1025), Some(("emptydirfs.limit", of_volume))),
+            (Some(2048), 5121, Some(1025), Some(("ephemeralpodfs.limit", of_pod))),
+            (Some(2048), 5120, Some(1025), Some(("ephemeralcontainerfs.limit", of_container))),
+        ] {
+            let found = exceeded(&pod_spec, |_| volume, all, |_| container);
+            assert_eq!(found, expected.map(|(signal, message)| (signal, message.to_owned())));
+        }
+        assert_eq!(exceeded(&PodSpec::default(), |_| Some(1 << 40), 1 << 40, |_| Some(1 << 40)), None);
+    }
+}

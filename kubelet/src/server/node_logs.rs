@@ -1,0 +1,137 @@
+//! `/logs/`: the files below the node's log directory.
+
+use std::fmt::Write;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use axum::body::Body;
+use axum::extract::{self, State};
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use tokio::io::AsyncReadExt;
+use tokio_util::io::ReaderStream;
+
+use super::{Handlers, Refusal};
+
+const ROOT: &str = "/var/log";
+
+/// What a path leads to.
+#[derive(Debug)]
+enum Found {
+    /// With its length at the moment: a log keeps growing.
+    File(File, u64),
+    /// The page that lists a directory.
+    Listing(String),
+}
+
+/// `GET /logs/PATH`
+pub(super) async fn get(
+    State(handlers): State<Handlers>,
+    path: Option<extract::Path<String>>,
+    uri: Uri,
+) -> Result<Response, Refusal> {
+    if !handlers.pods.shared().settings.enable_system_log_handler {
+        return Err(Refusal(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.".to_owned()));
+    }
+    if uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("query="))) {
+        let message = format!("log queries are not supported; name a file below {ROOT}");
+        return Err(Refusal(StatusCode::BAD_REQUEST, message));
+    }
+    let path = path.map(|path| path.0).unwrap_or_default();
+    let found = tokio::task::spawn_blocking(move || open(Path::new(ROOT), &path)).await;
+    match found.unwrap_or_else(|error| Err(error.into())).map_err(rejection)? {
+        Found::Listing(page) if uri.path().ends_with('/') => Ok(Html(page).into_response()),
+        // Relative, so that it also holds behind the API server's proxy.
+        Found::Listing(_) => {
+            let name = uri.path().rsplit('/').next().unwrap_or_default();
+            Ok(Redirect::permanent(&format!("./{name}/")).into_response())
+        }
+        Found::File(file, length) => {
+            let headers = [
+                (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
+                (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            ];
+            let body = Body::from_stream(ReaderStream::new(tokio::fs::File::from_std(file).take(length)));
+            Ok((headers, body).into_response())
+        }
+    }
+}
+
+/// One response for all that is missing or out of bounds: it must not tell what exists elsewhere.
+fn rejection(error: io::Error) -> Refusal {
+    match error.kind() {
+        io::ErrorKind::NotFound => Refusal(StatusCode::NOT_FOUND, "404 page not found".to_owned()),
+        _ => Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
+}
+
+/// Follows links, as those in `containers/`, but opens only directories and regular files below `root`. The
+/// check is made on the descriptor, so a link that is changed meanwhile leads nowhere else.
+fn open(root: &Path, path: &str) -> io::Result<Found> {
+    if path.split('/').any(|part| part == "..") {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let target = root.join(path.trim_start_matches('/'));
+    let handle = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(target);
+    let handle = handle.map_err(|_| io::ErrorKind::NotFound)?;
+    let pinned = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
+    let metadata = handle.metadata()?;
+    match pinned.read_link()?.starts_with(root.canonicalize()?) {
+        true if metadata.is_dir() => listing(&pinned).map(Found::Listing),
+        true if metadata.is_file() => Ok(Found::File(File::open(pinned)?, metadata.len())),
+        _ => Err(io::ErrorKind::NotFound.into()),
+    }
+}
+
+fn listing(directory: &Path) -> io::Result<String> {
+    let mut entries = directory.read_dir()?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_cached_key(std::fs::DirEntry::file_name);
+    let mut page = "<!doctype html>\n<pre>\n".to_owned();
+    for entry in entries {
+        let name = entry.file_name();
+        let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
+        let encoded = |byte: &u8| match byte {
+            b'-' | b'.' | b'_' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => char::from(*byte).to_string(),
+            _ => format!("%{byte:02X}"),
+        };
+        let link: String = name.as_bytes().iter().map(encoded).collect();
+        let shown = name.to_string_lossy().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        let _ = writeln!(page, "<a href=\"{link}{slash}\">{shown}{slash}</a>");
+    }
+    Ok(page + "</pre>\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn only_files_and_directories_below_the_root_are_served() {
+        let outer = tempfile::tempdir().unwrap();
+        let (root, beside) = (outer.path().join("log"), outer.path().join("log2"));
+        fs::create_dir_all(root.join("pods")).unwrap();
+        fs::write(root.join("pods/0.log"), "line").unwrap();
+        fs::write(&beside, "other").unwrap();
+        symlink(root.join("pods/0.log"), root.join("in")).unwrap();
+        symlink(&beside, root.join("out")).unwrap();
+        symlink("..", root.join("up")).unwrap();
+        nix::unistd::mkfifo(&root.join("<pipe> 1"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        for path in ["pods/0.log", "/pods/0.log", "in"] {
+            let Found::File(file, 4) = open(&root, path).unwrap() else { panic!("{path}") };
+            assert_eq!(io::read_to_string(file).unwrap(), "line");
+        }
+        for path in ["../log2", "out", "up", "up/log2", beside.to_str().unwrap(), "<pipe> 1", "none", "a\0"] {
+            assert_eq!(open(&root, path).unwrap_err().kind(), io::ErrorKind::NotFound, "{path}");
+        }
+        let Found::Listing(page) = open(&root, "").unwrap() else { panic!("no listing") };
+        assert!(page.contains("<a href=\"%3Cpipe%3E%201\">&lt;pipe&gt; 1</a>\n<a href=\"in\">"), "{page}");
+        assert!(page.contains("<a href=\"pods/\">pods/</a>"), "{page}");
+    }
+}
