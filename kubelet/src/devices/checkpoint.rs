@@ -1,0 +1,151 @@
+//! Who has which devices and CPUs, on disk, so that nothing is given twice after a restart or reboot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::cpu::CpuSet;
+use super::dra::Claim;
+use super::edits::Edits;
+use crate::pods::checkpoint::{load, save};
+
+/// Its name in the kubelet's root directory.
+pub(super) const FILE: &str = "devices.json";
+
+/// Everything that is stored.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(super) struct Record {
+    /// The extended resources that device plugins have advertised.
+    pub(super) resources: BTreeSet<String>,
+    /// By pod UID.
+    pub(super) pods: BTreeMap<String, Assignments>,
+    /// The ResourceClaims that drivers were asked to prepare, by `namespace/name`.
+    pub(super) claims: BTreeMap<String, Claim>,
+}
+
+/// By container name.
+pub(super) type Assignments = BTreeMap<String, Assignment>;
+
+/// What one container has.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(super) struct Assignment {
+    /// By resource name.
+    pub(super) devices: BTreeMap<String, Allocation>,
+    /// Empty for a container in the shared pool.
+    pub(super) cpus: CpuSet,
+}
+
+/// A container's devices of one plugin.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(super) struct Allocation {
+    /// The plugin's IDs of the devices.
+    pub(super) ids: BTreeSet<String>,
+    /// The plugin's response to `Allocate`.
+    pub(super) edits: Edits,
+    /// The boot in which it responded.
+    pub(super) boot_id: String,
+    /// Whether the plugin wants `PreStartContainer`.
+    pub(super) pre_start: bool,
+}
+
+impl Record {
+    /// What the containers of a pod have.
+    pub(super) fn containers(&self, uid: &str) -> impl Iterator<Item = &Assignment> + use<'_> {
+        self.pods.get(uid).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// What one container has.
+    pub(super) fn container(&self, uid: &str, name: &str) -> Option<&Assignment> {
+        self.pods.get(uid)?.get(name)
+    }
+
+    /// What all containers have.
+    pub(super) fn assignments(&self) -> impl Iterator<Item = &Assignment> {
+        self.pods.values().flat_map(BTreeMap::values)
+    }
+
+    /// UIDs of the pods with a container for which `has` holds.
+    pub(super) fn holders(&self, has: impl Fn(&Assignment) -> bool) -> Vec<&str> {
+        let holders = self.pods.iter().filter(|(_, containers)| containers.values().any(&has));
+        holders.map(|(uid, _)| uid.as_str()).collect()
+    }
+}
+
+/// The record and its file. The default has no file.
+#[derive(Default)]
+pub(super) struct Checkpoint {
+    file: Option<PathBuf>,
+    record: Mutex<Arc<Record>>,
+    /// Apart from `record`, so that no reader waits for the disk.
+    writing: Mutex<()>,
+}
+
+impl Checkpoint {
+    /// Reads the file, which need not exist.
+    pub(super) fn open(file: &Path) -> io::Result<Self> {
+        let record = match load(file).and_then(|json| Ok(serde_json::from_value(json)?)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Record::default(),
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
+            {
+                let remedy =
+                    "Drain the node and remove the file; without it, devices in use could be given out again";
+                return Err(io::Error::other(format!("it is damaged ({error}). {remedy}")));
+            }
+            record => record?,
+        };
+        Ok(Self { file: Some(file.to_owned()), record: Arc::new(record).into(), ..Self::default() })
+    }
+
+    /// The record as it is stored now.
+    pub(super) fn read(&self) -> Arc<Record> {
+        self.record.lock().clone()
+    }
+
+    /// Changes the record. Readers see the change once it is on disk; after an error nothing has changed.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Record) -> T) -> io::Result<T> {
+        let _writing = self.writing.lock();
+        let old = self.read();
+        let mut new = Record::clone(&old);
+        let result = change(&mut new);
+        if let Some(file) = self.file.as_ref().filter(|_| new != *old) {
+            save(file, serde_json::to_value(&new)?, true)?;
+        }
+        *self.record.lock() = Arc::new(new);
+        Ok(result)
+    }
+}
+
+/// The message for a failed [`Checkpoint::update`].
+pub(super) fn unsaved(error: io::Error) -> String {
+    format!("cannot write the checkpoint {FILE}: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unusable_file_says_why() {
+        for (json, message) in
+            [("", "Drain the node"), (r#"{"version": 1}"#, "damaged"), (r#"{"version": 2}"#, "version 2")]
+        {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, json).unwrap();
+            assert!(Checkpoint::open(file.path()).err().unwrap().to_string().contains(message), "{json}");
+        }
+    }
+
+    #[test]
+    fn a_change_that_cannot_be_stored_does_not_count() {
+        let root = tempfile::tempdir().unwrap();
+        let checkpoint = Checkpoint::open(&root.path().join(FILE)).unwrap();
+        std::fs::create_dir(root.path().join(FILE)).unwrap();
+        assert!(checkpoint.update(|record| record.resources.insert("a.test/gpu".to_owned())).is_err());
+        assert!(checkpoint.read().resources.is_empty());
+    }
+}

@@ -1,0 +1,198 @@
+//! Dynamic resource allocation (KEP-4381): drivers prepare a claim before its first pod on this node
+//! starts, and unprepare it after the last one has ended.
+
+mod claims;
+mod drivers;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use client::{Client, Key, ListOptions, Object};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
+use parking_lot::Mutex;
+use proto::dra::dra_plugin_client::DraPluginClient;
+use proto::dra::{NodePrepareResourcesRequest, NodeUnprepareResourcesRequest};
+use tokio::sync::OwnedMutexGuard;
+
+use super::Devices;
+use super::checkpoint::unsaved;
+use super::sockets::call;
+use crate::cluster::{Answer, beside};
+use claims::Device;
+
+pub(super) use claims::{Claim, extended_requests, usages};
+pub(super) use drivers::Drivers;
+
+const CALL: Duration = Duration::from_secs(45);
+
+/// What DRA needs of the API server.
+pub(super) trait Api: Send + Sync + 'static {
+    /// A claim, read live; `None` if there is none.
+    fn claim<'a>(&'a self, key: &'a Key) -> Answer<'a, Option<ResourceClaim>>;
+    /// The ResourceSlices of this node, read live.
+    fn slices(&self) -> Answer<'_, Vec<ResourceSlice>>;
+    /// Deletes one of them.
+    fn delete_slice<'a>(&'a self, slice: &'a ResourceSlice) -> Answer<'a, ()>;
+}
+
+/// The API server as one node sees it.
+pub(super) struct NodeApi {
+    pub(super) client: Client,
+    pub(super) node: String,
+}
+
+impl Api for NodeApi {
+    fn claim<'a>(&'a self, key: &'a Key) -> Answer<'a, Option<ResourceClaim>> {
+        Box::pin(async move { self.client.api::<ResourceClaim>().get(key).await })
+    }
+
+    fn slices(&self) -> Answer<'_, Vec<ResourceSlice>> {
+        let options =
+            ListOptions { fields: format!("spec.nodeName={}", self.node), ..ListOptions::default() };
+        Box::pin(async move { self.client.api::<ResourceSlice>().list("", &options).await })
+    }
+
+    fn delete_slice<'a>(&'a self, slice: &'a ResourceSlice) -> Answer<'a, ()> {
+        Box::pin(async move { self.client.api::<ResourceSlice>().delete(&slice.key(), slice.uid()).await })
+    }
+}
+
+/// One lock for each claim in use, so that one pod does not unprepare what another is preparing.
+#[derive(Default)]
+pub(super) struct ClaimLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
+
+impl ClaimLocks {
+    async fn lock(&self, key: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(key).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(key.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+}
+
+impl Devices {
+    /// Has all claims of the pod prepared. Idempotent and cancel-safe; for claims that are prepared it
+    /// needs neither the API server nor a driver. The error is an event's message.
+    pub(crate) async fn prepare(&self, pod: &Pod) -> Result<(), String> {
+        let failed =
+            |error| format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
+        for claim in self.pending_claims(pod).await.map_err(failed)? {
+            self.prepare_claim(pod.uid(), claim).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Checks all claims before any is prepared: a pod whose driver never came can then be deleted.
+    async fn pending_claims(&self, pod: &Pod) -> Result<Vec<Claim>, String> {
+        let mut pending = Vec::new();
+        for (name, is_generated) in claims::names(pod)? {
+            let record = self.0.checkpoint.read();
+            let known = record.claims.get(&claims::key(pod.namespace(), name));
+            if known.is_some_and(|claim| claim.pods.contains(pod.uid()) && claim.is_prepared(&self.0.boot_id))
+            {
+                continue;
+            }
+            let api = self.0.api.as_ref().ok_or("there is no API server")?;
+            let found = api.claim(&beside(pod, name)).await.map_err(|error| error.to_string());
+            let found = found.and_then(|found| found.ok_or_else(|| "not found".to_owned()));
+            let found = found.map_err(|error| format!("fetch ResourceClaim {name}: {error}"))?;
+            let claim = Claim::for_pod(pod, &found, is_generated)?;
+            for driver in &claim.drivers {
+                self.0.drivers.connect(driver).await?;
+            }
+            pending.push(claim);
+        }
+        Ok(pending)
+    }
+
+    async fn prepare_claim(&self, uid: &str, wanted: Claim) -> Result<(), String> {
+        let key = claims::key(&wanted.namespace, &wanted.name);
+        let _lock = self.0.claim_locks.lock(&key).await;
+        // Stored before the call: a driver may have done its work although we never hear of it.
+        let joined = self.0.checkpoint.update(|record| {
+            let claim = record.claims.entry(key.clone()).or_insert_with(|| wanted.clone());
+            claim.check_same(&wanted)?;
+            claim.pods.insert(uid.to_owned());
+            Ok::<_, String>(claim.is_prepared(&self.0.boot_id))
+        });
+        if joined.map_err(unsaved)?? {
+            return Ok(());
+        }
+        let mut devices = Vec::new();
+        for driver in &wanted.drivers {
+            let mut client = DraPluginClient::new(self.0.drivers.connect(driver).await?);
+            let request = NodePrepareResourcesRequest { claims: vec![wanted.message()] };
+            let response = call(CALL, client.node_prepare_resources(request)).await;
+            let mut response = response.map_err(|error| format!("NodePrepareResources: {error}"))?;
+            let result =
+                response.claims.remove(&wanted.uid).ok_or("NodePrepareResources skipped 1 ResourceClaims")?;
+            if !result.error.is_empty() {
+                return Err(format!(
+                    "NodePrepareResources failed for ResourceClaim {}: {}",
+                    wanted.name, result.error
+                ));
+            }
+            devices.extend(result.devices.into_iter().map(|device| Device::new(driver, device)));
+        }
+        self.change_claim(&key, |claim| {
+            (claim.prepared, claim.boot_id) = (devices, Some(self.0.boot_id.clone()))
+        })
+    }
+
+    /// Takes the pod off its claims, and unprepares those that no other pod here uses.
+    pub(super) async fn unprepare(&self, uid: &str) -> Result<(), String> {
+        let record = self.0.checkpoint.read();
+        let mut result = Ok(());
+        for (key, _) in record.claims.iter().filter(|(_, claim)| claim.pods.contains(uid)) {
+            result = result.and(self.unprepare_claim(uid, key).await);
+        }
+        result
+    }
+
+    async fn unprepare_claim(&self, uid: &str, key: &str) -> Result<(), String> {
+        let _lock = self.0.claim_locks.lock(key).await;
+        let Some(claim) = self.0.checkpoint.read().claims.get(key).cloned() else { return Ok(()) };
+        if claim.pods != BTreeSet::from([uid.to_owned()]) {
+            return self.change_claim(key, |claim| claim.pods.retain(|pod| pod != uid));
+        }
+        // From here on, a pod that joins must have it prepared again.
+        self.change_claim(key, |claim| claim.boot_id = None)?;
+        for driver in &claim.drivers {
+            let mut client = DraPluginClient::new(self.0.drivers.connect(driver).await?);
+            let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
+            let response = call(CALL, client.node_unprepare_resources(request)).await;
+            let mut response = response.map_err(|error| format!("NodeUnprepareResources: {error}"))?;
+            let result = response
+                .claims
+                .remove(&claim.uid)
+                .ok_or("NodeUnprepareResources skipped 1 ResourceClaims")?;
+            if !result.error.is_empty() {
+                return Err(format!(
+                    "NodeUnprepareResources failed for ResourceClaim {}: {}",
+                    claim.name, result.error
+                ));
+            }
+        }
+        self.0.checkpoint.update(|record| record.claims.remove(key)).map_err(unsaved)?;
+        // A pod may be waiting for a new claim of this name.
+        self.wake_claimants();
+        Ok(())
+    }
+
+    fn change_claim(&self, key: &str, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
+        self.0.checkpoint.update(|record| record.claims.get_mut(key).map(change)).map(drop).map_err(unsaved)
+    }
+
+    /// Wakes the pods that have claims.
+    fn wake_claimants(&self) {
+        let pods = self.wanted_pods();
+        let claimants = pods.iter().filter(|pod| claims::names(pod).is_ok_and(|names| !names.is_empty()));
+        self.wake(claimants.map(|pod| pod.uid()));
+    }
+}

@@ -1,0 +1,82 @@
+//! The kubelet's gRPC servers on Unix sockets, and its calls to plugins.
+
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use process::Drain;
+use tokio::net::UnixListener;
+use tokio::sync::Semaphore;
+use tonic::service::Routes;
+use tonic::{Response, Status};
+use tracing::{debug, warn};
+
+use super::authority;
+use crate::cri::RuntimeError;
+
+/// The file name of both servers' sockets.
+pub(super) const KUBELET: &str = "kubelet.sock";
+/// Open connections of one server; further clients wait.
+const CONNECTIONS: usize = 256;
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+
+/// Listens on a socket for root alone, in place of an earlier kubelet's. With `clear`, all other sockets
+/// in its directory are removed first.
+pub(super) fn listen(socket: &Path, clear: bool) -> io::Result<UnixListener> {
+    if std::os::unix::net::UnixStream::connect(socket).is_ok() {
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another kubelet listens there"));
+    }
+    let directory = socket.parent().unwrap_or(socket);
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
+    for entry in fs::read_dir(directory)?.flatten() {
+        let is_stale =
+            entry.path() == socket || (clear && entry.file_type().is_ok_and(|kind| kind.is_socket()));
+        // A plugin may be removing its own.
+        if is_stale && let Err(error) = fs::remove_file(entry.path()) {
+            debug!(%error, socket = %entry.path().display(), "cannot remove a socket");
+        }
+    }
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Serves until the drain.
+pub(super) fn serve(listener: UnixListener, routes: Routes, drain: &Drain) {
+    let (connections, seats) = (drain.clone(), Arc::new(Semaphore::new(CONNECTIONS)));
+    drain.spawn_until_drain("socket", async move {
+        while let Ok(seat) = seats.clone().acquire_owned().await {
+            let (read, write) = match listener.accept().await {
+                Ok((stream, _)) => stream.into_split(),
+                Err(error) => {
+                    warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            let stream = TokioIo::new(tokio::io::join(authority::replaced(read), write));
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let connection = server.serve_connection(stream, TowerToHyperService::new(routes.clone()));
+            connections.spawn_until_drain("socket connection", async move {
+                if let Err(error) = connection.await {
+                    debug!(%error, "a connection has failed");
+                }
+                drop(seat);
+            });
+        }
+    });
+}
+
+/// A call to a plugin that ends within `limit`. The error is worded as grpc-go's.
+pub(super) async fn call<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, String> {
+    let late = || Status::deadline_exceeded(format!("no response within {} s", limit.as_secs()));
+    let response = tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(late()));
+    response.map(Response::into_inner).map_err(|status| RuntimeError::from(status).with_code())
+}
