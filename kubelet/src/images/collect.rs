@@ -1,17 +1,21 @@
 //! Removes images that nothing uses when their disk fills up.
 
-use std::collections::{HashMap, HashSet};
-use std::path::Path;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use nix::sys::statvfs::{Statvfs, statvfs};
+use k8s_openapi::api::core::v1::Pod;
+use nix::sys::statvfs::statvfs;
 use tracing::{info, warn};
 
+use super::name;
 use crate::cri::message::{
-    ImageFsInfoRequest, ImageSpec, ImageStatusRequest, ListContainersRequest, ListImagesRequest,
-    RemoveImageRequest,
+    Image, ImageSpec, ImageStatusRequest, ListContainersRequest, ListImagesRequest, RemoveImageRequest,
 };
 use crate::cri::{Runtime, RuntimeError, config};
+use crate::node::usage::image_filesystem;
+use crate::pods::spec;
+use crate::status::has_final_phase;
 
 /// An image is kept at least this long: the pod it was pulled for may be about to start.
 const YOUNG: SignedDuration = SignedDuration::from_mins(2);
@@ -30,6 +34,8 @@ pub(crate) struct Thresholds {
 pub(crate) struct Collector {
     used: HashMap<String, Timestamp>,
     sandbox_image: Option<String>,
+    /// The images that pods name.
+    kept: BTreeSet<String>,
 }
 
 impl Collector {
@@ -38,11 +44,25 @@ impl Collector {
         Self { sandbox_image, ..Self::default() }
     }
 
-    /// IDs of the sandbox images. No container shows that they are used, and no pod starts without them.
-    async fn sandbox_images(&self, runtime: &dyn Runtime) -> Result<Vec<String>, RuntimeError> {
+    /// Spares the images of these pods' containers and image volumes, until the next call. The runtime
+    /// shows neither a volume's image nor that of a container that is about to be created.
+    pub(crate) fn keep(&mut self, pods: &[Arc<Pod>]) {
+        self.kept.clear();
+        for pod_spec in pods.iter().filter(|pod| !has_final_phase(pod)).map(|pod| spec::of(pod)) {
+            let volumes =
+                pod_spec.volumes.iter().flatten().filter_map(|one| one.image.as_ref()?.reference.clone());
+            let containers = spec::all(pod_spec).filter_map(|(_, container)| container.image.clone());
+            self.kept.extend(volumes.chain(containers).filter_map(|image| name::with_tag(&image).ok()));
+        }
+    }
+
+    /// IDs of the kept images and the sandbox images. No container shows that they are used.
+    async fn spared(&self, runtime: &dyn Runtime) -> Result<Vec<String>, RuntimeError> {
         let mut ids = Vec::new();
-        for image in [config::sandbox_image(runtime).await?, self.sandbox_image.clone()].into_iter().flatten()
-        {
+        let sandbox_images = [config::sandbox_image(runtime).await?, self.sandbox_image.clone()];
+        let names: Vec<String> =
+            sandbox_images.into_iter().flatten().chain(self.kept.iter().cloned()).collect();
+        for image in names {
             let request = ImageStatusRequest {
                 image: Some(ImageSpec { image, ..ImageSpec::default() }),
                 verbose: false,
@@ -59,56 +79,77 @@ impl Collector {
         thresholds: Thresholds,
     ) -> Result<(), RuntimeError> {
         let now = Timestamp::now();
-        let images = runtime.list_images(ListImagesRequest::default()).await?.images;
+        let mut unused = self.unused(runtime, now).await?;
+        let directory = image_filesystem(runtime).await?;
+        let Some(disk) = directory.and_then(|(path, _)| statvfs(&path).ok()) else { return Ok(()) };
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        let Some(excess) = excess(bytes(disk.blocks()), bytes(disk.blocks_available()), thresholds) else {
+            return Ok(());
+        };
+        unused.retain(|image| self.used[&image.id] + YOUNG < now);
+        let freed = self.remove(runtime, unused, excess).await?;
+        if freed < excess {
+            warn!(bytes = excess - freed, "the image disk is too full, and no more images can be removed");
+        }
+        Ok(())
+    }
+
+    /// Removes every image that no container uses and [`Self::keep`] does not spare, whatever its age.
+    /// Returns their size in bytes.
+    pub(crate) async fn remove_unused(&mut self, runtime: &dyn Runtime) -> Result<u64, RuntimeError> {
+        let unused = self.unused(runtime, Timestamp::now()).await?;
+        self.remove(runtime, unused, u64::MAX).await
+    }
+
+    /// The images that are not pinned and have no container, the least recently used first.
+    async fn unused(&mut self, runtime: &dyn Runtime, now: Timestamp) -> Result<Vec<Image>, RuntimeError> {
+        let mut images = runtime.list_images(ListImagesRequest::default()).await?.images;
         let containers = runtime.list_containers(ListContainersRequest::default()).await?.containers;
         let in_use: HashSet<_> =
             containers.into_iter().flat_map(|one| [one.image_ref, one.image_id]).collect();
-        for image in &images {
+        self.used.retain(|id, _| images.iter().any(|image| image.id == *id));
+        images.retain(|image| {
             let seen = self.used.entry(image.id.clone()).or_insert(now);
-            if in_use.contains(&image.id) || image.repo_digests.iter().any(|digest| in_use.contains(digest)) {
+            let is_used =
+                in_use.contains(&image.id) || image.repo_digests.iter().any(|digest| in_use.contains(digest));
+            if is_used {
                 *seen = now;
             }
-        }
-        self.used.retain(|id, _| images.iter().any(|image| image.id == *id));
-        let Some(mut excess) = excess(runtime, thresholds).await? else { return Ok(()) };
-        let mut unused: Vec<_> =
-            images.into_iter().filter(|image| !image.pinned && self.used[&image.id] + YOUNG < now).collect();
-        let spared = self.sandbox_images(runtime).await?;
-        unused.retain(|image| !spared.contains(&image.id));
-        unused.sort_by_key(|image| self.used[&image.id]);
-        for image in unused {
-            if excess <= 0 {
-                return Ok(());
+            !is_used && !image.pinned
+        });
+        images.sort_by_key(|image| self.used[&image.id]);
+        Ok(images)
+    }
+
+    /// Removes images that are not spared until `bytes` are freed; returns how many were.
+    async fn remove(
+        &self,
+        runtime: &dyn Runtime,
+        mut images: Vec<Image>,
+        bytes: u64,
+    ) -> Result<u64, RuntimeError> {
+        let (spared, mut freed) = (self.spared(runtime).await?, 0_u64);
+        images.retain(|image| !spared.contains(&image.id));
+        for image in images {
+            if freed >= bytes {
+                break;
             }
             info!(image = image.id, bytes = image.size, "removing an image that nothing uses");
             let spec = ImageSpec { image: image.id, ..ImageSpec::default() };
             match runtime.remove_image(RemoveImageRequest { image: Some(spec) }).await {
-                Ok(_) => excess -= i64::try_from(image.size).unwrap_or(i64::MAX),
+                Ok(_) => freed = freed.saturating_add(image.size),
                 Err(error) => warn!(%error, "cannot remove an image"),
             }
         }
-        if excess > 0 {
-            warn!(bytes = excess, "the image disk is too full, and no more images can be removed");
-        }
-        Ok(())
+        Ok(freed)
     }
 }
 
-/// The filesystem that holds the images, if the runtime names one that the kubelet can see.
-pub(crate) async fn filesystem(runtime: &dyn Runtime) -> Result<Option<Statvfs>, RuntimeError> {
-    let info = runtime.image_fs_info(ImageFsInfoRequest {}).await?;
-    let disk = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
-    Ok(disk.and_then(|disk| statvfs(Path::new(&disk.mountpoint)).ok()))
-}
-
-/// Bytes to free, if the image disk is above the higher threshold.
-async fn excess(runtime: &dyn Runtime, thresholds: Thresholds) -> Result<Option<i64>, RuntimeError> {
-    let Some(disk) = filesystem(runtime).await? else { return Ok(None) };
-    let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(disk.fragment_size())).unwrap_or(i64::MAX);
-    let (total, free) = (bytes(disk.blocks()), bytes(disk.blocks_available()));
-    let used = total - free;
-    let part = |percent: u8| total / 100 * i64::from(percent);
-    Ok((used > part(thresholds.high)).then(|| used - part(thresholds.low)))
+/// Bytes to free, if the disk is above the higher threshold. A threshold of 100 turns collection off.
+fn excess(total: u64, free: u64, thresholds: Thresholds) -> Option<u64> {
+    let used = total.saturating_sub(free);
+    let part = |percent: u8| (total / 100).saturating_mul(percent.into());
+    (thresholds.high < 100 && used > part(thresholds.high)).then(|| used.saturating_sub(part(thresholds.low)))
 }
 
 #[cfg(test)]
@@ -119,7 +160,7 @@ mod tests {
     use crate::cri::Answer;
     use crate::cri::message::*;
 
-    const IMAGES: [&str; 3] = ["pause", "named", "unused"];
+    const IMAGES: [&str; 4] = ["pause", "named", "unused:1", "model:latest"];
 
     /// A containerd without containers that pins nothing, and records removals.
     #[derive(Default)]
@@ -171,6 +212,30 @@ mod tests {
         let (runtime, mut collector) = (Idle::default(), Collector::sparing(Some("named".to_owned())));
         collector.used.extend(IMAGES.map(|id| (id.to_owned(), Timestamp::UNIX_EPOCH)));
         collector.run(&runtime, Thresholds { high: 0, low: 0 }).await.unwrap();
-        assert_eq!(*runtime.0.lock(), ["unused"]);
+        assert_eq!(*runtime.0.lock(), ["unused:1", "model:latest"]);
+    }
+
+    #[tokio::test]
+    async fn disk_pressure_removes_young_images_but_not_that_of_a_volume() {
+        let (runtime, mut collector) = (Idle::default(), Collector::sparing(Some("named".to_owned())));
+        let pod = |phase: &str, image: &str| {
+            let spec = serde_json::json!({"containers": [], "volumes": [{"name": "v", "image": {"reference": image}}]});
+            let pod = serde_json::json!({"metadata": {}, "spec": spec, "status": {"phase": phase}});
+            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        };
+        collector.keep(&[pod("Running", "model"), pod("Failed", "unused:1")]);
+        collector.run(&runtime, Thresholds { high: 0, low: 0 }).await.unwrap();
+        assert!(runtime.0.lock().is_empty(), "all are young");
+        collector.remove_unused(&runtime).await.unwrap();
+        assert_eq!(*runtime.0.lock(), ["unused:1"]);
+    }
+
+    #[test]
+    fn a_threshold_of_100_turns_collection_off() {
+        for (free, high, expected) in
+            [(0, 100, None), (0, 99, Some(250)), (200, 85, None), (150, 85, Some(100))]
+        {
+            assert_eq!(excess(1050, free, Thresholds { high, low: 80 }), expected, "{free} free, {high}%");
+        }
     }
 }

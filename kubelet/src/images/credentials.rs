@@ -30,29 +30,51 @@ struct Config {
     auths: BTreeMap<String, Login>,
 }
 
-/// A login from a pull secret.
+/// A login for a registry.
 pub(super) struct Credential {
-    /// The Secret it is from.
-    pub(super) secret_uid: String,
+    /// Whose it is.
+    pub(super) source: Source,
     /// What the runtime is given.
     pub(super) auth: AuthConfig,
 }
 
+/// Whose a login is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// That of the Secret or ServiceAccount with this UID.
+    Object(String),
+    /// The node's, from a credential provider: every pod may use it.
+    Node,
+}
+
 /// The credentials that fit an image's registry and path, the most particular first.
 pub(super) fn matching(secrets: &[Secret], image: &str) -> Vec<Credential> {
-    let Ok(name) = name::parse(image) else { return Vec::new() };
-    let mut found = Vec::new();
-    for secret in secrets {
-        for (address, login) in logins(secret).unwrap_or_default() {
-            let (host, path) = split(&address);
-            if host_matches(host, name.registry) && Path::new(&name.path).starts_with(path) {
-                let credential = Credential { secret_uid: secret.uid().to_owned(), auth: auth(login) };
-                found.push(((!host.contains('*'), path.len()), credential));
-            }
-        }
-    }
-    found.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
-    found.into_iter().map(|(_, credential)| credential).collect()
+    let all = secrets.iter().flat_map(|secret| {
+        let credential =
+            |login| Credential { source: Source::Object(secret.uid().to_owned()), auth: auth(login) };
+        logins(secret)
+            .unwrap_or_default()
+            .into_iter()
+            .map(move |(address, login)| (address, credential(login)))
+    });
+    ranked(all.collect(), image)
+}
+
+/// Of credentials with their addresses, those that fit the image, the most particular first.
+pub(super) fn ranked(mut all: Vec<(String, Credential)>, image: &str) -> Vec<Credential> {
+    all.retain(|(address, _)| fits(address, image));
+    all.sort_by_key(|(address, _)| {
+        let (host, path) = split(address);
+        std::cmp::Reverse((!host.contains('*'), path.len()))
+    });
+    all.into_iter().map(|(_, credential)| credential).collect()
+}
+
+/// Whether an address, which may have wildcards in its host, covers the image.
+pub(super) fn fits(address: &str, image: &str) -> bool {
+    let (host, path) = split(address);
+    name::parse(image)
+        .is_ok_and(|name| host_matches(host, name.registry) && Path::new(&name.path).starts_with(path))
 }
 
 /// Whether the Secret holds a Docker configuration.
@@ -69,7 +91,7 @@ fn logins(secret: &Secret) -> Option<BTreeMap<String, Login>> {
 }
 
 /// Host and repository prefix of `https://index.docker.io/v1/` and the like.
-fn split(address: &str) -> (&str, &str) {
+pub(super) fn split(address: &str) -> (&str, &str) {
     let address = address.trim_start_matches("https://").trim_start_matches("http://");
     let (host, path) = address.split_once('/').unwrap_or((address, ""));
     let path = match path.split_once('/').unwrap_or((path, "")) {

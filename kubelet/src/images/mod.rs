@@ -4,6 +4,7 @@ pub(crate) mod collect;
 
 mod credentials;
 mod name;
+mod providers;
 mod records;
 
 use std::collections::{HashMap, HashSet};
@@ -29,7 +30,10 @@ use crate::pods::spec;
 use crate::status::Failure;
 
 use credentials::Credential;
+use providers::Providers;
 use records::Records;
+
+pub(crate) use providers::Flags;
 
 /// How soon a failed pull shows as backing off.
 const THEN_BACK_OFF: SignedDuration = SignedDuration::from_secs(1);
@@ -54,6 +58,7 @@ pub(crate) struct Images {
     records: tokio::sync::Mutex<Records>,
     /// Pod UIDs with the IDs of images they were given: a restart needs neither Secret nor registry.
     verified: Mutex<HashSet<(String, String)>>,
+    providers: Option<Providers>,
 }
 
 /// Pulls that failed, by pod uid and image.
@@ -72,12 +77,19 @@ impl Images {
             attempts: Mutex::default(),
             records: Default::default(),
             verified: Mutex::default(),
+            providers: None,
         }
     }
 
     /// Keeps the records of private images in the kubelet's root directory, so that they outlast a restart.
     pub(crate) fn with_records_in(self, root: &Path) -> std::io::Result<Self> {
         Ok(Self { records: Records::open(root)?.into(), ..self })
+    }
+
+    /// Adds the credential providers that the flags name. The error says what is wrong with their configuration.
+    pub(crate) fn with_providers(self, flags: &Flags, client: client::Client) -> std::io::Result<Self> {
+        let invalid = |error| std::io::Error::other(format!("--image-credential-provider-config: {error}"));
+        Ok(Self { providers: Providers::new(flags, client).map_err(invalid)?, ..self })
     }
 
     /// Drops the records of finished pulls and removed images.
@@ -118,9 +130,23 @@ impl Images {
         let key = |image: &Image| (pod.uid().to_owned(), image.id.clone());
         let verified = cached.as_ref().is_some_and(|image| self.verified.lock().contains(&key(image)));
         let secrets = if verified { Vec::new() } else { self.pull_secrets(pod, events).await };
-        let credentials = credentials::matching(&secrets, &full);
+        let mut credentials = credentials::matching(&secrets, &full);
+        let mut is_allowed = verified || self.allows(cached.as_ref(), &full, &credentials).await;
+        // No provider is run for an image that is here for the pod, or for a pull that is backing off.
+        let may_pull = policy != "Never"
+            && self.backing_off(&(pod.uid().to_owned(), wanted.to_owned()), wanted).is_none();
+        if let Some(providers) =
+            self.providers.as_ref().filter(|_| !is_allowed && (may_pull || cached.is_some()))
+        {
+            let (provided, failures) = providers.credentials(pod, &full).await;
+            failures
+                .into_iter()
+                .for_each(|message| events.warning("FailedToRetrieveImageCredentials", message));
+            credentials.extend(provided);
+            is_allowed = self.allows(cached.as_ref(), &full, &credentials).await;
+        }
         let image = match cached {
-            Some(image) if verified || self.records.lock().await.allows(&image, &full, &credentials) => {
+            Some(image) if is_allowed => {
                 let message = format!(
                     "Container image {wanted:?} already present on machine and can be accessed by the pod"
                 );
@@ -138,8 +164,16 @@ impl Images {
         Ok(present(image))
     }
 
+    async fn allows(&self, cached: Option<&Image>, name: &str, credentials: &[Credential]) -> bool {
+        let Some(image) = cached else { return false };
+        self.records.lock().await.allows(image, name, credentials)
+    }
+
     /// Forgets the failed pulls of a pod that is gone.
     pub(crate) fn forget(&self, uid: &str) {
+        if let Some(providers) = &self.providers {
+            providers.forget(uid);
+        }
         self.verified.lock().retain(|(owner, _)| owner != uid);
         let mut attempts = self.attempts.lock();
         attempts.back_off.forget(|(owner, _)| owner == uid);

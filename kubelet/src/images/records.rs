@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::credentials::Credential;
+use super::credentials::{Credential, Source};
 use super::name;
 use crate::cri::message::{AuthConfig, Image};
 
@@ -158,9 +158,10 @@ fn hashes(wanted: &str, credential: Option<&Credential>) -> Vec<String> {
     let hash = |parts: &[&str]| {
         format!("{:x}", Sha256::digest(serde_json::json!([name::repository(wanted), parts]).to_string()))
     };
-    let Some(Credential { secret_uid, auth }) = credential else { return vec![hash(&[])] };
+    // What the node's own credentials have pulled is open to all its pods.
+    let Some(Credential { source: Source::Object(uid), auth }) = credential else { return vec![hash(&[])] };
     let AuthConfig { username, password, identity_token, registry_token, .. } = auth;
-    vec![hash(&[secret_uid]), hash(&[username, password, identity_token, registry_token])]
+    vec![hash(&[uid]), hash(&[username, password, identity_token, registry_token])]
 }
 
 #[cfg(test)]
@@ -175,7 +176,7 @@ mod tests {
 
     fn credential(secret: &str, password: &str) -> Credential {
         let auth = AuthConfig { password: password.to_owned(), ..AuthConfig::default() };
-        Credential { secret_uid: secret.to_owned(), auth }
+        Credential { source: Source::Object(secret.to_owned()), auth }
     }
 
     #[test]
@@ -210,6 +211,16 @@ mod tests {
         assert!(!records.allows(&image(), NAME, &[]));
         records.prune(0, &[]).unwrap();
         assert!(Records::open(root.path()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn what_the_nodes_credentials_pulled_is_open_to_all_pods() {
+        let mut records = Records::default();
+        let _running = records.begin(NAME, &[]).unwrap();
+        records
+            .grant(&image(), NAME, Some(&Credential { source: Source::Node, ..credential("", "x") }))
+            .unwrap();
+        assert!(records.allows(&image(), NAME, &[]));
     }
 
     #[test]

@@ -1,0 +1,67 @@
+//! The service account of a pod, for a provider that exchanges its token for credentials.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use client::{Client, Object};
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
+
+use super::config::{CacheType, TokenAttributes};
+use crate::cluster::beside;
+use crate::pods::spec;
+use crate::volumes::tokens::Tokens;
+
+/// The shortest lifetime that the API server grants.
+const TOKEN_SECONDS: i64 = 600;
+
+/// Who pulls. The default is the node.
+#[derive(Default)]
+pub(super) struct Identity {
+    /// The service account's UID.
+    pub(super) uid: String,
+    pub(super) token: String,
+    pub(super) annotations: BTreeMap<String, String>,
+    /// Equal for those who may share cached credentials.
+    pub(super) cache_scope: String,
+}
+
+/// Makes the identities of pods.
+pub(super) struct Identities {
+    client: Client,
+    pub(super) tokens: Tokens,
+}
+
+impl Identities {
+    pub(super) fn new(client: Client) -> Self {
+        Self { tokens: Tokens::new(Arc::new(client.clone())), client }
+    }
+
+    /// `None` if the provider is not for this pod: it has no service account, or that lacks an annotation.
+    pub(super) async fn of(&self, pod: &Pod, wanted: &TokenAttributes) -> Result<Option<Identity>, String> {
+        let Some(name) = spec::of(pod).service_account_name.as_deref().filter(|name| !name.is_empty()) else {
+            return Ok((!wanted.require_service_account).then(Identity::default));
+        };
+        let account = self.client.api::<ServiceAccount>().get(&beside(pod, name)).await;
+        let account =
+            account.map_err(|error| format!("cannot read the service account {name:?}: {error}"))?;
+        let account = account.ok_or_else(|| format!("the service account {name:?} does not exist"))?;
+        let mut annotations = account.metadata.annotations.clone().unwrap_or_default();
+        let required = wanted.required_service_account_annotation_keys.as_deref().unwrap_or_default();
+        let optional = wanted.optional_service_account_annotation_keys.as_deref().unwrap_or_default();
+        if !required.iter().all(|key| annotations.contains_key(key)) {
+            return Ok(None);
+        }
+        annotations.retain(|key, _| required.contains(key) || optional.contains(key));
+        let projection = ServiceAccountTokenProjection {
+            audience: Some(wanted.service_account_token_audience.clone()),
+            expiration_seconds: Some(TOKEN_SECONDS),
+            path: String::new(),
+        };
+        let token = self.tokens.get(pod, &projection).await;
+        let token =
+            token.map_err(|error| format!("cannot get a token of the service account {name:?}: {error}"))?;
+        let holder = if wanted.cache_type == CacheType::Token { &token } else { account.uid() };
+        let cache_scope = serde_json::json!([holder, annotations]).to_string();
+        Ok(Some(Identity { uid: account.uid().to_owned(), token, annotations, cache_scope }))
+    }
+}

@@ -1,0 +1,262 @@
+//! Credential providers (KEP-2133): binaries that give the node short-lived logins for registries.
+
+mod account;
+mod config;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use client::Client;
+use k8s_openapi::api::core::v1::Pod;
+use serde::Deserialize;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::Command;
+use tokio::time::Instant;
+
+use super::credentials::{self, Credential, Source};
+use super::name;
+use crate::cri::message::AuthConfig;
+use account::{Identities, Identity};
+use config::{Config, GoDuration};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// What is read of a provider's standard output, and what is quoted of its standard error.
+const RESPONSE_BYTES: u64 = 1 << 20;
+const COMPLAINT_BYTES: u64 = 1 << 10;
+/// Responses cached for one provider; the one that expires first makes room.
+const CACHED: usize = 1024;
+const CACHE_DURATION_MOST: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Flags of [`super::Images`].
+#[derive(Clone, Debug, clap::Args)]
+#[group(id = "images")]
+pub(crate) struct Flags {
+    /// A CredentialProviderConfig (kubelet.config.k8s.io/v1), or a directory of them.
+    #[arg(long, value_name = "PATH", requires = "image_credential_provider_bin_dir")]
+    image_credential_provider_config: Option<PathBuf>,
+    /// Directory with the binaries of the credential providers.
+    #[arg(long, value_name = "DIR", requires = "image_credential_provider_config")]
+    image_credential_provider_bin_dir: Option<PathBuf>,
+}
+
+/// The configured providers.
+pub(super) struct Providers {
+    providers: Vec<Provider>,
+    identities: Identities,
+}
+
+struct Provider {
+    config: Config,
+    binary: PathBuf,
+    /// By scope and key. Locked while the binary runs, so that pods that start together run it once.
+    cache: tokio::sync::Mutex<HashMap<(String, CacheKey), (Instant, Logins)>>,
+}
+
+/// By pattern of hosts and paths.
+type Logins = BTreeMap<String, Login>;
+
+#[derive(Clone, Deserialize)]
+struct Login {
+    username: Option<String>,
+    password: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum CacheKey {
+    Image(String),
+    Registry(String),
+    Global,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Response {
+    api_version: String,
+    kind: String,
+    cache_key_type: String,
+    cache_duration: Option<GoDuration>,
+    auth: Option<Logins>,
+}
+
+impl Providers {
+    /// `None` if the flags name none.
+    pub(super) fn new(flags: &Flags, client: Client) -> Result<Option<Self>, String> {
+        let paths = flags
+            .image_credential_provider_config
+            .as_ref()
+            .zip(flags.image_credential_provider_bin_dir.as_ref());
+        let identities = Identities::new(client);
+        paths.map(|(config, binaries)| Self::load(config, binaries, identities)).transpose()
+    }
+
+    fn load(config: &Path, binaries: &Path, identities: Identities) -> Result<Self, String> {
+        let binaries = std::path::absolute(binaries).map_err(|error| error.to_string())?;
+        let provider = |config: Config| Provider {
+            binary: binaries.join(&config.name),
+            config,
+            cache: Default::default(),
+        };
+        Ok(Self {
+            providers: config::load(config, &binaries)?.into_iter().map(provider).collect(),
+            identities,
+        })
+    }
+
+    /// The credentials for an image, the most particular first, and a message for each provider that failed.
+    pub(super) async fn credentials(&self, pod: &Pod, image: &str) -> (Vec<Credential>, Vec<String>) {
+        let (mut found, mut failures) = (Vec::new(), Vec::new());
+        for provider in &self.providers {
+            if provider.config.match_images.iter().any(|pattern| credentials::fits(pattern, image)) {
+                match self.ask(provider, pod, image).await {
+                    Ok(logins) => found.extend(logins),
+                    Err(error) => failures
+                        .push(format!("Credential provider {:?} failed: {error}", provider.config.name)),
+                }
+            }
+        }
+        (credentials::ranked(found, image), failures)
+    }
+
+    /// Drops the tokens of a pod that is gone.
+    pub(super) fn forget(&self, uid: &str) {
+        self.identities.tokens.forget(uid);
+    }
+
+    async fn ask(
+        &self,
+        provider: &Provider,
+        pod: &Pod,
+        image: &str,
+    ) -> Result<Vec<(String, Credential)>, String> {
+        let identity = match &provider.config.token_attributes {
+            Some(wanted) => self.identities.of(pod, wanted).await?,
+            None => Some(Identity::default()),
+        };
+        let Some(identity) = identity else { return Ok(Vec::new()) };
+        // The limit covers the wait for the lock too, or each pod would wait for the timeouts of all before it.
+        let logins =
+            tokio::time::timeout(TIMEOUT, provider.logins(&name::repository(image), &identity)).await;
+        let logins = logins.map_err(|_| format!("no response within {} s", TIMEOUT.as_secs()))??;
+        let source = if identity.uid.is_empty() { Source::Node } else { Source::Object(identity.uid) };
+        let credential = |Login { username, password }| {
+            let (username, password) = (username.unwrap_or_default(), password.unwrap_or_default());
+            Credential {
+                source: source.clone(),
+                auth: AuthConfig { username, password, ..AuthConfig::default() },
+            }
+        };
+        Ok(logins.into_iter().map(|(pattern, login)| (pattern, credential(login))).collect())
+    }
+}
+
+impl Provider {
+    async fn logins(&self, repository: &str, identity: &Identity) -> Result<Logins, String> {
+        let registry = repository.split('/').next().unwrap_or_default();
+        let keys = [
+            CacheKey::Image(repository.to_owned()),
+            CacheKey::Registry(registry.to_owned()),
+            CacheKey::Global,
+        ];
+        let [image, registry, global] = keys.map(|key| (identity.cache_scope.clone(), key));
+        let mut cache = self.cache.lock().await;
+        cache.retain(|_, (expires, _)| *expires > Instant::now());
+        if let Some((_, logins)) = [&image, &registry, &global].into_iter().find_map(|key| cache.get(key)) {
+            return Ok(logins.clone());
+        }
+        let response = self.exchange(repository, identity).await?;
+        let key = match response.cache_key_type.as_str() {
+            "Image" => image,
+            "Registry" => registry,
+            "Global" => global,
+            other => {
+                return Err(format!("its cacheKeyType is {other:?}, and must be Image, Registry or Global"));
+            }
+        };
+        let logins = response.auth.unwrap_or_default();
+        let is_shared = !identity.token.is_empty() && !identity.cache_scope.contains(&identity.token);
+        if is_shared && logins.values().any(|login| login.password.as_ref() == Some(&identity.token)) {
+            return Err("it returns the pod's token as a password, which needs cacheType: Token".to_owned());
+        }
+        if cache.len() >= CACHED
+            && let Some(first) =
+                cache.iter().min_by_key(|(_, (expires, _))| *expires).map(|(key, _)| key.clone())
+        {
+            cache.remove(&first);
+        }
+        let duration = response.cache_duration.unwrap_or(self.config.default_cache_duration).0;
+        if !duration.is_zero() {
+            cache.insert(key, (Instant::now() + duration.min(CACHE_DURATION_MOST), logins.clone()));
+        }
+        Ok(logins)
+    }
+
+    async fn exchange(&self, repository: &str, identity: &Identity) -> Result<Response, String> {
+        let api_version = &self.config.api_version;
+        let mut request = serde_json::json!({"apiVersion": api_version, "kind": "CredentialProviderRequest", "image": repository});
+        if !identity.token.is_empty() {
+            request["serviceAccountToken"] = identity.token.as_str().into();
+            request["serviceAccountAnnotations"] = serde_json::json!(identity.annotations);
+        }
+        let output = self.run(format!("{request}\n").as_bytes()).await.map_err(|error| error.to_string())?;
+        // The parser's own message could quote a password.
+        let response: Response = serde_json::from_slice(&output).map_err(|error| {
+            format!(
+                "its output is no CredentialProviderResponse (line {}, column {})",
+                error.line(),
+                error.column()
+            )
+        })?;
+        if response.kind != "CredentialProviderResponse" || response.api_version != *api_version {
+            return Err(format!("its output is no CredentialProviderResponse of {api_version}"));
+        }
+        Ok(response)
+    }
+
+    /// Cancelling kills the binary.
+    async fn run(&self, input: &[u8]) -> std::io::Result<Vec<u8>> {
+        let env =
+            self.config.env.iter().flatten().map(|one| (&one.name, one.value.as_deref().unwrap_or_default()));
+        let mut child = Command::new(&self.binary)
+            .args(self.config.args.iter().flatten())
+            .envs(env)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let stdin = child.stdin.take();
+        let write = async {
+            // A provider need not read its request.
+            if let Some(mut stdin) = stdin {
+                _ = stdin.write_all(input).await;
+            }
+        };
+        let ((), output, complaint) = tokio::join!(
+            write,
+            head(child.stdout.take(), RESPONSE_BYTES),
+            head(child.stderr.take(), COMPLAINT_BYTES)
+        );
+        let status = child.wait().await?;
+        if !status.success() {
+            return Err(std::io::Error::other(format!(
+                "{status}: {}",
+                String::from_utf8_lossy(&complaint?).trim()
+            )));
+        }
+        output
+    }
+}
+
+/// Reads a pipe to its end, and keeps the beginning.
+async fn head(pipe: Option<impl AsyncRead + Unpin>, bytes: u64) -> std::io::Result<Vec<u8>> {
+    let mut kept = Vec::new();
+    if let Some(mut pipe) = pipe {
+        (&mut pipe).take(bytes).read_to_end(&mut kept).await?;
+        tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
+    }
+    Ok(kept)
+}
