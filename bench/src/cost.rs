@@ -18,6 +18,11 @@ pub(crate) fn memory(pid: u32) -> anyhow::Result<f64> {
     status(pid, "VmRSS:")
 }
 
+/// The part of that which is not mapped files, and which the kernel cannot drop.
+pub(crate) fn anonymous(pid: u32) -> anyhow::Result<f64> {
+    status(pid, "RssAnon:")
+}
+
 /// The most resident memory since [`forget_peak`], in MiB.
 pub(crate) fn peak(pid: u32) -> anyhow::Result<f64> {
     status(pid, "VmHWM:")

@@ -3,6 +3,8 @@
 mod api;
 mod cost;
 mod idle;
+mod lab;
+mod node;
 mod store;
 mod table;
 
@@ -20,7 +22,9 @@ enum Subject {
     /// The API server and upstream's, each on its store.
     Api(api::Flags),
     /// An empty cluster: time to Ready, memory and processor time.
-    Idle(idle::Flags),
+    Idle(lab::Flags),
+    /// The kubelet: starting and deleting pods, and a full node at rest.
+    Node(lab::Flags),
     /// The key-value store and etcd.
     Store(store::Flags),
 }
@@ -29,7 +33,8 @@ enum Subject {
 async fn main() -> anyhow::Result<()> {
     match Flags::parse().subject {
         Subject::Api(flags) => api::run(flags).await,
-        Subject::Idle(flags) => idle::run(&flags),
+        Subject::Idle(flags) => idle::run(&flags).await,
+        Subject::Node(flags) => node::run(&flags).await,
         Subject::Store(flags) => store::run(flags).await,
     }
 }

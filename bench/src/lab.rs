@@ -1,0 +1,100 @@
+//! A lab of the benchmark's own, made with wladm.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde_json::Value;
+
+use crate::table::Table;
+
+/// The name and value of each thing that one round measured.
+pub(crate) type Measurements = Vec<(String, f64)>;
+
+/// The binaries to compare on labs. Needs root.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Flags {
+    /// The directory of our binaries, wladm among them.
+    #[arg(long, default_value = "target/release")]
+    ours: PathBuf,
+    /// A directory in which scripts under our binaries' names run the peer's: see docs/compatibility.md.
+    #[arg(long)]
+    peer: Option<PathBuf>,
+    /// The subnet of the lab, which is isolated.
+    #[arg(long, default_value = "10.214.0.0/24")]
+    subnet: String,
+    /// Rounds, of which the median counts.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+}
+
+/// Measures ours and the peer's in turns, each time on a new lab, and prints the table.
+pub(crate) async fn compare(
+    flags: &Flags,
+    measure: impl AsyncFn(&Lab) -> Result<Measurements>,
+) -> Result<()> {
+    let wladm = flags.ours.join("wladm").canonicalize().context("--ours has no wladm")?;
+    let peers: Vec<_> = [&flags.ours].into_iter().chain(&flags.peer).collect();
+    let mut table = Table::default();
+    for _ in 0..flags.rounds {
+        for (place, programs) in peers.iter().enumerate() {
+            let programs = programs.canonicalize().with_context(|| programs.display().to_string())?;
+            let (programs, subnet) = (format!("--programs={}", programs.display()), flags.subnet.clone());
+            let lab = Lab { wladm: wladm.clone(), state: tempfile::tempdir()?.keep(), programs, subnet };
+            let measured = measure(&lab).await;
+            lab.run(&["down"])?;
+            // Not recursive, and `down` may have removed it.
+            let _ = std::fs::remove_dir(&lab.state);
+            measured?.iter().for_each(|(name, value)| table.add(name, place, *value));
+        }
+    }
+    table.print(&["Windlass", "peer"][..peers.len()]);
+    Ok(())
+}
+
+/// A lab that is not up yet.
+pub(crate) struct Lab {
+    wladm: PathBuf,
+    state: PathBuf,
+    /// The flag that names the binaries under test.
+    programs: String,
+    subnet: String,
+}
+
+impl Lab {
+    /// Starts the hosts `cp1` and `worker1`, without a cluster.
+    pub(crate) fn start_hosts(&self) -> Result<()> {
+        self.run(&["up", "--empty", "--isolated", "--workers=1", "--subnet", &self.subnet]).map(drop)
+    }
+
+    /// Runs `wladm init` or `wladm join` on a host, and returns what it printed.
+    pub(crate) fn set_up(&self, host: &str, command: &[&str]) -> Result<String> {
+        self.run(&[&["exec", host, "--", &self.wladm.to_string_lossy()], command, &[&self.programs]].concat())
+    }
+
+    /// Starts a cluster of `cp1` alone.
+    pub(crate) fn start_cluster(&self, kubeconfig: &Path) -> Result<()> {
+        let kubeconfig = format!("--kubeconfig={}", kubeconfig.display());
+        self.run(&["up", "--isolated", "--workers=0", "--subnet", &self.subnet, &self.programs, &kubeconfig])
+            .map(drop)
+    }
+
+    /// The process of a host's service.
+    pub(crate) fn pid(&self, host: &str, service: &str) -> Result<u32> {
+        fn named<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
+            list.as_array()?.iter().find(|one| one["name"] == name)
+        }
+        let status: Value = serde_json::from_str(&self.run(&["status", "-o", "json"])?)?;
+        let pid = named(&status, host).and_then(|host| named(&host["services"], service)?["pid"].as_u64());
+        Ok(u32::try_from(pid.with_context(|| format!("{service} does not run on {host}"))?)?)
+    }
+
+    fn run(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = Command::new(&self.wladm);
+        let output =
+            command.args(["lab", "--name=bench", "--state-dir"]).arg(&self.state).args(arguments).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
