@@ -85,6 +85,13 @@ pub(crate) struct Flags {
     /// Finished pods that may exist before the oldest are deleted; 0 keeps all.
     #[arg(long, default_value_t = 12_500)]
     pub(crate) terminated_pod_gc_threshold: usize,
+    /// Never detach a volume that an unhealthy node has not unmounted after six minutes. The out-of-service taint
+    /// still forces the detach.
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) disable_force_detach_on_timeout: bool,
+    /// How long a generated token Secret may be unused before it is invalidated, and then until it is deleted.
+    #[arg(long, default_value = "8760h", value_parser = duration)]
+    pub(crate) legacy_service_account_token_clean_up_period: Duration,
     #[command(flatten)]
     secure_port: SecurePortArgs,
     /// No effect.

@@ -1,11 +1,15 @@
 //! All reconciliation controllers of a cluster in one process; of several such processes one leads.
 
+mod annotations;
 mod batch;
 mod claim;
 mod controllers;
 mod discovery;
+#[cfg(test)]
+mod fixtures;
 mod flags;
 mod history;
+mod nodes;
 mod pod_control;
 mod pods;
 mod portion;

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use client::{Api, Client, Error, EventType, Object, Recorder, reference};
+use client::{Api, Cache, Client, Error, EventType, Object, PatchKind, Recorder, reference};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
 
 use crate::controllers::live;
 use crate::setup::{Caches, Setup};
@@ -76,4 +78,29 @@ impl PodControl {
     ) {
         self.recorder.event(reference(owner), kind, reason, message);
     }
+}
+
+/// Gives a pod the DisruptionTarget condition and deletes it. Fails with a conflict if the pod has changed.
+pub(crate) async fn evict(
+    api: &Api<Pod>,
+    cache: &Cache<Pod>,
+    pod: &Pod,
+    reason: &str,
+    message: &str,
+) -> Result<(), Error> {
+    let condition = json!({
+        "type": "DisruptionTarget",
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+    });
+    // The version guards against a toleration that was just added.
+    let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version});
+    let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
+    match api.patch_status(&pod.key(), PatchKind::Strategic, &patch).await {
+        Err(error) if error.is_not_found() => return Ok(()),
+        result => result?,
+    };
+    api.delete_cached(cache, pod).await
 }

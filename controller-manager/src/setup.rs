@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Cache, Client, Error, Index, Informer, Next, Object, Recorder, WorkQueue};
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -16,9 +17,11 @@ use k8s_openapi::api::core::v1::{
     ReplicationController, ResourceQuota, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};
+use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass};
 use process::{Drain, Reloading};
 use tracing::warn;
 
@@ -75,10 +78,13 @@ macro_rules! shared {
 
 shared! {
     informers {
+        admission_policies: ValidatingAdmissionPolicy;
+        attachments: VolumeAttachment;
         certificate_requests: CertificateSigningRequest;
         claims: PersistentVolumeClaim;
         cluster_roles: ClusterRole;
         cron_jobs: CronJob;
+        csi_drivers: CSIDriver;
         daemon_sets: DaemonSet;
         deployments: Deployment;
         disruption_budgets: PodDisruptionBudget;
@@ -91,11 +97,15 @@ shared! {
         pods: Pod;
         replica_sets: ReplicaSet;
         replication_controllers: ReplicationController;
+        resource_claim_templates: ResourceClaimTemplate;
+        resource_claims: ResourceClaim;
         resource_quotas: ResourceQuota;
+        resource_slices: ResourceSlice;
         revisions: ControllerRevision;
         root_authorities: ConfigMap, fields("metadata.name=kube-root-ca.crt");
         service_accounts: ServiceAccount;
         service_authorities: ConfigMap, fields("metadata.name=openshift-service-ca.crt");
+        service_cidrs: ServiceCIDR;
         services: Service;
         stateful_sets: StatefulSet;
         storage_classes: StorageClass;
@@ -103,12 +113,16 @@ shared! {
         volumes: PersistentVolume;
     }
     indexes {
+        attachments_by_node: VolumeAttachment = attachments by |attachment| Some(&attachment.spec.node_name);
+        claims_by_uid: PersistentVolumeClaim = claims by |claim| Some(claim.uid());
         jobs_by_owner: Job = jobs by owner_uid;
         orphan_pods: Pod = pods by orphan_namespace;
         pods_by_node: Pod = pods by node_name;
         pods_by_owner: Pod = pods by owner_uid;
         replica_sets_by_owner: ReplicaSet = replica_sets by owner_uid;
         orphan_replica_sets: ReplicaSet = replica_sets by orphan_namespace;
+        resource_claims_by_owner: ResourceClaim = resource_claims by owner_uid;
+        resource_slices_by_pool: ResourceSlice = resource_slices by |slice| Some(&slice.spec.pool.name);
         revisions_by_owner: ControllerRevision = revisions by owner_uid;
         slices_by_service: EndpointSlice = endpoint_slices by service_name;
     }

@@ -9,6 +9,7 @@ pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
 pub(crate) const PID_PRESSURE: &str = "node.kubernetes.io/pid-pressure";
 pub(crate) const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
 pub(crate) const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Keeps pods away.
 pub(crate) const NO_SCHEDULE: &str = "NoSchedule";
 /// Keeps pods away and drives out those that are there.

@@ -28,6 +28,7 @@ const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
 /// Adds the controller.
 pub(super) fn add(setup: &mut Setup) {
+    super::stale_disruptions::add(setup);
     let queue = WorkQueue::new();
     let changed = queue.clone();
     setup.informers.disruption_budgets.tell(move |change| changed.add(change.object().key()));

@@ -131,3 +131,22 @@ pub(crate) async fn patch_metadata<K: Object>(
         patched => patched.inspect(|patched| cache.observe(patched)).map(Some),
     }
 }
+
+/// Adds or removes a finalizer if the object is unchanged. One that is gone is a success.
+pub(crate) async fn set_finalizer<K: Object>(
+    client: &Client,
+    cache: &Cache<K>,
+    object: &K,
+    finalizer: &str,
+    is_set: bool,
+) -> Result<(), Error> {
+    // An update, since upstream's roles for the protection controllers do not allow a patch.
+    let mut updated = object.clone();
+    let finalizers = updated.metadata_mut().finalizers.get_or_insert_default();
+    finalizers.retain(|one| one != finalizer);
+    finalizers.extend(is_set.then(|| finalizer.to_owned()));
+    match client.api::<K>().update(&updated).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        updated => updated.map(|updated| cache.observe(&updated)),
+    }
+}

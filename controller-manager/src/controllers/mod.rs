@@ -10,6 +10,7 @@ mod certificates;
 mod cronjob;
 mod daemonset;
 mod deployment;
+mod device_taints;
 mod disruption;
 mod endpoint_mirroring;
 mod endpoints;
@@ -17,16 +18,22 @@ mod endpointslice;
 mod ephemeral_volumes;
 mod garbage;
 mod job;
+mod legacy_tokens;
 mod namespace;
 mod namespace_defaults;
 mod node_ipam;
 mod node_lifecycle;
+mod node_ttl;
 mod pod_gc;
+mod policy_status;
 mod replicaset;
+mod resource_claims;
 mod resource_quota;
 mod role_aggregation;
+mod service_cidrs;
 #[cfg(test)]
 mod stale_caches;
+mod stale_disruptions;
 mod statefulset;
 mod taint_eviction;
 mod token_cleaner;
@@ -75,6 +82,7 @@ const ALL: &[Controller] = &[
     controller("cronjob-controller", "cronjob-controller", cronjob::add),
     controller("daemonset-controller", "daemon-set-controller", daemonset::add),
     controller("deployment-controller", "deployment-controller", deployment::add),
+    controller("device-taint-eviction-controller", "device-taint-eviction-controller", device_taints::add),
     controller("disruption-controller", "disruption-controller", disruption::add),
     controller("endpoints-controller", "endpoint-controller", endpoints::add),
     controller("endpointslice-controller", "endpointslice-controller", endpointslice::add),
@@ -86,10 +94,18 @@ const ALL: &[Controller] = &[
     controller("ephemeral-volume-controller", "ephemeral-volume-controller", ephemeral_volumes::add),
     controller("garbage-collector-controller", "generic-garbage-collector", garbage::add),
     controller("job-controller", "job-controller", job::add),
+    controller(
+        "legacy-serviceaccount-token-cleaner-controller",
+        "legacy-service-account-token-cleaner",
+        legacy_tokens::add,
+    ),
+    controller("local-volume-provisioner-controller", "local-volume-provisioner", volumes::local::add),
     controller("namespace-controller", "namespace-controller", namespace::add),
     controller("node-ipam-controller", "node-controller", node_ipam::add),
     controller("node-lifecycle-controller", "node-controller", node_lifecycle::add),
+    controller("persistentvolume-attach-detach-controller", "attachdetach-controller", volumes::attach::add),
     controller("persistentvolume-binder-controller", "persistent-volume-binder", volumes::add_binder),
+    controller("persistentvolume-expander-controller", "expand-controller", volumes::expand::add),
     controller(
         "persistentvolume-protection-controller",
         "pv-protection-controller",
@@ -107,6 +123,7 @@ const ALL: &[Controller] = &[
         "replication-controller",
         replicaset::add_replication_controllers,
     ),
+    controller("resourceclaim-controller", "resource-claim-controller", resource_claims::add),
     controller("resourcequota-controller", "resourcequota-controller", resource_quota::add),
     controller(
         "root-ca-certificate-publisher-controller",
@@ -124,11 +141,18 @@ const ALL: &[Controller] = &[
         namespace_defaults::add_service_accounts,
     ),
     Controller { name: "serviceaccount-token-controller", account: None, add: token_secrets::add },
+    controller("service-cidr-controller", "service-cidrs-controller", service_cidrs::add),
     controller("service-lb-controller", "service-controller", loadbalancer::add),
     controller("statefulset-controller", "statefulset-controller", statefulset::add),
     controller("taint-eviction-controller", "node-controller", taint_eviction::add),
     controller("token-cleaner-controller", "token-cleaner", token_cleaner::add),
     controller("ttl-after-finished-controller", "ttl-after-finished-controller", ttl_after_finished::add),
+    controller("ttl-controller", "ttl-controller", node_ttl::add),
+    controller(
+        "validatingadmissionpolicy-status-controller",
+        "validatingadmissionpolicy-status-controller",
+        policy_status::add,
+    ),
     controller(
         "volumeattributesclass-protection-controller",
         "volumeattributesclass-protection-controller",

@@ -16,12 +16,11 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::setup::{Caches, Setup};
-use crate::{batch, pods, taints};
+use crate::{batch, nodes, pods};
 
 const PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be missing before its pods count as lost.
 const QUARANTINE: Duration = Duration::from_secs(40);
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Adds the controller.
 pub(super) fn add(setup: &mut Setup) {
@@ -74,12 +73,7 @@ fn plan(pods: &[Arc<Pod>], nodes: &[Arc<Node>], threshold: usize) -> Vec<(Reason
 }
 
 fn is_out_of_service(node: &Node) -> bool {
-    taints::of(node).iter().any(|taint| taint.key == OUT_OF_SERVICE) && !is_ready(node)
-}
-
-fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    nodes::has_out_of_service_taint(node) && !nodes::is_ready(node)
 }
 
 struct Collector {
@@ -161,6 +155,7 @@ impl Collector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::taints::OUT_OF_SERVICE;
 
     #[test]
     fn only_pods_that_nobody_cares_for_are_taken() {

@@ -6,14 +6,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Api, Error, EventType, Key, Next, Object, PatchKind, Recorder, WorkQueue, reference};
+use client::{Api, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use parking_lot::Mutex;
-use serde_json::json;
 
 use crate::setup::{Caches, Setup};
-use crate::{pods, taints};
+use crate::{pod_control, pods, taints};
 
 const NAME: &str = "taint-eviction-controller";
 const WORKERS: usize = 8;
@@ -133,30 +132,14 @@ impl Controller {
                 if !matches!(fate, Fate::GoesAt(time) if time <= now) {
                     return Ok(Next::After(RECHECK));
                 }
-                self.evict(&pod).await?;
+                let (reason, message) =
+                    ("DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint");
+                pod_control::evict(&self.api, &self.caches.pods, &pod, reason, message).await?;
                 self.doomed.lock().remove(key);
                 self.tell(&pod, format!("Marking for deletion Pod {key}"));
                 Ok(Next::Wait)
             }
         }
-    }
-
-    async fn evict(&self, pod: &Pod) -> Result<(), Error> {
-        let condition = json!({
-            "type": "DisruptionTarget",
-            "status": "True",
-            "reason": "DeletionByTaintManager",
-            "message": "Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-        });
-        // The version guards against a toleration that was just added.
-        let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version});
-        let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
-        match self.api.patch_status(&pod.key(), PatchKind::Strategic, &patch).await {
-            Err(error) if error.is_not_found() => return Ok(()),
-            result => result?,
-        };
-        self.api.delete_cached(&self.caches.pods, pod).await
     }
 
     fn tell(&self, pod: &Pod, message: String) {

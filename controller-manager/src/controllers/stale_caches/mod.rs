@@ -1,10 +1,12 @@
 //! Each destructive step happens when the cache is right, and does not when the live state has moved on.
 
 mod server;
+mod storage;
 
 use serde_json::{Value, json};
 
-use self::server::writes;
+use self::server::{resource_of, writes, writes_with};
+use crate::fixtures::with;
 
 const PAST: &str = "2020-01-01T00:00:00Z";
 const UNPROTECT: &str = "$deleteFromPrimitiveList/finalizers";
@@ -14,15 +16,9 @@ fn object(kind: &str, name: &str, mut object: Value) -> Value {
     object["kind"] = json!(kind);
     let meta = &mut object["metadata"];
     (meta["name"], meta["uid"], meta["resourceVersion"]) = (json!(name), json!(name), json!("1"));
-    if !matches!(kind, "Node" | "Namespace" | "PersistentVolume") {
+    if resource_of(kind).is_none_or(|resource| resource.namespaced) {
         meta["namespace"] = json!("ns");
     }
-    object
-}
-
-fn with(object: &Value, path: &str, value: Value) -> Value {
-    let mut object = object.clone();
-    *path.split('.').fold(&mut object, |part, field| &mut part[field]) = value;
     object
 }
 
@@ -189,4 +185,40 @@ async fn an_uncached_dependent_is_orphaned_before_its_owner_goes() {
     let live = [deleted(&workload("ReplicaSet", json!({})), "orphan"), pod("p", "ReplicaSet")];
     let writes = writes("garbage-collector", &live[..1], &live).await;
     assert!(writes.split_once("WRITE replicasets").unwrap().0.contains("WRITE pods/p"), "{writes}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_range_stays_for_an_address_whose_other_range_is_gone() {
+    let range = |name: &str| object("ServiceCIDR", name, json!({"spec": {"cidrs": ["10.0.0.0/24"]}}));
+    let going = deleted(&range("going"), "networking.k8s.io/service-cidr-finalizer");
+    let address = object("IPAddress", "10.0.0.7", json!({}));
+    let cached = json!([going, range("other"), address]);
+    guarded("service-cidr", r#""finalizers":[]"#, cached, json!([going, address])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_legacy_token_stays_if_it_is_mounted_or_was_created_by_hand() {
+    let tracking = json!({"data": {"since": "2020-01-01"}});
+    let tracking = object("ConfigMap", "kube-apiserver-legacy-service-account-token-tracking", tracking);
+    let account = object("ServiceAccount", "a", json!({"secrets": [{"name": "t"}]}));
+    let metadata = json!({
+        "annotations": {"kubernetes.io/service-account.name": "a"},
+        "labels": {"kubernetes.io/legacy-token-invalid-since": "2021-01-01"},
+    });
+    let token =
+        object("Secret", "t", json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"}));
+    let user = with(&pod("p", "Job"), "spec.volumes", json!([{"name": "v", "secret": {"secretName": "t"}}]));
+    for live in [
+        json!([tracking, token, account, user]),
+        json!([tracking, token, changed(&account, "secrets", json!([]))]),
+        json!([changed(&tracking, "data.since", json!("2999-01-01")), token, account]),
+    ] {
+        guarded(
+            "legacy-serviceaccount-token-cleaner",
+            "DELETE secrets",
+            json!([tracking, token, account]),
+            live,
+        )
+        .await;
+    }
 }

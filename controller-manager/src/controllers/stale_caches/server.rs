@@ -19,14 +19,25 @@ type Response<T> = BoxFuture<'static, Result<T, Error>>;
 /// Runs one controller for a minute of paused time. Returns the writes whose preconditions held, a line each,
 /// as `DELETE pods/p` and the body. They are not applied.
 pub(super) async fn writes(controller: &str, cached: &[Value], live: &[Value]) -> String {
+    writes_with(controller, &[], 60, cached, live).await
+}
+
+/// As [`writes`], with flags and for that many seconds.
+pub(super) async fn writes_with(
+    controller: &str,
+    flags: &[&str],
+    seconds: u64,
+    cached: &[Value],
+    live: &[Value],
+) -> String {
     let server = Arc::new(Server { objects: Mutex::new(cached.to_vec()), writes: Mutex::default() });
-    let (drain, flags) = (Drain::new(), Flags::parse_from(["test", "--kubeconfig=none"]));
+    let (drain, flags) = (Drain::new(), Flags::parse_from([&["test", "--kubeconfig=none"], flags].concat()));
     let mut setup = Setup::new(Client::over(server.clone()).unwrap(), flags, drain.clone());
     let (changing, live) = (server.clone(), live.to_vec());
     setup.when_synced(move || *changing.objects.lock() = live);
     (crate::controllers::select(&[format!("{controller}-controller")]).unwrap()[0].add)(&mut setup);
     setup.start().await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
     drain.begin();
     server.writes.lock().join("\n")
 }
@@ -42,13 +53,19 @@ fn failure(code: u16, reason: &str, target: &Target) -> Error {
     Error::Api(serde_json::from_value(status).unwrap())
 }
 
+pub(super) fn resource_of(kind: &str) -> Option<&'static Arc<api::Resource>> {
+    api::builtin().iter().find(|resource| resource.kind == kind)
+}
+
 fn raw(value: Value) -> Raw {
     value.to_string().into()
 }
 
 impl Server {
     fn all(&self, resource: &str) -> Vec<Value> {
-        let is_of = |object: &&Value| object["kind"].as_str().unwrap().to_lowercase() + "s" == resource;
+        let is_of = |object: &&Value| {
+            resource_of(object["kind"].as_str().unwrap()).is_some_and(|it| it.plural == resource)
+        };
         self.objects.lock().iter().filter(is_of).cloned().collect()
     }
 
@@ -59,7 +76,10 @@ impl Server {
 
     fn record(&self, target: &Target, write: Write) -> Result<Raw, Error> {
         let (verb, body, guard): (_, Value, _) = match write {
-            Write::Create(body) => return Ok(body),
+            Write::Create(body) => {
+                self.writes.lock().push(format!("CREATE {}", target.resource));
+                return Ok(body);
+            }
             Write::Update(body) | Write::Patch(_, body) => {
                 ("WRITE", serde_json::from_slice(&body).unwrap(), "metadata")
             }

@@ -3,16 +3,22 @@
 //!
 //! Reads volumes, claims and storage classes; for protection the pods that use a claim.
 
+pub(super) mod attach;
+pub(super) mod expand;
+pub(super) mod local;
+
 mod plan;
 mod protection;
+mod reclaim;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::volume;
-use client::{Api, Error, Key, Next, Object, Recorder, WorkQueue, reference};
+use client::{Api, Error, EventType, Key, Next, Object, Recorder, WorkQueue, reference};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::plan::Plan;
 use crate::controllers::live;
@@ -36,21 +42,18 @@ pub(super) fn add_binder(setup: &mut Setup) {
         }
     });
     let (changed, claims) = (queue.clone(), setup.caches.claims.clone());
+    let retry_unbound = move || {
+        claims.list().iter().filter(|claim| !plan::is_bound(claim)).for_each(|claim| changed.add(claim.key()))
+    };
+    let (changed, retry) = (queue.clone(), retry_unbound.clone());
     setup.informers.volumes.tell(move |change| {
         changed.add(change.object().key());
-        let claim = change.object().spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-        match claim {
-            Some(claim) => {
-                let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
-                changed.add(Key::new(namespace.unwrap_or_default(), name.unwrap_or_default()));
-            }
-            None => claims
-                .list()
-                .iter()
-                .filter(|claim| !plan::is_bound(claim))
-                .for_each(|claim| changed.add(claim.key())),
+        match claim_of(change.object()) {
+            Some(claim) => changed.add(claim),
+            None => retry(),
         }
     });
+    setup.informers.storage_classes.tell(move |_| retry_unbound());
     let binder = Arc::new(Binder {
         volumes: setup.client.api(),
         claims: setup.client.api(),
@@ -75,6 +78,16 @@ fn volume_of(claim: &PersistentVolumeClaim) -> Option<Key> {
     (!name.is_empty()).then(|| Key::new("", name))
 }
 
+/// The claim that a volume is bound to or reserved for.
+fn claim_of(volume: &PersistentVolume) -> Option<Key> {
+    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default()))
+}
+
+fn class_of(caches: &Caches, claim: &PersistentVolumeClaim) -> Option<Arc<StorageClass>> {
+    caches.storage_classes.get(&Key::new("", volume::class(claim)?))
+}
+
 struct Binder {
     volumes: Api<PersistentVolume>,
     claims: Api<PersistentVolumeClaim>,
@@ -85,8 +98,7 @@ struct Binder {
 impl Binder {
     async fn sync_claim(&self, key: &Key) -> Result<Next, Error> {
         let Some(claim) = self.caches.claims.get(key) else { return Ok(Next::Wait) };
-        let class =
-            volume::class(&claim).and_then(|name| self.caches.storage_classes.get(&Key::new("", name)));
+        let class = class_of(&self.caches, &claim);
         let node = volume::selected_node(&claim).map(|name| self.caches.nodes.get(&Key::new("", name)));
         let is_near = |volume: &PersistentVolume| match &node {
             None => true,
@@ -96,6 +108,12 @@ impl Binder {
         if let (Some("Lost"), Some(volume)) = (plan.status.phase.as_deref(), volume_of(&claim)) {
             let live = self.volumes.get(&volume).await?.map(Arc::new);
             plan = plan::claim(&claim, live.as_slice(), class.as_deref(), &is_near);
+        }
+        if plan.waits
+            && let Some(defaulted) = plan::with_default_class(&claim, &self.caches.storage_classes.list())
+        {
+            self.caches.claims.observe(&self.claims.update(&defaulted).await?);
+            return Ok(Next::Wait);
         }
         self.execute(&claim, plan).await
     }
@@ -124,9 +142,7 @@ impl Binder {
 
     async fn sync_volume(&self, key: &Key) -> Result<Next, Error> {
         let Some(volume) = self.caches.volumes.get(key) else { return Ok(Next::Wait) };
-        let owner = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).map(|claim| {
-            Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default())
-        });
+        let owner = claim_of(&volume);
         let mut claim = owner
             .as_ref()
             .and_then(|owner| self.caches.claims.get(owner))
@@ -142,12 +158,18 @@ impl Binder {
             return Ok(Next::Wait);
         }
         let phase = plan::phase(&volume, claim.as_ref());
+        let failure = reclaim::failure(&volume).filter(|_| phase == "Released");
+        let phase = if failure.is_some() { "Failed" } else { phase };
         let mut status = volume.status.clone().unwrap_or_default();
         if status.phase.as_deref() != Some(phase) {
             status.phase = Some(phase.to_owned());
+            status.message = failure.as_ref().map(|(_, message)| message.clone());
             status.last_phase_transition_time = Some(Timestamp::now().into());
             let updated = PersistentVolume { status: Some(status), ..PersistentVolume::clone(&volume) };
             self.caches.volumes.observe(&self.volumes.update_status(&updated).await?);
+            if let Some((reason, message)) = failure {
+                self.recorder.event(reference(&*volume), EventType::Warning, reason, message);
+            }
         }
         // Until the cached claim names this volume, no event would announce that claim's end.
         let is_unwatched = phase == "Bound" && (seems_released || !is_settled);

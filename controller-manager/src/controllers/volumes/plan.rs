@@ -1,22 +1,30 @@
 //! What to do about a claim, and in which phase a volume is.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api::volume::{self, is_meant_for, mismatch, selected_node};
 use client::{EventType, Object, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::annotations::get as annotation;
+use crate::pods;
 
 /// Says on a claim that its binding is complete.
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_US: &str = "pv.kubernetes.io/bound-by-controller";
 /// Names the provisioner that is to make a volume for the claim.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+pub(super) const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const OLD_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
-
-fn annotation<'a>(claim: &'a PersistentVolumeClaim, name: &str) -> Option<&'a str> {
-    claim.metadata.annotations.as_ref()?.get(name).map(String::as_str)
-}
+/// Names the provisioner that made a volume, and that deletes it.
+pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The size of a volume's file system while a node still has to expand it.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
+const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+const DEFAULT_MARKS: [&str; 2] =
+    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
 pub(super) fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     annotation(claim, BIND_COMPLETED).is_some()
@@ -58,7 +66,9 @@ pub(super) fn claim(
         (Some(_), None) => pending(claim, None),
         (Some(_), Some(volume)) if is_meant_for(volume, claim) => bind(volume, claim),
         (Some(_), Some(volume)) if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none()) => {
-            match mismatch(volume, claim) {
+            let attributes =
+                (!has_attributes(volume, claim)).then_some("volumeAttributesClassName does not match");
+            match mismatch(volume, claim).or(attributes) {
                 Some(why) if !is_bound(claim) => {
                     let message = format!("Cannot bind to requested volume \"{}\": {why}", volume.name());
                     pending(claim, Some((EventType::Warning, "VolumeMismatch", message)))
@@ -76,6 +86,29 @@ pub(super) fn claim(
             pending(claim, Some((EventType::Warning, "FailedBinding", message)))
         }
     }
+}
+
+fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    let has = volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let wants = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    has.unwrap_or_default() == wants.unwrap_or_default()
+}
+
+/// The claim with the newest default class, if it was created while there was none (KEP-3333).
+pub(super) fn with_default_class(
+    claim: &PersistentVolumeClaim,
+    classes: &[Arc<StorageClass>],
+) -> Option<PersistentVolumeClaim> {
+    let is_open = claim.spec.as_ref()?.storage_class_name.is_none()
+        && annotation(claim, OLD_CLASS).is_none()
+        && super::volume_of(claim).is_none();
+    let is_default =
+        |class: &&StorageClass| DEFAULT_MARKS.iter().any(|mark| annotation(*class, mark) == Some("true"));
+    let defaults = classes.iter().map(|class| &**class).filter(is_default);
+    let (_, name) = defaults.map(|class| (Reverse(pods::created(class)), class.name())).min()?;
+    let mut claim = is_open.then(|| claim.clone())?;
+    claim.spec.as_mut()?.storage_class_name = Some(name.to_owned());
+    Some(claim)
 }
 
 fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> Plan {
@@ -100,7 +133,9 @@ fn unbound(
     let delays =
         class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
     let waits = delays && selected_node(claim).is_none();
-    let may_have = |volume: &&Arc<PersistentVolume>| is_meant_for(volume, claim) || !waits && is_near(volume);
+    let may_have = |volume: &&Arc<PersistentVolume>| {
+        is_meant_for(volume, claim) || !waits && is_near(volume) && has_attributes(volume, claim)
+    };
     if let Some(volume) = volume::candidates(claim, volumes).into_iter().find(may_have) {
         return bind(volume, claim);
     }
@@ -159,12 +194,22 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
     let has = volume.spec.clone().unwrap_or_default();
     let before = claim.status.clone().unwrap_or_default();
     // After an expansion the claim knows its size better than the volume did when it was bound.
-    let capacity =
-        before.capacity.clone().filter(|_| before.phase.as_deref() == Some("Bound")).or(has.capacity);
+    let was_bound = before.phase.as_deref() == Some("Bound");
+    let unexpanded =
+        annotation(volume, PRE_RESIZE_CAPACITY).filter(|size| api::quantity::canonical(size).is_ok());
+    let unexpanded = unexpanded.map(|size| [("storage".to_owned(), Quantity(size.to_owned()))].into());
+    let capacity = before.capacity.clone().filter(|_| was_bound).or(unexpanded).or(has.capacity);
+    // From then on the resizer keeps it.
+    let current_volume_attributes_class_name = if was_bound {
+        before.current_volume_attributes_class_name.clone()
+    } else {
+        has.volume_attributes_class_name
+    };
     let status = PersistentVolumeClaimStatus {
         phase: Some("Bound".to_owned()),
         access_modes: has.access_modes,
         capacity,
+        current_volume_attributes_class_name,
         ..before
     };
     Plan {
@@ -181,7 +226,7 @@ fn annotations_of(claim: &PersistentVolumeClaim) -> &std::collections::BTreeMap<
     claim.metadata.annotations.as_ref().expect("binding has just written some")
 }
 
-/// The volume without its reservation, if a controller reserved it for a claim that is bound to another volume.
+/// The volume without its reservation, if its claim is bound to another volume. A user's keeps the name.
 /// A claim's `volumeName` never changes once set, so a cached claim is evidence enough.
 pub(super) fn unreserved(
     volume: &PersistentVolume,
@@ -189,9 +234,23 @@ pub(super) fn unreserved(
 ) -> Option<PersistentVolume> {
     let is_elsewhere = super::volume_of(claim)? != volume.key() && phase(volume, Some(claim)) == "Bound";
     let mut free = is_elsewhere.then(|| volume.clone())?;
-    free.metadata.annotations.as_mut()?.remove(BOUND_BY_US)?;
-    free.spec.as_mut()?.claim_ref = None;
+    let spec = free.spec.as_mut()?;
+    match free.metadata.annotations.as_mut().and_then(|annotations| annotations.remove(BOUND_BY_US)) {
+        Some(_) => spec.claim_ref = None,
+        None => spec.claim_ref.as_mut()?.uid = None,
+    }
     Some(free)
+}
+
+pub(super) fn reclaim_policy(volume: &PersistentVolume) -> &str {
+    volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+}
+
+/// Whether the volume was provisioned for a claim that has found another one meanwhile, and is to be deleted.
+fn is_surplus(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    annotation(volume, PROVISIONED_BY).is_some()
+        && reclaim_policy(volume) == "Delete"
+        && super::volume_of(claim).is_some_and(|other| other != volume.key())
 }
 
 /// `claim` is the one that the volume names.
@@ -199,7 +258,7 @@ pub(super) fn phase(volume: &PersistentVolume, claim: Option<&PersistentVolumeCl
     let owner = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     match owner.and_then(|owner| owner.uid.as_deref()).filter(|uid| !uid.is_empty()) {
         None => "Available",
-        Some(uid) if claim.is_none_or(|claim| claim.uid() != uid) => "Released",
+        Some(uid) if claim.is_none_or(|claim| claim.uid() != uid || is_surplus(volume, claim)) => "Released",
         Some(_) => "Bound",
     }
 }
@@ -207,6 +266,7 @@ pub(super) fn phase(volume: &PersistentVolume, claim: Option<&PersistentVolumeCl
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::parse;
     use api::volume::SELECTED_NODE;
     use serde_json::json;
 
@@ -250,6 +310,55 @@ mod tests {
         assert!(is_bound(&bound) && unreserved(&volume, &bound).is_none());
         assert_eq!((phase(&volume, Some(&bound)), phase(&volume, None)), ("Bound", "Released"));
         assert_eq!(phase(&unreserved(&second.volume.unwrap(), &bound).unwrap(), None), "Available");
+    }
+
+    #[test]
+    fn a_provisioned_volume_whose_claim_found_another_is_released_or_freed() {
+        let bound = parse(&json!({"metadata": {"name": "c", "uid": "c"}, "spec": {"volumeName": "other"}}));
+        let volume = |policy: &str| -> PersistentVolume {
+            parse(&json!({
+                "metadata": {"name": "v", "annotations": {PROVISIONED_BY: "csi.example.com"}},
+                "spec": {"claimRef": {"name": "c", "uid": "c"}, "persistentVolumeReclaimPolicy": policy},
+            }))
+        };
+        assert_eq!(phase(&volume("Delete"), Some(&bound)), "Released");
+        assert_eq!(unreserved(&volume("Delete"), &bound), None);
+        assert_eq!(json!(unreserved(&volume("Retain"), &bound))["spec"]["claimRef"], json!({"name": "c"}));
+    }
+
+    #[test]
+    fn only_a_claim_that_says_nothing_gets_the_newest_default_class() {
+        let class = |name: &str, year: u32, mark: &str| -> Arc<StorageClass> {
+            let created = format!("{year}-01-01T00:00:00Z");
+            parse(
+                &json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {DEFAULT_MARKS[0]: mark}}}),
+            )
+        };
+        let classes = [class("a", 2024, "true"), class("b", 2025, "true"), class("c", 2026, "false")];
+        for (wanted, expected) in [
+            (json!({"spec": {}}), Some("b")),
+            (json!({"spec": {"storageClassName": ""}}), None),
+            (json!({"spec": {"volumeName": "v"}}), None),
+            (json!({"metadata": {"annotations": {OLD_CLASS: ""}}, "spec": {}}), None),
+        ] {
+            let found = with_default_class(&parse(&wanted), &classes);
+            assert_eq!(found.as_ref().and_then(volume::class), expected, "{wanted}");
+        }
+    }
+
+    #[test]
+    fn binding_respects_the_attributes_class_and_an_unfinished_expansion() {
+        let volumes = [parse(&json!({
+            "metadata": {"name": "v", "annotations": {PRE_RESIZE_CAPACITY: "1Gi"}},
+            "spec": {"capacity": {"storage": "2Gi"}, "volumeAttributesClassName": "gold"},
+        }))];
+        let plan = |spec| claim(&parse(&json!({"spec": spec})), &volumes, None, &|_| true);
+        assert_eq!(plan(json!({})).told.unwrap().1, "FailedBinding");
+        assert_eq!(plan(json!({"volumeName": "v"})).told.unwrap().1, "VolumeMismatch");
+        assert_eq!(
+            json!(plan(json!({"volumeAttributesClassName": "gold"})).status),
+            json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "currentVolumeAttributesClassName": "gold"})
+        );
     }
 
     mod recorded {

@@ -2,7 +2,7 @@
 //! attributes while claims or volumes name them.
 
 use api::quota::attributes_classes;
-use client::{Cache, Client, Error, Key, Next, Object, Target, WorkQueue};
+use client::{Client, Error, Key, Next, Object, Target, WorkQueue};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::RESYNC;
@@ -21,26 +21,6 @@ fn plan<K: Object>(object: &K, finalizer: &str, is_used: bool) -> Option<bool> {
         (true, true) if !is_used => Some(false),
         _ => None,
     }
-}
-
-async fn apply<K: Object>(
-    client: &Client,
-    cache: &Cache<K>,
-    object: &K,
-    finalizer: &str,
-    put_on: bool,
-) -> Result<Next, Error> {
-    // An update, since upstream's roles for these controllers do not allow a patch.
-    let mut updated = object.clone();
-    let finalizers = updated.metadata_mut().finalizers.get_or_insert_default();
-    finalizers.retain(|one| one != finalizer);
-    finalizers.extend(put_on.then(|| finalizer.to_owned()));
-    match client.api::<K>().update(&updated).await {
-        Ok(updated) => cache.observe(&updated),
-        Err(error) if error.is_not_found() => {}
-        Err(error) => return Err(error),
-    }
-    Ok(Next::Wait)
 }
 
 /// Whether a live object of the namespace, or of any (`""`), matches.
@@ -71,7 +51,7 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// The claims that a pod names, and those that its ephemeral volumes make.
-fn claims(pod: &Pod) -> impl Iterator<Item = String> {
+pub(super) fn claims(pod: &Pod) -> impl Iterator<Item = String> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter_map(|volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(source), _) => Some(source.claim_name.clone()),
@@ -103,7 +83,7 @@ pub(in crate::controllers) fn add_claim_protection(setup: &mut Setup) {
             if !put_on && any_live(&client, &key.namespace, |pod: &Pod| uses(pod, &claim)).await? {
                 return Ok(Next::After(RESYNC));
             }
-            apply(&client, &caches.claims, &claim, CLAIM, put_on).await
+            live::set_finalizer(&client, &caches.claims, &*claim, CLAIM, put_on).await.map(|()| Next::Wait)
         }
     });
 }
@@ -131,7 +111,7 @@ pub(in crate::controllers) fn add_volume_protection(setup: &mut Setup) {
                     return Ok(Next::After(RESYNC));
                 }
             }
-            apply(&client, &caches.volumes, &volume, VOLUME, put_on).await
+            live::set_finalizer(&client, &caches.volumes, &*volume, VOLUME, put_on).await.map(|()| Next::Wait)
         }
     });
 }
@@ -168,7 +148,9 @@ pub(in crate::controllers) fn add_class_protection(setup: &mut Setup) {
             {
                 return Ok(Next::After(RESYNC));
             }
-            apply(&client, &caches.volume_classes, &class, ATTRIBUTES, put_on).await
+            live::set_finalizer(&client, &caches.volume_classes, &*class, ATTRIBUTES, put_on)
+                .await
+                .map(|()| Next::Wait)
         }
     });
 }

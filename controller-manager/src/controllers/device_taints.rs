@@ -1,0 +1,231 @@
+//! Deletes pods whose devices have a NoExecute taint that their claim does not tolerate, or no longer (KEP-5055).
+//!
+//! Reads ResourceClaims, the ResourceSlices of their devices, and the pods that they are reserved for.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, Error, EventType, Key, ListOptions, Next, Object, Recorder, WorkQueue, reference};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::{
+    Device, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim, ResourceSlice,
+};
+use parking_lot::Mutex;
+
+use super::resource_claims::plan::{claims, reserving_pods};
+use crate::setup::{Caches, Setup};
+use crate::taints::NO_EXECUTE;
+use crate::{pod_control, pods};
+
+const NAME: &str = "device-taint-eviction-controller";
+const WORKERS: usize = 2;
+/// When to look again at a claim that only the cache condemns.
+const RECHECK: Duration = Duration::from_secs(1);
+
+fn results(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+    let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
+    allocation.and_then(|allocation| allocation.devices.as_ref()?.results.as_deref()).unwrap_or_default()
+}
+
+fn is_in_pool(result: &DeviceRequestAllocationResult, slice: &ResourceSlice) -> bool {
+    slice.spec.driver == result.driver && slice.spec.pool.name == result.pool
+}
+
+fn evicting(device: &Device) -> impl Iterator<Item = &DeviceTaint> {
+    device.taints.iter().flatten().filter(|taint| taint.effect == NO_EXECUTE)
+}
+
+fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
+    let matches = |wanted: &Option<String>, actual: &str| {
+        wanted.as_deref().is_none_or(|it| it.is_empty() || it == actual)
+    };
+    let value = |value: &Option<String>| value.clone().unwrap_or_default();
+    matches(&toleration.effect, &taint.effect)
+        && matches(&toleration.key, &taint.key)
+        && (toleration.operator.as_deref() == Some("Exists")
+            || value(&toleration.value) == value(&taint.value))
+}
+
+/// When the claim's pods must go. A taint without a time counts from `first_seen`.
+fn deadline(
+    claim: &ResourceClaim,
+    slices: &[Arc<ResourceSlice>],
+    first_seen: Timestamp,
+) -> Option<Timestamp> {
+    let mut ends = Vec::new();
+    for result in results(claim) {
+        let pool = || slices.iter().filter(|slice| is_in_pool(result, slice));
+        let newest = pool().map(|slice| slice.spec.pool.generation).max();
+        let current = pool().filter(|slice| Some(slice.spec.pool.generation) == newest);
+        let devices = current.flat_map(|slice| slice.spec.devices.iter().flatten());
+        for taint in devices.filter(|device| device.name == result.device).flat_map(evicting) {
+            let matching =
+                result.tolerations.iter().flatten().filter(|toleration| tolerates(toleration, taint));
+            // `None` sorts first: one toleration without a limit outweighs the others.
+            let Some(seconds) = matching.map(|it| it.toleration_seconds).min().unwrap_or(Some(0)) else {
+                continue;
+            };
+            let since = taint.time_added.as_ref().map_or(first_seen, |time| time.0);
+            ends.push(since.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX));
+        }
+    }
+    ends.into_iter().min()
+}
+
+/// Adds the controller.
+pub(super) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.resource_claims.tell(move |change| changed.add(change.object().key()));
+    let changed = queue.clone();
+    setup.informers.pods.tell(move |change| {
+        let [old, new] = [&change.old, &change.new].map(|pod| pod.as_deref().map_or("", pods::node_name));
+        if old != new {
+            claims(change.object()).for_each(|key| changed.add(key));
+        }
+    });
+    let (changed, cached) = (queue.clone(), setup.caches.resource_claims.clone());
+    setup.informers.resource_slices.tell(move |change| {
+        let slices = [&change.old, &change.new].into_iter().flatten();
+        if slices.flat_map(|slice| slice.spec.devices.iter().flatten()).flat_map(evicting).next().is_some() {
+            let uses = |claim: &ResourceClaim| {
+                results(claim).iter().any(|result| is_in_pool(result, change.object()))
+            };
+            cached.list().iter().filter(|claim| uses(claim)).for_each(|claim| changed.add(claim.key()));
+        }
+    });
+    let controller = Arc::new(Controller {
+        client: setup.client.clone(),
+        caches: setup.caches.clone(),
+        recorder: setup.recorder(NAME),
+        first_seen: Mutex::default(),
+    });
+    setup.run(NAME, WORKERS, &queue, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync(&key).await }
+    });
+}
+
+struct Controller {
+    client: Client,
+    caches: Arc<Caches>,
+    recorder: Recorder,
+    /// Since when a claim has had a deadline.
+    first_seen: Mutex<HashMap<Key, Timestamp>>,
+}
+
+impl Controller {
+    async fn sync(&self, key: &Key) -> Result<Next, Error> {
+        let Some(claim) = self.caches.resource_claims.get(key) else {
+            self.first_seen.lock().remove(key);
+            return Ok(Next::Wait);
+        };
+        let pools: BTreeSet<_> = results(&claim).iter().map(|result| result.pool.as_str()).collect();
+        let slices: Vec<_> =
+            pools.iter().flat_map(|pool| self.caches.resource_slices_by_pool.get(pool)).collect();
+        let now = Timestamp::now();
+        let first_seen = self.first_seen.lock().get(key).copied().unwrap_or(now);
+        let Some(end) = deadline(&claim, &slices, first_seen) else {
+            if self.first_seen.lock().remove(key).is_some() {
+                self.users(&claim).iter().for_each(|pod| self.tell(pod, "Cancelling deletion"));
+            }
+            return Ok(Next::Wait);
+        };
+        self.first_seen.lock().insert(key.clone(), first_seen);
+        if end > now {
+            return Ok(Next::After(end.duration_since(now).unsigned_abs()));
+        }
+        if self.users(&claim).is_empty() {
+            return Ok(Next::Wait);
+        }
+        let Some(claim) = self.client.api::<ResourceClaim>().get(key).await? else { return Ok(Next::Wait) };
+        if deadline(&claim, &self.live_slices(&claim).await?, first_seen).is_none_or(|end| end > now) {
+            return Ok(Next::After(RECHECK));
+        }
+        for pod in self.users(&claim) {
+            let (reason, message) =
+                ("DeletionByDeviceTaintManager", "Device Taint manager: deleting due to NoExecute taint");
+            pod_control::evict(&self.client.api(), &self.caches.pods, &pod, reason, message).await?;
+            self.tell(&pod, "Marking for deletion");
+        }
+        Ok(Next::Wait)
+    }
+
+    async fn live_slices(&self, claim: &ResourceClaim) -> Result<Vec<Arc<ResourceSlice>>, Error> {
+        let drivers: BTreeSet<_> = results(claim).iter().map(|result| result.driver.as_str()).collect();
+        let mut slices = Vec::new();
+        for driver in drivers {
+            let options = ListOptions { fields: format!("spec.driver={driver}"), ..ListOptions::default() };
+            slices.extend(
+                self.client.api::<ResourceSlice>().list("", &options).await?.into_iter().map(Arc::new),
+            );
+        }
+        Ok(slices)
+    }
+
+    /// The pods that run with the claim's devices, or are about to.
+    fn users(&self, claim: &ResourceClaim) -> Vec<Arc<Pod>> {
+        let pods = reserving_pods(claim)
+            .filter_map(|(key, uid)| self.caches.pods.get(&key).filter(|pod| pod.uid() == uid));
+        pods.filter(|pod| pods::is_active(pod) && !pods::node_name(pod).is_empty()).collect()
+    }
+
+    fn tell(&self, pod: &Pod, message: &str) {
+        self.recorder.event(reference(pod), EventType::Normal, "DeviceTaintManagerEviction", message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn slice(generation: i64, device: &str, taint: Value) -> Arc<ResourceSlice> {
+        let pool = json!({"name": "p", "generation": generation});
+        let devices = json!([{"name": device, "taints": [taint]}]);
+        serde_json::from_value(json!({"spec": {"driver": "d", "pool": pool, "devices": devices}})).unwrap()
+    }
+
+    fn end(tolerations: Value, slices: &[Arc<ResourceSlice>]) -> Option<i64> {
+        let result = json!({"driver": "d", "pool": "p", "device": "gpu", "tolerations": tolerations});
+        let claim = json!({"status": {"allocation": {"devices": {"results": [result]}}}});
+        let first_seen = Timestamp::from_second(500).unwrap();
+        deadline(&serde_json::from_value(claim).unwrap(), slices, first_seen).map(Timestamp::as_second)
+    }
+
+    #[test]
+    fn tolerations_delay_or_prevent_the_eviction() {
+        let taint =
+            json!({"key": "k", "value": "v", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"});
+        let any = |seconds: Option<i64>| json!({"operator": "Exists", "tolerationSeconds": seconds});
+        for (tolerations, expected) in [
+            (json!([]), Some(100)),
+            (json!([{"key": "k", "value": "v"}]), None),
+            (json!([{"key": "k", "value": "other"}]), Some(100)),
+            (json!([{"key": "other", "operator": "Exists"}]), Some(100)),
+            (json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(100)),
+            (json!([any(Some(60)), any(Some(30))]), Some(130)),
+            (json!([any(Some(60)), any(None)]), None),
+            (json!([any(Some(-5))]), Some(100)),
+        ] {
+            assert_eq!(
+                end(tolerations.clone(), &[slice(1, "gpu", taint.clone())]),
+                expected,
+                "{tolerations}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_current_evicting_taints_of_the_allocated_device_count() {
+        let taint = |effect: &str| json!({"key": "k", "effect": effect});
+        let tainted = || slice(1, "gpu", taint("NoExecute"));
+        assert_eq!(end(json!([]), &[tainted()]), Some(500));
+        assert_eq!(end(json!([]), &[slice(1, "gpu", taint("NoSchedule"))]), None);
+        assert_eq!(end(json!([]), &[slice(1, "other", taint("NoExecute"))]), None);
+        assert_eq!(end(json!([]), &[tainted(), slice(2, "gpu", taint("None"))]), None);
+    }
+}

@@ -1,0 +1,81 @@
+//! Annotates nodes with how long their kubelets may cache Secrets and ConfigMaps, which grows with the cluster.
+//!
+//! Reads nodes.
+
+use std::sync::Arc;
+
+use client::{Api, Next, Object, PatchKind, WorkQueue};
+use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use crate::annotations;
+use crate::setup::Setup;
+
+const TTL: &str = "node.alpha.kubernetes.io/ttl";
+/// The fewest and most nodes, and the seconds. Steps overlap, so that a cluster at a boundary does not flap.
+const STEPS: [(usize, usize, &str); 5] =
+    [(0, 100, "0"), (90, 500, "15"), (450, 1000, "30"), (900, 2000, "60"), (1800, usize::MAX, "300")];
+
+#[derive(Default)]
+struct Size {
+    nodes: usize,
+    step: usize,
+}
+
+impl Size {
+    /// Counts a node that came or went. Returns whether the TTL has changed.
+    fn count(&mut self, is_added: bool) -> bool {
+        self.nodes = if is_added { self.nodes + 1 } else { self.nodes.saturating_sub(1) };
+        let (before, (least, most, _)) = (self.step, STEPS[self.step]);
+        self.step = before + usize::from(self.nodes > most) - usize::from(self.nodes < least);
+        self.step != before
+    }
+
+    fn ttl(&self) -> &'static str {
+        STEPS[self.step].2
+    }
+}
+
+/// Adds the controller.
+pub(super) fn add(setup: &mut Setup) {
+    let (queue, size) = (WorkQueue::new(), Arc::new(Mutex::new(Size::default())));
+    let (changed, counted, nodes) = (queue.clone(), size.clone(), setup.caches.nodes.clone());
+    setup.informers.nodes.tell(move |change| {
+        let mut size = counted.lock();
+        if change.old.is_some() != change.new.is_some() && size.count(change.new.is_some()) {
+            nodes.list().iter().for_each(|node| changed.add(node.key()));
+        } else if annotations::get(&**change.object(), TTL) != Some(size.ttl()) {
+            changed.add(change.object().key());
+        }
+    });
+    let (api, nodes): (Api<Node>, _) = (setup.client.api(), setup.caches.nodes.clone());
+    setup.run("ttl-controller", 1, &queue, move |key| {
+        let (api, nodes, ttl) = (api.clone(), nodes.clone(), size.lock().ttl());
+        async move {
+            if nodes.get(&key).is_some_and(|node| annotations::get(&*node, TTL) != Some(ttl)) {
+                let patch = json!({"metadata": {"annotations": {TTL: ttl}}});
+                nodes.observe(&api.patch(&key, PatchKind::Merge, &patch).await?);
+            }
+            Ok(Next::Wait)
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ttl_falls_later_than_it_rose() {
+        let mut size = Size::default();
+        for (nodes, ttl) in
+            [(100, "0"), (101, "15"), (90, "15"), (89, "0"), (2001, "300"), (1799, "60"), (0, "0")]
+        {
+            while size.nodes != nodes {
+                size.count(size.nodes < nodes);
+            }
+            assert_eq!(size.ttl(), ttl, "{nodes} nodes");
+        }
+    }
+}

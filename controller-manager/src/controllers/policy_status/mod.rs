@@ -1,0 +1,92 @@
+//! Writes the result of type checking into the status of ValidatingAdmissionPolicies.
+//!
+//! Reads policies, and for each new generation discovery and the OpenAPI documents of the kinds that it names.
+
+mod check;
+
+use std::collections::BTreeSet;
+
+use client::{Cache, Client, Error, Key, Next, Object, WorkQueue};
+use k8s_openapi::api::admissionregistration::v1::{
+    TypeChecking, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec,
+};
+
+use self::check::Kind;
+use crate::discovery;
+use crate::setup::Setup;
+
+/// A policy is checked against this many of the kinds that it matches.
+const KINDS_MOST: usize = 10;
+
+/// Adds the controller.
+pub(super) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.admission_policies.tell(move |change| changed.add(change.object().key()));
+    let (client, cache) = (setup.client.clone(), setup.caches.admission_policies.clone());
+    setup.run("validatingadmissionpolicy-status-controller", 1, &queue, move |key| {
+        sync(client.clone(), cache.clone(), key)
+    });
+}
+
+/// Group, version and resource of what the policy names outright: no wildcards, no subresources.
+fn matched(spec: &ValidatingAdmissionPolicySpec) -> BTreeSet<(&str, &str, &str)> {
+    fn exact(names: &Option<Vec<String>>) -> impl Iterator<Item = &str> {
+        names.iter().flatten().map(String::as_str).filter(|name| !name.contains(['*', '/']))
+    }
+    let mut matched = BTreeSet::new();
+    for rule in
+        spec.match_constraints.iter().flat_map(|constraints| constraints.resource_rules.iter().flatten())
+    {
+        for group in exact(&rule.api_groups) {
+            for version in exact(&rule.api_versions) {
+                matched.extend(exact(&rule.resources).map(|resource| (group, version, resource)));
+            }
+        }
+    }
+    matched
+}
+
+async fn sync(client: Client, cache: Cache<ValidatingAdmissionPolicy>, key: Key) -> Result<Next, Error> {
+    let is_new = |policy: &ValidatingAdmissionPolicy| {
+        policy.status.as_ref().and_then(|status| status.observed_generation) < policy.metadata.generation
+    };
+    let Some(policy) = cache.get(&key).filter(|policy| is_new(policy)) else { return Ok(Next::Wait) };
+    let spec = policy.spec.clone().unwrap_or_default();
+    let served = discovery::resources(&client).await?;
+    let mut kinds = Vec::new();
+    for (group, version, resource) in matched(&spec) {
+        let found = served.iter().find(|one| one.target.group == group && one.target.resource == resource);
+        if let Some(found) = found.filter(|_| kinds.len() < KINDS_MOST) {
+            kinds.extend(fetch(&client, group, version, &found.kind).await?);
+        }
+    }
+    let param = spec.param_kind.clone().unwrap_or_default();
+    let (api_version, kind) = (param.api_version.unwrap_or_default(), param.kind.unwrap_or_default());
+    let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+    let is_served = served.iter().any(|one| one.target.group == group && one.kind == kind);
+    let params = if is_served { fetch(&client, group, version, &kind).await? } else { None };
+    let warnings = check::warnings(&spec, &kinds, params.as_ref());
+    let mut updated = ValidatingAdmissionPolicy::clone(&policy);
+    let status = updated.status.get_or_insert_default();
+    status.observed_generation = policy.metadata.generation;
+    status.type_checking =
+        Some(TypeChecking { expression_warnings: (!warnings.is_empty()).then_some(warnings) });
+    cache.observe(&client.api::<ValidatingAdmissionPolicy>().update_status(&updated).await?);
+    Ok(Next::Wait)
+}
+
+/// `None` if the kind has no published schema in that version.
+async fn fetch(client: &Client, group: &str, version: &str, kind: &str) -> Result<Option<Kind>, Error> {
+    // The version is the policy's word, and becomes a part of the path.
+    if !version.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        return Ok(None);
+    }
+    let place = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
+    let document = match client.document(&format!("/openapi/v3/{place}"), "application/json").await {
+        Err(error) if error.is_not_found() || matches!(error, Error::Protocol(_)) => return Ok(None),
+        document => document?,
+    };
+    let document = serde_json::from_slice(&document).map_err(|error| Error::Protocol(error.to_string()))?;
+    Ok(Kind::find(&document, group, version, kind))
+}

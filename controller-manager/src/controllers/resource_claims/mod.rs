@@ -1,0 +1,193 @@
+//! ResourceClaims (KEP-4381): generates them from templates for pods, and releases them when the pods are done.
+//!
+//! Reads pods, ResourceClaims and ResourceClaimTemplates.
+
+pub(super) mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Api, Client, Error, EventType, Key, Next, Object, PatchKind, Recorder, WorkQueue, reference};
+use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use serde_json::json;
+
+use crate::controllers::live;
+use crate::pods;
+use crate::setup::{Caches, Setup};
+
+const WORKERS: usize = 4;
+/// When to look again at a claim whose pod only the cache lacks.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// Adds the controller.
+pub(super) fn add(setup: &mut Setup) {
+    let (pod_queue, claim_queue) = (WorkQueue::new(), WorkQueue::new());
+    let (pods, claims, caches) = (pod_queue.clone(), claim_queue.clone(), setup.caches.clone());
+    setup.informers.pods.tell(move |change| {
+        let pod = change.object();
+        if change.new.is_none() || plan::is_done(pod) {
+            let owned = caches.resource_claims_by_owner.get(pod.uid());
+            plan::claims(pod).chain(owned.iter().map(|claim| claim.key())).for_each(|key| claims.add(key));
+        } else if !plan::entries(pod).is_empty() {
+            pods.add(pod.key());
+        }
+    });
+    let (pods, claims, caches) = (pod_queue.clone(), claim_queue.clone(), setup.caches.clone());
+    setup.informers.resource_claims.tell(move |change| {
+        let key = change.object().key();
+        if change.new.as_ref().is_none_or(|claim| plan::is_allocated(claim)) {
+            let users = caches.pods.in_namespace(&key.namespace);
+            users
+                .iter()
+                .filter(|pod| plan::claims(pod).any(|one| one == key))
+                .for_each(|pod| pods.add(pod.key()));
+        }
+        claims.add(key);
+    });
+    let (pods, caches) = (pod_queue.clone(), setup.caches.clone());
+    setup.informers.resource_claim_templates.tell(move |change| {
+        let template = change.object();
+        let names = |entry: &PodResourceClaim| entry.resource_claim_template_name == template.metadata.name;
+        let users = caches.pods.in_namespace(template.namespace());
+        users.iter().filter(|pod| plan::entries(pod).iter().any(names)).for_each(|pod| pods.add(pod.key()));
+    });
+    let controller = Arc::new(Controller {
+        client: setup.client.clone(),
+        pods: setup.client.api(),
+        claims: setup.client.api(),
+        caches: setup.caches.clone(),
+        recorder: setup.recorder("resource_claim"),
+    });
+    let for_pods = controller.clone();
+    setup.run("resourceclaim-controller-pods", WORKERS, &pod_queue, move |key| {
+        let controller = for_pods.clone();
+        async move { controller.sync_pod(&key).await }
+    });
+    setup.run("resourceclaim-controller", WORKERS, &claim_queue, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync_claim(&key).await }
+    });
+}
+
+struct Controller {
+    client: Client,
+    pods: Api<Pod>,
+    claims: Api<ResourceClaim>,
+    caches: Arc<Caches>,
+    recorder: Recorder,
+}
+
+impl Controller {
+    async fn sync_pod(&self, key: &Key) -> Result<Next, Error> {
+        let Some(pod) = self.caches.pods.get(key).filter(|pod| pods::is_active(pod)) else {
+            return Ok(Next::Wait);
+        };
+        let mut statuses = Vec::new();
+        for entry in plan::entries(&pod) {
+            let named = plan::claim_name(&pod, entry);
+            let is_usable = |claim: &ResourceClaim| {
+                entry.resource_claim_template_name.is_none() || plan::is_owned_by(claim, &pod)
+            };
+            let claim = named
+                .flatten()
+                .and_then(|name| self.caches.resource_claims.get(&Key::new(pod.namespace(), name)));
+            if let Some(claim) = claim.filter(|claim| is_usable(claim)) {
+                if let Some(reserved) = plan::reserve(&claim, &pod) {
+                    self.caches.resource_claims.observe(&self.claims.update_status(&reserved).await?);
+                }
+            } else if let Some(template) =
+                entry.resource_claim_template_name.as_ref().filter(|_| named != Some(None))
+                && let Some(name) = self.generate(&pod, entry, template).await?
+            {
+                statuses.push(json!({"name": entry.name, "resourceClaimName": name}));
+            }
+        }
+        if !statuses.is_empty() {
+            let patch =
+                json!({"metadata": {"uid": pod.uid()}, "status": {"resourceClaimStatuses": statuses}});
+            self.caches.pods.observe(&self.pods.patch_status(key, PatchKind::Strategic, &patch).await?);
+        }
+        Ok(Next::Wait)
+    }
+
+    /// Finds or creates the claim of an entry, and returns its name unless the pod's status is to stay as it is.
+    async fn generate(
+        &self,
+        pod: &Pod,
+        entry: &PodResourceClaim,
+        template: &str,
+    ) -> Result<Option<String>, Error> {
+        if let Some(name) = plan::claim_name(pod, entry).flatten() {
+            // The claim may be in use, and a claim that was deleted because the pod is done needs no successor.
+            let claim = self.claims.get(&Key::new(pod.namespace(), name)).await?;
+            let is_active = |live: Pod| live.uid() == pod.uid() && pods::is_active(&live);
+            if claim.is_some_and(|claim| plan::is_owned_by(&claim, pod))
+                || !self.pods.get(&pod.key()).await?.is_some_and(is_active)
+            {
+                return Ok(None);
+            }
+        }
+        let owned = self.caches.resource_claims_by_owner.get(pod.uid());
+        if let Some(claim) = owned.iter().find(|claim| plan::is_generated_for(claim, pod, entry)) {
+            return Ok(Some(claim.name().to_owned()));
+        }
+        let warn = |why: String| {
+            let message = format!("PodResourceClaim {}: {why}", entry.name);
+            self.recorder.event(reference(pod), EventType::Warning, "FailedResourceClaimCreation", message);
+        };
+        let Some(template) = self.caches.resource_claim_templates.get(&Key::new(pod.namespace(), template))
+        else {
+            warn(format!(
+                "resource claim template {template:?}: resourceclaimtemplate.resource.k8s.io {template:?} not found"
+            ));
+            return Ok(None);
+        };
+        match self.claims.create(&plan::generate(pod, entry, &template)).await {
+            Ok(claim) => {
+                self.caches.resource_claims.observe(&claim);
+                Ok(claim.metadata.name)
+            }
+            Err(error) if error.is_namespace_terminating() => Ok(None),
+            Err(error) => {
+                warn(format!("create ResourceClaim: {error}"));
+                Err(error)
+            }
+        }
+    }
+
+    async fn sync_claim(&self, key: &Key) -> Result<Next, Error> {
+        let cache = &self.caches.resource_claims;
+        let Some(cached) = cache.get(key) else { return Ok(Next::Wait) };
+        let owner =
+            plan::owner(&cached).map(|owner| (Key::new(&*key.namespace, &*owner.name), owner.uid.as_str()));
+        let related: Vec<_> = plan::reserving_pods(&cached).chain(owner).collect();
+        let (mut done, mut next) = (Vec::new(), Next::Wait);
+        for (pod, uid) in related {
+            let is_done = |pod: &Pod| pod.uid() != uid || plan::is_done(pod);
+            if done.contains(&uid) || self.caches.pods.get(&pod).is_some_and(|pod| !is_done(&pod)) {
+                continue;
+            }
+            if self.pods.get(&pod).await?.is_none_or(|pod| is_done(&pod)) {
+                done.push(uid);
+            } else {
+                next = Next::After(RECHECK);
+            }
+        }
+        let release = plan::release(&cached, &done);
+        let mut claim = ResourceClaim::clone(&cached);
+        if let Some(updated) = &release.status {
+            claim = self.claims.update_status(updated).await?;
+            cache.observe(&claim);
+        }
+        if release.removes_finalizer {
+            // The event of this write brings the claim back for its deletion.
+            live::set_finalizer(&self.client, cache, &claim, plan::FINALIZER, false).await?;
+        } else if release.deletes {
+            live::delete(&self.client, cache, &claim).await?;
+        }
+        Ok(next)
+    }
+}

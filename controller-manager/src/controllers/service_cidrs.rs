@@ -1,0 +1,134 @@
+//! ServiceCIDRs (KEP-1880): marks them ready, and keeps one that is being deleted while Services depend on it.
+//!
+//! Reads ServiceCIDRs, and IPAddresses only while one is being deleted.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use client::{Cache, Client, Error, Key, Next, Object, PatchKind, Target, WorkQueue};
+use ipnet::IpNet;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+
+use crate::controllers::live;
+use crate::setup::Setup;
+
+const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
+const ALLOCATED: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
+/// The time that API servers get to notice a deletion and stop allocating from the range.
+const GRACE: SignedDuration = SignedDuration::from_secs(10);
+/// How often the addresses that hold a range are listed again.
+const RECHECK: Duration = Duration::from_secs(10);
+const READY: &str = "Kubernetes Service CIDR is ready";
+const IN_USE: &str =
+    "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
+
+fn contains(range: &ServiceCIDR, address: IpAddr) -> bool {
+    let texts = range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
+    texts.filter_map(|text| text.parse::<IpNet>().ok()).any(|net| {
+        address != net.network()
+            && net.contains(&address)
+            && (address.is_ipv6() || address != net.broadcast())
+    })
+}
+
+/// Whether the address would be in no range once `going` is gone. Ranges that are going too do not count.
+fn depends_on(address: IpAddr, going: &ServiceCIDR, all: &[ServiceCIDR]) -> bool {
+    contains(going, address) && !all.iter().any(|range| !range.is_terminating() && contains(range, address))
+}
+
+/// Adds the controller.
+pub(super) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.service_cidrs.tell(move |change| changed.add(change.object().key()));
+    let (client, cache) = (setup.client.clone(), setup.caches.service_cidrs.clone());
+    setup.run("service-cidr-controller", 1, &queue, move |key| sync(client.clone(), cache.clone(), key));
+}
+
+async fn sync(client: Client, cache: Cache<ServiceCIDR>, key: Key) -> Result<Next, Error> {
+    let Some(range) = cache.get(&key) else { return Ok(Next::Wait) };
+    let is_held = range.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER);
+    let Some(deleted) = &range.metadata.deletion_timestamp else {
+        if is_held {
+            set_ready(&client, &cache, &range, true).await?;
+        } else {
+            live::set_finalizer(&client, &cache, &*range, FINALIZER, true).await?;
+        }
+        return Ok(Next::Wait);
+    };
+    if !is_held {
+        return Ok(Next::Wait);
+    }
+    let left = GRACE - Timestamp::now().duration_since(deleted.0);
+    let (mut all, mut is_used) = (Vec::new(), false);
+    live::scan(&client, &Target::of::<ServiceCIDR>(), "", |range: ServiceCIDR| all.push(range)).await?;
+    let visit =
+        |ip: IPAddress| is_used |= ip.name().parse().is_ok_and(|address| depends_on(address, &range, &all));
+    live::scan(&client, &Target::of::<IPAddress>(), ALLOCATED, visit).await?;
+    if is_used {
+        set_ready(&client, &cache, &range, false).await?;
+        return Ok(Next::After(RECHECK));
+    }
+    if left.is_positive() {
+        return Ok(Next::After(left.unsigned_abs()));
+    }
+    live::set_finalizer(&client, &cache, &*range, FINALIZER, false).await?;
+    Ok(Next::Wait)
+}
+
+async fn set_ready(
+    client: &Client,
+    cache: &Cache<ServiceCIDR>,
+    range: &ServiceCIDR,
+    is_ready: bool,
+) -> Result<(), Error> {
+    let (status, reason, message) =
+        if is_ready { ("True", "", READY) } else { ("False", "Terminating", IN_USE) };
+    let conditions =
+        range.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    if conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == status) {
+        return Ok(());
+    }
+    let ready = json!({
+        "type": "Ready", "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": Time(Timestamp::now()),
+    });
+    let metadata = json!({"uid": range.uid(), "resourceVersion": range.metadata.resource_version});
+    let patch = json!({"metadata": metadata, "status": {"conditions": [ready]}});
+    cache.observe(
+        &client.api::<ServiceCIDR>().patch_status(&range.key(), PatchKind::Strategic, &patch).await?,
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_holds_its_range_unless_a_lasting_one_has_it_too() {
+        let range = |cidr: &str, is_going: bool| -> ServiceCIDR {
+            let metadata = json!({"deletionTimestamp": is_going.then_some("2026-01-01T00:00:00Z")});
+            serde_json::from_value(json!({"metadata": metadata, "spec": {"cidrs": [cidr]}})).unwrap()
+        };
+        let going = range("10.0.0.0/16", true);
+        for (address, other, depends) in [
+            ("10.0.1.5", range("10.9.0.0/24", false), true),
+            ("10.0.1.5", range("10.0.1.0/24", false), false),
+            ("10.0.1.5", range("10.0.0.0/8", true), true),
+            ("10.0.1.0", range("10.0.1.0/24", false), true),
+            ("10.0.1.255", range("10.0.1.0/24", false), true),
+            ("10.1.0.1", range("10.9.0.0/24", false), false),
+            ("fd00::1", range("10.9.0.0/24", false), false),
+        ] {
+            assert_eq!(
+                depends_on(address.parse().unwrap(), &going, &[going.clone(), other]),
+                depends,
+                "{address}"
+            );
+        }
+    }
+}

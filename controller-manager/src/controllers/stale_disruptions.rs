@@ -1,0 +1,79 @@
+//! Resets the DisruptionTarget condition of a pod whose announced deletion never came. Part of the disruption
+//! controller.
+//!
+//! Reads pods.
+
+use client::{Api, Next, Object, PatchKind, WorkQueue};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+
+use crate::pods;
+use crate::setup::Setup;
+
+const CONDITION: &str = "DisruptionTarget";
+/// How long after the condition the deletion may come.
+const TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+
+/// The time left until the pod's condition is stale. The kubelet ends pods without deleting them.
+fn stale_in(pod: &Pod, now: Timestamp) -> Option<SignedDuration> {
+    let condition = pods::condition(pod, CONDITION).filter(|_| pods::is_active(pod))?;
+    let since = condition.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+    (condition.status == "True" && condition.reason.as_deref() != Some("TerminationByKubelet"))
+        .then(|| TIMEOUT - now.duration_since(since))
+}
+
+pub(super) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.pods.tell(move |change| {
+        if change.new.as_ref().is_some_and(|pod| stale_in(pod, Timestamp::UNIX_EPOCH).is_some()) {
+            changed.add(change.object().key());
+        }
+    });
+    let (api, cache): (Api<Pod>, _) = (setup.client.api(), setup.caches.pods.clone());
+    setup.run("disruption-controller-stale-conditions", 1, &queue, move |key| {
+        let (api, cache) = (api.clone(), cache.clone());
+        async move {
+            let now = Timestamp::now();
+            let Some(pod) = cache.get(&key) else { return Ok(Next::Wait) };
+            let Some(left) = stale_in(&pod, now) else { return Ok(Next::Wait) };
+            if left.is_positive() {
+                return Ok(Next::After(left.unsigned_abs()));
+            }
+            let condition = json!({
+                "type": CONDITION, "status": "False", "reason": null, "message": null,
+                "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
+            });
+            let metadata = json!({"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version});
+            let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
+            cache.observe(&api.patch_status(&key, PatchKind::Strategic, &patch).await?);
+            Ok(Next::Wait)
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_is_stale_if_the_pod_lives_on() {
+        let then = "1970-01-01T00:00:00Z";
+        for (status, reason, phase, deleted, left) in [
+            ("True", "EvictionByEvictionAPI", "Running", None, Some(20)),
+            ("False", "EvictionByEvictionAPI", "Running", None, None),
+            ("True", "TerminationByKubelet", "Running", None, None),
+            ("True", "PreemptionByScheduler", "Failed", None, None),
+            ("True", "PreemptionByScheduler", "Running", Some(then), None),
+        ] {
+            let condition =
+                json!({"type": CONDITION, "status": status, "reason": reason, "lastTransitionTime": then});
+            let pod = json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase, "conditions": [condition]}});
+            let found =
+                stale_in(&serde_json::from_value(pod.clone()).unwrap(), Timestamp::from_second(100).unwrap());
+            assert_eq!(found.map(|left| left.as_secs()), left, "{pod}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The CSI volumes that the pods of a node need attached, and the names under which they are known.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use client::{Cache, Key, Object};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sha2::{Digest, Sha256};
+
+use crate::controllers::volumes::{plan, protection, volume_of};
+use crate::pods;
+
+const UNIQUE_PREFIX: &str = "kubernetes.io/csi/";
+
+/// A volume as its driver knows it. Several PersistentVolumes may stand for one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Identity {
+    pub(super) driver: String,
+    pub(super) handle: String,
+}
+
+impl Identity {
+    /// Reads an entry of `volumesInUse` or `volumesAttached`; `None` for one of another plugin.
+    pub(super) fn parse(unique_name: &str) -> Option<Self> {
+        let (driver, handle) = unique_name.strip_prefix(UNIQUE_PREFIX)?.split_once('^')?;
+        Some(Self { driver: driver.to_owned(), handle: handle.to_owned() })
+    }
+
+    pub(super) fn unique_name(&self) -> String {
+        format!("{UNIQUE_PREFIX}{}^{}", self.driver, self.handle)
+    }
+
+    /// The name of its VolumeAttachment for a node.
+    pub(super) fn attachment_name(&self, node: &str) -> String {
+        let digest = Sha256::digest(format!("{}{}{node}", self.handle, self.driver));
+        digest.iter().fold("csi-".to_owned(), |name, byte| name + &format!("{byte:02x}"))
+    }
+
+    /// Whether the attachment is of this volume, on whichever node.
+    pub(super) fn has(&self, attachment: &VolumeAttachment) -> bool {
+        attachment.spec.attacher == self.driver
+            && attachment.name() == self.attachment_name(&attachment.spec.node_name)
+    }
+}
+
+/// Whether the attachment is of the kind that this controller creates. Others are left alone.
+pub(super) fn is_managed(attachment: &VolumeAttachment) -> bool {
+    let is_digest = |text: &str| text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    attachment.name().strip_prefix("csi-").is_some_and(is_digest)
+        && attachment.spec.source.persistent_volume_name.is_some()
+}
+
+#[derive(Debug)]
+pub(super) struct Volume {
+    /// Of the PersistentVolume.
+    pub(super) name: String,
+    pub(super) identity: Identity,
+    /// Whether its access modes allow one node only.
+    pub(super) is_exclusive: bool,
+    pub(super) pods: Vec<Arc<Pod>>,
+}
+
+impl Volume {
+    pub(super) fn attachment(&self, node: &str) -> VolumeAttachment {
+        let source =
+            VolumeAttachmentSource { persistent_volume_name: Some(self.name.clone()), ..Default::default() };
+        VolumeAttachment {
+            metadata: ObjectMeta { name: Some(self.identity.attachment_name(node)), ..Default::default() },
+            spec: VolumeAttachmentSpec {
+                attacher: self.identity.driver.clone(),
+                node_name: node.to_owned(),
+                source,
+            },
+            status: None,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Desired {
+    /// By the name of the attachment.
+    pub(super) volumes: BTreeMap<String, Volume>,
+    /// PersistentVolumes that pods need and that are not known. Their attachments stay.
+    pub(super) missing: BTreeSet<String>,
+}
+
+/// What leads from a pod to its volumes.
+pub(super) struct Storage {
+    pub(super) claims: Cache<PersistentVolumeClaim>,
+    pub(super) volumes: Cache<PersistentVolume>,
+    pub(super) drivers: Cache<CSIDriver>,
+}
+
+impl Storage {
+    pub(super) fn desired(&self, node: &str, pods: &[Arc<Pod>]) -> Desired {
+        let mut desired = Desired::default();
+        for pod in pods.iter().filter(|pod| pods::node_name(pod) == node && !is_terminated(pod)) {
+            let claims =
+                protection::claims(pod).filter_map(|name| self.claims.get(&Key::new(pod.namespace(), name)));
+            for claim in claims.filter(|claim| plan::is_bound(claim) && may_use(pod, claim)) {
+                let Some(key) = volume_of(&claim) else { continue };
+                let Some(volume) = self.volumes.get(&key) else {
+                    desired.missing.insert(key.name);
+                    continue;
+                };
+                if let Some(volume) = self.attachable(&volume, &claim) {
+                    let name = volume.identity.attachment_name(node);
+                    desired.volumes.entry(name).or_insert(volume).pods.push(pod.clone());
+                }
+            }
+        }
+        desired
+    }
+
+    fn attachable(&self, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Volume> {
+        let spec = volume.spec.as_ref().filter(|_| plan::phase(volume, Some(claim)) == "Bound")?;
+        let source = spec.csi.as_ref()?;
+        let driver = self.drivers.get(&Key::new("", &*source.driver));
+        let is_shared = |mode: &String| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany");
+        driver.is_none_or(|driver| driver.spec.attach_required != Some(false)).then(|| Volume {
+            name: volume.name().to_owned(),
+            identity: Identity { driver: source.driver.clone(), handle: source.volume_handle.clone() },
+            is_exclusive: !spec.access_modes.iter().flatten().any(is_shared),
+            pods: Vec::new(),
+        })
+    }
+}
+
+/// A pod has no right to a claim that merely has the name of its ephemeral volume.
+fn may_use(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut named = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    named.any(|source| source.claim_name == claim.name())
+        || claim.controller().is_some_and(|owner| owner.uid == pod.uid())
+}
+
+/// Whether no container of the pod runs or will run.
+pub(super) fn is_terminated(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    let mut states = lists.flatten().flatten().map(|status| status.state.as_ref());
+    pods::is_finished(pod)
+        || pod.is_terminating()
+            && states
+                .all(|state| state.is_some_and(|state| state.terminated.is_some() || state.waiting.is_some()))
+}

@@ -1,0 +1,287 @@
+//! Attaches CSI volumes to the nodes whose pods need them, and detaches them once they are unmounted.
+//!
+//! Reads a node, its pods, their claims, volumes and drivers. The VolumeAttachments are the only record of what is
+//! attached, so a restart loses nothing but the time that a forced detach has waited.
+
+mod desired;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{
+    Client, Error, EventType, Key, ListOptions, Next, Object, PatchKind, Recorder, Target, WorkQueue,
+    reference,
+};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::time::Instant;
+use tracing::warn;
+
+use self::desired::{Storage, Volume, is_terminated};
+use self::plan::{Observed, Plan, UNMOUNT_TIMEOUT};
+use super::{claim_of, protection, volume_of};
+use crate::controllers::live;
+use crate::setup::{Caches, Setup};
+use crate::{nodes, pods};
+
+const NAME: &str = "persistentvolume-attach-detach-controller";
+const WORKERS: usize = 4;
+/// How often a node is looked at while an attach or a detach waits.
+const RECHECK: Duration = Duration::from_secs(10);
+
+/// Adds the controller.
+pub(in crate::controllers) fn add(setup: &mut Setup) {
+    let (queue, caches) = (WorkQueue::new(), setup.caches.clone());
+    watch_nodes(setup, &queue);
+    watch_volumes(setup, &queue);
+    let controller = Arc::new(Controller {
+        client: setup.client.clone(),
+        storage: Storage {
+            claims: caches.claims.clone(),
+            volumes: caches.volumes.clone(),
+            drivers: caches.csi_drivers.clone(),
+        },
+        caches,
+        recorder: setup.recorder("attachdetach-controller"),
+        forces_detach: !setup.flags.disable_force_detach_on_timeout,
+        memory: Mutex::default(),
+        attaching: tokio::sync::Mutex::default(),
+    });
+    setup.run(NAME, WORKERS, &queue, move |node: String| {
+        let controller = controller.clone();
+        async move { controller.sync(&node).await }
+    });
+}
+
+fn watch_nodes(setup: &mut Setup, queue: &WorkQueue<String>) {
+    let changed = queue.clone();
+    setup.informers.pods.tell(move |change| {
+        let [old, new] = [&change.old, &change.new].map(|pod| {
+            let pod =
+                pod.as_deref().filter(|pod| protection::claims(pod).next().is_some() && !is_terminated(pod));
+            pod.map(pods::node_name).filter(|node| !node.is_empty())
+        });
+        if let Some(node) = new.or(old).filter(|_| old != new) {
+            changed.add(node.to_owned());
+        }
+    });
+    let changed = queue.clone();
+    setup.informers.nodes.tell(move |change| {
+        let [old, new] = [&change.old, &change.new].map(|node| {
+            let node = node.as_deref()?;
+            let health = (nodes::is_ready(node), nodes::has_out_of_service_taint(node));
+            Some((plan::is_managed_node(node), plan::in_use(node), plan::reported(node), health))
+        });
+        if old != new {
+            changed.add(change.object().name().to_owned());
+        }
+    });
+    let (changed, nodes) = (queue.clone(), setup.caches.nodes.clone());
+    setup
+        .informers
+        .csi_drivers
+        .tell(move |_| nodes.list().iter().for_each(|node| changed.add(node.name().to_owned())));
+}
+
+fn watch_volumes(setup: &mut Setup, queue: &WorkQueue<String>) {
+    let (changed, caches) = (queue.clone(), setup.caches.clone());
+    setup.informers.volumes.tell(move |change| wake_users(&caches, change.object(), &changed));
+    let (changed, caches) = (queue.clone(), setup.caches.clone());
+    setup.informers.claims.tell(move |change| {
+        if let Some(volume) = volume_of(change.object()).and_then(|key| caches.volumes.get(&key)) {
+            wake_users(&caches, &volume, &changed);
+        }
+    });
+    let (changed, caches) = (queue.clone(), setup.caches.clone());
+    setup.informers.attachments.tell(move |change| {
+        let spec = &change.object().spec;
+        changed.add(spec.node_name.clone());
+        let freed = spec.source.persistent_volume_name.as_deref().filter(|_| change.new.is_none());
+        if let Some(volume) = freed.and_then(|name| caches.volumes.get(&Key::new("", name))) {
+            wake_users(&caches, &volume, &changed);
+        }
+    });
+}
+
+/// Queues the nodes whose pods use a CSI volume.
+fn wake_users(caches: &Caches, volume: &PersistentVolume, queue: &WorkQueue<String>) {
+    let is_csi = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
+    let Some(claim) = claim_of(volume).filter(|_| is_csi) else { return };
+    for pod in caches.pods.in_namespace(&claim.namespace) {
+        let node = pods::node_name(&pod);
+        if !node.is_empty() && protection::claims(&pod).any(|name| name == claim.name) {
+            queue.add(node.to_owned());
+        }
+    }
+}
+
+/// What is kept about a node while something waits there.
+#[derive(Clone, Default)]
+struct Memory {
+    /// Since when no pod has needed an attachment.
+    unneeded: HashMap<String, Instant>,
+    /// The warnings in force, by pod UID, so that each is recorded once.
+    warnings: HashSet<(String, String)>,
+}
+
+type Warnings = Vec<(Arc<Pod>, String)>;
+
+struct Controller {
+    client: Client,
+    caches: Arc<Caches>,
+    storage: Storage,
+    recorder: Recorder,
+    forces_detach: bool,
+    memory: Mutex<HashMap<String, Memory>>,
+    /// Held from the check that no node has a volume until its attachment exists.
+    attaching: tokio::sync::Mutex<()>,
+}
+
+impl Controller {
+    async fn sync(&self, name: &str) -> Result<Next, Error> {
+        let memory = self.memory.lock().get(name).cloned().unwrap_or_default();
+        let overdue = memory
+            .unneeded
+            .iter()
+            .filter(|(_, since)| self.forces_detach && since.elapsed() >= UNMOUNT_TIMEOUT);
+        let overdue: HashSet<_> = overdue.map(|(name, _)| name.clone()).collect();
+        let attachments = self.caches.attachments_by_node.get(name);
+        let key = Key::new("", name);
+        let mut node = self.caches.nodes.get(&key);
+        let mut desired = self.storage.desired(name, &self.caches.pods_by_node.get(name));
+        let base = Observed {
+            name,
+            node: None,
+            attachments: &attachments,
+            overdue: &overdue,
+            now: Timestamp::now(),
+        };
+        if !plan::plan(&Observed { node: node.as_deref(), ..base }, &desired).detach.is_empty() {
+            let options = ListOptions { fields: format!("spec.nodeName={name}"), ..ListOptions::default() };
+            let pods = self.client.api::<Pod>().list("", &options).await?;
+            desired = self.storage.desired(name, &Vec::from_iter(pods.into_iter().map(Arc::new)));
+            node = self.client.api::<Node>().get(&key).await?.map(Arc::new);
+        }
+        let plan = plan::plan(&Observed { node: node.as_deref(), ..base }, &desired);
+        // The kubelet mounts only what is reported, so the report goes before the detach.
+        if let Some(node) = &node {
+            self.report(node, &plan).await?;
+        }
+        for attachment in &plan.detach {
+            if overdue.contains(attachment.name()) {
+                warn!(
+                    node = name,
+                    attachment = attachment.name(),
+                    "detaching after the timeout for unmounting"
+                );
+            }
+            live::delete(&self.client, &self.caches.attachments, &**attachment).await?;
+        }
+        let mut warnings = Warnings::new();
+        for (volume, failure) in &plan.pending {
+            warnings.extend(failure.iter().flat_map(|message| to_pods(volume, message)));
+        }
+        let attached = self.attach(name, &plan.attach, &mut warnings).await;
+        self.remember(name, &memory, &plan.mounted, warnings);
+        attached?;
+        let waits = !(plan.attach.is_empty() && plan.pending.is_empty() && plan.mounted.is_empty());
+        Ok(if waits { Next::After(RECHECK) } else { Next::Wait })
+    }
+
+    /// Fails with a conflict if the kubelet has reported since the node was read.
+    async fn report(&self, node: &Node, plan: &Plan<'_>) -> Result<(), Error> {
+        if plan::reported(node) == plan.reported {
+            return Ok(());
+        }
+        let patch = json!({
+            "metadata": {"uid": node.uid(), "resourceVersion": node.metadata.resource_version},
+            "status": {"volumesAttached": (!plan.reported.is_empty()).then_some(&plan.reported)},
+        });
+        self.caches
+            .nodes
+            .observe(&self.client.api::<Node>().patch_status(&node.key(), PatchKind::Merge, &patch).await?);
+        for volume in &plan.attached {
+            for (pod, message) in
+                to_pods(volume, &format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name))
+            {
+                self.recorder.event(reference(&*pod), EventType::Normal, "SuccessfulAttachVolume", message);
+            }
+        }
+        Ok(())
+    }
+
+    async fn attach(&self, node: &str, volumes: &[&Volume], warnings: &mut Warnings) -> Result<(), Error> {
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let _attaching = self.attaching.lock().await;
+        let mut attachments = self.caches.attachments.list();
+        let is_free = |volume: &Volume| !attachments.iter().any(|one| volume.identity.has(one));
+        // A create whose response was lost, or a former leader's, may not have reached the cache.
+        if volumes.iter().any(|volume| volume.is_exclusive && is_free(volume)) {
+            let keep = |one: VolumeAttachment| {
+                if volumes.iter().any(|volume| volume.identity.has(&one)) {
+                    attachments.push(Arc::new(one));
+                }
+            };
+            live::scan(&self.client, &Target::of::<VolumeAttachment>(), "", keep).await?;
+        }
+        let mut result = Ok(());
+        for volume in volumes {
+            let holds = |one: &&Arc<VolumeAttachment>| {
+                volume.is_exclusive && one.spec.node_name != node && volume.identity.has(one)
+            };
+            if let Some(holder) = attachments.iter().find(holds) {
+                let other = &holder.spec.node_name;
+                let mut there = self.storage.desired(other, &self.caches.pods_by_node.get(other));
+                let users = there.volumes.remove(holder.name()).map(|volume| volume.pods).unwrap_or_default();
+                warnings.extend(
+                    volume
+                        .pods
+                        .iter()
+                        .map(|pod| (pod.clone(), plan::multi_attach_error(volume, pod, &users))),
+                );
+                continue;
+            }
+            match self.client.api::<VolumeAttachment>().create(&volume.attachment(node)).await {
+                Ok(created) => self.caches.attachments.observe(&created),
+                Err(error) if error.is_already_exists() => {}
+                Err(error) => {
+                    warnings.extend(to_pods(volume, &plan::attach_failed(volume, &error.to_string())));
+                    result = Err(error);
+                }
+            }
+        }
+        result
+    }
+
+    /// Records the warnings that are new, and keeps what the next sync needs.
+    fn remember(&self, node: &str, before: &Memory, mounted: &[String], warnings: Warnings) {
+        let since = |name: &String| before.unneeded.get(name).copied().unwrap_or_else(Instant::now);
+        let unneeded = mounted.iter().map(|name| (name.clone(), since(name))).collect();
+        let mut memory = Memory { unneeded, warnings: HashSet::new() };
+        for (pod, message) in warnings {
+            let warning = (pod.uid().to_owned(), message.clone());
+            if !before.warnings.contains(&warning) {
+                self.recorder.event(reference(&*pod), EventType::Warning, "FailedAttachVolume", message);
+            }
+            memory.warnings.insert(warning);
+        }
+        if memory.unneeded.is_empty() && memory.warnings.is_empty() {
+            self.memory.lock().remove(node);
+        } else {
+            self.memory.lock().insert(node.to_owned(), memory);
+        }
+    }
+}
+
+fn to_pods(volume: &Volume, message: &str) -> Warnings {
+    volume.pods.iter().map(|pod| (pod.clone(), message.to_owned())).collect()
+}

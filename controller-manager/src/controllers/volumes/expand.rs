@@ -1,0 +1,67 @@
+//! Tells the owner of a claim that has grown who is to expand its volume. The work is a CSI resizer's or the
+//! local provisioner's.
+//!
+//! Reads claims and their volumes.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+
+use api::quantity::Quantity;
+use client::{EventType, Next, Object, WorkQueue, reference};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+
+use super::{local, plan, volume_of};
+use crate::setup::Setup;
+
+fn storage(amounts: Option<&BTreeMap<String, Text>>) -> Option<Quantity> {
+    api::pod::parsed(amounts).remove("storage")
+}
+
+pub(super) fn requests(claim: &PersistentVolumeClaim) -> Option<&BTreeMap<String, Text>> {
+    claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()
+}
+
+pub(super) fn requested(claim: &PersistentVolumeClaim) -> Option<Quantity> {
+    storage(requests(claim))
+}
+
+pub(super) fn capacity(volume: &PersistentVolume) -> Option<Quantity> {
+    storage(volume.spec.as_ref()?.capacity.as_ref())
+}
+
+/// Whether the claim is bound, and requests more than it has.
+fn has_grown(claim: &PersistentVolumeClaim) -> bool {
+    let bound = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"));
+    bound.is_some_and(|status| requested(claim) > storage(status.capacity.as_ref()))
+}
+
+/// Whether the claim waits for the expansion of this volume.
+pub(super) fn is_pending(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+    has_grown(claim) && volume_of(claim) == Some(volume.key()) && plan::phase(volume, Some(claim)) == "Bound"
+}
+
+/// Adds the controller.
+pub(in crate::controllers) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.claims.tell(move |change| {
+        let size = |claim: &PersistentVolumeClaim| has_grown(claim).then(|| requested(claim));
+        let new = change.new.as_deref().and_then(size);
+        if new.is_some() && new != change.old.as_deref().and_then(size) {
+            changed.add(change.object().key());
+        }
+    });
+    let (caches, recorder) = (setup.caches.clone(), setup.recorder("volume_expand"));
+    setup.run("persistentvolume-expander-controller", 1, &queue, move |key| {
+        if let Some(claim) = caches.claims.get(&key)
+            && let Some(volume) = volume_of(&claim).and_then(|key| caches.volumes.get(&key))
+            && is_pending(&claim, &volume)
+            && local::volume::node(&volume).is_none()
+        {
+            let message = "waiting for an external controller to expand this PVC";
+            recorder.event(reference(&*claim), EventType::Normal, "ExternalExpanding", message);
+        }
+        ready(Ok(Next::Wait))
+    });
+}

@@ -1,0 +1,209 @@
+//! The provisioner `windlass.dev/local`: has kubelets create and remove directories, and keeps a
+//! PersistentVolume for each.
+//!
+//! Reads claims, volumes, storage classes and nodes. A key's namespace is the node, its name the volume.
+
+mod order;
+mod plan;
+#[cfg(test)]
+mod tests;
+pub(super) mod volume;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::volume::{SELECTED_NODE, selected_node};
+use client::{Client, Error, Key, Next, Object, Recorder, Target, WorkQueue};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::time::Instant;
+
+use self::order::Order;
+use self::plan::{Observed, Plan, Step};
+use super::{claim_of, expand, volume_of};
+use crate::controllers::live;
+use crate::nodes;
+use crate::setup::{Caches, Setup};
+
+const NAME: &str = "local-volume-provisioner-controller";
+/// The pause after the first attempt for a volume on a node; it doubles up to `BACK_OFF_MOST`.
+const BACK_OFF: Duration = Duration::from_secs(1);
+const BACK_OFF_MOST: Duration = Duration::from_secs(300);
+
+/// Adds the controller.
+pub(in crate::controllers) fn add(setup: &mut Setup) {
+    let queue = WorkQueue::new();
+    let (changed, volumes) = (queue.clone(), setup.caches.volumes.clone());
+    setup.informers.claims.tell(move |change| {
+        for claim in [&change.old, &change.new].into_iter().flatten() {
+            if volume::is_requested(claim) {
+                changed.add(Key::new(selected_node(claim).unwrap_or_default(), volume::name(claim)));
+            } else if let Some(key) = volume_of(claim).and_then(|key| key_of(&*volumes.get(&key)?)) {
+                changed.add(key);
+            }
+        }
+    });
+    let changed = queue.clone();
+    setup
+        .informers
+        .volumes
+        .tell(move |change| key_of(change.object()).into_iter().for_each(|key| changed.add(key)));
+    let (changed, volumes) = (queue.clone(), setup.caches.volumes.clone());
+    setup.informers.nodes.tell(move |change| {
+        let name = change.object().name();
+        let sides = [&change.old, &change.new];
+        for volume in sides.into_iter().flatten().flat_map(|node| order::volumes(node)) {
+            let [old, new] = sides
+                .map(|node| node.as_ref().map(|node| (Order::read(node, volume), nodes::readiness(node))));
+            if old != new {
+                changed.add(Key::new(name, volume));
+            }
+        }
+        if change.new.is_none() {
+            let keys = volumes.list().into_iter().filter_map(|volume| key_of(&volume));
+            keys.filter(|key| key.namespace == name).for_each(|key| changed.add(key));
+        }
+    });
+    let provisioner = Arc::new(Provisioner {
+        client: setup.client.clone(),
+        caches: setup.caches.clone(),
+        recorder: setup.recorder(volume::PROVISIONER),
+        attempts: Mutex::default(),
+    });
+    // One worker: the orders for a node share its resourceVersion.
+    setup.run(NAME, 1, &queue, move |key| {
+        let provisioner = provisioner.clone();
+        async move { provisioner.sync(&key).await }
+    });
+}
+
+fn key_of(volume: &PersistentVolume) -> Option<Key> {
+    volume::node(volume).map(|node| Key::new(node, volume.name()))
+}
+
+struct Provisioner {
+    client: Client,
+    caches: Arc<Caches>,
+    recorder: Recorder,
+    /// The time of the last attempt and the pause that follows it.
+    attempts: Mutex<HashMap<Key, (Instant, Duration)>>,
+}
+
+impl Provisioner {
+    async fn sync(&self, key: &Key) -> Result<Next, Error> {
+        let mut observed = self.cached(key);
+        let mut plan = plan::plan(&observed, Timestamp::now());
+        if self.pause(key, &plan).is_none() && plan.steps.iter().any(|step| *step != Step::Withdraw) {
+            observed = self.live(observed).await?;
+            plan = plan::plan(&observed, Timestamp::now());
+        }
+        if let Some(pause) = self.pause(key, &plan) {
+            return Ok(Next::After(pause));
+        }
+        for step in &plan.steps {
+            self.execute(&observed, step).await?;
+        }
+        if plan.is_attempt() {
+            self.note_attempt(key);
+        }
+        if let Some((about, kind, reason, message)) = plan.event {
+            self.recorder.event(about, kind, reason, message);
+        }
+        Ok(plan.recheck.map_or(Next::Wait, Next::After))
+    }
+
+    /// How long back-off still delays the plan.
+    fn pause(&self, key: &Key, plan: &Plan) -> Option<Duration> {
+        let (last, pause) = *self.attempts.lock().get(key).filter(|_| plan.is_attempt())?;
+        pause.checked_sub(last.elapsed()).filter(|left| !left.is_zero())
+    }
+
+    fn note_attempt(&self, key: &Key) {
+        let mut attempts = self.attempts.lock();
+        attempts.retain(|_, (last, _)| last.elapsed() < 2 * BACK_OFF_MOST);
+        let pause = attempts.get(key).map_or(BACK_OFF, |(_, pause)| (*pause * 2).min(BACK_OFF_MOST));
+        attempts.insert(key.clone(), (Instant::now(), pause));
+    }
+
+    fn cached(&self, key: &Key) -> Observed {
+        let caches = &self.caches;
+        let volume = caches.volumes.get(&Key::new("", &*key.name));
+        let claim = match &volume {
+            Some(volume) => claim_of(volume).and_then(|key| caches.claims.get(&key)),
+            None => {
+                key.name.strip_prefix(volume::NAME_PREFIX).and_then(|uid| caches.claims_by_uid.get(uid).pop())
+            }
+        };
+        let node = caches.nodes.get(&Key::new("", &*key.namespace));
+        let class = claim.as_ref().and_then(|claim| super::class_of(caches, claim));
+        Observed { name: key.name.clone(), node_name: key.namespace.clone(), node, volume, claim, class }
+    }
+
+    async fn live(&self, cached: Observed) -> Result<Observed, Error> {
+        let node = match cached.node_name.as_str() {
+            "" => None,
+            name => self.client.api::<Node>().get(&Key::new("", name)).await?.map(Arc::new),
+        };
+        let volume = self.client.api::<PersistentVolume>().get(&Key::new("", &*cached.name)).await?;
+        let claims = self.client.api::<PersistentVolumeClaim>();
+        let is_named = |claim: &PersistentVolumeClaim| volume::name(claim) == cached.name;
+        let mut claim = None;
+        if let Some(volume) = &volume {
+            if let Some(key) = claim_of(volume) {
+                claim = claims.get(&key).await?;
+            }
+        } else if let Some(known) = cached.claim.as_deref().filter(|claim| is_named(claim)) {
+            claim = claims.get(&known.key()).await?.filter(is_named);
+        } else {
+            let keep = |found: PersistentVolumeClaim| {
+                if is_named(&found) {
+                    claim = Some(found);
+                }
+            };
+            live::scan(&self.client, &Target::of::<PersistentVolumeClaim>(), "", keep).await?;
+        }
+        let class = claim.as_ref().and_then(|claim| super::class_of(&self.caches, claim));
+        Ok(Observed { node, volume: volume.map(Arc::new), claim: claim.map(Arc::new), class, ..cached })
+    }
+
+    async fn execute(&self, observed: &Observed, step: &Step) -> Result<(), Error> {
+        let (client, caches) = (&self.client, &self.caches);
+        let (volumes, claims) = (client.api::<PersistentVolume>(), client.api::<PersistentVolumeClaim>());
+        match (step, observed.volume.as_deref(), observed.claim.as_deref()) {
+            (Step::Order(order), ..) => self.order(observed, Some(order)).await?,
+            (Step::Withdraw, ..) => self.order(observed, None).await?,
+            (Step::CreateVolume(volume), ..) => caches.volumes.observe(&volumes.create(volume).await?),
+            (Step::Reschedule, _, Some(claim)) => {
+                let mut claim = claim.clone();
+                claim.metadata.annotations.get_or_insert_default().remove(SELECTED_NODE);
+                caches.claims.observe(&claims.update(&claim).await?);
+            }
+            (Step::DeleteVolume, Some(volume), _) => live::delete(client, &caches.volumes, volume).await?,
+            (Step::RemoveFinalizer, Some(volume), _) => {
+                live::set_finalizer(client, &caches.volumes, volume, volume::FINALIZER, false).await?;
+            }
+            (Step::GrowVolume, Some(volume), Some(claim)) => {
+                let mut volume = volume.clone();
+                volume.spec.get_or_insert_default().capacity = expand::requests(claim).cloned();
+                caches.volumes.observe(&volumes.update(&volume).await?);
+            }
+            (Step::GrowClaim, Some(volume), Some(claim)) => {
+                let mut claim = claim.clone();
+                claim.status.get_or_insert_default().capacity =
+                    volume.spec.as_ref().and_then(|spec| spec.capacity.clone());
+                caches.claims.observe(&claims.update_status(&claim).await?);
+            }
+            _ => unreachable!("a step is planned only for objects that were observed"),
+        }
+        Ok(())
+    }
+
+    async fn order(&self, observed: &Observed, order: Option<&str>) -> Result<(), Error> {
+        let node = observed.node.as_deref().expect("orders are planned only for a node that exists");
+        let metadata = json!({"annotations": {order::annotation(&observed.name): order}});
+        live::patch_metadata(&self.client.api(), &self.caches.nodes, node, metadata).await.map(drop)
+    }
+}

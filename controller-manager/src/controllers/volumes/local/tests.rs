@@ -1,0 +1,190 @@
+//! The plans of the local provisioner, for the claim `c` and its volume `pvc-u` on the node `n`.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::fixtures::{parse, with};
+
+const PATH: &str = "created:/volumes/pvc-u";
+const PAST: &str = "1970-01-01T00:00:00Z";
+
+fn node(order: Option<&str>) -> Value {
+    let annotations = order.map(|order| json!({"local.windlass.dev/pvc-u": order}));
+    json!({"metadata": {"name": "n", "labels": {"kubernetes.io/hostname": "host"}, "annotations": annotations}})
+}
+
+fn claim() -> Value {
+    let annotations =
+        json!({SELECTED_NODE: "n", "volume.kubernetes.io/storage-provisioner": "windlass.dev/local"});
+    json!({
+        "metadata": {"name": "c", "namespace": "ns", "uid": "u", "annotations": annotations},
+        "spec": {"storageClassName": "s", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    })
+}
+
+fn bound() -> Value {
+    let status = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
+    with(&with(&claim(), "spec.volumeName", json!("pvc-u")), "status", status)
+}
+
+fn class() -> Value {
+    json!({"metadata": {"name": "s"}, "provisioner": "windlass.dev/local"})
+}
+
+fn volume(phase: &str) -> Value {
+    let volume = volume::new(&parse(&claim()), &parse(&class()), &parse(&node(None)), "/volumes/pvc-u");
+    with(&json!(volume), "status", json!({"phase": phase, "lastPhaseTransitionTime": PAST}))
+}
+
+fn deleted(object: &Value) -> Value {
+    with(object, "metadata.deletionTimestamp", json!(PAST))
+}
+
+/// The steps, and the event's reason, at that second. `null` stands for an object that does not exist.
+fn decide(node: &Value, volume: &Value, claim: &Value, second: i64) -> String {
+    let observed = Observed {
+        name: "pvc-u".to_owned(),
+        node_name: "n".to_owned(),
+        node: parse(node),
+        volume: parse(volume),
+        claim: parse(claim),
+        class: parse(&class()),
+    };
+    let plan = plan::plan(&observed, Timestamp::from_second(second).unwrap());
+    let steps = plan.steps.iter().map(|step| match step {
+        Step::Order(order) => (*order).to_owned(),
+        Step::CreateVolume(_) => "CreateVolume".to_owned(),
+        step => format!("{step:?}"),
+    });
+    steps.chain(plan.event.map(|(_, _, reason, _)| format!("({reason})"))).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_claim_gets_a_directory_and_then_a_volume() {
+    let unready =
+        with(&node(Some("create")), "status.conditions", json!([{"type": "Ready", "status": "Unknown"}]));
+    for (node, expected) in [
+        (node(None), "create (Provisioning)"),
+        (node(Some("create")), ""),
+        (node(Some(PATH)), "CreateVolume (ProvisioningSucceeded)"),
+        (node(Some("failed:disk full")), "Reschedule delete (ProvisioningFailed)"),
+        (node(Some("created:/etc")), "Reschedule delete (ProvisioningFailed)"),
+        (node(Some("created:/a/../pvc-u")), "Reschedule delete (ProvisioningFailed)"),
+        (node(Some("delete")), ""),
+        (node(Some("deleted")), "create (Provisioning)"),
+        (unready, "Reschedule (ProvisioningFailed)"),
+        (Value::Null, "Reschedule (ProvisioningFailed)"),
+    ] {
+        assert_eq!(decide(&node, &Value::Null, &claim(), 0), expected, "{node}");
+    }
+    let spec = &volume("Bound")["spec"];
+    let hostname = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["host"]});
+    assert_eq!(
+        spec["nodeAffinity"]["required"]["nodeSelectorTerms"],
+        json!([{"matchExpressions": [hostname]}])
+    );
+    assert_eq!((&spec["claimRef"]["uid"], &spec["capacity"]["storage"]), (&json!("u"), &json!("1Gi")));
+}
+
+#[test]
+fn a_directory_that_no_claim_waits_for_is_removed() {
+    let mut moved = claim();
+    moved["metadata"]["annotations"][SELECTED_NODE] = json!("other");
+    let mut elsewhere = volume("Bound");
+    elsewhere["metadata"]["annotations"]["local.windlass.dev/node"] = json!("other");
+    for (volume, claim) in [
+        (Value::Null, Value::Null),
+        (Value::Null, deleted(&claim())),
+        (Value::Null, with(&claim(), "spec.volumeName", json!("static"))),
+        (Value::Null, moved),
+        (elsewhere, bound()),
+    ] {
+        for (order, expected) in [
+            (None, ""),
+            (Some("create"), "delete"),
+            (Some(PATH), "delete"),
+            (Some("delete"), ""),
+            (Some("failed:busy"), "delete (VolumeFailedDelete)"),
+            (Some("deleted"), "Withdraw"),
+        ] {
+            assert_eq!(decide(&node(order), &volume, &claim, 0), expected, "{order:?} {volume} {claim}");
+        }
+    }
+}
+
+#[test]
+fn only_a_released_volume_with_the_policy_delete_loses_its_directory() {
+    let (released, gone) = (volume("Released"), Value::Null);
+    let retained = with(&released, "spec.persistentVolumeReclaimPolicy", json!("Retain"));
+    let finalized = with(&deleted(&released), "metadata.finalizers", json!([]));
+    let freed = with(&volume("Available"), "spec.claimRef", Value::Null);
+    let foreign = with(&released, "metadata.annotations", json!({}));
+    for (order, volume, claim, expected) in [
+        (Some(PATH), &volume("Bound"), &bound(), "Withdraw"),
+        (None, &volume("Bound"), &gone, ""),
+        (None, &deleted(&volume("Bound")), &bound(), ""),
+        (None, &released, &bound(), ""),
+        (None, &released, &gone, "delete"),
+        (None, &deleted(&released), &gone, "delete"),
+        (Some("delete"), &released, &gone, ""),
+        (Some("failed:in use"), &released, &gone, "delete (VolumeFailedDelete)"),
+        (Some("deleted"), &released, &gone, "DeleteVolume"),
+        (Some("deleted"), &deleted(&released), &gone, "RemoveFinalizer"),
+        (Some("deleted"), &finalized, &gone, "Withdraw"),
+        (None, &finalized, &gone, ""),
+        (None, &retained, &gone, ""),
+        (Some("delete"), &retained, &gone, "Withdraw"),
+        (Some("deleted"), &retained, &gone, "Withdraw (VolumeDelete)"),
+        (Some(PATH), &deleted(&retained), &gone, "Withdraw"),
+        (None, &deleted(&retained), &gone, "RemoveFinalizer"),
+        (None, &deleted(&freed), &gone, "RemoveFinalizer"),
+        (Some(PATH), &foreign, &gone, "Withdraw"),
+    ] {
+        assert_eq!(decide(&node(order), volume, claim, 0), expected, "{order:?} {volume} {claim}");
+    }
+}
+
+#[test]
+fn a_released_volume_outlives_its_node_by_a_minute() {
+    let gone = Value::Null;
+    assert_eq!(decide(&gone, &volume("Bound"), &bound(), 600), "");
+    assert_eq!(decide(&gone, &volume("Released"), &gone, 59), "");
+    assert_eq!(decide(&gone, &volume("Released"), &gone, 60), "DeleteVolume (VolumeFailedDelete)");
+    assert_eq!(
+        decide(&gone, &deleted(&volume("Released")), &gone, 0),
+        "RemoveFinalizer (VolumeFailedDelete)"
+    );
+}
+
+#[test]
+fn expansion_is_recorded_in_the_volume_and_then_in_the_claim() {
+    let grown = with(&bound(), "spec.resources.requests.storage", json!("2Gi"));
+    let large = with(&volume("Bound"), "spec.capacity.storage", json!("2048Mi"));
+    for (volume, claim, expected) in [
+        (&volume("Bound"), &bound(), ""),
+        (&volume("Bound"), &grown, "GrowVolume"),
+        (&large, &grown, "GrowClaim (VolumeResizeSuccessful)"),
+        (&large, &with(&grown, "status.capacity.storage", json!("2Gi")), ""),
+    ] {
+        assert_eq!(decide(&node(None), volume, claim, 0), expected, "{volume} {claim}");
+    }
+}
+
+#[test]
+fn what_a_directory_cannot_do_is_named() {
+    let why = |claim: &Value, class: &Value| volume::check(&parse(claim), Some(&parse(class))).unwrap_err();
+    for (path, value, named) in [
+        ("spec.volumeMode", json!("Block"), "Block"),
+        ("spec.accessModes", json!(["ReadWriteOnce", "ReadWriteMany"]), "ReadWriteMany"),
+        ("spec.dataSource", json!({"kind": "PersistentVolumeClaim", "name": "a"}), "data sources"),
+        ("spec.dataSourceRef", json!({"kind": "Backup", "name": "a"}), "data sources"),
+        ("spec.selector", json!({}), "selector"),
+        ("spec.volumeAttributesClassName", json!("gold"), "volumeAttributesClassName"),
+        ("metadata.annotations", json!({}), "Immediate"),
+    ] {
+        assert!(why(&with(&claim(), path, value), &class()).contains(named), "{named}");
+    }
+    assert!(why(&claim(), &with(&class(), "parameters", json!({"type": "ssd"}))).contains("\"type\""));
+    let block = with(&claim(), "spec.volumeMode", json!("Block"));
+    assert_eq!(decide(&node(None), &Value::Null, &block, 0), "(ProvisioningFailed)");
+}

@@ -1,0 +1,118 @@
+//! Which claims a directory can serve, and the PersistentVolume that stands for one.
+
+use std::collections::BTreeMap;
+
+use client::{Object, reference};
+use k8s_openapi::api::core::v1::{
+    LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
+    PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::annotations;
+use crate::controllers::volumes::{expand, plan, volume_of};
+
+pub(super) const PROVISIONER: &str = "windlass.dev/local";
+/// Keeps a volume until its directory is removed.
+pub(super) const FINALIZER: &str = "windlass.dev/local-volume";
+/// Followed by the UID of the claim.
+pub(super) const NAME_PREFIX: &str = "pvc-";
+const NODE: &str = "local.windlass.dev/node";
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+pub(super) fn name(claim: &PersistentVolumeClaim) -> String {
+    format!("{NAME_PREFIX}{}", claim.uid())
+}
+
+/// The node that has the directory; `None` if the volume is another provisioner's.
+pub(in crate::controllers::volumes) fn node(volume: &PersistentVolume) -> Option<&str> {
+    let is_ours = annotations::get(volume, plan::PROVISIONED_BY) == Some(PROVISIONER);
+    annotations::get(volume, NODE).filter(|_| is_ours)
+}
+
+/// Whether the binder has asked this provisioner for a volume, and the claim still needs one.
+pub(super) fn is_requested(claim: &PersistentVolumeClaim) -> bool {
+    annotations::get(claim, plan::PROVISIONER) == Some(PROVISIONER)
+        && volume_of(claim).is_none()
+        && !claim.is_terminating()
+}
+
+/// The class, or why the claim cannot have a local volume.
+pub(super) fn check<'a>(
+    claim: &PersistentVolumeClaim,
+    class: Option<&'a StorageClass>,
+) -> Result<&'a StorageClass, String> {
+    let name = api::volume::class(claim).unwrap_or_default();
+    let Some(class) = class.filter(|class| class.provisioner == PROVISIONER) else {
+        return Err(format!("there is no StorageClass {name:?} with the provisioner {PROVISIONER}"));
+    };
+    let spec = claim.spec.clone().unwrap_or_default();
+    let is_shared = |mode: &&String| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany");
+    let unsupported = if let Some((parameter, _)) = class.parameters.iter().flatten().next() {
+        format!("the StorageClass parameter {parameter:?}: it has no parameters")
+    } else if let Some(mode) = spec.access_modes.iter().flatten().find(is_shared) {
+        format!("the access mode {mode}: use ReadWriteOnce or ReadWriteOncePod")
+    } else if spec.volume_mode.as_deref() == Some("Block") {
+        "volumeMode Block: its volumes are directories".to_owned()
+    } else if spec.data_source.is_some() || spec.data_source_ref.is_some() {
+        "data sources: only a volume populator can fill the claim".to_owned()
+    } else if spec.selector.is_some() {
+        "claims with a selector".to_owned()
+    } else if spec.volume_attributes_class_name.is_some_and(|name| !name.is_empty()) {
+        "volumeAttributesClassName".to_owned()
+    } else if api::volume::selected_node(claim).is_none_or(str::is_empty) {
+        "Immediate binding: the StorageClass needs volumeBindingMode WaitForFirstConsumer".to_owned()
+    } else {
+        return Ok(class);
+    };
+    Err(format!("{PROVISIONER} does not support {unsupported}"))
+}
+
+/// The volume for the directory at `path` on `node`, reserved for the claim.
+pub(super) fn new(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &Node,
+    path: &str,
+) -> PersistentVolume {
+    let annotations = [(plan::PROVISIONED_BY, PROVISIONER), (NODE, node.name())];
+    let metadata = ObjectMeta {
+        name: Some(name(claim)),
+        annotations: Some(BTreeMap::from(annotations.map(|(key, value)| (key.to_owned(), value.to_owned())))),
+        finalizers: Some(vec![FINALIZER.to_owned()]),
+        ..Default::default()
+    };
+    let spec = PersistentVolumeSpec {
+        access_modes: claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()),
+        capacity: expand::requests(claim).cloned(),
+        claim_ref: Some(reference(claim)),
+        local: Some(LocalVolumeSource { path: path.to_owned(), fs_type: None }),
+        mount_options: class.mount_options.clone(),
+        node_affinity: Some(affinity(node)),
+        persistent_volume_reclaim_policy: Some(
+            class.reclaim_policy.as_deref().unwrap_or("Delete").to_owned(),
+        ),
+        storage_class_name: class.metadata.name.clone(),
+        volume_mode: Some("Filesystem".to_owned()),
+        ..Default::default()
+    };
+    PersistentVolume { metadata, spec: Some(spec), status: None }
+}
+
+/// By label where the node has one: upstream's components ignore `matchFields` in a volume's affinity.
+fn affinity(node: &Node) -> VolumeNodeAffinity {
+    let only = |key: &str, value: &str| {
+        let values = Some(vec![value.to_owned()]);
+        Some(vec![NodeSelectorRequirement { key: key.to_owned(), operator: "In".to_owned(), values }])
+    };
+    let term = match node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME)) {
+        Some(hostname) => {
+            NodeSelectorTerm { match_expressions: only(HOSTNAME, hostname), match_fields: None }
+        }
+        None => {
+            NodeSelectorTerm { match_expressions: None, match_fields: only("metadata.name", node.name()) }
+        }
+    };
+    VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
+}

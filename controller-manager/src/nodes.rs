@@ -1,0 +1,20 @@
+//! What controllers read from a node.
+
+use k8s_openapi::api::core::v1::Node;
+
+use crate::taints;
+
+/// Whether the node is ready; `None` before its first report.
+pub(crate) fn readiness(node: &Node) -> Option<bool> {
+    let conditions = node.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == "Ready").map(|ready| ready.status == "True")
+}
+
+pub(crate) fn is_ready(node: &Node) -> bool {
+    readiness(node) == Some(true)
+}
+
+/// Whether an administrator has declared that the node is shut down (KEP-2268).
+pub(crate) fn has_out_of_service_taint(node: &Node) -> bool {
+    taints::of(node).iter().any(|taint| taint.key == taints::OUT_OF_SERVICE)
+}
