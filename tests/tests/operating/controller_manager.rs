@@ -17,15 +17,36 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
-struct Cluster {
-    _manager: Process,
-    server: ApiServer,
+pub(crate) struct Cluster {
+    manager: Option<Process>,
+    flags: Vec<String>,
+    pub(crate) server: ApiServer,
     around: Surroundings,
 }
 
 impl Cluster {
     /// `prepare` runs before the controller manager starts.
     fn start(prepare: impl FnOnce(&ApiServer) -> Result<()>) -> Result<Self> {
+        let flags = "--leader-elect=true --leader-elect-resource-name=other --node-monitor-period=200ms \
+            --node-monitor-grace-period=1s";
+        Self::start_with(flags, prepare)
+    }
+
+    /// With Nodes that stay ready without a kubelet, and with no Lease for a restart to wait for.
+    pub(crate) fn with_healthy_nodes(names: &[&str]) -> Result<Self> {
+        let cluster = Self::start_with("--leader-elect=false --node-monitor-grace-period=1h", |_| Ok(()))?;
+        for name in names {
+            let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+            let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            cluster.create(
+                "/api/v1/nodes",
+                json!({"metadata": {"name": name, "annotations": annotations}, "status": ready}),
+            )?;
+        }
+        Ok(cluster)
+    }
+
+    fn start_with(more: &str, prepare: impl FnOnce(&ApiServer) -> Result<()>) -> Result<Self> {
         let around = Surroundings::new()?;
         let server =
             ApiServer::start_with(Store::Windlass, &[&around.flag("token-auth-file", USERS)?, SERVICES])?;
@@ -45,23 +66,48 @@ impl Cluster {
         ];
         let flags = "--allocate-node-cidrs=true --authentication-kubeconfig=a --authorization-kubeconfig=a \
             --bind-address=127.0.0.1 --client-ca-file=a --cluster-cidr=10.244.0.0/16,fd00:244::/56 --cluster-name=a \
-            --controllers=*,bootstrapsigner,tokencleaner --leader-elect=true --requestheader-client-ca-file=a \
-            --use-service-account-credentials=true --ops-bind-address=127.0.0.1:0 --v=4 \
-            --node-monitor-period=200ms --node-monitor-grace-period=1s --leader-elect-resource-name=other";
-        let flags: Vec<_> =
-            flags.split(' ').chain([SERVICES]).chain(files.iter().map(String::as_str)).collect();
-        Ok(Self { _manager: around.spawn("windlass-controller-manager", "log", &flags)?, server, around })
+            --controllers=*,bootstrapsigner,tokencleaner --requestheader-client-ca-file=a \
+            --use-service-account-credentials=true --ops-bind-address=127.0.0.1:0 --v=4";
+        let flags = flags.split(' ').chain(more.split(' ')).chain([SERVICES]).map(str::to_owned).chain(files);
+        let mut cluster = Self { manager: None, flags: flags.collect(), server, around };
+        cluster.restart_around(|_| Ok(()))?;
+        Ok(cluster)
+    }
+
+    /// Runs `meanwhile` between killing the controller manager and starting another.
+    pub(crate) fn restart_around(&mut self, meanwhile: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+        self.manager = None;
+        assert_eq!(self.denials(), "");
+        meanwhile(self)?;
+        let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
+        self.manager = Some(self.around.spawn("windlass-controller-manager", "log", &flags)?);
+        Ok(())
     }
 
     fn log(&self) -> String {
         std::fs::read_to_string(self.around.path("log")).unwrap_or_default()
     }
 
-    fn create(&self, path: &str, object: Value) -> Result<Value> {
+    pub(crate) fn create(&self, path: &str, object: Value) -> Result<Value> {
         self.server.ask("admin", &format!("POST {path}"), &object, 201)
     }
 
-    fn patch(&self, path: &str, patch: Value) -> Result<()> {
+    /// Creates a pod on a node, with the fields of `spec`.
+    pub(crate) fn create_pod(&self, name: &str, node: &str, mut spec: Value) -> Result<Value> {
+        (spec["nodeName"], spec["containers"]) = (node.into(), json!([{"name": "c", "image": "i"}]));
+        let pod = json!({"metadata": {"name": name}, "spec": spec});
+        eventually("the default account", || self.create("/api/v1/namespaces/default/pods", pod.clone()))
+    }
+
+    pub(crate) fn get(&self, path: &str) -> Result<Value> {
+        self.server.ask("admin", &format!("GET {path}"), NONE, 200)
+    }
+
+    pub(crate) fn delete(&self, path: &str) -> Result<()> {
+        self.server.ask("admin", &format!("DELETE {path}"), NONE, 200).map(drop)
+    }
+
+    pub(crate) fn patch(&self, path: &str, patch: Value) -> Result<()> {
         let (kind, patch) = ("Content-Type: application/merge-patch+json", patch.to_string());
         let arguments = ["-XPATCH", "--oauth2-bearer", "admin-token", "-H", kind, "-d", &patch];
         let (status, response) = self.server.curl(path, &arguments)?;
@@ -70,7 +116,7 @@ impl Cluster {
     }
 
     /// Waits until a part of an object or a list, or of the error for one that is missing, satisfies `is_good`.
-    fn wait(&self, path: &str, pointer: &str, is_good: impl Fn(&Value) -> bool) -> Result<()> {
+    pub(crate) fn wait(&self, path: &str, pointer: &str, is_good: impl Fn(&Value) -> bool) -> Result<()> {
         eventually(&format!("{pointer} of {path}"), || {
             let (_, object) = self.server.curl(path, &["--oauth2-bearer", "admin-token"])?;
             ensure!(is_good(object.pointer(pointer).unwrap_or(NONE)), "{object}\n{}", self.denials());
@@ -78,15 +124,26 @@ impl Cluster {
         })
     }
 
-    fn wait_for(&self, path: &str, pointer: &str, expected: Value) -> Result<()> {
+    pub(crate) fn wait_for(&self, path: &str, pointer: &str, expected: Value) -> Result<()> {
         self.wait(path, pointer, |found| *found == expected)
     }
 
-    fn count(&self, path: &str, expected: usize) -> Result<()> {
+    /// Waits for an event about an object of the default namespace.
+    pub(crate) fn wait_for_event(&self, name: &str, reason: &str, text: &str) -> Result<()> {
+        let is_it = |event: &Value| {
+            let says = event["message"].as_str().is_some_and(|message| message.contains(text));
+            event["involvedObject"]["name"] == name && event["reason"] == reason && says
+        };
+        self.wait("/api/v1/namespaces/default/events", "/items", |items| {
+            items.as_array().is_some_and(|items| items.iter().any(is_it))
+        })
+    }
+
+    pub(crate) fn count(&self, path: &str, expected: usize) -> Result<()> {
         self.wait(path, "/items", |items| items.as_array().map(Vec::len) == Some(expected))
     }
 
-    fn denials(&self) -> String {
+    pub(crate) fn denials(&self) -> String {
         self.log().lines().filter(|line| line.contains("is forbidden: User")).collect::<Vec<_>>().join("\n")
     }
 }

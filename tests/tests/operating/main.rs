@@ -1,6 +1,7 @@
 //! API servers as operators set them up: with certificates, webhooks, keys, audit and limits, and several at once.
 
 mod audit;
+mod cluster_controllers;
 mod controller_manager;
 mod definitions;
 mod encryption;
@@ -12,3 +13,4 @@ mod rotation;
 mod several;
 mod surroundings;
 mod upgrade;
+mod volume_controllers;
