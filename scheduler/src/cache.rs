@@ -3,25 +3,66 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use client::{Key, Object};
+use client::{Cache, Index, Key, Object};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 
+use crate::devices::{Devices, Effort};
 use crate::node::{NodeInfo, PodInfo};
 use crate::plugins::volumes::Reservation;
 
 /// The volumes side of the cluster.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Volumes {
-    pub(crate) claims: client::Cache<PersistentVolumeClaim>,
-    pub(crate) volumes: client::Cache<PersistentVolume>,
-    pub(crate) classes: client::Cache<StorageClass>,
+    pub(crate) claims: Cache<PersistentVolumeClaim>,
+    pub(crate) volumes: Cache<PersistentVolume>,
+    /// By the name of the claim that they are set aside for; free ones by the empty name.
+    by_claim: Index<PersistentVolume>,
+    pub(crate) classes: Cache<StorageClass>,
+    pub(crate) drivers: Cache<CSIDriver>,
+    pub(crate) csi_nodes: Cache<CSINode>,
+    /// By node.
+    pub(crate) attachments: Index<VolumeAttachment>,
+    /// By storage class.
+    pub(crate) capacities: Index<CSIStorageCapacity>,
 }
 
 impl Volumes {
+    pub(crate) fn new(
+        claims: Cache<PersistentVolumeClaim>,
+        volumes: Cache<PersistentVolume>,
+        classes: Cache<StorageClass>,
+        drivers: Cache<CSIDriver>,
+        csi_nodes: Cache<CSINode>,
+        attachments: &Cache<VolumeAttachment>,
+        capacities: &Cache<CSIStorageCapacity>,
+    ) -> Self {
+        let by_claim = volumes.index(|volume| {
+            let claim = volume.spec.as_ref()?.claim_ref.as_ref();
+            Some(claim.and_then(|claim| claim.name.as_deref()).unwrap_or_default())
+        });
+        let attachments = attachments.index(|attachment| Some(attachment.spec.node_name.as_str()));
+        let capacities = capacities.index(|capacity| Some(capacity.storage_class_name.as_str()));
+        Self { claims, volumes, by_claim, classes, drivers, csi_nodes, attachments, capacities }
+    }
+
     /// A claim that a pod needs; the error is for the pod's event.
-    pub(crate) fn claim(&self, key: &Key) -> Result<Arc<PersistentVolumeClaim>, String> {
-        self.claims.get(key).ok_or_else(|| format!("persistentvolumeclaim \"{}\" not found", key.name))
+    pub(crate) fn claim(&self, pod: &PodInfo, key: &Key) -> Result<Arc<PersistentVolumeClaim>, String> {
+        let name = &key.name;
+        self.claims.get(key).ok_or_else(|| {
+            if pod.is_ephemeral(key) {
+                return format!(
+                    "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
+                );
+            }
+            format!("persistentvolumeclaim {name:?} not found")
+        })
+    }
+
+    /// The volumes that are free, or set aside for a claim of this name.
+    pub(crate) fn open_to(&self, claim: &PersistentVolumeClaim) -> Vec<Arc<PersistentVolume>> {
+        // In this order, one that is set aside between the two reads is not missed.
+        [self.by_claim.get(""), self.by_claim.get(claim.name())].concat()
     }
 }
 
@@ -31,7 +72,10 @@ pub(crate) struct Snapshot {
     pub(crate) nodes: Arc<Vec<Arc<NodeInfo>>>,
     /// Labels of each namespace.
     pub(crate) namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
-    pub(crate) volumes: Volumes,
+    pub(crate) volumes: Arc<Volumes>,
+    pub(crate) devices: Arc<Devices>,
+    /// Shared with the changed copies that preemption tries.
+    pub(crate) effort: Arc<Effort>,
     /// Volumes chosen for each assumed pod.
     pub(crate) reservations: Arc<BTreeMap<Key, Vec<Reservation>>>,
 }
@@ -60,12 +104,13 @@ pub(crate) struct ClusterState {
     /// Pods for which room is being made on a node.
     nominated: HashMap<Key, Placed>,
     namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
-    volumes: Volumes,
+    volumes: Arc<Volumes>,
+    devices: Arc<Devices>,
     reservations: Arc<BTreeMap<Key, Vec<Reservation>>>,
 }
 
 impl ClusterState {
-    pub(crate) fn new(volumes: Volumes) -> Self {
+    pub(crate) fn new(volumes: Arc<Volumes>, devices: Arc<Devices>) -> Self {
         Self {
             nodes: Arc::default(),
             places: HashMap::new(),
@@ -73,6 +118,7 @@ impl ClusterState {
             nominated: HashMap::new(),
             namespaces: Arc::default(),
             volumes,
+            devices,
             reservations: Arc::default(),
         }
     }
@@ -169,13 +215,8 @@ impl ClusterState {
         self.pods.get(key).map(|placed| (placed.node.as_str(), &*placed.info))
     }
 
-    pub(crate) fn node(&self, name: &str) -> Option<Arc<Node>> {
-        Some(self.nodes[*self.places.get(name)?].node.clone())
-    }
-
-    /// The caches of claims, volumes and classes.
-    pub(crate) fn volumes(&self) -> &Volumes {
-        &self.volumes
+    pub(crate) fn node(&self, name: &str) -> Option<Arc<NodeInfo>> {
+        Some(self.nodes[*self.places.get(name)?].clone())
     }
 
     /// Keeps room on this node alone for a waiting pod whose victims are on their way out.
@@ -202,6 +243,8 @@ impl ClusterState {
             nodes,
             namespaces: self.namespaces.clone(),
             volumes: self.volumes.clone(),
+            devices: self.devices.clone(),
+            effort: Arc::default(),
             reservations: self.reservations.clone(),
         }
     }

@@ -6,6 +6,7 @@ use std::fmt::Write;
 
 use crate::cache::Snapshot;
 use crate::node::{NodeInfo, PodInfo};
+use crate::plugins::dynamic_resources;
 
 /// The highest score a node can get from one plugin.
 pub(crate) const BEST: i64 = 100;
@@ -19,6 +20,8 @@ pub(crate) enum Verdict {
         reasons: Vec<Cow<'static, str>>,
         ever: bool,
     },
+    /// The plugin could not tell, which ends the attempt for all nodes.
+    Broken(String),
 }
 
 impl Verdict {
@@ -42,8 +45,14 @@ pub(crate) enum Event {
     PodGone,
     /// A pod got a place.
     PodPlaced,
-    /// A claim, volume or storage class changed.
+    /// A PersistentVolumeClaim, volume, storage class, CSI driver or its capacity changed.
     Volume,
+    /// A volume was detached, or a node's limits on volumes changed.
+    Attachment,
+    /// A ResourceSlice or ResourceClaim changed, or an allocation in flight ended.
+    Device,
+    /// A DeviceClass changed.
+    DeviceClass,
 }
 
 type Filter<'a> = Box<dyn Fn(&NodeInfo) -> Verdict + 'a>;
@@ -108,6 +117,8 @@ pub(crate) struct Diagnosis {
     pub(crate) nodes: usize,
     /// A plugin refused the pod on every node at once.
     pub(crate) refusal: Option<String>,
+    /// A plugin failed.
+    pub(crate) error: Option<String>,
     pub(crate) reasons: BTreeMap<Cow<'static, str>, usize>,
     /// Names of the plugins that said no.
     pub(crate) plugins: BTreeSet<&'static str>,
@@ -116,8 +127,16 @@ pub(crate) struct Diagnosis {
 }
 
 impl Diagnosis {
+    /// Whether the attempt ended before resource claims were looked at.
+    pub(crate) fn ended_early(&self) -> bool {
+        self.refusal.is_some() && !self.plugins.contains(dynamic_resources::NAME)
+    }
+
     /// The text of the `FailedScheduling` event, before what preemption has to say.
     pub(crate) fn message(&self) -> String {
+        if let Some(error) = &self.error {
+            return error.clone();
+        }
         if self.nodes == 0 {
             return "no nodes available to schedule pods".to_owned();
         }
@@ -185,8 +204,13 @@ pub(crate) fn decide(
         let index = (start + searched) % count;
         searched += 1;
         match judge(&cycles, &snapshot.nodes[index]) {
-            None => fitting.push(&*snapshot.nodes[index]),
-            Some((plugin, reasons, ever)) => {
+            None | Some((_, Verdict::Fits)) => fitting.push(&*snapshot.nodes[index]),
+            Some((plugin, Verdict::Broken(why))) => {
+                diagnosis.plugins.insert(plugin);
+                diagnosis.error = Some(format!("running \"{plugin}\" filter plugin: {why}"));
+                return Decision::Unfit(diagnosis);
+            }
+            Some((plugin, Verdict::Unfit { reasons, ever })) => {
                 diagnosis.plugins.insert(plugin);
                 if ever {
                     diagnosis.preemptible.push(index);
@@ -206,12 +230,11 @@ pub(crate) fn decide(
     }
 }
 
-type No = (&'static str, Vec<Cow<'static, str>>, bool);
-
-fn judge(cycles: &[(&dyn Plugin, Cycle<'_>)], node: &NodeInfo) -> Option<No> {
+/// The first plugin that does not find the node fit, and its verdict.
+fn judge(cycles: &[(&dyn Plugin, Cycle<'_>)], node: &NodeInfo) -> Option<(&'static str, Verdict)> {
     cycles.iter().find_map(|(plugin, cycle)| match cycle.filter.as_ref()?(node) {
         Verdict::Fits => None,
-        Verdict::Unfit { reasons, ever } => Some((plugin.name(), reasons, ever)),
+        verdict => Some((plugin.name(), verdict)),
     })
 }
 
@@ -227,6 +250,7 @@ pub(crate) fn objection(
         Ok(cycle) => match cycle.filter?(&snapshot.nodes[node]) {
             Verdict::Fits => None,
             Verdict::Unfit { reasons, .. } => Some(reasons),
+            Verdict::Broken(why) => Some(vec![why.into()]),
         },
     })
 }

@@ -1,6 +1,7 @@
 //! `windlass-scheduler` gives every pod a node.
 
 mod cache;
+mod devices;
 mod framework;
 mod metrics;
 mod node;

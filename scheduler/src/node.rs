@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api::pod::Amounts;
 use client::{Key, Object};
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint, Volume};
 
 use crate::terms::{Affinity, PodTerm};
 
@@ -15,7 +15,7 @@ use crate::terms::{Affinity, PodTerm};
 const ASSUMED_MILLICPU: i64 = 100;
 const ASSUMED_MEMORY: i64 = 200 << 20;
 
-static NONE: BTreeMap<String, String> = BTreeMap::new();
+pub(crate) static NONE: BTreeMap<String, String> = BTreeMap::new();
 
 /// Amounts of everything a node offers: CPU in millicores, the rest in whole units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +78,8 @@ pub(crate) struct PodInfo {
     /// For scoring: requests, or what is assumed of those that ask for nothing.
     pub(crate) weight: (i64, i64),
     pub(crate) ports: Vec<HostPort>,
+    /// Its PersistentVolumeClaims, once each; ephemeral ones by the name they get.
+    pub(crate) claims: Vec<Key>,
     pub(crate) affinity: Affinity,
     pub(crate) anti_affinity: Affinity,
     /// Room is only kept for it: it can keep other pods away, but satisfies none of their rules.
@@ -113,6 +115,7 @@ impl PodInfo {
             priority: spec.priority.unwrap_or(0),
             weight,
             ports: ports.collect(),
+            claims: claims(&pod),
             affinity: declared.pod_affinity.map_or_else(Affinity::default, |terms| {
                 Affinity::new(
                     &pod,
@@ -137,6 +140,16 @@ impl PodInfo {
         self.pod.metadata.labels.as_ref().unwrap_or(&NONE)
     }
 
+    pub(crate) fn volumes(&self) -> &[Volume] {
+        volumes(&self.pod)
+    }
+
+    /// Whether the claim is made for one of the pod's ephemeral volumes.
+    pub(crate) fn is_ephemeral(&self, claim: &Key) -> bool {
+        let mut ephemeral = self.volumes().iter().filter(|volume| volume.ephemeral.is_some());
+        ephemeral.any(|volume| claim_name(&self.pod, volume).is_some_and(|name| name == claim.name))
+    }
+
     /// Whether the pod's node selector and required node affinity admit the node.
     pub(crate) fn admits(&self, node: &NodeInfo) -> bool {
         self.pod.spec.as_ref().is_none_or(|spec| api::node::admits(spec, node.name(), node.labels()))
@@ -153,6 +166,23 @@ impl PodInfo {
     }
 }
 
+fn volumes(pod: &Pod) -> &[Volume] {
+    pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
+}
+
+fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+    let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
+    named.or_else(|| volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name(), volume.name)))
+}
+
+fn claims(pod: &Pod) -> Vec<Key> {
+    let names = volumes(pod).iter().filter_map(|volume| claim_name(pod, volume));
+    let mut claims: Vec<_> = names.map(|name| Key::new(pod.namespace(), name)).collect();
+    claims.sort();
+    claims.dedup();
+    claims
+}
+
 /// A node with the pods on it, assumed ones included.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeInfo {
@@ -164,6 +194,8 @@ pub(crate) struct NodeInfo {
     pub(crate) pods: Vec<Arc<PodInfo>>,
     /// Those of them that care which pods are near.
     pub(crate) choosy: Vec<Arc<PodInfo>>,
+    /// How many of them use each PersistentVolumeClaim.
+    pub(crate) claims: BTreeMap<Key, usize>,
 }
 
 impl NodeInfo {
@@ -176,6 +208,7 @@ impl NodeInfo {
             weight: (0, 0),
             pods: Vec::new(),
             choosy: Vec::new(),
+            claims: BTreeMap::new(),
         };
         info.set_node(node);
         info
@@ -210,6 +243,9 @@ impl NodeInfo {
         if pod.is_choosy() {
             self.choosy.push(pod.clone());
         }
+        for claim in &pod.claims {
+            *self.claims.entry(claim.clone()).or_default() += 1;
+        }
         self.pods.push(pod);
     }
 
@@ -217,6 +253,12 @@ impl NodeInfo {
         if let Some(place) = self.pods.iter().position(|pod| pod.key == *key) {
             let pod = self.pods.swap_remove(place);
             self.choosy.retain(|other| !Arc::ptr_eq(other, &pod));
+            for claim in &pod.claims {
+                match self.claims.get_mut(claim) {
+                    Some(users) if *users > 1 => *users -= 1,
+                    _ => drop(self.claims.remove(claim)),
+                }
+            }
             self.requested.change(&pod.requests, -1);
             self.weight = (self.weight.0 - pod.weight.0, self.weight.1 - pod.weight.1);
         }

@@ -44,7 +44,7 @@ pub(crate) fn plan(
     diagnosis: &Diagnosis,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Preemption {
-    if diagnosis.refusal.is_some() {
+    if diagnosis.ended_early() {
         return Preemption::Ineligible("not found".to_owned());
     }
     if pod.pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {

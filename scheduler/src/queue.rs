@@ -21,6 +21,8 @@ const FORGOTTEN: Duration = Duration::from_secs(5 * 60);
 /// The order of the waiting pods: importance, then who came first.
 type Place = (Reverse<i32>, u64, Key);
 
+type Wakes = HashMap<&'static str, &'static [Event]>;
+
 #[derive(Debug)]
 struct Waiting {
     info: Arc<PodInfo>,
@@ -40,9 +42,10 @@ enum State {
         by: Vec<&'static str>,
         since: Instant,
     },
-    /// In the scheduler's hands; `woken` if something happened meanwhile.
+    /// In the scheduler's hands since `events` had this count; `woken` if the pod itself changed meanwhile.
     Taken {
         woken: bool,
+        events: u64,
     },
 }
 
@@ -54,7 +57,12 @@ pub(crate) struct Queue {
     /// When pods that back off or were refused become ready.
     timers: BTreeSet<(Instant, Key)>,
     /// What wakes the pods that a plugin refused.
-    wakes: HashMap<&'static str, &'static [Event]>,
+    wakes: Wakes,
+    /// The refused pods by the events that wake them, so that an event visits no other.
+    sleepers: HashMap<Event, BTreeSet<Key>>,
+    /// How many events there were, and the count at the last one of each kind.
+    events: u64,
+    latest: HashMap<Event, u64>,
     arrivals: u64,
 }
 
@@ -76,7 +84,7 @@ impl Queue {
         let (order, refusals) =
             before.as_ref().map_or((self.arrivals, 0), |before| (before.order, before.refusals));
         let taken = matches!(&before, Some(Waiting { state: State::Taken { .. }, .. }));
-        let state = if taken { State::Taken { woken: true } } else { State::Ready };
+        let state = if taken { State::Taken { woken: true, events: self.events } } else { State::Ready };
         self.insert(Waiting { info, order, refusals, not_before: None, state });
     }
 
@@ -100,7 +108,7 @@ impl Queue {
         let next = self.timers.first().map(|(when, _)| *when);
         let Some((_, _, key)) = self.ready.pop_first() else { return Err(next.map(|next| next - now)) };
         let waiting = self.waiting.get_mut(&key).expect("what is ready is waiting");
-        waiting.state = State::Taken { woken: false };
+        waiting.state = State::Taken { woken: false, events: self.events };
         Ok(waiting.info.clone())
     }
 
@@ -115,7 +123,7 @@ impl Queue {
     /// ours.
     pub(crate) fn refused(&mut self, pod: &PodInfo, by: Vec<&'static str>, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(&pod.key) else { return };
-        let State::Taken { woken } = waiting.state else { return };
+        let State::Taken { woken, events } = waiting.state else { return };
         if waiting.info.pod.uid() != pod.pod.uid() {
             return;
         }
@@ -125,6 +133,8 @@ impl Queue {
         waiting.refusals += 1;
         let back_off = BACK_OFF.saturating_mul(1 << (waiting.refusals - 1).min(10)).min(BACK_OFF_MOST);
         waiting.not_before = Some(now + back_off);
+        let woken = woken
+            || helpful(&self.wakes, &by).any(|event| self.latest.get(&event).is_some_and(|at| *at > events));
         let state =
             if woken || by.is_empty() { State::BackingOff } else { State::Refused { by, since: now } };
         self.change_state(&pod.key, state);
@@ -132,19 +142,9 @@ impl Queue {
 
     /// Something changed: those whom it may help are tried again, after their back-off.
     pub(crate) fn wake(&mut self, event: Event) {
-        let mut helped = Vec::new();
-        for (key, waiting) in &mut self.waiting {
-            match &mut waiting.state {
-                State::Taken { woken } => *woken = true,
-                State::Refused { by, .. }
-                    if by.iter().any(|name| self.wakes.get(name).is_some_and(|on| on.contains(&event))) =>
-                {
-                    helped.push(key.clone());
-                }
-                _ => {}
-            }
-        }
-        for key in helped {
+        self.events += 1;
+        self.latest.insert(event, self.events);
+        for key in self.sleepers.remove(&event).unwrap_or_default() {
             self.change_state(&key, State::BackingOff);
         }
     }
@@ -164,6 +164,11 @@ impl Queue {
         if waiting.state == State::Ready {
             self.ready.insert(place(&waiting));
         }
+        if let State::Refused { by, .. } = &waiting.state {
+            for event in helpful(&self.wakes, by) {
+                self.sleepers.entry(event).or_default().insert(waiting.info.key.clone());
+            }
+        }
         self.timers.extend(timer(&waiting));
         self.waiting.insert(waiting.info.key.clone(), waiting);
     }
@@ -171,11 +176,21 @@ impl Queue {
     fn extract(&mut self, key: &Key) -> Option<Waiting> {
         let waiting = self.waiting.remove(key)?;
         self.ready.remove(&place(&waiting));
+        if matches!(waiting.state, State::Refused { .. }) {
+            for sleepers in self.sleepers.values_mut() {
+                sleepers.remove(key);
+            }
+        }
         if let Some(timer) = timer(&waiting) {
             self.timers.remove(&timer);
         }
         Some(waiting)
     }
+}
+
+/// The events that may change the mind of these plugins.
+fn helpful(wakes: &Wakes, plugins: &[&'static str]) -> impl Iterator<Item = Event> {
+    plugins.iter().filter_map(|name| wakes.get(name)).flat_map(|events| events.iter().copied())
 }
 
 fn timer(waiting: &Waiting) -> Option<(Instant, Key)> {
@@ -238,6 +253,20 @@ mod tests {
         queue.wake(Event::PodGone);
         queue.refused(&pod, vec!["NodeResourcesFit"], start);
         assert_eq!(take(&mut queue, start + BACK_OFF).as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn an_event_that_cannot_help_wakes_nobody_and_a_pod_wakes_once() {
+        let (mut queue, start) = (Queue::new(&default_profile()), Instant::now());
+        queue.set(ranked("a", 0));
+        let pod = queue.take(start).unwrap();
+        queue.wake(Event::Volume);
+        queue.refused(&pod, vec!["DynamicResources"], start);
+        assert_eq!(take(&mut queue, start + BACK_OFF_MOST), None);
+        queue.wake(Event::Device);
+        assert_eq!(take(&mut queue, start + BACK_OFF_MOST).as_deref(), Some("a"));
+        queue.wake(Event::DeviceClass);
+        assert!(queue.is_taken(&pod));
     }
 
     #[test]

@@ -1,31 +1,39 @@
 //! The shell around the decisions: feeds them from watches, carries out what they say.
 
 mod bind;
+mod bind_devices;
 mod bind_volumes;
+#[cfg(test)]
+mod claim_tests;
 mod refuse;
+mod release_devices;
 mod shared;
 #[cfg(test)]
 mod tests;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Api, Change, Client, Informer, Object, Recorder};
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use parking_lot::Mutex;
 use process::{Drain, Health};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use tracing::info;
 
+use self::bind_devices::ClaimLocks;
 use self::shared::Shared;
 use crate::cache::{ClusterState, Snapshot, Volumes};
+use crate::devices::Devices;
 use crate::framework::{Decision, Event, Plugin, decide};
 use crate::metrics;
 use crate::node::PodInfo;
-use crate::plugins::{default_profile, volumes};
+use crate::plugins::{default_profile, dynamic_resources, volumes};
 use crate::queue::Queue;
 
 /// The scheduler that pods ask for when they name none.
@@ -36,7 +44,9 @@ const CALLS: usize = 256;
 struct Scheduler {
     client: Client,
     pods: Api<Pod>,
-    volumes: Volumes,
+    volumes: Arc<Volumes>,
+    devices: Arc<Devices>,
+    claim_locks: ClaimLocks,
     budgets: client::Cache<PodDisruptionBudget>,
     recorder: Recorder,
     shared: Arc<Shared>,
@@ -49,39 +59,67 @@ struct Scheduler {
 pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
     let synced = health.check("informers");
     let plugins = default_profile();
-    let shared = Arc::new_cyclic(|weak: &std::sync::Weak<Shared>| {
-        let claims =
-            follow::<PersistentVolumeClaim>(&client, weak, drain, |shared, _| shared.wake(Event::Volume));
-        let volumes =
-            follow::<PersistentVolume>(&client, weak, drain, |shared, _| shared.wake(Event::Volume));
-        let classes = follow::<StorageClass>(&client, weak, drain, |shared, _| shared.wake(Event::Volume));
-        Shared {
-            cluster: Mutex::new(ClusterState::new(Volumes { claims, volumes, classes })),
-            queue: Mutex::new(Queue::new(&plugins)),
-            news: Notify::new(),
-        }
+    let (claims, disks, classes) = (Informer::new(&client), Informer::new(&client), Informer::new(&client));
+    let (drivers, csi_nodes, capacities) =
+        (Informer::new(&client), Informer::new(&client), Informer::new(&client));
+    let (attachments, device_classes) = (Informer::<VolumeAttachment>::new(&client), Informer::new(&client));
+    let volumes = Arc::new(Volumes::new(
+        claims.cache(),
+        disks.cache(),
+        classes.cache(),
+        drivers.cache(),
+        csi_nodes.cache(),
+        &attachments.cache(),
+        &capacities.cache(),
+    ));
+    let devices = Arc::new(Devices::new(device_classes.cache()));
+    let shared = Arc::new(Shared {
+        cluster: Mutex::new(ClusterState::new(volumes.clone(), devices.clone())),
+        queue: Mutex::new(Queue::new(&plugins)),
+        news: Notify::new(),
+        devices: devices.clone(),
     });
     let weak = Arc::downgrade(&shared);
-    let namespaces = follow::<Namespace>(&client, &weak, drain, Shared::namespace_changed);
-    let nodes = follow::<Node>(&client, &weak, drain, |shared, change| shared.node_changed(change));
+    let on_volume = |shared: &Shared| shared.wake(Event::Volume);
+    let lists = [
+        follow(claims, &weak, drain, move |shared, _| on_volume(shared)),
+        follow(disks, &weak, drain, move |shared, _| on_volume(shared)),
+        follow(classes, &weak, drain, move |shared, _| on_volume(shared)),
+        follow(drivers, &weak, drain, move |shared, _| on_volume(shared)),
+        follow(capacities, &weak, drain, move |shared, _| on_volume(shared)),
+        follow(csi_nodes, &weak, drain, |shared, _| shared.wake(Event::Attachment)),
+        follow(attachments, &weak, drain, |shared, change| {
+            if change.new.is_none() {
+                shared.wake(Event::Attachment);
+            }
+        }),
+        follow(device_classes, &weak, drain, |shared, _| shared.wake(Event::DeviceClass)),
+        follow(Informer::<ResourceSlice>::new(&client), &weak, drain, Shared::slice_changed),
+        follow(Informer::<ResourceClaim>::new(&client), &weak, drain, Shared::claim_changed),
+    ];
+    let namespaces = follow(Informer::<Namespace>::new(&client), &weak, drain, Shared::namespace_changed);
+    let nodes = Informer::<Node>::new(&client);
+    let known_nodes = nodes.cache();
+    let nodes = follow(nodes, &weak, drain, Shared::node_changed);
     let budgets = Informer::new(&client).start(drain);
     // Nodes before pods: the first pods must not be told that there are no nodes.
-    nodes.synced().await;
-    namespaces.synced().await;
-    let pods = follow::<Pod>(&client, &weak, drain, |shared, change| shared.pod_changed(change));
-    let Volumes { claims, volumes, classes } = shared.cluster.lock().volumes().clone();
-    claims.synced().await;
-    volumes.synced().await;
-    classes.synced().await;
+    nodes.await;
+    namespaces.await;
+    let pods = follow(Informer::<Pod>::new(&client), &weak, drain, Shared::pod_changed);
+    for list in lists {
+        list.await;
+    }
     budgets.synced().await;
-    pods.synced().await;
+    pods.await;
     synced.pass();
-    info!(nodes = nodes.list().len(), "scheduling");
+    info!(nodes = known_nodes.list().len(), "scheduling");
     let scheduler = Scheduler {
         pods: client.api(),
         recorder: Recorder::new(&client, NAME, "", drain),
         client,
-        volumes: Volumes { claims, volumes, classes },
+        volumes,
+        devices,
+        claim_locks: ClaimLocks::new(),
         drain: drain.clone(),
         budgets,
         shared,
@@ -91,36 +129,47 @@ pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
     Arc::new(scheduler).place_pods(drain).await;
 }
 
+/// Starts the informer. The future ends once `react` has been told of the first list.
 fn follow<K: Object>(
-    client: &Client,
+    informer: Informer<K>,
     shared: &std::sync::Weak<Shared>,
     drain: &Drain,
-    react: fn(&Shared, &Change<K>),
-) -> client::Cache<K> {
+    react: impl Fn(&Shared, &Change<K>) + Send + Sync + 'static,
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     let shared = shared.clone();
-    let informer = Informer::<K>::new(client).on_change(move |change| {
+    let informer = informer.on_change(move |change| {
         if let Some(shared) = shared.upgrade() {
             react(&shared, change);
         }
     });
-    informer.start(drain)
+    let cache = informer.start(drain);
+    Box::pin(async move { cache.synced().await })
 }
 
 impl Scheduler {
     fn assume_and_bind(self: &Arc<Self>, pod: Arc<PodInfo>, node: String, snapshot: Snapshot) {
         let chosen = self.shared.cluster.lock().node(&node);
-        let Some(volumes) = chosen.and_then(|node| volumes::reserve(&pod, &snapshot, &node)) else {
+        let reserved = chosen.and_then(|node| {
+            let volumes = volumes::reserve(&pod, &snapshot, &node.node)?;
+            Some((volumes, dynamic_resources::reserve(&pod, &self.devices, &node)?))
+        });
+        let Some((volumes, devices)) = reserved else {
             return self.shared.queue.lock().refused(&pod, Vec::new(), Instant::now());
         };
         // While somebody holds the snapshot, a change copies the whole cluster.
         drop(snapshot);
         let assume = |cluster: &mut ClusterState| cluster.assume(&node, &pod, &volumes);
         let Some(frees_room) = self.shared.while_taken(&pod, assume) else { return };
+        for reservation in &devices.claims {
+            if let Some(allocation) = &reservation.allocation {
+                self.devices.inventory.write().assume(&reservation.claim.key(), allocation.clone());
+            }
+        }
         if frees_room {
             self.shared.wake(Event::PodGone);
         }
         let scheduler = self.clone();
-        self.drain.spawn("bind", async move { scheduler.bind(&pod, &node, &volumes).await });
+        self.drain.spawn("bind", async move { scheduler.bind(&pod, &node, &volumes, &devices).await });
     }
 
     async fn place_pods(self: Arc<Self>, drain: &Drain) {
@@ -147,8 +196,11 @@ impl Scheduler {
             let snapshot = self.shared.cluster.lock().snapshot(&pod);
             ticket = ticket.wrapping_add(0x9E37_79B9_7F4A_7C15);
             let decision = decide(&self.plugins, &pod, &snapshot, start, ticket >> 32);
-            let result =
-                if matches!(decision, Decision::Place { .. }) { "scheduled" } else { "unschedulable" };
+            let result = match &decision {
+                Decision::Place { .. } => "scheduled",
+                Decision::Unfit(diagnosis) if diagnosis.error.is_some() => "error",
+                Decision::Unfit(_) => "unschedulable",
+            };
             metrics::ATTEMPTS.with_label_values(&[result, NAME]).inc();
             metrics::DURATION.with_label_values(&[result, NAME]).observe(begun.elapsed().as_secs_f64());
             // The API server is told in the background: a slow answer about one pod holds up no other.

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use client::Cache;
+use client::{Cache, Object};
 use serde_json::{Value, json};
 
 use crate::cache::{ClusterState, Snapshot, Volumes};
+use crate::devices::Devices;
+use crate::framework::objection;
 use crate::node::{NodeInfo, PodInfo};
+use crate::plugins::default_profile;
 
 /// A node; `parts` may hold `labels`, `spec` and `allocatable`.
 pub(crate) fn node(name: &str, parts: Value) -> NodeInfo {
@@ -35,8 +38,27 @@ pub(crate) fn pod_with(name: &str, labels: Value, spec: Value) -> PodInfo {
 
 /// A cluster of these nodes with the pods on them.
 pub(crate) fn snapshot(nodes: impl IntoIterator<Item = NodeInfo>) -> Snapshot {
-    let volumes = Volumes { claims: Cache::of([]), volumes: Cache::of([]), classes: Cache::of([]) };
-    let mut cluster = ClusterState::new(volumes);
+    snapshot_with(nodes, &[])
+}
+
+/// Those of the objects whose `kind` is that of `K`.
+pub(crate) fn cache<K: Object>(objects: &[Value]) -> Cache<K> {
+    let found = objects.iter().filter(|object| object["kind"] == K::KIND);
+    Cache::of(found.map(|object| serde_json::from_value(object.clone()).expect("an object")))
+}
+
+/// The same with objects about storage and devices.
+pub(crate) fn snapshot_with(nodes: impl IntoIterator<Item = NodeInfo>, all: &[Value]) -> Snapshot {
+    let volumes =
+        Volumes::new(cache(all), cache(all), cache(all), cache(all), cache(all), &cache(all), &cache(all));
+    let devices = Devices::new(cache(all));
+    for slice in cache(all).list() {
+        devices.inventory.write().set_slice(None, Some(slice));
+    }
+    for claim in cache(all).list() {
+        devices.inventory.write().set_claim(&claim, false);
+    }
+    let mut cluster = ClusterState::new(Arc::new(volumes), Arc::new(devices));
     for node in nodes {
         cluster.set_node(node.name(), Some(node.node.clone()));
         for pod in &node.pods {
@@ -47,10 +69,15 @@ pub(crate) fn snapshot(nodes: impl IntoIterator<Item = NodeInfo>) -> Snapshot {
     cluster.snapshot(&nobody)
 }
 
+/// For each node, why the pod does not fit; empty if it does.
+pub(crate) fn reasons(pod: &PodInfo, cluster: &Snapshot) -> Vec<String> {
+    let of = |node| objection(&default_profile(), pod, cluster, node).unwrap_or_default().join(", ");
+    (0..cluster.nodes.len()).map(of).collect()
+}
+
 mod recorded {
     use super::*;
     use crate::framework::{Decision, decide};
-    use crate::plugins::default_profile;
 
     #[test]
     fn a_pod_no_node_selects_gets_upstreams_message() {
@@ -66,12 +93,10 @@ mod recorded {
 
 mod fields {
     use super::*;
-    use crate::framework::objection;
-    use crate::plugins::default_profile;
 
     /// Why the pod does not fit the first node; empty if it does.
     fn reason(pod: &PodInfo, cluster: &Snapshot) -> String {
-        objection(&default_profile(), pod, cluster, 0).unwrap_or_default().join(", ")
+        reasons(pod, cluster).remove(0)
     }
 
     fn web(name: &str, spec: &Value) -> PodInfo {
@@ -119,9 +144,9 @@ mod fields {
 
     #[test]
     fn an_ephemeral_volume_does_not_take_a_strangers_claim() {
-        let mut cluster = snapshot([node("n", json!({}))]);
-        let claim = json!({"metadata": {"name": "p-data", "namespace": "default"}});
-        cluster.volumes.claims = Cache::of([serde_json::from_value(claim).unwrap()]);
+        let claim =
+            json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "p-data", "namespace": "default"}});
+        let cluster = snapshot_with([node("n", json!({}))], &[claim]);
         let pod = web("p", &json!({"volumes": [{"name": "data", "ephemeral": {}}]}));
         assert!(reason(&pod, &cluster).contains("pod is not owner"));
     }

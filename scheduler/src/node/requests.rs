@@ -15,7 +15,9 @@ pub(super) fn effective(pod: &Pod) -> Amounts {
     let is_infeasible =
         conditions.any(|one| one.type_ == "PodResizePending" && one.reason.as_deref() == Some("Infeasible"));
     let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+    let init = spec.init_containers.iter_mut().flatten();
+    let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
+    for container in spec.containers.iter_mut().chain(sidecars) {
         let Some(found) = statuses.clone().find(|one| one.name == container.name) else { continue };
         let desired = container.resources.get_or_insert_default().requests.get_or_insert_default();
         raise(desired, found.allocated_resources.as_ref(), found.resources.as_ref(), is_infeasible);
@@ -36,11 +38,13 @@ fn raise(
     applied: Option<&ResourceRequirements>,
     is_infeasible: bool,
 ) {
-    if is_infeasible && (allocated.is_some() || applied.is_some()) {
+    // The status counts only once the kubelet reports what is applied.
+    let Some(applied) = applied else { return };
+    if is_infeasible {
         // The only resources that a resize can change.
         desired.retain(|name, _| name != "cpu" && name != "memory");
     }
-    for held in allocated.into_iter().chain(applied.and_then(|applied| applied.requests.as_ref())) {
+    for held in allocated.into_iter().chain(applied.requests.as_ref()) {
         let before = parsed(Some(desired));
         for (name, amount) in parsed(Some(held)) {
             if before.get(&name).is_none_or(|before| *before < amount) {
@@ -68,6 +72,20 @@ mod tests {
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": desired}}}]},
                 "status": {"containerStatuses": [status], "conditions": [{"type": "PodResizePending", "reason": reason}]},
             });
+            assert_eq!(effective(&serde_json::from_value(pod).unwrap())["cpu"].value(), expected);
+        }
+    }
+
+    #[test]
+    fn of_init_containers_only_a_sidecar_counts_by_its_status() {
+        let applied = json!({"requests": {"cpu": "3"}});
+        for (policy, applied, expected) in
+            [(Some("Always"), Some(&applied), 3), (Some("Always"), None, 1), (None, Some(&applied), 1)]
+        {
+            let container =
+                json!({"name": "c", "restartPolicy": policy, "resources": {"requests": {"cpu": "1"}}});
+            let status = json!({"name": "c", "allocatedResources": {"cpu": "2"}, "resources": applied});
+            let pod = json!({"spec": {"initContainers": [container]}, "status": {"initContainerStatuses": [status]}});
             assert_eq!(effective(&serde_json::from_value(pod).unwrap())["cpu"].value(), expected);
         }
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use crate::cache::Snapshot;
+use crate::devices::extended::{self, Classes};
 use crate::framework::{BEST, Cycle, Event, Plugin, Scale, Verdict};
 use crate::node::{NodeInfo, PodInfo};
 
@@ -15,11 +16,12 @@ impl Plugin for Fit {
     }
 
     fn woken_by(&self) -> &'static [Event] {
-        &[Event::PodGone, Event::Node]
+        &[Event::PodGone, Event::Node, Event::DeviceClass]
     }
 
-    fn begin<'a>(&self, pod: &'a PodInfo, _snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
-        let cycle = Cycle::filter(|node| shortage(pod, node));
+    fn begin<'a>(&self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
+        let classes = extended::classes(pod, &snapshot.devices);
+        let cycle = Cycle::filter(move |node| shortage(pod, node, &classes));
         Ok(cycle.scored(Scale::AsIs, |node| {
             let left =
                 |used: i64, all: i64| if all <= 0 || used > all { 0 } else { (all - used) * BEST / all };
@@ -30,7 +32,8 @@ impl Plugin for Fit {
     }
 }
 
-fn shortage(pod: &PodInfo, node: &NodeInfo) -> Verdict {
+/// What one of the `classes` provides is left to dynamic resource allocation, unless the node advertises it.
+fn shortage(pod: &PodInfo, node: &NodeInfo, classes: &Classes<'_>) -> Verdict {
     let mut reasons: Vec<Cow<'static, str>> = Vec::new();
     let mut ever = true;
     if node.pods.len() + 1 > node.allowed_pods {
@@ -48,6 +51,9 @@ fn shortage(pod: &PodInfo, node: &NodeInfo) -> Verdict {
         }
     }
     for (name, wanted) in &wanted.extended {
+        if classes.contains_key(name.as_str()) && !extended::is_advertised(name, node) {
+            continue;
+        }
         let amount = |of: &std::collections::BTreeMap<String, i64>| of.get(name).copied().unwrap_or(0);
         if *wanted > 0 && *wanted > amount(&all.extended) - amount(&used.extended) {
             reasons.push(format!("Insufficient {name}").into());
@@ -93,11 +99,11 @@ mod tests {
     fn what_no_node_could_ever_give_is_not_worth_preempting_for() {
         let node = node("n", json!({"allocatable": {"cpu": "2", "memory": "1Gi", "pods": "110"}}));
         let large = pod("large", json!({"requests": {"cpu": "1000"}}));
-        assert_eq!(shortage(&large, &node), Verdict::never("Insufficient cpu"));
+        assert_eq!(shortage(&large, &node, &Classes::new()), Verdict::never("Insufficient cpu"));
         let mut busy = node.clone();
         busy.add(pod("other", json!({"requests": {"cpu": "1500m"}})).into());
         let small = pod("small", json!({"requests": {"cpu": "1"}}));
-        assert_eq!(shortage(&small, &node), Verdict::Fits);
-        assert_eq!(shortage(&small, &busy), Verdict::not_now("Insufficient cpu"));
+        assert_eq!(shortage(&small, &node, &Classes::new()), Verdict::Fits);
+        assert_eq!(shortage(&small, &busy, &Classes::new()), Verdict::not_now("Insufficient cpu"));
     }
 }

@@ -17,15 +17,10 @@ impl Plugin for UnsupportedFields {
     }
 
     fn begin<'a>(&self, pod: &'a PodInfo, _snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
-        let reason = match &pod.pod.spec {
-            Some(spec) if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) => {
-                "node(s) cannot allocate spec.resourceClaims (dynamic resource allocation is not supported)"
-            }
-            Some(spec) if spec.scheduling_group.is_some() => {
-                "node(s) cannot honour spec.schedulingGroup (gang scheduling is not supported)"
-            }
-            _ => return Ok(Cycle::default()),
-        };
+        if pod.pod.spec.as_ref().is_none_or(|spec| spec.scheduling_group.is_none()) {
+            return Ok(Cycle::default());
+        }
+        let reason = "node(s) cannot honour spec.schedulingGroup (gang scheduling is not supported)";
         Ok(Cycle::filter(move |_| Verdict::never(reason)))
     }
 }

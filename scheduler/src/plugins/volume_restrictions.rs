@@ -1,15 +1,15 @@
-//! Claims that only one pod may use at a time.
+//! Claims that only one pod may use at a time, and disks that two pods of a node cannot share.
 
-use client::Key;
+use k8s_openapi::api::core::v1::Volume;
 
-use super::volumes::claims;
 use crate::cache::Snapshot;
 use crate::framework::{Cycle, Event, Plugin, Verdict};
 use crate::node::PodInfo;
 
 const IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
 
-/// Keeps a pod pending while another uses one of its `ReadWriteOncePod` claims (KEP-2485).
+/// Keeps a pod pending while another uses one of its `ReadWriteOncePod` claims (KEP-2485), and from nodes
+/// where one of its inline disks is in use.
 pub(crate) struct VolumeRestrictions;
 
 impl Plugin for VolumeRestrictions {
@@ -22,20 +22,50 @@ impl Plugin for VolumeRestrictions {
     }
 
     fn begin<'a>(&self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
-        let mut exclusive = Vec::<Key>::new();
-        for key in claims(pod) {
-            let claim = snapshot.volumes.claim(&key)?;
+        let mut is_in_use = false;
+        for key in &pod.claims {
+            let claim = snapshot.volumes.claim(pod, key)?;
             let mut modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
-            if modes.any(|mode| mode == "ReadWriteOncePod") {
-                exclusive.push(key);
-            }
+            is_in_use |= modes.any(|mode| mode == "ReadWriteOncePod")
+                && snapshot.nodes.iter().any(|node| node.claims.contains_key(key));
         }
-        let others = snapshot.nodes.iter().flat_map(|node| &node.pods);
-        let mut used =
-            others.filter(|other| other.key.namespace == pod.key.namespace).flat_map(|other| claims(other));
-        if !exclusive.is_empty() && used.any(|key| exclusive.contains(&key)) {
+        if is_in_use {
             return Ok(Cycle::filter(|_| Verdict::not_now(IN_USE)));
         }
-        Ok(Cycle::default())
+        let disks: Vec<_> = pod.volumes().iter().filter(|volume| is_disk(volume)).collect();
+        if disks.is_empty() {
+            return Ok(Cycle::default());
+        }
+        Ok(Cycle::filter(move |node| {
+            let mut used = node.pods.iter().flat_map(|other| other.volumes());
+            if used.any(|other| disks.iter().any(|disk| conflicts(disk, other))) {
+                return Verdict::not_now("node(s) had no available disk");
+            }
+            Verdict::Fits
+        }))
     }
+}
+
+fn is_disk(volume: &Volume) -> bool {
+    volume.gce_persistent_disk.is_some()
+        || volume.aws_elastic_block_store.is_some()
+        || volume.iscsi.is_some()
+        || volume.rbd.is_some()
+}
+
+/// Readers may share a disk, except one of EBS.
+fn conflicts(one: &Volume, other: &Volume) -> bool {
+    let writes = |a: Option<bool>, b: Option<bool>| a != Some(true) || b != Some(true);
+    let gce = one.gce_persistent_disk.as_ref().zip(other.gce_persistent_disk.as_ref());
+    let ebs = one.aws_elastic_block_store.as_ref().zip(other.aws_elastic_block_store.as_ref());
+    let (iscsi, rbd) =
+        (one.iscsi.as_ref().zip(other.iscsi.as_ref()), one.rbd.as_ref().zip(other.rbd.as_ref()));
+    gce.is_some_and(|(a, b)| a.pd_name == b.pd_name && writes(a.read_only, b.read_only))
+        || ebs.is_some_and(|(a, b)| a.volume_id == b.volume_id)
+        || iscsi.is_some_and(|(a, b)| a.iqn == b.iqn && writes(a.read_only, b.read_only))
+        || rbd.is_some_and(|(a, b)| {
+            (&a.pool, &a.image) == (&b.pool, &b.image)
+                && a.monitors.iter().any(|monitor| b.monitors.contains(monitor))
+                && writes(a.read_only, b.read_only)
+        })
 }

@@ -10,9 +10,12 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 
+use super::storage_capacity::Room;
 use crate::cache::Snapshot;
 use crate::framework::{Cycle, Event, Plugin, Verdict};
-use crate::node::PodInfo;
+use crate::node::{NONE, PodInfo};
+
+const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 
 /// Leaves out nodes that cannot reach the pod's volumes, or have none for a claim whose class waits for
 /// its first consumer.
@@ -30,18 +33,6 @@ pub(crate) struct Reservation {
 /// Chooses volumes for the pod's unbound claims; `None` if they have changed since the node was chosen.
 pub(crate) fn reserve(pod: &PodInfo, snapshot: &Snapshot, node: &Node) -> Option<Vec<Reservation>> {
     Needs::of(pod, snapshot).ok()?.on(node).ok()
-}
-
-/// The claims a pod uses, ephemeral ones by the name they get.
-pub(crate) fn claims(pod: &PodInfo) -> BTreeSet<Key> {
-    let volumes = pod.pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
-    let names =
-        volumes.iter().filter_map(|volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
-            (Some(claim), _) => Some(claim.claim_name.clone()),
-            (None, Some(_)) => Some(format!("{}-{}", pod.key.name, volume.name)),
-            _ => None,
-        });
-    names.map(|name| Key::new(pod.key.namespace.as_str(), name)).collect()
 }
 
 /// Whether the claim has its volume.
@@ -88,12 +79,18 @@ struct Needs {
 impl Needs {
     fn of(pod: &PodInfo, snapshot: &Snapshot) -> Result<Self, String> {
         let (mut bound, mut waiting) = (Vec::new(), Vec::new());
-        for key in claims(pod) {
-            let claim = snapshot.volumes.claim(&key)?;
+        for key in &pod.claims {
+            let claim = snapshot.volumes.claim(pod, key)?;
+            if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
+                let (name, volume) = (&key.name, volume_name(&claim).unwrap_or_default());
+                return Err(format!(
+                    "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
+                ));
+            }
             if claim.is_terminating() {
                 return Err(format!("persistentvolumeclaim \"{}\" is being deleted", key.name));
             }
-            if is_ephemeral(pod, &key) && claim.controller().is_none_or(|owner| owner.uid != pod.pod.uid()) {
+            if pod.is_ephemeral(key) && claim.controller().is_none_or(|owner| owner.uid != pod.pod.uid()) {
                 return Err(format!("PVC {key} was not created for pod {} (pod is not owner)", pod.key));
             }
             match (volume_name(&claim), delaying_class(&claim, snapshot)) {
@@ -119,15 +116,8 @@ impl Needs {
             }
         }
         let mut taken = BTreeSet::new();
-        let all: Option<_> = self.waiting.iter().map(|claim| claim.reserve(node, &mut taken)).collect();
-        all.ok_or("node(s) didn't find available persistent volumes to bind")
+        self.waiting.iter().map(|claim| claim.reserve(node, &mut taken)).collect()
     }
-}
-
-fn is_ephemeral(pod: &PodInfo, claim: &Key) -> bool {
-    let mut volumes = pod.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .any(|volume| volume.ephemeral.is_some() && claim.name == format!("{}-{}", pod.key.name, volume.name))
 }
 
 /// A claim that gets its volume once a node is chosen.
@@ -139,6 +129,8 @@ struct Waiting {
     candidates: Vec<Arc<PersistentVolume>>,
     /// The node for which provisioning has begun.
     selected: Option<String>,
+    /// Where the class has room for it, if its driver tells.
+    room: Option<Room>,
 }
 
 impl Waiting {
@@ -157,26 +149,34 @@ impl Waiting {
             volume::is_meant_for(volume, &claim)
                 || chosen.is_some_and(|chosen| chosen.name() == volume.name())
         };
-        let volumes = snapshot.volumes.volumes.list();
+        let volumes = snapshot.volumes.open_to(&claim);
         let mut candidates: Vec<_> = volume::candidates(&claim, &volumes).into_iter().cloned().collect();
         if let Some(volume) = candidates.iter().find(|volume| is_set_aside(volume)) {
-            return Self { claim, class: None, candidates: vec![volume.clone()], selected: None };
+            return Self { claim, class: None, candidates: vec![volume.clone()], selected: None, room: None };
         }
         candidates.retain(|volume| selected.is_none() && !reserved.contains(volume.name()));
-        Self { claim, class: Some(class), candidates, selected }
+        let room = Room::of(&claim, &class, &snapshot.volumes);
+        Self { claim, class: Some(class), candidates, selected, room }
     }
 
     /// A volume that the node reaches and that is not `taken`, else a new one if it can be made for the node.
-    fn reserve<'a>(&'a self, node: &Node, taken: &mut BTreeSet<&'a str>) -> Option<Reservation> {
+    fn reserve<'a>(
+        &'a self,
+        node: &Node,
+        taken: &mut BTreeSet<&'a str>,
+    ) -> Result<Reservation, &'static str> {
         let mut near = self.candidates.iter().filter(|volume| volume::is_reached(volume, node));
         let volume = near.find(|volume| taken.insert(volume.name())).cloned();
         let can_provision = self.selected.as_ref().is_none_or(|selected| selected == node.name())
             && self.class.as_ref().is_some_and(|class| can_provide(class, node));
-        (volume.is_some() || can_provision).then(|| Reservation {
-            claim: self.claim.clone(),
-            volume,
-            node: node.name().to_owned(),
-        })
+        if volume.is_none() && !can_provision {
+            return Err(NO_VOLUME);
+        }
+        let labels = node.metadata.labels.as_ref().unwrap_or(&NONE);
+        if volume.is_none() && self.room.as_ref().is_some_and(|room| !room.includes(labels)) {
+            return Err("node(s) did not have enough free storage");
+        }
+        Ok(Reservation { claim: self.claim.clone(), volume, node: node.name().to_owned() })
     }
 }
 
@@ -196,36 +196,4 @@ fn can_provide(class: &StorageClass, node: &Node) -> bool {
 fn delaying_class(claim: &PersistentVolumeClaim, snapshot: &Snapshot) -> Option<Arc<StorageClass>> {
     let class = snapshot.volumes.classes.get(&Key::new("", volume::class(claim)?))?;
     (class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")).then_some(class)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::{node, pod_with, snapshot};
-    use client::Cache;
-    use serde_json::json;
-
-    #[test]
-    fn a_claim_for_a_local_volume_goes_where_one_is_free() {
-        let mut cluster = snapshot([node("bare", json!({})), node("disk", json!({}))]);
-        let claim = json!({"metadata": {"name": "data", "namespace": "default"}, "spec": {"storageClassName": "local"}});
-        let on_disk = json!({"key": "metadata.name", "operator": "In", "values": ["disk"]});
-        let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [on_disk]}]}});
-        let volume = json!({"metadata": {"name": "v"}, "spec": {
-            "capacity": {"storage": "1Gi"}, "storageClassName": "local", "nodeAffinity": affinity}});
-        let class = |provisioner: &str| {
-            let class = json!({"metadata": {"name": "local"}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
-            Cache::of([serde_json::from_value(class).unwrap()])
-        };
-        cluster.volumes.claims = Cache::of([serde_json::from_value(claim).unwrap()]);
-        cluster.volumes.volumes = Cache::of([serde_json::from_value(volume).unwrap()]);
-        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
-        let pod = pod_with("p", json!({}), json!({"containers": [], "volumes": volumes}));
-        for (provisioner, expected) in [(volume::NO_PROVISIONER, [false, true]), ("csi", [true, true])] {
-            cluster.volumes.classes = class(provisioner);
-            let filter = VolumeBinding.begin(&pod, &cluster).unwrap().filter.unwrap();
-            let fits: Vec<_> = cluster.nodes.iter().map(|node| filter(node) == Verdict::Fits).collect();
-            assert_eq!(fits, expected, "{provisioner}");
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! Binds a pod to the node that was chosen for it, once its volumes are there.
+//! Binds a pod to the node that was chosen for it, once its volumes and devices are there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use crate::cache::node_of;
 use crate::framework::Event;
 use crate::metrics;
 use crate::node::PodInfo;
+use crate::plugins::dynamic_resources::Plan;
 use crate::plugins::volumes::Reservation;
 
 /// Between bindings whose outcome is unknown.
@@ -32,9 +33,17 @@ enum Outcome {
 impl Scheduler {
     /// Binds an assumed pod. It counts on its node until the watch reports on it or the binding has
     /// certainly failed, so that its room is never given away twice.
-    pub(super) async fn bind(&self, pod: &Arc<PodInfo>, node: &str, volumes: &[Reservation]) {
-        if let Err(error) = self.bind_volumes(pod, node, volumes).await {
-            return self.abandon(pod, format!("binding volumes: {error}")).await;
+    pub(super) async fn bind(
+        self: &Arc<Self>,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        volumes: &[Reservation],
+        devices: &Plan,
+    ) {
+        // Boxed, so that the task of a pod without claims stays small.
+        let has_claims = !volumes.is_empty() || !devices.claims.is_empty();
+        if has_claims && let Err(message) = Box::pin(self.prepare(pod, node, volumes, devices)).await {
+            return Box::pin(self.abandon(pod, devices, message)).await;
         }
         let mut is_announced = false;
         loop {
@@ -50,7 +59,7 @@ impl Scheduler {
                     CONFIRMATION
                 }
                 Outcome::Rejected(error) => {
-                    return self.abandon(pod, format!("Binding rejected: {error}")).await;
+                    return Box::pin(self.abandon(pod, devices, format!("Binding rejected: {error}"))).await;
                 }
                 Outcome::Unknown(error) => {
                     warn!(pod = %pod.key, node, %error, "the outcome of a binding is unknown; trying again");
@@ -61,6 +70,22 @@ impl Scheduler {
                 return;
             }
         }
+    }
+
+    /// Stores what was chosen for the pod's claims, and waits until it is usable.
+    async fn prepare(
+        self: &Arc<Self>,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        volumes: &[Reservation],
+        devices: &Plan,
+    ) -> Result<(), String> {
+        let of_devices = |error| format!("running PreBind plugin \"DynamicResources\": {error}");
+        let of_volumes =
+            |error| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {error}");
+        self.store_claims(pod, devices).await.map_err(of_devices)?;
+        self.bind_volumes(pod, node, volumes).await.map_err(of_volumes)?;
+        self.await_devices(pod, node, devices).await.map_err(of_devices)
     }
 
     /// Waits; `false` if the pod is no longer ours to bind.
@@ -91,14 +116,15 @@ impl Scheduler {
         }
     }
 
-    /// Frees the pod's room, reports why, and queues the pod again.
-    async fn abandon(&self, pod: &Arc<PodInfo>, message: String) {
+    /// Frees the pod's room and devices, reports why, and queues the pod again.
+    async fn abandon(&self, pod: &Arc<PodInfo>, devices: &Plan, message: String) {
         if self.drain.has_begun() || !self.shared.cluster.lock().take_back(pod) {
             return;
         }
         warn!(pod = %pod.key, error = message, "cannot bind");
         metrics::ATTEMPTS.with_label_values(&["error", NAME]).inc();
         self.shared.wake(Event::PodGone);
+        self.unreserve(pod, devices).await;
         self.refuse(pod, Refusal::error(message)).await;
     }
 }

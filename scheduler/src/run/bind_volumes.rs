@@ -74,7 +74,8 @@ impl Scheduler {
     fn is_fulfilled(&self, reservation: &Reservation, node: &str) -> Result<bool, &'static str> {
         let claim = self.volumes.claims.get(&reservation.claim.key());
         let claim = claim.filter(|claim| claim.uid() == reservation.claim.uid()).ok_or("was deleted")?;
-        let node = self.shared.cluster.lock().node(node).ok_or("waited for a node that was deleted")?;
+        let node = self.shared.cluster.lock().node(node).map(|info| info.node.clone());
+        let node = node.ok_or("waited for a node that was deleted")?;
         let volume = |name: &str| self.volumes.volumes.get(&Key::new("", name));
         if is_bound(&claim) {
             return match volume_name(&claim).and_then(volume) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use client::{Error, EventType, Object, PatchKind, reference};
 use jiff::Timestamp;
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 use tokio::time::Instant;
@@ -11,8 +12,10 @@ use tracing::{debug, warn};
 
 use super::{NAME, Scheduler};
 use crate::cache::{Snapshot, nominated_node};
+use crate::devices::extended::is_generated;
 use crate::framework::{Diagnosis, Event};
 use crate::node::PodInfo;
+use crate::plugins::dynamic_resources;
 use crate::preemption::{Preemption, plan};
 
 /// What there is to say about a pod that fits nowhere.
@@ -25,12 +28,21 @@ pub(super) struct Refusal {
     /// Where room is being made, by asking these less important pods to go.
     nominated: Option<String>,
     victims: Vec<Arc<PodInfo>>,
+    /// A resource claim of the pod that must give up its devices.
+    obstacle: Option<Arc<ResourceClaim>>,
 }
 
 impl Refusal {
-    /// A node was found, but the pod could not be bound to it.
+    /// A plugin failed, or the pod could not be bound to the node that was found.
     pub(super) fn error(message: String) -> Self {
-        Self { reason: "SchedulerError", message, by: Vec::new(), nominated: None, victims: Vec::new() }
+        Self {
+            reason: "SchedulerError",
+            message,
+            by: Vec::new(),
+            nominated: None,
+            victims: Vec::new(),
+            obstacle: None,
+        }
     }
 }
 
@@ -38,6 +50,12 @@ impl Scheduler {
     /// Finds out why the pod must wait, and reserves room for it if less important pods are in its way.
     pub(super) fn turn_down(&self, pod: &Arc<PodInfo>, snapshot: &Snapshot, diagnosis: Diagnosis) -> Refusal {
         let mut message = diagnosis.message();
+        if diagnosis.error.is_some() {
+            if self.shared.while_taken(pod, |cluster| cluster.nominate(None, pod)) == Some(true) {
+                self.shared.wake(Event::PodGone);
+            }
+            return Refusal::error(message);
+        }
         let (nominated, victims, text) =
             match plan(&self.plugins, pod, snapshot, &diagnosis, &self.budgets.list()) {
                 Preemption::Remove { node, victims } => (Some(node), victims, None),
@@ -46,9 +64,19 @@ impl Scheduler {
                     (nominated_node(&pod.pod).map(str::to_owned), Vec::new(), Some(text))
                 }
             };
+        // While room is made for the pod, its devices are of use where they are.
+        let obstacle = dynamic_resources::obstacle(pod, snapshot, &diagnosis).filter(|_| nominated.is_none());
         if let Some(text) = text.filter(|_| diagnosis.nodes > 0) {
             // What upstream's resource-claim plugin has to say of every pod comes first.
-            let start = if diagnosis.refusal.is_some() { "" } else { "no new claims to deallocate, " };
+            let start = match &obstacle {
+                _ if diagnosis.ended_early() => "",
+                Some(claim) if is_generated(claim) => "deletion of ResourceClaim completed, ",
+                Some(_) => "deallocation of ResourceClaim completed, ",
+                None if diagnosis.refusal.is_none() && dynamic_resources::applies(pod, &snapshot.devices) => {
+                    "still not schedulable, "
+                }
+                None => "no new claims to deallocate, ",
+            };
             message = format!("{message} {start}{text}");
         }
         if self.shared.while_taken(pod, |cluster| cluster.nominate(nominated.as_deref(), pod)) == Some(true) {
@@ -60,6 +88,7 @@ impl Scheduler {
             by: diagnosis.plugins.into_iter().collect(),
             nominated,
             victims,
+            obstacle,
         }
     }
 
@@ -74,6 +103,9 @@ impl Scheduler {
             // After the note, which proves that the pod still waits and tells our successor for whom they go.
             for victim in &refusal.victims {
                 self.preempt(victim, pod, refusal.nominated.as_deref().unwrap_or_default()).await?;
+            }
+            if let Some(claim) = &refusal.obstacle {
+                Box::pin(self.deallocate(ResourceClaim::clone(claim), pod)).await?;
             }
             Ok::<_, Error>(())
         };
@@ -100,7 +132,8 @@ impl Scheduler {
         let is_known = before.is_some_and(|before| {
             before.message.as_deref() == Some(message) && before.observed_generation == generation
         });
-        if is_known && refusal.victims.is_empty() && nominated == nominated_node(&pod.pod) {
+        let removes_nothing = refusal.victims.is_empty() && refusal.obstacle.is_none();
+        if is_known && removes_nothing && nominated == nominated_node(&pod.pod) {
             return Ok(());
         }
         let since = before.and_then(|before| before.last_transition_time.clone());
@@ -144,6 +177,6 @@ impl Scheduler {
     }
 }
 
-fn whole_seconds(time: Timestamp) -> Timestamp {
+pub(super) fn whole_seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
 }

@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use client::{Change, Key, Object};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::NAME;
 use crate::cache::{ClusterState, is_finished, node_of, nominated_node, offers_more};
+use crate::devices::{Devices, allocation_of, consumers};
 use crate::framework::Event;
 use crate::node::PodInfo;
+use crate::plugins::dynamic_resources::has_claim_names;
 use crate::queue::Queue;
 
 /// Whoever needs both locks takes `queue` first. A pod leaves the queue before `cluster` hears of it.
@@ -18,6 +21,8 @@ pub(super) struct Shared {
     pub(super) cluster: Mutex<ClusterState>,
     pub(super) queue: Mutex<Queue>,
     pub(super) news: Notify,
+    /// Its own lock is taken last.
+    pub(super) devices: Arc<Devices>,
 }
 
 impl Shared {
@@ -52,6 +57,23 @@ impl Shared {
         // A deletion may help too: it can remove the emptiest topology domain.
         if change.old.as_ref().zip(change.new.as_ref()).is_none_or(|(old, new)| offers_more(old, new)) {
             self.wake(Event::Node);
+        }
+    }
+
+    pub(super) fn slice_changed(&self, change: &Change<ResourceSlice>) {
+        self.devices.inventory.write().set_slice(change.old.as_deref(), change.new.clone());
+        self.wake(Event::Device);
+    }
+
+    pub(super) fn claim_changed(&self, change: &Change<ResourceClaim>) {
+        let has_landed = self.devices.inventory.write().set_claim(change.object(), change.new.is_none());
+        let may_help = change.old.as_ref().zip(change.new.as_ref()).is_none_or(|(old, new)| {
+            allocation_of(old) != allocation_of(new)
+                || consumers(old).len() > consumers(new).len()
+                || old.metadata.owner_references != new.metadata.owner_references
+        });
+        if has_landed || may_help {
+            self.wake(Event::Device);
         }
     }
 
@@ -119,15 +141,20 @@ fn same_for_us(known: &PodInfo, now: &PodInfo) -> bool {
         && known.pod.is_terminating() == now.pod.is_terminating()
 }
 
-/// Whether a waiting pod changed in more than its status: worth a new attempt.
+/// Whether a waiting pod changed in something that decisions look at: worth a new attempt.
 fn waits_differently(old: &Pod, new: &Pod) -> bool {
-    old.uid() != new.uid() || old.metadata.labels != new.metadata.labels || old.spec != new.spec
+    let claims = |pod: &Pod| pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone());
+    old.uid() != new.uid()
+        || old.metadata.labels != new.metadata.labels
+        || old.spec != new.spec
+        || claims(old) != claims(new)
 }
 
-/// A pod that asks for this scheduler, may start and is not on its way out.
+/// A pod that asks for this scheduler, may start, has its resource claims and is not on its way out.
 fn is_ours(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     !pod.is_terminating()
         && spec.scheduler_name.as_deref().unwrap_or(NAME) == NAME
         && spec.scheduling_gates.as_ref().is_none_or(Vec::is_empty)
+        && has_claim_names(pod)
 }

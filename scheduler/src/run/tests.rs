@@ -1,7 +1,6 @@
 //! The whole scheduler against a scripted API server whose watches report nothing, on paused time.
 
 use std::future::{pending, ready};
-use std::pin::Pin;
 
 use client::transport::{EventStream, Transport, Write};
 use client::{Error, ListOptions, Page, Raw, Target, WriteOptions};
@@ -9,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-type Response<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
+pub(super) type Response<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
 #[derive(Debug)]
 struct Server {
@@ -59,7 +58,7 @@ impl Transport for Server {
     }
 }
 
-fn status(code: i32) -> Error {
+pub(super) fn status(code: i32) -> Error {
     Error::Api(serde_json::from_value(json!({"code": code})).expect("a status"))
 }
 
@@ -128,8 +127,9 @@ async fn a_static_volume_is_reserved_for_one_claim() {
 
 #[test]
 fn the_cache_follows_recreated_pods_and_nodes_and_an_undone_binding() {
-    let cluster = Mutex::new(ClusterState::new(crate::tests::snapshot([]).volumes));
-    let shared = Shared { cluster, queue: Mutex::default(), news: Notify::new() };
+    let Snapshot { volumes, devices, .. } = crate::tests::snapshot([]);
+    let cluster = Mutex::new(ClusterState::new(volumes, devices.clone()));
+    let shared = Shared { cluster, queue: Mutex::default(), news: Notify::new(), devices };
     let node = Some(crate::tests::node("n", json!({})).node);
     let pod = |uid: &str, node: &str| {
         serde_json::from_value(json!({"metadata": {"name": "p", "uid": uid}, "spec": {"nodeName": node}}))

@@ -1,0 +1,194 @@
+//! The devices that one node offers, and those of them that each request could take.
+
+use std::collections::HashMap;
+
+use api::pod::Amounts;
+use api::quantity::Quantity;
+use client::Object;
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
+
+use super::capacity::{consumption, has_room};
+use super::inventory::{Inventory, Usage};
+use super::pool::{CounterId, PoolId, Slice, State};
+use super::request::{Alternative, Wanted};
+use super::search::{Failure, Steps};
+use crate::node::NodeInfo;
+
+/// CEL cost that takes about as long as one step of the search.
+const COST_OF_A_STEP: u64 = 4;
+
+/// A device that the node can use.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer<'a> {
+    pub(super) slice: &'a Slice,
+    /// In the slice.
+    pub(super) index: usize,
+    pub(super) device: &'a Device,
+}
+
+/// What a node has, and what is left of it.
+#[derive(Debug, Default)]
+pub(super) struct Supply<'a> {
+    pub(super) offers: Vec<Offer<'a>>,
+    /// For each offer.
+    pub(super) usage: Vec<Usage>,
+    /// What is left of the counters that the offers consume.
+    pub(super) counters: HashMap<(&'a PoolId, &'a CounterId), Quantity>,
+    /// Pools from which nothing may be taken for now.
+    pub(super) unusable: Vec<(&'a PoolId, State)>,
+}
+
+/// A device that a request could take.
+#[derive(Debug, Default)]
+pub(super) struct Candidate<'a> {
+    pub(super) offer: usize,
+    /// The capacity that it would consume of a device that can be shared.
+    pub(super) share: Option<Amounts>,
+    /// For each constraint of the claim that applies, the device's attribute.
+    pub(super) attributes: Vec<Option<&'a DeviceAttribute>>,
+    /// A selector failed on the device. That matters only if the search gets as far.
+    pub(super) error: Option<String>,
+}
+
+/// An alternative of a request on one node.
+#[derive(Debug)]
+pub(super) struct Choice<'a> {
+    pub(super) alternative: &'a Alternative,
+    /// How many of the candidates it takes.
+    pub(super) needed: usize,
+    pub(super) candidates: Vec<Candidate<'a>>,
+}
+
+impl<'a> Supply<'a> {
+    pub(super) fn of(inventory: &'a Inventory, node: &NodeInfo) -> Self {
+        let (mut supply, mut previous) = (Self::default(), None);
+        for slice in inventory.slices_for(node) {
+            let slice: &'a Slice = slice;
+            let (pool, usage) = (inventory.pool(slice), inventory.usage(&slice.pool));
+            if pool.state != State::Usable {
+                supply.unusable.push((&slice.pool, pool.state));
+                continue;
+            }
+            if previous.replace(&slice.pool) != Some(&slice.pool) && !pool.consumers.is_empty() {
+                supply.counters.extend(pool.counters.iter().map(|(id, all)| ((&slice.pool, id), *all)));
+                // Devices of other nodes consume the pool's counters too.
+                let used = usage.into_iter().flat_map(HashMap::keys);
+                for (id, amount) in used.filter_map(|name| pool.consumers.get(name)).flatten() {
+                    let left = supply.counters.entry((&slice.pool, id)).or_default();
+                    *left = *left - *amount;
+                }
+            }
+            for (index, device) in slice.devices().iter().enumerate() {
+                if slice.reach_of(device).includes(node) {
+                    supply.offers.push(Offer { slice, index, device });
+                    supply
+                        .usage
+                        .push(usage.and_then(|all| all.get(&device.name)).cloned().unwrap_or_default());
+                }
+            }
+        }
+        supply
+    }
+
+    /// Whether the device's other users and the counters leave room for the candidate.
+    pub(super) fn is_free(&self, candidate: &Candidate<'_>) -> bool {
+        let (offer, usage) = (self.offers[candidate.offer], &self.usage[candidate.offer]);
+        if usage.is_idle() {
+            return offer.slice.consumes[offer.index].iter().all(|(id, amount)| {
+                self.counters.get(&(&offer.slice.pool, id)).is_some_and(|left| left >= amount)
+            });
+        }
+        let share = candidate.share.as_ref();
+        usage.owners == 0 && share.is_some_and(|share| has_room(offer.device, &usage.consumed, share))
+    }
+
+    /// Takes a candidate, or gives it back. A device consumes its counters once, however many share it.
+    pub(super) fn count(&mut self, candidate: &Candidate<'_>, takes: bool) {
+        let (offer, usage) = (self.offers[candidate.offer], &mut self.usage[candidate.offer]);
+        let was_idle = usage.is_idle();
+        usage.count(candidate.share.as_ref(), takes);
+        if was_idle != usage.is_idle() {
+            for (id, amount) in &offer.slice.consumes[offer.index] {
+                let left = self.counters.entry((&offer.slice.pool, id)).or_default();
+                *left = if takes { *left - *amount } else { *left + *amount };
+            }
+        }
+    }
+
+    /// The devices that the alternative could take if it were alone.
+    pub(super) fn choice(
+        &self,
+        wanted: &Wanted,
+        alternative: &'a Alternative,
+        steps: &mut Steps,
+    ) -> Result<Choice<'a>, Failure> {
+        let wants_all = alternative.count.is_none();
+        if let Some(((driver, pool), state)) = self.unusable.first().filter(|_| wants_all) {
+            let state = if *state == State::Invalid { "invalid" } else { "being updated" };
+            return Err(Failure::Unfit(format!(
+                "claim {}, request {}: asks for all devices, but resource pool {driver}/{pool} is currently {state}",
+                wanted.claim.key(),
+                alternative.name,
+            )));
+        }
+        let (mut candidates, mut matching) = (Vec::new(), 0);
+        for (index, offer) in self.offers.iter().enumerate() {
+            steps.take(1)?;
+            if self.usage[index].owners > 0 && !alternative.is_admin && !wants_all {
+                continue;
+            }
+            let mut candidate = Candidate { offer: index, ..Candidate::default() };
+            match is_selected(alternative, offer, steps)? {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) if wants_all => return Err(Failure::Broken(error)),
+                Err(error) => {
+                    candidates.push(Candidate { error: Some(error), ..candidate });
+                    continue;
+                }
+            }
+            let Some(consumed) = consumption(offer.device, &alternative.capacity) else { continue };
+            candidate.share = (offer.device.allow_multiple_allocations == Some(true)).then_some(consumed);
+            matching += 1;
+            let is_available = alternative.is_admin || self.is_free(&candidate);
+            let attributes = attributes(wanted, alternative, *offer);
+            if let Some(attributes) =
+                attributes.filter(|_| is_available && alternative.tolerates(offer.device))
+            {
+                candidates.push(Candidate { attributes, ..candidate });
+            }
+        }
+        Ok(Choice { alternative, needed: alternative.count.unwrap_or(matching).max(1), candidates })
+    }
+}
+
+fn is_selected(
+    alternative: &Alternative,
+    offer: &Offer<'_>,
+    steps: &mut Steps,
+) -> Result<Result<bool, String>, Failure> {
+    for (origin, selector) in &alternative.selectors {
+        let verdicts = &offer.slice.verdicts[offer.index];
+        let (verdict, cost) = selector.matches(&offer.slice.pool.0, offer.device, verdicts);
+        steps.take(cost / COST_OF_A_STEP)?;
+        if verdict != Ok(true) {
+            return Ok(verdict.map_err(|why| format!("{origin}: CEL runtime error: {why}")));
+        }
+    }
+    Ok(Ok(true))
+}
+
+/// `None` if the device lacks an attribute that a constraint needs.
+fn attributes<'a>(
+    wanted: &Wanted,
+    alternative: &Alternative,
+    offer: Offer<'a>,
+) -> Option<Vec<Option<&'a DeviceAttribute>>> {
+    let values = wanted.constraints.iter().map(|constraint| {
+        if !alternative.is_among(&constraint.requests) {
+            return Some(None);
+        }
+        constraint.value(&offer.slice.pool.0, offer.device).map(Some)
+    });
+    values.collect()
+}

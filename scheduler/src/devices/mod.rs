@@ -1,0 +1,95 @@
+//! Dynamic resource allocation with structured parameters (KEP-4381): which devices a claim gets.
+
+mod allocation;
+mod candidates;
+mod capacity;
+pub(crate) mod conditions;
+pub(crate) mod extended;
+mod inventory;
+mod pool;
+#[cfg(test)]
+mod properties;
+mod request;
+mod search;
+mod selector;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::sync::Arc;
+
+use client::{Cache, Index, Object};
+use k8s_openapi::api::core::v1::NodeSelector;
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceClass, DeviceRequestAllocationResult, ResourceClaim,
+    ResourceClaimConsumerReference,
+};
+use parking_lot::RwLock;
+
+pub(crate) use self::inventory::{Inventory, Written};
+pub(crate) use self::request::Wanted;
+pub(crate) use self::search::{Effort, Failure, Solution, allocate};
+use crate::node::NodeInfo;
+
+/// Keeps an allocated claim until the claim controller has taken its devices back.
+pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+
+/// The devices side of the cluster. Like the caches of volumes, it changes while a decision reads it.
+#[derive(Debug)]
+pub(crate) struct Devices {
+    pub(crate) classes: Cache<DeviceClass>,
+    by_resource: Index<DeviceClass>,
+    pub(crate) inventory: RwLock<Inventory>,
+    selectors: selector::Compiled,
+}
+
+impl Devices {
+    pub(crate) fn new(classes: Cache<DeviceClass>) -> Self {
+        Self {
+            by_resource: classes.index(|class| class.spec.extended_resource_name.as_deref()),
+            classes,
+            inventory: RwLock::default(),
+            selectors: selector::Compiled::default(),
+        }
+    }
+}
+
+/// A claim of a pod that was given a node.
+#[derive(Clone, Debug)]
+pub(crate) struct Reservation {
+    /// As the decision saw it; without a UID if it has yet to be created.
+    pub(crate) claim: Arc<ResourceClaim>,
+    /// The devices chosen for it; `None` if it had some.
+    pub(crate) allocation: Option<Arc<AllocationResult>>,
+}
+
+pub(crate) fn allocation_of(claim: &ResourceClaim) -> Option<&AllocationResult> {
+    claim.status.as_ref()?.allocation.as_ref()
+}
+
+pub(crate) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
+    claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
+}
+
+pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
+    allocation.devices.as_ref().and_then(|devices| devices.results.as_deref()).unwrap_or_default()
+}
+
+/// Whether two allocations give the same devices to the same nodes.
+pub(crate) fn is_same(one: &AllocationResult, other: &AllocationResult) -> bool {
+    fn identity(result: &DeviceRequestAllocationResult) -> [Option<&String>; 4] {
+        [Some(&result.driver), Some(&result.pool), Some(&result.device), result.share_id.as_ref()]
+    }
+    one.node_selector == other.node_selector
+        && results(one).iter().map(identity).eq(results(other).iter().map(identity))
+}
+
+pub(crate) fn is_owned_by(claim: &ResourceClaim, pod: &impl Object) -> bool {
+    claim.controller().is_some_and(|owner| owner.uid == pod.uid())
+}
+
+/// Whether the selector admits the node; without one, all are admitted.
+pub(crate) fn selects(selector: Option<&NodeSelector>, node: &NodeInfo) -> bool {
+    selector.is_none_or(|selector| {
+        selector.node_selector_terms.iter().any(|term| api::node::selects(term, node.name(), node.labels()))
+    })
+}

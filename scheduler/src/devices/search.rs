@@ -1,0 +1,237 @@
+//! Finds devices on one node for all claims of a pod at once: depth first, with a bound on the steps.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use k8s_openapi::api::resource::v1::AllocationResult;
+
+use super::allocation;
+use super::candidates::{Candidate, Choice, Supply};
+use super::inventory::Inventory;
+use super::pool::State;
+use super::request::{CLAIM_LIMIT, Wanted};
+use crate::node::NodeInfo;
+
+/// Steps for one node; a step is one look at a device.
+const NODE_STEPS: u64 = 1_000_000;
+/// Steps for all nodes of one attempt to place a pod.
+const ATTEMPT_STEPS: u64 = 20_000_000;
+/// New devices for one pod, which bounds the depth of the search.
+const POD_LIMIT: usize = 512;
+/// The most entries of `firstAvailable`.
+const ALTERNATIVES: i64 = 8;
+
+/// The steps that one attempt has taken so far.
+#[derive(Debug, Default)]
+pub(crate) struct Effort(AtomicU64);
+
+/// The steps that are left for a node.
+pub(super) struct Steps(u64);
+
+impl Steps {
+    pub(super) fn take(&mut self, steps: u64) -> Result<(), Failure> {
+        self.0 = self.0.saturating_sub(steps);
+        if self.0 == 0 {
+            return Err(Failure::Unfit(
+                "gave up trying to allocate devices: too many combinations".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Why the claims get no devices.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// Not on this node.
+    Unfit(String),
+    /// A selector is wrong; the pod is not placed anywhere, so that this gets noticed.
+    Broken(String),
+}
+
+/// Devices for all claims.
+#[derive(Debug)]
+pub(crate) struct Solution {
+    /// In the order of the claims.
+    pub(crate) allocations: Vec<AllocationResult>,
+    /// Higher if earlier entries of `firstAvailable` were satisfied.
+    pub(crate) score: i64,
+}
+
+/// A request of one of the claims.
+struct Slot<'a> {
+    claim: usize,
+    choices: Vec<Choice<'a>>,
+}
+
+/// A device that the search has taken.
+#[derive(Clone, Copy)]
+pub(super) struct Pick<'a> {
+    claim: usize,
+    pub(super) choice: &'a Choice<'a>,
+    pub(super) candidate: &'a Candidate<'a>,
+}
+
+/// Chooses devices that the node reaches and that are free. It changes nothing.
+pub(crate) fn allocate(
+    claims: &[&Wanted],
+    inventory: &Inventory,
+    node: &NodeInfo,
+    effort: &Effort,
+) -> Result<Solution, Failure> {
+    let allowed = ATTEMPT_STEPS.saturating_sub(effort.0.load(Ordering::Relaxed)).min(NODE_STEPS);
+    let mut steps = Steps(allowed);
+    let solution = solve(claims, inventory, node, &mut steps);
+    effort.0.fetch_add(allowed - steps.0, Ordering::Relaxed);
+    solution
+}
+
+fn solve(
+    claims: &[&Wanted],
+    inventory: &Inventory,
+    node: &NodeInfo,
+    steps: &mut Steps,
+) -> Result<Solution, Failure> {
+    steps.take(1)?;
+    let (supply, mut slots) = (Supply::of(inventory, node), Vec::new());
+    for (claim, wanted) in claims.iter().enumerate() {
+        for alternatives in &wanted.requests {
+            let choices = alternatives.iter().map(|alternative| supply.choice(wanted, alternative, steps));
+            slots.push(Slot { claim, choices: choices.collect::<Result<_, _>>()? });
+        }
+    }
+    let mut search = Search { claims, slots: &slots, supply, picks: Vec::new(), score: 0, steps };
+    if !search.satisfy(0)? {
+        let mut candidates =
+            slots.iter().flat_map(|slot| &slot.choices).flat_map(|choice| &choice.candidates);
+        if let Some(error) = candidates.find_map(|candidate| candidate.error.clone()) {
+            return Err(Failure::Broken(error));
+        }
+        let is_invalid = search.supply.unusable.iter().any(|(_, state)| *state == State::Invalid);
+        let why =
+            if is_invalid { "invalid resource pools were encountered" } else { "cannot allocate all claims" };
+        return Err(Failure::Unfit(why.to_owned()));
+    }
+    let allocations = claims.iter().enumerate().map(|(claim, wanted)| {
+        let picks: Vec<_> = search.picks.iter().filter(|pick| pick.claim == claim).copied().collect();
+        allocation::describe(&wanted.claim, &picks, &search.supply.offers, node.name())
+    });
+    Ok(Solution { allocations: allocations.collect(), score: search.score })
+}
+
+struct Search<'a, 's> {
+    claims: &'a [&'a Wanted],
+    slots: &'a [Slot<'a>],
+    supply: Supply<'s>,
+    picks: Vec<Pick<'a>>,
+    score: i64,
+    steps: &'a mut Steps,
+}
+
+impl<'a> Search<'a, '_> {
+    /// Satisfies this request and all later ones, or leaves everything as it was.
+    fn satisfy(&mut self, slot: usize) -> Result<bool, Failure> {
+        let slots = self.slots;
+        let Some(Slot { claim, choices }) = slots.get(slot) else { return Ok(true) };
+        for (rank, choice) in (0..).zip(choices) {
+            let total = self.of_claim(*claim).count().saturating_add(choice.needed);
+            if total > CLAIM_LIMIT {
+                continue;
+            }
+            if self.picks.len() + choice.needed > POD_LIMIT {
+                return Err(Failure::Unfit(format!(
+                    "cannot allocate more than {POD_LIMIT} devices for one pod"
+                )));
+            }
+            if self.pick(slot, choice, 0, choice.needed)? {
+                self.score += if choice.alternative.name.contains('/') { ALTERNATIVES - rank } else { 0 };
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Takes `missing` more candidates from `first` on. They are taken in order, so no set is tried twice.
+    fn pick(
+        &mut self,
+        slot: usize,
+        choice: &'a Choice<'a>,
+        first: usize,
+        missing: usize,
+    ) -> Result<bool, Failure> {
+        if missing == 0 {
+            return self.satisfy(slot + 1);
+        }
+        let end = (choice.candidates.len() + 1).saturating_sub(missing);
+        for (index, candidate) in choice.candidates.iter().enumerate().take(end).skip(first) {
+            self.steps.take(1)?;
+            let pick = Pick { claim: self.slots[slot].claim, choice, candidate };
+            if !self.allows(pick) {
+                continue;
+            }
+            if let Some(error) = &candidate.error {
+                return Err(Failure::Broken(error.clone()));
+            }
+            self.count(pick, true);
+            self.picks.push(pick);
+            if self.is_promising(slot, choice, index + 1, missing - 1)?
+                && self.pick(slot, choice, index + 1, missing - 1)?
+            {
+                return Ok(true);
+            }
+            self.picks.pop();
+            self.count(pick, false);
+        }
+        Ok(false)
+    }
+
+    /// Whether this request and each later one, taken alone, still has enough candidates.
+    fn is_promising(
+        &mut self,
+        slot: usize,
+        choice: &'a Choice<'a>,
+        first: usize,
+        missing: usize,
+    ) -> Result<bool, Failure> {
+        let (slots, mut looks) = (self.slots, 0);
+        let mut has_enough = |claim: usize, choice: &'a Choice<'a>, first: usize, needed: usize| {
+            let allowed = choice.candidates[first..].iter().filter(|candidate| {
+                looks += 1;
+                self.allows(Pick { claim, choice, candidate })
+            });
+            allowed.take(needed).count() == needed
+        };
+        let is_promising = has_enough(slots[slot].claim, choice, first, missing)
+            && slots[slot + 1..].iter().all(|later| {
+                later.choices.iter().any(|choice| has_enough(later.claim, choice, 0, choice.needed))
+            });
+        self.steps.take(looks)?;
+        Ok(is_promising)
+    }
+
+    /// Whether the device can be taken beside those that are.
+    fn allows(&self, Pick { claim, choice, candidate }: Pick<'_>) -> bool {
+        if !choice.alternative.is_admin && !self.supply.is_free(candidate) {
+            return false;
+        }
+        self.of_claim(claim).all(|other| {
+            let values = candidate.attributes.iter().zip(&other.candidate.attributes);
+            let holds =
+                values.zip(&self.claims[claim].constraints).all(|(values, constraint)| match values {
+                    (Some(one), Some(other)) => (one != other) == constraint.is_distinct,
+                    _ => true,
+                });
+            holds && (other.candidate.offer != candidate.offer || candidate.share.is_some())
+        })
+    }
+
+    /// The picks of the claim that is being searched, or none for a later one.
+    fn of_claim(&self, claim: usize) -> impl Iterator<Item = &Pick<'a>> {
+        self.picks.iter().rev().take_while(move |pick| pick.claim == claim)
+    }
+
+    fn count(&mut self, pick: Pick<'_>, takes: bool) {
+        if !pick.choice.alternative.is_admin {
+            self.supply.count(pick.candidate, takes);
+        }
+    }
+}

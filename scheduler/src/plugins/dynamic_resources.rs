@@ -1,0 +1,239 @@
+//! Resource claims: nodes that reach the devices of allocated ones, and have devices for the others.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use client::{Key, Object};
+use k8s_openapi::api::core::v1::{ContainerExtendedResourceRequest, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+
+use crate::cache::Snapshot;
+use crate::devices::{
+    self, Devices, Effort, Failure, Reservation, Solution, Wanted, allocation_of, consumers, extended,
+};
+use crate::framework::{Cycle, Diagnosis, Event, Plugin, Scale, Verdict};
+use crate::node::{NodeInfo, PodInfo};
+
+pub(crate) const NAME: &str = "DynamicResources";
+/// The most entries of a claim's `reservedFor`.
+const CONSUMERS: usize = 256;
+const ELSEWHERE: &str = "resourceclaim not available on the node";
+const LEFTOVER: &str = "cannot schedule extended resource claim";
+
+/// Leaves out nodes where a claim of the pod cannot have devices, and prefers those that satisfy earlier
+/// entries of `firstAvailable`.
+pub(crate) struct DynamicResources;
+
+/// What must be stored before a pod is bound.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Plan {
+    pub(crate) claims: Vec<Reservation>,
+    /// For the pod's status, if one of the claims is for its extended resources.
+    pub(crate) mappings: Vec<ContainerExtendedResourceRequest>,
+}
+
+impl Plugin for DynamicResources {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn weight(&self) -> i64 {
+        2
+    }
+
+    fn woken_by(&self) -> &'static [Event] {
+        &[Event::Device, Event::DeviceClass, Event::Node]
+    }
+
+    fn begin<'a>(&self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
+        let Some(needs) = Needs::of(pod, &snapshot.devices)? else { return Ok(Cycle::default()) };
+        let scores = std::rc::Rc::new(RefCell::new(HashMap::new()));
+        let (noted, known) = (scores.clone(), RefCell::new(HashMap::new()));
+        let cycle = Cycle::filter(move |node| {
+            let search = || needs.search(node, &snapshot.effort).map(|solution| solution.score);
+            let score = needs.admits(node).and_then(|()| {
+                // Nodes that have the same network-attached devices and no others share one search.
+                let slices = snapshot.devices.inventory.read().common_slices(node);
+                let Some(slices) = slices else { return search() };
+                known.borrow_mut().entry((slices, needs.extended_on(node))).or_insert_with(search).clone()
+            });
+            match score {
+                Ok(score) => {
+                    noted.borrow_mut().insert(node.name().to_owned(), score);
+                    Verdict::Fits
+                }
+                Err(Failure::Unfit(why)) => Verdict::never(why),
+                Err(Failure::Broken(why)) => Verdict::Broken(why),
+            }
+        });
+        Ok(cycle
+            .scored(Scale::HighIsGood, move |node| scores.borrow().get(node.name()).copied().unwrap_or(0)))
+    }
+}
+
+/// Chooses devices for the pod's claims; `None` if they have changed since the node was chosen.
+pub(crate) fn reserve(pod: &PodInfo, devices: &Devices, node: &NodeInfo) -> Option<Plan> {
+    let Some(needs) = Needs::of(pod, devices).ok()? else {
+        // Without a class, only the node's own count can provide an extended resource.
+        let mut requested = pod.requests.extended.iter().filter(|(_, amount)| **amount > 0);
+        return requested.all(|(name, _)| extended::is_advertised(name, node)).then(Plan::default);
+    };
+    needs.admits(node).ok()?;
+    let solution = needs.search(node, &Effort::default()).ok()?;
+    let (generated, mappings) = needs.generate(node).unzip();
+    let waiting = needs.waiting.iter().map(|wanted| wanted.claim.clone()).chain(generated);
+    let new = waiting.zip(solution.allocations);
+    let new = new.map(|(claim, allocation)| Reservation { claim, allocation: Some(Arc::new(allocation)) });
+    let old = needs.allocated.iter().map(|claim| Reservation { claim: claim.clone(), allocation: None });
+    Some(Plan { claims: old.chain(new).collect(), mappings: mappings.unwrap_or_default() })
+}
+
+/// Whether the pod has a claim, or needs one for an extended resource.
+pub(crate) fn applies(pod: &PodInfo, devices: &Devices) -> bool {
+    !matches!(Needs::of(pod, devices), Ok(None))
+}
+
+/// A claim that no other pod uses and whose devices keep the pod from a node that would otherwise do.
+pub(crate) fn obstacle(
+    pod: &PodInfo,
+    snapshot: &Snapshot,
+    diagnosis: &Diagnosis,
+) -> Option<Arc<ResourceClaim>> {
+    if !diagnosis.reasons.contains_key(ELSEWHERE) && !diagnosis.reasons.contains_key(LEFTOVER) {
+        return None;
+    }
+    let needs = Needs::of(pod, &snapshot.devices).ok()??;
+    let is_own = |claim: &Arc<ResourceClaim>| consumers(claim).iter().all(|user| user.uid == pod.pod.uid());
+    let confines = |claim: &ResourceClaim| snapshot.nodes.iter().any(|node| !is_reached(claim, node));
+    needs.leftover.or_else(|| needs.allocated.into_iter().find(|claim| is_own(claim) && confines(claim)))
+}
+
+/// Whether the claim controller has dealt with every claim template of the pod.
+pub(crate) fn has_claim_names(pod: &Pod) -> bool {
+    claim_names(pod).all(|name| name.is_some())
+}
+
+/// For each claim of the pod: `None` until it is created, then its name, if one was needed, and whether
+/// it was made from a template.
+fn claim_names(pod: &Pod) -> impl Iterator<Item = Option<(Option<&str>, bool)>> {
+    pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()).map(|claim| {
+        if let Some(name) = &claim.resource_claim_name {
+            return Some((Some(name.as_str()), false));
+        }
+        let statuses = pod.status.as_ref()?.resource_claim_statuses.as_ref()?;
+        Some((statuses.iter().find(|status| status.name == claim.name)?.resource_claim_name.as_deref(), true))
+    })
+}
+
+fn is_reached(claim: &ResourceClaim, node: &NodeInfo) -> bool {
+    devices::selects(allocation_of(claim).and_then(|allocation| allocation.node_selector.as_ref()), node)
+}
+
+/// The claims of one pod.
+struct Needs<'a> {
+    pod: &'a PodInfo,
+    devices: &'a Devices,
+    allocated: Vec<Arc<ResourceClaim>>,
+    waiting: Vec<Wanted>,
+    extended: extended::Classes<'a>,
+    /// The claim for extended resources that an earlier attempt created.
+    leftover: Option<Arc<ResourceClaim>>,
+}
+
+impl<'a> Needs<'a> {
+    /// `None` for a pod without claims.
+    fn of(pod: &'a PodInfo, devices: &'a Devices) -> Result<Option<Self>, String> {
+        let extended = extended::classes(pod, devices);
+        if extended.is_empty() && claim_names(&pod.pod).next().is_none() {
+            return Ok(None);
+        }
+        let (claims, leftover) = find_claims(pod, devices, !extended.is_empty())?;
+        let (allocated, waiting): (Vec<_>, Vec<_>) =
+            claims.into_iter().partition(|claim| allocation_of(claim).is_some());
+        let is_full = |claim: &Arc<ResourceClaim>| {
+            consumers(claim).iter().filter(|user| user.uid != pod.pod.uid()).count() >= CONSUMERS
+        };
+        if allocated.iter().any(is_full) {
+            return Err("resourceclaim in use".to_owned());
+        }
+        let waiting =
+            waiting.into_iter().map(|claim| Wanted::new(claim, devices)).collect::<Result<_, _>>()?;
+        Ok(Some(Self { pod, devices, allocated, waiting, extended, leftover }))
+    }
+
+    fn admits(&self, node: &NodeInfo) -> Result<(), Failure> {
+        if self.leftover.is_some() {
+            return Err(Failure::Unfit(LEFTOVER.to_owned()));
+        }
+        if !self.allocated.iter().all(|claim| is_reached(claim, node)) {
+            return Err(Failure::Unfit(ELSEWHERE.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn extended_on(&self, node: &NodeInfo) -> extended::Classes<'a> {
+        let mut classes = self.extended.clone();
+        classes.retain(|resource, _| !extended::is_advertised(resource, node));
+        classes
+    }
+
+    /// The claim for those extended resources that the node does not advertise.
+    fn generate(
+        &self,
+        node: &NodeInfo,
+    ) -> Option<(Arc<ResourceClaim>, Vec<ContainerExtendedResourceRequest>)> {
+        let classes = Some(self.extended_on(node)).filter(|classes| !classes.is_empty())?;
+        let (claim, mappings) = extended::claim(&self.pod.pod, &classes);
+        Some((Arc::new(claim), mappings))
+    }
+
+    /// Devices for the waiting claims, then for the generated one.
+    fn search(&self, node: &NodeInfo, effort: &Effort) -> Result<Solution, Failure> {
+        let generated = self.generate(node).map(|(claim, _)| Wanted::new(claim, self.devices));
+        let generated = generated.transpose().map_err(Failure::Unfit)?;
+        let claims: Vec<_> = self.waiting.iter().chain(&generated).collect();
+        if claims.is_empty() {
+            return Ok(Solution { allocations: Vec::new(), score: 0 });
+        }
+        devices::allocate(&claims, &self.devices.inventory.read(), node, effort)
+    }
+}
+
+type Found = (Vec<Arc<ResourceClaim>>, Option<Arc<ResourceClaim>>);
+
+/// The claims that the pod names, once each, and the one that was generated for it.
+fn find_claims(pod: &PodInfo, devices: &Devices, is_extended: bool) -> Result<Found, String> {
+    let inventory = devices.inventory.read();
+    let in_flight = |key: &Key| format!("resource claim {key} is in the process of being allocated");
+    let foreign =
+        |key: &Key| format!("ResourceClaim {key} was not created for Pod {} (Pod is not owner)", pod.key);
+    let mut claims = Vec::new();
+    for name in claim_names(&pod.pod) {
+        let named = name.ok_or_else(|| format!("pod \"{}\": ResourceClaim not created yet", pod.key))?;
+        let (Some(name), is_from_template) = named else { continue };
+        let key = Key::new(pod.key.namespace.as_str(), name);
+        let claim = inventory.claim(&key).ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?;
+        if claim.is_terminating() {
+            return Err(format!("resourceclaim \"{name}\" is being deleted"));
+        }
+        if is_from_template && !devices::is_owned_by(claim, &*pod.pod) {
+            return Err(foreign(&key));
+        }
+        if allocation_of(claim).is_none() && inventory.is_in_flight(&key) {
+            return Err(in_flight(&key));
+        }
+        if !claims.iter().any(|known| Arc::ptr_eq(known, claim)) {
+            claims.push(claim.clone());
+        }
+    }
+    if !is_extended {
+        return Ok((claims, None));
+    }
+    let key = extended::claim_key(&pod.pod);
+    match inventory.claim(&key) {
+        _ if inventory.is_in_flight(&key) => Err(in_flight(&key)),
+        Some(claim) if !devices::is_owned_by(claim, &*pod.pod) => Err(foreign(&key)),
+        leftover => Ok((claims, leftover.cloned())),
+    }
+}

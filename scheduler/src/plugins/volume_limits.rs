@@ -1,0 +1,89 @@
+//! How many volumes of one CSI driver a node can have.
+
+use std::collections::BTreeSet;
+
+use client::Key;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+
+use super::volumes::volume_name;
+use crate::cache::{Snapshot, Volumes};
+use crate::framework::{Cycle, Event, Plugin, Verdict};
+use crate::node::{NodeInfo, PodInfo};
+
+/// Leaves out nodes where the pod's volumes would exceed `allocatable.count` of their driver in the CSINode.
+pub(crate) struct NodeVolumeLimits;
+
+/// What tells a driver's volumes apart.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Identity {
+    Handle(String),
+    /// One that is yet to be provisioned.
+    Claim(Key),
+}
+
+/// With its driver.
+type Volume = (String, Identity);
+
+impl Plugin for NodeVolumeLimits {
+    fn name(&self) -> &'static str {
+        "NodeVolumeLimits"
+    }
+
+    fn woken_by(&self) -> &'static [Event] {
+        &[Event::PodGone, Event::Attachment, Event::Volume, Event::Node]
+    }
+
+    fn begin<'a>(&self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Cycle<'a>, String> {
+        let mut wanted = BTreeSet::new();
+        for key in &pod.claims {
+            wanted.extend(of_claim(key, &*snapshot.volumes.claim(pod, key)?, &snapshot.volumes));
+        }
+        if wanted.is_empty() {
+            return Ok(Cycle::default());
+        }
+        Ok(Cycle::filter(move |node| {
+            if exceeds(&wanted, node, &snapshot.volumes) {
+                return Verdict::not_now("node(s) exceed max volume count");
+            }
+            Verdict::Fits
+        }))
+    }
+}
+
+fn exceeds(wanted: &BTreeSet<Volume>, node: &NodeInfo, volumes: &Volumes) -> bool {
+    let Some(csi_node) = volumes.csi_nodes.get(&Key::new("", node.name())) else { return false };
+    let mut present = None;
+    csi_node.spec.drivers.iter().any(|driver| {
+        let limit = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);
+        let is_of_driver = |volume: &&Volume| volume.0 == driver.name;
+        let Some(limit) = limit.filter(|_| wanted.iter().any(|volume| is_of_driver(&volume))) else {
+            return false;
+        };
+        let present = present.get_or_insert_with(|| on_node(node, volumes));
+        let new = wanted.difference(present).filter(is_of_driver).count();
+        new > 0 && new + present.iter().filter(is_of_driver).count() > usize::try_from(limit).unwrap_or(0)
+    })
+}
+
+/// The volumes of the node's pods, and those that are still attached to it.
+fn on_node(node: &NodeInfo, volumes: &Volumes) -> BTreeSet<Volume> {
+    let claimed = node.claims.keys().filter_map(|key| of_claim(key, &*volumes.claims.get(key)?, volumes));
+    let attached = volumes.attachments.get(node.name()).into_iter();
+    let attached = attached
+        .filter_map(|attachment| named(attachment.spec.source.persistent_volume_name.as_ref()?, volumes)?);
+    claimed.chain(attached).collect()
+}
+
+fn of_claim(key: &Key, claim: &PersistentVolumeClaim, volumes: &Volumes) -> Option<Volume> {
+    volume_name(claim).and_then(|name| named(name, volumes)).unwrap_or_else(|| {
+        let class = volumes.classes.get(&Key::new("", api::volume::class(claim)?))?;
+        Some((class.provisioner.clone(), Identity::Claim(key.clone())))
+    })
+}
+
+/// `None` if there is no such PersistentVolume, `Some(None)` if it is not of a CSI driver.
+fn named(name: &str, volumes: &Volumes) -> Option<Option<Volume>> {
+    let volume = volumes.volumes.get(&Key::new("", name))?;
+    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    Some(csi.map(|csi| (csi.driver.clone(), Identity::Handle(csi.volume_handle.clone()))))
+}

@@ -1,0 +1,215 @@
+//! Stores a pod's allocations and reservations in its resource claims, and waits for their devices.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{EventType, Key, Object, PatchKind, reference};
+use jiff::Timestamp;
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use super::Scheduler;
+use super::refuse::whole_seconds;
+use crate::devices::{
+    FINALIZER, Reservation, Written, allocation_of, conditions, consumers, extended, is_same,
+};
+use crate::framework::Event;
+use crate::node::PodInfo;
+use crate::plugins::dynamic_resources::Plan;
+
+/// Attempts to write a claim that others keep changing, or with no response.
+pub(super) const ATTEMPTS: usize = 5;
+/// Longer than an API server works on a request: a write that is not stored by then never will be.
+const REQUEST_LIFE: Duration = Duration::from_secs(90);
+/// How long binding conditions are awaited if the allocation does not say when it was made.
+const PATIENCE: Duration = Duration::from_secs(660);
+const POLL: Duration = Duration::from_millis(500);
+/// Locks over which claims are spread.
+const LOCKS: usize = 64;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClaimError {
+    #[error(transparent)]
+    Api(#[from] client::Error),
+    #[error("claim {0} got {1} in the meantime")]
+    Changed(Key, &'static str),
+    #[error("{0}")]
+    Conditions(String),
+}
+
+impl ClaimError {
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self, Self::Api(error) if error.is_conflict() || error.is_outcome_unknown())
+    }
+}
+
+/// Pods that share a claim write it in turn, or all but one would conflict each time.
+pub(super) struct ClaimLocks([Mutex<()>; LOCKS], RandomState);
+
+impl ClaimLocks {
+    pub(super) fn new() -> Self {
+        Self(std::array::from_fn(|_| Mutex::new(())), RandomState::new())
+    }
+
+    pub(super) async fn lock(&self, claim: &Key) -> MutexGuard<'_, ()> {
+        self.0[self.1.hash_one(claim) as usize % LOCKS].lock().await
+    }
+}
+
+impl Scheduler {
+    /// Writes the claims. Whatever happens, each allocation of the plan is in flight no longer than needed.
+    pub(super) async fn store_claims(self: &Arc<Self>, pod: &PodInfo, plan: &Plan) -> Result<(), ClaimError> {
+        let mut result = Ok(());
+        for reservation in &plan.claims {
+            let (key, mut written) = (reservation.claim.key(), None);
+            if result.is_ok() {
+                let _lock = self.claim_locks.lock(&key).await;
+                for _ in 0..ATTEMPTS {
+                    result = self.store_claim(pod, reservation, &mut written).await;
+                    if !result.as_ref().is_err_and(ClaimError::is_transient) {
+                        break;
+                    }
+                }
+            }
+            if let Some(allocation) = &reservation.allocation {
+                self.finish(key, allocation.clone(), written);
+            }
+        }
+        result?;
+        if !plan.mappings.is_empty() {
+            let claim = json!({"resourceClaimName": extended::claim_key(&pod.pod).name, "requestMappings": plan.mappings});
+            let patch =
+                json!({"metadata": {"uid": pod.pod.uid()}, "status": {"extendedResourceClaimStatus": claim}});
+            let _turn = self.calls.acquire().await;
+            self.pods.patch_status(&pod.key, PatchKind::Strategic, &patch).await?;
+        }
+        Ok(())
+    }
+
+    /// One attempt, from the live claim. `written` becomes the precondition of a write that may be applied.
+    async fn store_claim(
+        &self,
+        pod: &PodInfo,
+        reservation: &Reservation,
+        written: &mut Option<Written>,
+    ) -> Result<(), ClaimError> {
+        let _turn = self.calls.acquire().await;
+        let (api, key) = (self.client.api::<ResourceClaim>(), reservation.claim.key());
+        let mut claim = match api.get(&key).await? {
+            None if reservation.claim.uid().is_empty() => api.create(&reservation.claim).await?,
+            Some(live) if is_the_claim(&live, reservation, pod) && !live.is_terminating() => live,
+            _ => return Err(ClaimError::Changed(key, "deleted")),
+        };
+        let expected = reservation.allocation.as_deref().or(allocation_of(&reservation.claim));
+        let new = match (allocation_of(&claim), &reservation.allocation) {
+            (Some(stored), _) if expected.is_some_and(|expected| is_same(stored, expected)) => None,
+            (Some(_), _) => return Err(ClaimError::Changed(key, "allocated elsewhere")),
+            (None, None) => return Err(ClaimError::Changed(key, "deallocated elsewhere")),
+            (None, Some(allocation)) => Some(AllocationResult::clone(allocation)),
+        };
+        if new.is_none() {
+            // An earlier attempt stored it, which the watch may not have shown yet.
+            *written = Some(Written::within(&claim));
+        }
+        if new.is_none() && consumers(&claim).iter().any(|user| user.uid == pod.pod.uid()) {
+            return Ok(());
+        }
+        let finalizers = claim.metadata.finalizers.get_or_insert_default();
+        if new.is_some() && !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+            finalizers.push(FINALIZER.to_owned());
+            claim = api.update(&claim).await?;
+        }
+        let status = claim.status.get_or_insert_default();
+        if let Some(allocation) = new {
+            let allocation_timestamp = Some(Time(whole_seconds(Timestamp::now())));
+            status.allocation = Some(AllocationResult { allocation_timestamp, ..allocation });
+        }
+        status.reserved_for.get_or_insert_default().push(ResourceClaimConsumerReference {
+            api_group: None,
+            resource: "pods".to_owned(),
+            name: pod.key.name.clone(),
+            uid: pod.pod.uid().to_owned(),
+        });
+        let result = api.update_status(&claim).await;
+        if result.as_ref().err().is_none_or(client::Error::is_outcome_unknown) {
+            *written = Some(Written::over(&claim));
+        }
+        Ok(result.map(drop)?)
+    }
+
+    /// Lets go of the devices once the watch has shown what became of the write, or the write is certainly lost.
+    fn finish(self: &Arc<Self>, key: Key, allocation: Arc<AllocationResult>, written: Option<Written>) {
+        if self.devices.inventory.write().finish(&key, &allocation, written) {
+            return self.shared.wake(Event::Device);
+        }
+        let scheduler = self.clone();
+        self.drain.spawn_until_drain("allocation", async move {
+            loop {
+                tokio::time::sleep(REQUEST_LIFE).await;
+                if !scheduler.devices.inventory.read().holds(&key, &allocation) {
+                    return;
+                }
+                let live = scheduler.client.api::<ResourceClaim>().get(&key).await;
+                if live.is_ok_and(|live| live.as_ref().and_then(allocation_of).is_none()) {
+                    scheduler.devices.inventory.write().finish(&key, &allocation, None);
+                    return scheduler.shared.wake(Event::Device);
+                }
+            }
+        });
+    }
+
+    /// Waits until the drivers have set the binding conditions of all devices.
+    pub(super) async fn await_devices(
+        &self,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        plan: &Plan,
+    ) -> Result<(), ClaimError> {
+        let (begun, mut is_announced) = (Instant::now(), false);
+        for reservation in &plan.claims {
+            let allocation = reservation.allocation.as_deref().or(allocation_of(&reservation.claim));
+            if !allocation.is_some_and(conditions::has_any) {
+                continue;
+            }
+            while !self.is_ready(pod, reservation)? {
+                if !std::mem::replace(&mut is_announced, true) {
+                    let message = format!("waiting for binding conditions for device on node {node}");
+                    self.recorder.event(
+                        reference(&*pod.pod),
+                        EventType::Normal,
+                        "BindingConditionsPending",
+                        message,
+                    );
+                }
+                if begun.elapsed() > PATIENCE || !self.is_assumed_after(POLL, pod).await {
+                    let name = reservation.claim.name();
+                    return Err(ClaimError::Conditions(format!("device binding timeout: claim={name}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_ready(&self, pod: &PodInfo, reservation: &Reservation) -> Result<bool, ClaimError> {
+        let (inventory, key) = (self.devices.inventory.read(), reservation.claim.key());
+        if inventory.is_in_flight(&key) {
+            return Ok(false);
+        }
+        match inventory.claim(&key).filter(|claim| is_the_claim(claim, reservation, pod)) {
+            Some(claim) => conditions::are_met(claim, Timestamp::now()).map_err(ClaimError::Conditions),
+            None => Err(ClaimError::Changed(key, "deleted")),
+        }
+    }
+}
+
+/// Whether it is the claim of the decision, and not a namesake.
+pub(super) fn is_the_claim(claim: &ResourceClaim, reservation: &Reservation, pod: &PodInfo) -> bool {
+    match reservation.claim.uid() {
+        "" => crate::devices::is_owned_by(claim, &*pod.pod),
+        uid => claim.uid() == uid,
+    }
+}
