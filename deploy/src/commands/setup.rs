@@ -196,3 +196,25 @@ pub(crate) fn offer_kubeconfig(host: &Host) -> Result<String> {
 pub(crate) fn user_kubeconfig() -> Option<PathBuf> {
     std::env::home_dir().map(|home| home.join(".kube/config"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_control_plane_that_the_cluster_has_dropped_may_not_start_its_store() {
+        let mut host = Host::example(Path::new("/"));
+        let listed = Cluster { control_planes: vec![host.machine.clone()], ..Cluster::default() };
+        host.store = Some(StoreStart::founding(&listed.control_planes));
+        ensure_still_member(&host, &listed).unwrap();
+        assert!(
+            ensure_still_member(&host, &Cluster::default())
+                .unwrap_err()
+                .to_string()
+                .contains("reset --force")
+        );
+        // It has yet to join.
+        host.store = None;
+        ensure_still_member(&host, &Cluster::default()).unwrap();
+    }
+}

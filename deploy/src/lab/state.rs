@@ -204,20 +204,9 @@ impl Lab {
         config.name.clone_from(&cluster.name);
         config.extra_sans.push(cluster.endpoint.ip().to_string());
         config.load_balancer_range.get_or_insert_with(|| cluster.load_balancer_range.clone());
-        for (component, name, value) in [
-            (
-                Component::ControllerManager,
-                "node-monitor-grace-period",
-                format!("{}s", cluster.node_grace_seconds),
-            ),
-            // All nodes share the machine's disk: whatever fills it, removing images here would not help.
-            (Component::Kubelet, "eviction-hard", "memory.available<100Mi".to_owned()),
-            (Component::Kubelet, "image-gc-high-threshold", "100".to_owned()),
-        ] {
-            let (flags, prefix) = (config.extra_flags.entry(component).or_default(), format!("--{name}="));
-            if !flags.iter().any(|flag| flag.starts_with(&prefix)) {
-                flags.push(prefix + &value);
-            }
+        let flags = config.extra_flags.entry(Component::ControllerManager).or_default();
+        if !flags.iter().any(|flag| flag.starts_with("--node-monitor-grace-period=")) {
+            flags.push(format!("--node-monitor-grace-period={}s", cluster.node_grace_seconds));
         }
         config
     }

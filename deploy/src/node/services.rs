@@ -197,6 +197,10 @@ fn kubelet(host: &Host) -> Flags {
             ("shutdown-grace-period-critical-pods", "10s".to_owned()),
         ];
         flags.extend(if_supported(host, Component::Kubelet, shutdown));
+    } else {
+        // A lab's nodes share the machine's disk: whatever fills it, removing pods or images here would not help.
+        flags.push(("eviction-hard", "memory.available<100Mi".to_owned()));
+        flags.push(("image-gc-high-threshold", "100".to_owned()));
     }
     flags
 }
