@@ -3,21 +3,27 @@
 //! Cgroup v1 has a tree for each controller, v2 one for all. The runtime makes the containers'
 //! groups inside. With the systemd driver the same groups are slices.
 
+mod limits;
 mod systemd;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use api::pod::{Amounts, Side, parsed, total};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use self::limits::Limits;
+pub(crate) use self::limits::UNLIMITED;
 use self::systemd::Systemd;
-use crate::container::resources::{self, PERIOD};
-use crate::cri::message::LinuxContainerResources;
+use crate::container::resources;
+use crate::cri::message::{HugepageLimit, LinuxContainerResources};
 use crate::pods::spec;
 
 const MOUNT: &str = "/sys/fs/cgroup";
+const HUGE_PAGES: &str = "/sys/kernel/mm/hugepages";
 const LEAST_SHARES: i64 = 2;
 
 /// Who makes cgroups. The kubelet and the runtime must agree on it.
@@ -39,6 +45,8 @@ pub(crate) struct Cgroups {
     base: String,
     /// `None` with the cgroupfs driver.
     systemd: Option<Systemd>,
+    /// The machine's huge page sizes; none without the hugetlb controller.
+    page_sizes: Vec<i64>,
 }
 
 impl Cgroups {
@@ -47,20 +55,29 @@ impl Cgroups {
         let unified = Path::new(MOUNT).join("cgroup.controllers").exists();
         let trees = if unified { vec![PathBuf::from(MOUNT)] } else { controllers(Path::new(MOUNT)) };
         let systemd = (driver == Driver::Systemd).then(Systemd::system);
-        Self { trees, unified, base: format!("{}/kubepods", root.trim_end_matches('/')), systemd }
+        let of_v2 = std::fs::read_to_string(Path::new(MOUNT).join("cgroup.controllers")).unwrap_or_default();
+        let has_hugetlb = of_v2.contains("hugetlb") || trees.iter().any(|tree| tree.ends_with("hugetlb"));
+        let page_sizes = if has_hugetlb { limits::page_sizes(Path::new(HUGE_PAGES)) } else { Vec::new() };
+        Self { trees, unified, base: format!("{}/kubepods", root.trim_end_matches('/')), systemd, page_sizes }
     }
 
     /// No cgroups at all.
     #[cfg(test)]
     pub(crate) fn none() -> Self {
-        Self { trees: Vec::new(), unified: false, base: String::new(), systemd: None }
+        Self { trees: Vec::new(), unified: false, base: String::new(), systemd: None, page_sizes: Vec::new() }
+    }
+
+    /// Cgroup v2 in a plain directory, where only the control files that a test has made exist.
+    #[cfg(test)]
+    pub(crate) fn in_directory(tree: &Path) -> Self {
+        Self { trees: vec![tree.to_owned()], unified: true, base: "/kubepods".to_owned(), ..Self::none() }
     }
 
     /// Makes the groups of the classes.
     pub(crate) async fn start(&self) -> io::Result<()> {
         let [all, burstable, best_effort] = self.classes();
         for group in [&all, &burstable] {
-            self.apply(group, &LinuxContainerResources::default()).await?;
+            self.apply(group, &Limits::default()).await?;
         }
         // Memory that a limit denies must not come from the disk instead.
         match &self.systemd {
@@ -70,7 +87,38 @@ impl Cgroups {
             Some(_) => {}
             None => self.write(&all, "memory.swap.max", "0")?,
         }
-        self.apply(&best_effort, &only_shares(LEAST_SHARES)).await
+        self.apply(&best_effort, &Limits::only_shares(LEAST_SHARES)).await
+    }
+
+    /// Limits all pods together to these amounts of `memory`, `pid` and `hugepages-*`, and weighs them by `cpu`.
+    /// Without `memory` or `pid` that limit is lifted.
+    pub(crate) async fn enforce_allocatable(&self, amounts: &BTreeMap<String, Quantity>) -> io::Result<()> {
+        let amounts = parsed(Some(amounts));
+        let limit = |name: &str| amounts.get(name).map(|amount| amount.value()).filter(|value| *value > 0);
+        let limits = Limits {
+            shares: amounts.get("cpu").map_or(0, |cpu| resources::shares(cpu.milli())),
+            quota: 0,
+            memory: limit("memory").unwrap_or(UNLIMITED),
+            pids: limit("pid").unwrap_or(UNLIMITED),
+            // Pages that are added to the pool later must not be denied.
+            huge_pages: self.huge_pages(&amounts).into_iter().filter(|one| one.limit > 0).collect(),
+        };
+        self.apply(&self.base, &limits).await
+    }
+
+    /// Whether limits of huge pages can be enforced.
+    pub(crate) fn limits_huge_pages(&self) -> bool {
+        !self.page_sizes.is_empty()
+    }
+
+    /// The limit for each page size that can have one.
+    pub(crate) fn huge_pages(&self, limits: &Amounts) -> Vec<HugepageLimit> {
+        limits::huge_pages(&self.page_sizes, limits)
+    }
+
+    /// A control file of the pod's group, or without a pod of the group of all pods.
+    pub(crate) fn file(&self, pod: Option<&Pod>, name: &str) -> Option<PathBuf> {
+        self.find(&pod.map_or_else(|| self.base.clone(), |pod| self.group(pod)), name)
     }
 
     /// What the runtime is to write into a container's own group: when memory runs out, the container
@@ -85,10 +133,23 @@ impl Cgroups {
         self.path(&self.group(pod))
     }
 
-    /// Sees to it that the pod's group is there and has its limits.
-    pub(crate) async fn ensure(&self, pod: &Pod) -> io::Result<()> {
+    /// Sees to it that the pod's group is there and has these settings, and this many processes at most if positive.
+    pub(crate) async fn ensure(
+        &self,
+        pod: &Pod,
+        linux: &LinuxContainerResources,
+        max_pids: i64,
+    ) -> io::Result<()> {
+        let huge_pages = self.huge_pages(&total(spec::of(pod), Side::Limits));
         // Even if the group is there: we may have been stopped before it got its limits.
-        self.apply(&self.group(pod), &resources::of_pod(spec::of(pod))).await
+        self.apply(&self.group(pod), &Limits { pids: max_pids.max(0), huge_pages, ..Limits::of(linux) })
+            .await?;
+        if max_pids > 0 && self.file(Some(pod), "pids.max").is_none() {
+            return Err(io::Error::other(
+                "--pod-max-pids needs the pids cgroup controller, which is missing",
+            ));
+        }
+        Ok(())
     }
 
     /// Removes the pod's group, which must be empty of processes.
@@ -119,16 +180,16 @@ impl Cgroups {
 
     /// Weighs the burstable pods together against the guaranteed ones, by what they ask for.
     pub(crate) async fn balance(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
-        let cpu = |pod: &Arc<Pod>| {
-            api::pod::total(spec::of(pod), api::pod::Side::Requests).get("cpu").map_or(0, |cpu| cpu.milli())
-        };
+        let cpu =
+            |pod: &Arc<Pod>| total(spec::of(pod), Side::Requests).get("cpu").map_or(0, |cpu| cpu.milli());
         let milli =
             pods.iter().filter(|pod| spec::qos(pod) == "Burstable").map(cpu).fold(0, i64::saturating_add);
-        let (group, shares) = (format!("{}/burstable", self.base), resources::shares(milli));
+        let (group, limits) =
+            (format!("{}/burstable", self.base), Limits::only_shares(resources::shares(milli)));
         if self.systemd.is_none() {
-            return self.set_shares(&group, shares);
+            return self.limit(&group, &limits);
         }
-        self.apply(&group, &only_shares(shares)).await
+        self.apply(&group, &limits).await
     }
 
     /// The groups that hold guaranteed, burstable and best-effort pods.
@@ -152,12 +213,19 @@ impl Cgroups {
     }
 
     /// Makes the group and sets those of its limits that are not zero.
-    async fn apply(&self, group: &str, wanted: &LinuxContainerResources) -> io::Result<()> {
+    async fn apply(&self, group: &str, wanted: &Limits) -> io::Result<()> {
         if let Some(systemd) = &self.systemd {
-            return systemd.apply(group, self.exists(group), systemd::properties(wanted, self.unified)).await;
+            systemd.apply(group, self.exists(group), systemd::properties(wanted, self.unified)).await?;
+        } else {
+            self.make(group)?;
+            self.limit(group, wanted)?;
         }
-        self.make(group)?;
-        self.limit(group, wanted)
+        // systemd has no property for these, and leaves their files alone.
+        let suffix = if self.unified { "max" } else { "limit_in_bytes" };
+        let mut sizes = wanted.huge_pages.iter();
+        sizes.try_for_each(|one| {
+            self.write(group, &format!("hugetlb.{}.{suffix}", one.page_size), &one.limit.to_string())
+        })
     }
 
     fn make(&self, group: &str) -> io::Result<()> {
@@ -179,40 +247,21 @@ impl Cgroups {
         Ok(())
     }
 
-    fn set_shares(&self, group: &str, shares: i64) -> io::Result<()> {
-        if self.unified {
-            return self.write(group, "cpu.weight", &weight(shares).to_string());
-        }
-        self.write(group, "cpu.shares", &shares.to_string())
+    fn limit(&self, group: &str, wanted: &Limits) -> io::Result<()> {
+        wanted.files(self.unified).iter().try_for_each(|(file, text)| self.write(group, file, text))
     }
 
-    fn limit(&self, group: &str, wanted: &LinuxContainerResources) -> io::Result<()> {
-        if wanted.cpu_shares > 0 {
-            self.set_shares(group, wanted.cpu_shares)?;
-        }
-        let (quota, memory) = (wanted.cpu_quota, wanted.memory_limit_in_bytes);
-        if quota > 0 && self.unified {
-            self.write(group, "cpu.max", &format!("{quota} {PERIOD}"))?;
-        } else if quota > 0 {
-            self.write(group, "cpu.cfs_period_us", &PERIOD.to_string())?;
-            self.write(group, "cpu.cfs_quota_us", &quota.to_string())?;
-        }
-        if memory > 0 {
-            let file = if self.unified { "memory.max" } else { "memory.limit_in_bytes" };
-            self.write(group, file, &memory.to_string())?;
-        }
-        Ok(())
+    /// The control file in the one tree that has it.
+    fn find(&self, group: &str, file: &str) -> Option<PathBuf> {
+        let path = self.path(group);
+        self.trees.iter().map(|tree| join(tree, &path).join(file)).find(|file| file.exists())
     }
 
-    /// Writes to the one tree that has such a file.
+    /// Writes a control file, if the machine has its controller.
     fn write(&self, group: &str, file: &str, text: &str) -> io::Result<()> {
-        let mut files = self.trees.iter().map(|tree| join(tree, group).join(file));
-        files.find(|file| file.exists()).map_or(Ok(()), |file| std::fs::write(file, text))
+        let written = self.find(group, file).map_or(Ok(()), |file| std::fs::write(file, text));
+        written.map_err(|error| io::Error::new(error.kind(), format!("cannot set {file} to {text}: {error}")))
     }
-}
-
-fn only_shares(cpu_shares: i64) -> LinuxContainerResources {
-    LinuxContainerResources { cpu_shares, ..LinuxContainerResources::default() }
 }
 
 fn join(tree: &Path, group: &str) -> PathBuf {
@@ -291,9 +340,53 @@ mod tests {
         let file = tree.path().join("kubepods/memory.swap.max");
         std::fs::create_dir(file.parent().unwrap()).unwrap();
         std::fs::write(&file, "max").unwrap();
-        let trees = vec![tree.path().to_owned()];
-        Cgroups { trees, unified: true, base: "/kubepods".to_owned(), systemd: None }.start().await.unwrap();
+        Cgroups::in_directory(tree.path()).start().await.unwrap();
         assert_eq!(std::fs::read_to_string(file).unwrap(), "0");
+    }
+
+    /// Makes empty control files in a group, and returns a function that reads them.
+    fn control_files<const N: usize>(group: PathBuf, names: [&'static str; N]) -> impl Fn() -> [String; N] {
+        std::fs::create_dir_all(&group).unwrap();
+        names.iter().for_each(|name| std::fs::write(group.join(name), "").unwrap());
+        move || names.map(|name| std::fs::read_to_string(group.join(name)).unwrap())
+    }
+
+    #[tokio::test]
+    async fn all_pods_together_get_what_is_allocatable() {
+        let tree = tempfile::tempdir().unwrap();
+        let cgroups = Cgroups { page_sizes: vec![2 << 20], ..Cgroups::in_directory(tree.path()) };
+        let read = control_files(
+            tree.path().join("kubepods"),
+            ["cpu.weight", "memory.max", "pids.max", "hugetlb.2MB.max"],
+        );
+        let amounts = json!({"cpu": "1", "memory": "1Mi", "pid": "900", "hugepages-2Mi": "4Mi"});
+        cgroups.enforce_allocatable(&serde_json::from_value(amounts).unwrap()).await.unwrap();
+        assert_eq!(read(), ["39", "1048576", "900", "4194304"]);
+        cgroups.enforce_allocatable(&BTreeMap::new()).await.unwrap();
+        assert_eq!(read()[1..3], ["max", "max"]);
+    }
+
+    #[tokio::test]
+    async fn a_pod_gets_its_pid_and_huge_page_limits() {
+        let tree = tempfile::tempdir().unwrap();
+        let cgroups = Cgroups { page_sizes: vec![2 << 20, 1 << 30], ..Cgroups::in_directory(tree.path()) };
+        let container = json!({"name": "c", "resources": {"limits": {"hugepages-2Mi": "2Mi"}}});
+        let pod = json!({"metadata": {"uid": "7"}, "spec": {"containers": [container, container]}});
+        let (pod, linux) = (serde_json::from_value(pod).unwrap(), LinuxContainerResources::default());
+        assert!(
+            cgroups
+                .ensure(&pod, &linux, 50)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("pids cgroup controller")
+        );
+        let read = control_files(
+            tree.path().join("kubepods/besteffort/pod7"),
+            ["pids.max", "hugetlb.2MB.max", "hugetlb.1GB.max"],
+        );
+        cgroups.ensure(&pod, &linux, 50).await.unwrap();
+        assert_eq!(read(), ["50", "4194304", "0"]);
     }
 
     #[test]

@@ -38,6 +38,15 @@ impl Events {
 
     /// Something happened to the node itself.
     pub(crate) fn of_node(&self, node: &str, reason: &str, message: impl Into<String>) {
+        self.node_event(node, EventType::Normal, reason, message.into());
+    }
+
+    /// Something happened to the node itself that somebody should see.
+    pub(crate) fn warning_of_node(&self, node: &str, reason: &str, message: impl Into<String>) {
+        self.node_event(node, EventType::Warning, reason, message.into());
+    }
+
+    fn node_event(&self, node: &str, kind: EventType, reason: &str, message: String) {
         let object = ObjectReference {
             kind: Some("Node".to_owned()),
             name: Some(node.to_owned()),
@@ -45,7 +54,18 @@ impl Events {
             uid: Some(node.to_owned()),
             ..ObjectReference::default()
         };
-        (self.0)(object, EventType::Normal, reason, message.into());
+        (self.0)(object, kind, reason, message);
+    }
+
+    /// Something happened to another object.
+    pub(crate) fn about(
+        &self,
+        object: ObjectReference,
+        kind: EventType,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
+        (self.0)(object, kind, reason, message.into());
     }
 
     /// The events of one container.

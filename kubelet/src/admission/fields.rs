@@ -11,10 +11,9 @@ use k8s_openapi::api::core::v1::{
     PodSecurityContext, PodSpec, Probe, ResourceRequirements, SecurityContext,
 };
 
+use crate::pods::Shared;
 use crate::pods::spec::{self, Role};
-use crate::settings::Settings;
 
-const NO_CLAIMS: &str = "dynamic resource allocation is not implemented";
 const NO_SELINUX: &str = "SELinux is not enabled on this node";
 const NO_WINDOWS: &str = "has no effect on Linux";
 
@@ -23,27 +22,27 @@ const NO_WINDOWS: &str = "has no effect on Linux";
 pub(super) struct Support {
     selinux: bool,
     cluster_dns: bool,
+    hugetlb: bool,
     /// Names of the node's resources, if known.
     pub(super) resources: Option<BTreeSet<String>>,
 }
 
 impl Support {
     /// Looks at the machine and the flags.
-    pub(super) fn detect(settings: &Settings) -> Self {
+    pub(super) fn detect(shared: &Shared) -> Self {
         let selinux = Path::new("/sys/fs/selinux/enforce").exists();
-        Self { selinux, cluster_dns: !settings.cluster_dns.is_empty(), resources: None }
+        Self {
+            selinux,
+            cluster_dns: !shared.settings.cluster_dns.is_empty(),
+            hugetlb: shared.cgroups.limits_huge_pages(),
+            resources: None,
+        }
     }
 }
 
 /// One message for each field that is set and not honoured, beginning with the field's path.
 pub(super) fn unsupported(pod: &Pod, support: &Support) -> Vec<String> {
-    let mut report = Report { support, path: "metadata".to_owned(), messages: Vec::new() };
-    for name in ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"] {
-        let is_set = pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(name));
-        let why = "needs the CNI bandwidth plugin; the built-in pod network does not shape traffic";
-        report.add(is_set, &format!("annotations[{name}]"), why);
-    }
-    report.path = "spec".to_owned();
+    let mut report = Report { support, path: "spec".to_owned(), messages: Vec::new() };
     pod_spec(spec::of(pod), &mut report);
     for (role, one) in spec::all(spec::of(pod)) {
         report.path = role.field_path(&one.name);
@@ -76,7 +75,6 @@ fn is_set<T: Default + PartialEq>(field: &Option<T>) -> bool {
 fn pod_spec(pod_spec: &PodSpec, report: &mut Report<'_>) {
     let PodSpec {
         dns_policy,
-        resource_claims,
         resources,
         scheduling_group,
         security_context,
@@ -97,7 +95,9 @@ fn pod_spec(pod_spec: &PodSpec, report: &mut Report<'_>) {
         node_selector: _,
         os: _,
         tolerations: _,
-        // `pods::sandbox`, which fails with an event for `hostUsers: false`.
+        // `devices`.
+        resource_claims: _,
+        // `pods::sandbox` and `pods::user_namespace`.
         host_ipc: _,
         host_network: _,
         host_pid: _,
@@ -128,7 +128,6 @@ fn pod_spec(pod_spec: &PodSpec, report: &mut Report<'_>) {
         || dns_policy.as_deref() == Some("ClusterFirst") && !spec::on_host_network(pod_spec);
     let why = "the kubelet has no --cluster-dns, so the pod uses the node's resolver";
     report.add(wants_cluster_dns && !report.support.cluster_dns, "dnsPolicy", why);
-    report.add(is_set(resource_claims), "resourceClaims", NO_CLAIMS);
     report.add(is_set(scheduling_group), "schedulingGroup", "gang scheduling is not implemented");
     requirements(resources.as_ref(), report);
     pod_security(security_context.as_ref(), report);
@@ -170,7 +169,6 @@ fn container(container: &Container, is_reachable: bool, report: &mut Report<'_>)
         ports,
         resources,
         security_context,
-        volume_devices,
         // `container::config`.
         args: _,
         command: _,
@@ -178,6 +176,7 @@ fn container(container: &Container, is_reachable: bool, report: &mut Report<'_>)
         stdin: _,
         stdin_once: _,
         tty: _,
+        volume_devices: _,
         volume_mounts: _,
         working_dir: _,
         // `container::environment`, which destructures the sources.
@@ -190,7 +189,7 @@ fn container(container: &Container, is_reachable: bool, report: &mut Report<'_>)
         liveness_probe: _,
         readiness_probe: _,
         startup_probe: _,
-        // `admission::allocation`.
+        // `pods::resize`.
         resize_policy: _,
         // `pods`.
         restart_policy: _,
@@ -216,7 +215,6 @@ fn container(container: &Container, is_reachable: bool, report: &mut Report<'_>)
             "is reserved only for containers and sidecars",
         );
     }
-    report.add(is_set(volume_devices), "volumeDevices", "raw block volumes are not implemented");
     requirements(resources.as_ref(), report);
     container_security(security_context.as_ref(), report);
 }
@@ -247,16 +245,18 @@ fn container_security(context: Option<&SecurityContext>, report: &mut Report<'_>
 }
 
 fn requirements(resources: Option<&ResourceRequirements>, report: &mut Report<'_>) {
-    // `pods::ledger` counts every request. Huge pages and extended resources always have a limit, too.
-    let Some(ResourceRequirements { claims, limits, requests: _ }) = resources else { return };
-    report.add(is_set(claims), "resources.claims", NO_CLAIMS);
+    // `pods::ledger` counts every request, and `devices` prepares claims.
+    // Huge pages and extended resources always have a limit, too.
+    let Some(ResourceRequirements { claims: _, limits, requests: _ }) = resources else { return };
     for (name, limit) in api::pod::parsed(limits.as_ref()) {
         let why = match name.as_str() {
-            "cpu" | "memory" => continue,
-            "ephemeral-storage" => "not enforced: this node does not evict pods",
-            name if name.starts_with("hugepages-") => "reserved on the node, but not enforced",
+            "cpu" | "memory" | "ephemeral-storage" => continue,
+            name if name.starts_with("hugepages-") && report.support.hugetlb => continue,
+            name if name.starts_with("hugepages-") => {
+                "reserved, but not enforced: the node has no hugetlb cgroup controller"
+            }
             name if report.support.resources.as_ref().is_none_or(|known| known.contains(name)) => continue,
-            _ => "this node has no such resource, and device plugins are not implemented",
+            _ => "this node has no such resource",
         };
         report.add(!limit.is_zero(), &format!("resources.limits[{name}]"), why);
     }
@@ -343,17 +343,12 @@ mod tests {
             "ephemeralContainers": [{"name": "e", "volumeDevices": [{"name": "v", "devicePath": "/d"}],
                 "securityContext": {"windowsOptions": {"runAsUserName": "u"}}}]}});
         let expected = [
-            "metadata.annotations[kubernetes.io/egress-bandwidth]",
             "spec.dnsPolicy",
-            "spec.resourceClaims",
             "spec.securityContext.seLinuxOptions",
             "spec.initContainers{i}.ports.hostPort",
             "spec.containers{c}.lifecycle.preStop.tcpSocket",
-            "spec.containers{c}.resources.claims",
-            "spec.containers{c}.resources.limits[ephemeral-storage]",
             "spec.containers{c}.resources.limits[example.com/gpu]",
             "spec.containers{c}.resources.limits[hugepages-2Mi]",
-            "spec.ephemeralContainers{e}.volumeDevices",
             "spec.ephemeralContainers{e}.securityContext.windowsOptions",
         ];
         assert_eq!(paths(pod), expected);

@@ -1,10 +1,13 @@
 //! Pod admission: whether this node runs a pod, with which resources, and what it cannot honour.
 
+pub(crate) mod preemption;
 pub(crate) mod sysctls;
 
 mod allocation;
 mod fields;
+mod lag;
 mod predicates;
+mod resize;
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -13,19 +16,22 @@ use std::time::Duration;
 
 use client::Object;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, PodStatus};
+use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use crate::cri::message::StatusRequest;
+use crate::node::pressure::is_critical;
 use crate::pods::observed::Observed;
-use crate::pods::{Shared, spec};
+use crate::pods::{Evicting, Eviction, PREEMPTING, Shared, spec};
 use crate::{static_pods, status};
-use allocation::Allocation;
 
-/// Condition of a pod whose spec asks for other resources than it has (KEP-1287).
-pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
-const NO_RESIZE: &str = "this node cannot resize a started pod; recreate the pod to change its resources";
+pub(crate) use allocation::{Allocation, corrected, set as set_amount};
+pub(crate) use lag::Lag;
+pub(crate) use resize::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+
+const PREEMPTED: &str = "Preempted in order to admit critical pod";
 const RETRY: Duration = Duration::from_secs(1);
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a static pod waits for the Node: it may be the API server that would serve it.
@@ -52,14 +58,22 @@ impl Rejection {
 pub(crate) struct Admission {
     /// `None` until the pod is admitted.
     allocation: Option<Allocation>,
-    resize_pending: Option<PodCondition>,
+    /// The cgroups that a resize has not reached yet.
+    pub(crate) lag: Lag,
+    /// An evicted pod is only ended, like a deleted one.
+    pub(crate) is_evicted: bool,
+    resize: resize::Conditions,
+    /// The reason and generation of the last event about a pending resize.
+    declined: Option<(&'static str, Option<i64>)>,
+    /// The pods that must stop before this one starts.
+    victims: Vec<Evicting>,
     support: fields::Support,
     warned: HashSet<String>,
 }
 
 impl Admission {
     /// Admits the pod on the first call, and reviews changes of its spec on later ones. Returns the pod with
-    /// the resources in force, or the final status of a rejected pod. A pod that has a sandbox is never rejected.
+    /// its allocated resources, or the final status of a rejected pod. A pod that has a sandbox is never rejected.
     ///
     /// Waits while the Node or the runtime cannot be read. Cancel-safe.
     pub(crate) async fn review(
@@ -67,49 +81,58 @@ impl Admission {
         shared: &Shared,
         pod: &Arc<Pod>,
         observed: &Observed,
+        wake: &Arc<Notify>,
     ) -> Result<Arc<Pod>, Box<PodStatus>> {
         if self.allocation.is_none() {
-            self.support = fields::Support::detect(&shared.settings);
+            self.support = fields::Support::detect(shared);
+            self.resize = resize::Conditions::published(pod);
             let allocation = if observed.sandboxes.is_empty() {
                 self.admit(shared, pod).await.map_err(|rejection| reject(shared, pod, rejection))?
             } else {
-                adopt(shared, pod, observed).await
+                self.adopt(shared, pod, observed)
             };
             self.allocation = Some(allocation);
         }
-        self.review_resize(shared, pod, observed);
+        self.review_resize(shared, pod, observed, wake).await;
         for message in fields::unsupported(pod, &self.support) {
             if self.warned.insert(message.clone()) {
                 shared.events.warning(pod, "UnsupportedField", message);
             }
         }
-        Ok(match self.allocated(pod) {
-            Cow::Borrowed(_) => pod.clone(),
-            Cow::Owned(allocated) => Arc::new(allocated),
-        })
+        Ok(self.shared_allocated(pod))
     }
 
-    /// The pod with the resources in force in place of the desired ones.
+    /// The pod with its allocated resources in place of the desired ones.
     pub(crate) fn allocated<'a>(&self, pod: &'a Pod) -> Cow<'a, Pod> {
         self.allocation.as_ref().map_or(Cow::Borrowed(pod), |allocation| allocation.apply(pod))
     }
 
-    /// Gives the status the [`RESIZE_PENDING`] condition exactly if a resize is pending.
-    pub(crate) fn add_condition(&self, status: &mut PodStatus) {
-        let conditions = status.conditions.get_or_insert_default();
-        conditions.retain(|condition| condition.type_ != RESIZE_PENDING);
-        conditions.extend(self.resize_pending.clone());
+    /// [`Self::allocated`] for a shared pod.
+    pub(crate) fn shared_allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+        self.allocation.as_ref().map_or_else(|| pod.clone(), |allocation| allocation.apply_shared(pod))
+    }
+
+    /// Checkpoints a step of a resize.
+    pub(crate) fn save(&self, shared: &Shared, pod: &Pod) {
+        if let Some(allocation) = &self.allocation {
+            allocation.save(&shared.settings.pod_folder(pod.uid()), &self.lag, true);
+        }
     }
 
     async fn admit(&mut self, shared: &Shared, pod: &Arc<Pod>) -> Result<Allocation, Rejection> {
         let directory = shared.settings.pod_folder(pod.uid());
-        let allocation = Allocation::to_admit(spec::of(pod), &directory);
+        // A pod that has lost its sandbox keeps its checkpoint, so that a pending resize cannot get it rejected.
+        let allocation =
+            Allocation::load(&directory).map_or_else(|_| Allocation::of(spec::of(pod)), |loaded| loaded.0);
         let published = pod.status.clone().unwrap_or_default();
-        if pod.is_terminating() || status::is_final(published.phase.as_deref()) {
+        if pod.is_terminating() || self.is_evicted || status::is_final(published.phase.as_deref()) {
             return Ok(allocation);
         }
         if shared.node.shutdown.has_begun() {
             return Err(Rejection::new("NodeShutdown", "Pod was rejected as the node is shutting down."));
+        }
+        if published.start_time.is_none() {
+            shared.node.pressure.admit(pod)?;
         }
         predicates::operating_system(pod)?;
         sysctls::check(spec::of(pod), &shared.settings.allowed_unsafe_sysctls)?;
@@ -132,83 +155,52 @@ impl Admission {
         // Extended resources are known from the Node alone.
         let mut allocatable = node.and_then(|node| node.status?.allocatable).unwrap_or_default();
         allocatable.extend(shared.node.allocatable.clone());
-        if let Cow::Owned(allocated) = allocation.apply(pod) {
-            shared.ledger.admit(&Arc::new(allocated), false, &allocatable)?;
-            // Its resize is tried next, and must not take the place of a pod that is not counted yet.
-            if !static_pods::is_static(pod) {
-                shared.ledger.restored().await;
-            }
-        } else {
-            shared.ledger.admit(pod, false, &allocatable)?;
-        }
-        self.support.resources = Some(allocatable.into_keys().collect());
-        allocation.save(&directory);
+        let wanted = api::pod::total(spec::of(pod), api::pod::Side::Limits).into_keys();
+        let devices: Vec<_> = wanted.filter(|name| shared.devices.manages(pod, name)).collect();
+        // `Devices` has the last word on those, but only the ledger can free them for a critical pod.
+        allocatable.retain(|name, amount| !devices.contains(name) || (is_critical(pod) && amount.0 != "0"));
+        let allocated = allocation.apply_shared(pod);
+        let victims = shared.ledger.admit(&allocated, false, &allocatable)?;
+        self.preempt(shared, &victims).await;
+        shared.devices.admit(&allocated).await?;
+        self.support.resources = Some(allocatable.into_keys().chain(devices).collect());
+        allocation.save(&directory, &self.lag, false);
         Ok(allocation)
     }
 
-    fn review_resize(&mut self, shared: &Shared, pod: &Arc<Pod>, observed: &Observed) {
-        let Cow::Owned(allocated) = self.allocated(pod) else {
-            self.resize_pending = None;
-            return;
-        };
-        let is_possible =
-            observed.sandboxes.is_empty() || allocation::is_equivalent(spec::of(&allocated), spec::of(pod));
-        let resized = if is_possible && !pod.is_terminating() {
-            shared.ledger.resize(pod, &shared.node.allocatable).map_err(|rejection| rejection.message)
-        } else {
-            Err(NO_RESIZE.to_owned())
-        };
-        match resized {
-            Ok(()) => {
-                let allocation = self.allocation.insert(Allocation::of(spec::of(pod)));
-                allocation.save(&shared.settings.pod_folder(pod.uid()));
-                self.resize_pending = None;
-                shared.events.normal(pod, "ResizeCompleted", "Pod resize completed");
+    /// Evicts the pods whose places this one has taken, and waits until they have stopped.
+    async fn preempt(&mut self, shared: &Shared, victims: &[Arc<Pod>]) {
+        for victim in victims {
+            shared.events.warning(victim, PREEMPTING, PREEMPTED);
+            let disruption = Some("Pod was preempted by Kubelet to accommodate a critical pod.".to_owned());
+            let eviction =
+                Eviction { reason: PREEMPTING, message: PREEMPTED.to_owned(), grace: None, disruption };
+            self.victims.extend(shared.evictions.order(victim, eviction));
+        }
+        while let Some(victim) = self.victims.last_mut() {
+            if !victim.until(|report| report.status.is_some() && !report.may_run).await {
+                warn!("a preempted pod has not stopped in time; the critical pod starts beside it");
             }
-            Err(message) => self.decline_resize(shared, pod, message),
+            self.victims.pop();
         }
     }
 
-    fn decline_resize(&mut self, shared: &Shared, pod: &Pod, message: String) {
-        let published = || status::condition(pod.status.as_ref()?, RESIZE_PENDING).cloned();
-        let before = self.resize_pending.take().or_else(published);
-        if before.as_ref().is_none_or(|before| before.observed_generation != pod.metadata.generation) {
-            shared.events.warning(pod, "ResizeInfeasible", message.clone());
-        }
-        let since = before.and_then(|before| before.last_transition_time);
-        self.resize_pending = Some(PodCondition {
-            type_: RESIZE_PENDING.to_owned(),
-            status: "True".to_owned(),
-            reason: Some("Infeasible".to_owned()),
-            message: Some(message),
-            observed_generation: pod.metadata.generation,
-            last_transition_time: since.or(Some(Time(Timestamp::now()))),
-            last_probe_time: None,
+    /// Takes over a pod that an earlier kubelet started.
+    fn adopt(&mut self, shared: &Shared, pod: &Arc<Pod>, observed: &Observed) -> Allocation {
+        let directory = shared.settings.pod_folder(pod.uid());
+        let (allocation, lag) = Allocation::load(&directory).unwrap_or_else(|error| {
+            info!(pod = %pod.key(), %error, "taking the pod's resources from the runtime");
+            let found = Allocation::observe(spec::of(pod), observed);
+            found.save(&directory, &Lag::default(), false);
+            (found, Lag::default())
         });
-    }
-}
-
-/// Takes over a pod that an earlier kubelet started.
-async fn adopt(shared: &Shared, pod: &Pod, observed: &Observed) -> Allocation {
-    let directory = shared.settings.pod_folder(pod.uid());
-    let allocation = match Allocation::load(&directory) {
-        Ok(allocation) => allocation,
-        Err(error) => {
-            info!(pod = %pod.key(), %error, "asking the runtime for the pod's resources");
-            let found =
-                retry(shared, pod, || Allocation::observe(&*shared.runtime, spec::of(pod), observed)).await;
-            found.save(&directory);
-            found
+        self.lag = lag;
+        if !pod.is_terminating() {
+            let counted = shared.ledger.admit(&allocation.apply_shared(pod), true, &shared.node.allocatable);
+            counted.expect("a running pod keeps its place");
         }
-    };
-    if !pod.is_terminating() {
-        let allocated = Arc::new(allocation.apply(pod).into_owned());
-        shared
-            .ledger
-            .admit(&allocated, true, &shared.node.allocatable)
-            .expect("a running pod keeps its place");
+        allocation
     }
-    allocation
 }
 
 /// The Node, read live: a rejection is final, so it must not rest on stale labels.

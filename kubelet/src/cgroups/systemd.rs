@@ -9,9 +9,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::process::Command;
 
-use super::weight;
+use super::{Limits, UNLIMITED, weight};
 use crate::container::resources::PERIOD;
-use crate::cri::message::LinuxContainerResources;
 use crate::tool;
 
 /// Where `systemctl set-property --runtime` keeps properties until the next boot.
@@ -104,24 +103,31 @@ pub(super) fn name(directory: &str) -> Option<String> {
 }
 
 /// The unit properties for these limits; what is zero is left alone.
-pub(super) fn properties(wanted: &LinuxContainerResources, unified: bool) -> Vec<String> {
+pub(super) fn properties(wanted: &Limits, unified: bool) -> Vec<String> {
     let mut properties = vec!["MemoryAccounting=yes".to_owned(), "TasksAccounting=yes".to_owned()];
     if !unified {
         properties.push("CPUAccounting=yes".to_owned());
     }
-    match wanted.cpu_shares {
+    match wanted.shares {
         0 => {}
         shares if unified => properties.push(format!("CPUWeight={}", weight(shares))),
         shares => properties.push(format!("CPUShares={shares}")),
     }
-    if wanted.cpu_quota > 0 {
+    if wanted.quota == UNLIMITED {
+        properties.push("CPUQuota=".to_owned());
+    } else if wanted.quota > 0 {
         // systemd saves whole percents. Rounding down would put the pod below its containers, which v1 rejects.
-        let percent = wanted.cpu_quota.unsigned_abs().div_ceil(PERIOD.unsigned_abs() / 100);
+        let percent = wanted.quota.unsigned_abs().div_ceil(PERIOD.unsigned_abs() / 100);
         properties.push(format!("CPUQuota={percent}%"));
     }
-    if wanted.memory_limit_in_bytes > 0 {
-        let name = if unified { "MemoryMax" } else { "MemoryLimit" };
-        properties.push(format!("{name}={}", wanted.memory_limit_in_bytes));
+    for (name, limit) in
+        [(if unified { "MemoryMax" } else { "MemoryLimit" }, wanted.memory), ("TasksMax", wanted.pids)]
+    {
+        match limit {
+            0 => {}
+            UNLIMITED => properties.push(format!("{name}=infinity")),
+            limit => properties.push(format!("{name}={limit}")),
+        }
     }
     properties
 }

@@ -15,7 +15,11 @@ fn pod(qos: &str) -> Pod {
 
 fn cgroups(directory: &Path, unified: bool, base: &str) -> Cgroups {
     let systemd = Some(Systemd::recording(directory));
-    Cgroups { trees: vec![directory.to_owned()], unified, base: base.to_owned(), systemd }
+    Cgroups { trees: vec![directory.to_owned()], unified, base: base.to_owned(), systemd, ..Cgroups::none() }
+}
+
+async fn ensure(cgroups: &Cgroups, pod: &Pod) {
+    cgroups.ensure(pod, &resources::of_pod(spec::of(pod)), 0).await.unwrap();
 }
 
 /// The calls since the last look, without the properties that every slice gets.
@@ -44,7 +48,7 @@ async fn limits_are_unit_properties() {
     ] {
         let directory = tempfile::tempdir().unwrap();
         let cgroups = cgroups(directory.path(), unified, "/kubepods");
-        cgroups.ensure(&pod("Burstable")).await.unwrap();
+        ensure(&cgroups, &pod("Burstable")).await;
         let expected = [format!("start -- {POD}"), format!("set-property --runtime -- {POD} {expected}")];
         assert_eq!(calls(directory.path()), expected);
         cgroups.start().await.unwrap();
@@ -59,15 +63,21 @@ async fn a_slice_is_made_once_and_leaves_nothing() {
     let (directory, pod) = (directory.path(), pod("Burstable"));
     let cgroups = cgroups(directory, true, "/kubepods");
     for _ in 0..2 {
-        cgroups.ensure(&pod).await.unwrap();
+        ensure(&cgroups, &pod).await;
         assert_eq!(calls(directory).len(), 2, "the cgroup is missing, so the slice must be started");
     }
     let made = [join(directory, &cgroups.parent(&pod)), directory.join(format!("{POD}.d"))];
     made.iter().for_each(|path| std::fs::create_dir_all(path).unwrap());
-    cgroups.ensure(&pod).await.unwrap();
+    ensure(&cgroups, &pod).await;
     assert_eq!(calls(directory), [""; 0]);
     assert_eq!(cgroups.pods(), ["12-ab"]);
     cgroups.remove("12-ab").await.unwrap();
     assert_eq!(calls(directory), [format!("stop -- {POD}")]);
     assert!(!made.iter().any(|path| path.exists()));
+}
+
+#[test]
+fn a_limit_can_be_lifted() {
+    let lifted = Limits { quota: UNLIMITED, memory: UNLIMITED, pids: 70, ..Limits::default() };
+    assert_eq!(systemd::properties(&lifted, true)[2..], ["CPUQuota=", "MemoryMax=infinity", "TasksMax=70"]);
 }

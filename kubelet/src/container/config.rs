@@ -15,11 +15,11 @@ use crate::cgroups::Cgroups;
 use crate::cluster::Cluster;
 use crate::cri::message::{
     ContainerConfig, ContainerMetadata, ImageSpec, KeyValue, LinuxContainerConfig, LinuxContainerResources,
-    NamespaceMode, Signal,
+    NamespaceMode, Signal, UserNamespace,
 };
 use crate::pods::observed::{Life, Observed};
 use crate::pods::spec;
-use crate::volumes::{Mounted, hosts};
+use crate::volumes::{self, Mounted, hosts};
 use crate::{identity, settings::Settings};
 
 /// Everything a container's configuration depends on beside its specification.
@@ -54,10 +54,6 @@ pub(crate) async fn config(
     pod: &Pod,
     container: &Container,
 ) -> Result<ContainerConfig, String> {
-    // A container that an older kubelet ran without its devices may still restart.
-    if place.restarts == 0 {
-        check_devices(container)?;
-    }
     let variables = environment::variables(place, pod, container).await?;
     let (hostname, domain) = hosts::names(pod, &place.settings.cluster_domain);
     let names =
@@ -69,7 +65,11 @@ pub(crate) async fn config(
     let resources =
         resources::of_container(spec::of(pod), container, place.settings.allowed_oom_score(score));
     let linux = LinuxContainerConfig {
-        resources: Some(LinuxContainerResources { unified: place.cgroups.of_container(), ..resources }),
+        resources: Some(LinuxContainerResources {
+            unified: place.cgroups.of_container(),
+            hugepage_limits: place.cgroups.huge_pages(&resources::container_limits(spec::of(pod), container)),
+            ..resources
+        }),
         security_context: Some(security::linux(
             pod,
             container,
@@ -89,6 +89,7 @@ pub(crate) async fn config(
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: variables.into_iter().map(|(key, value)| KeyValue { key, value: value.into() }).collect(),
         mounts,
+        devices: volumes::devices(container, place.volumes)?,
         labels: identity::container_labels(pod, container),
         annotations: identity::container_annotations(pod, container, place.restarts),
         log_path: format!("{}/{}.log", container.name, place.restarts),
@@ -124,15 +125,13 @@ pub(crate) fn with_target(
     Ok(config)
 }
 
-/// Without its block device a container would write to a file at that path, and lose the data when it ends.
-fn check_devices(container: &Container) -> Result<(), String> {
-    if let Some(device) = container.volume_devices.iter().flatten().next() {
-        return Err(format!("cannot attach {:?}: volumeDevices is not supported", device.name));
+/// Puts the container into its pod's user namespace, and maps the owners of its mounts into it.
+pub(crate) fn join_user_namespace(config: &mut ContainerConfig, users: UserNamespace) {
+    for mount in &mut config.mounts {
+        (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
     }
-    match container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()).next() {
-        Some(claim) => Err(format!("cannot prepare {:?}: resources.claims is not supported", claim.name)),
-        None => Ok(()),
-    }
+    let context = config.linux.get_or_insert_default().security_context.get_or_insert_default();
+    context.namespace_options.get_or_insert_default().userns_options = Some(users);
 }
 
 fn expanded(words: Option<&[String]>, variables: &Variables) -> Vec<String> {

@@ -11,4 +11,4 @@ mod env_file;
 mod mounts;
 mod services;
 
-pub(crate) use config::{Place, config, with_target};
+pub(crate) use config::{Place, config, join_user_namespace, with_target};

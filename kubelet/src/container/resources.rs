@@ -3,7 +3,9 @@
 use api::pod::{Amounts, Side, total};
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
+use serde::{Deserialize, Serialize};
 
+use crate::cgroups::UNLIMITED;
 use crate::cri::message::LinuxContainerResources;
 use crate::pods::spec;
 
@@ -27,16 +29,68 @@ fn amount(amounts: &Amounts, name: &str) -> Option<Quantity> {
     amounts.get(name).copied()
 }
 
-/// The kernel's settings for requests and limits; a CPU limit stands in for a missing request.
-pub(crate) fn linux(requests: &Amounts, limits: &Amounts) -> LinuxContainerResources {
-    let limit = amount(limits, "cpu").unwrap_or_default().milli();
-    let request = amount(requests, "cpu").map_or(limit, Quantity::milli);
-    LinuxContainerResources {
-        cpu_period: PERIOD,
-        cpu_quota: quota(limit),
-        cpu_shares: shares(request),
-        memory_limit_in_bytes: amount(limits, "memory").unwrap_or_default().value(),
-        ..LinuxContainerResources::default()
+/// The CPU in millicores and the memory in bytes of a container or a pod. A limit of 0 is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Size {
+    /// The limit stands in for a missing request.
+    pub(crate) cpu_request: i64,
+    /// Becomes the quota.
+    pub(crate) cpu_limit: i64,
+    /// No cgroup holds it.
+    pub(crate) memory_request: i64,
+    /// Without swap.
+    pub(crate) memory_limit: i64,
+}
+
+impl Size {
+    fn new(requests: &Amounts, limits: &Amounts) -> Self {
+        let cpu_limit = amount(limits, "cpu").unwrap_or_default().milli();
+        Self {
+            cpu_request: amount(requests, "cpu").map_or(cpu_limit, Quantity::milli),
+            cpu_limit,
+            memory_request: amount(requests, "memory").unwrap_or_default().value(),
+            memory_limit: amount(limits, "memory").unwrap_or_default().value(),
+        }
+    }
+
+    /// Of one container.
+    pub(crate) fn of_container(pod_spec: &PodSpec, container: &Container) -> Self {
+        let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+        Self::new(&api::pod::parsed(requests), &container_limits(pod_spec, container))
+    }
+
+    /// Of the pod's cgroup.
+    pub(crate) fn of_pod(pod_spec: &PodSpec) -> Self {
+        Self::new(&total(pod_spec, Side::Requests), &pod_limits(pod_spec))
+    }
+
+    /// The least size that holds both.
+    pub(crate) fn union(self, other: Self) -> Self {
+        let limit = |one: i64, other: i64| if one.min(other) == 0 { 0 } else { one.max(other) };
+        Self {
+            cpu_request: self.cpu_request.max(other.cpu_request),
+            cpu_limit: limit(self.cpu_limit, other.cpu_limit),
+            memory_request: self.memory_request.max(other.memory_request),
+            memory_limit: limit(self.memory_limit, other.memory_limit),
+        }
+    }
+
+    /// The kernel's settings for a new cgroup.
+    pub(crate) fn linux(self) -> LinuxContainerResources {
+        self.replacing(self)
+    }
+
+    /// The kernel's settings for a cgroup that has the size `before`: a limit that goes is lifted.
+    pub(crate) fn replacing(self, before: Self) -> LinuxContainerResources {
+        let or_lifted = |limit: i64, before: i64| if limit == 0 && before != 0 { UNLIMITED } else { limit };
+        LinuxContainerResources {
+            cpu_period: PERIOD,
+            cpu_quota: or_lifted(quota(self.cpu_limit), before.cpu_limit),
+            cpu_shares: shares(self.cpu_request),
+            memory_limit_in_bytes: or_lifted(self.memory_limit, before.memory_limit),
+            ..LinuxContainerResources::default()
+        }
     }
 }
 
@@ -46,17 +100,30 @@ pub(crate) fn of_container(
     container: &Container,
     oom_score_adj: i64,
 ) -> LinuxContainerResources {
-    let own = container.resources.as_ref();
-    let requests = api::pod::parsed(own.and_then(|resources| resources.requests.as_ref()));
-    // A container without a limit of its own is bound by its pod's.
+    LinuxContainerResources { oom_score_adj, ..Size::of_container(pod_spec, container).linux() }
+}
+
+/// A container without a limit of its own is bound by its pod's.
+pub(crate) fn container_limits(pod_spec: &PodSpec, container: &Container) -> Amounts {
     let mut limits = declared_limits(pod_spec.resources.as_ref());
-    limits.extend(declared_limits(own));
-    LinuxContainerResources { oom_score_adj, ..linux(&requests, &limits) }
+    limits.extend(declared_limits(container.resources.as_ref()));
+    limits
 }
 
 /// The kernel's settings for the whole pod: what its cgroup gets.
 pub(crate) fn of_pod(pod_spec: &PodSpec) -> LinuxContainerResources {
-    linux(&total(pod_spec, Side::Requests), &pod_limits(pod_spec))
+    Size::of_pod(pod_spec).linux()
+}
+
+/// The overhead of the pod's runtime class, as the runtime is told.
+pub(crate) fn overhead(pod_spec: &PodSpec) -> Option<LinuxContainerResources> {
+    let overhead = api::pod::parsed(Some(pod_spec.overhead.as_ref()?));
+    Some(Size::new(&overhead, &overhead).linux())
+}
+
+/// The pod's resources, as the runtime is told beside [`overhead`].
+pub(crate) fn without_overhead(pod_spec: &PodSpec) -> LinuxContainerResources {
+    of_pod(&PodSpec { overhead: None, ..pod_spec.clone() })
 }
 
 /// A limit holds for the pod only if it declares one itself or each of its containers does.

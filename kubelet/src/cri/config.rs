@@ -27,7 +27,7 @@ pub(crate) async fn sandbox_image(runtime: &dyn Runtime) -> Result<Option<String
 }
 
 /// The settings of containerd's CRI plugin; null for another runtime.
-async fn containerd_config(runtime: &dyn Runtime) -> Result<Value, RuntimeError> {
+pub(crate) async fn containerd_config(runtime: &dyn Runtime) -> Result<Value, RuntimeError> {
     let info = runtime.status(StatusRequest { verbose: true }).await?.info;
     Ok(info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }

@@ -22,6 +22,10 @@ struct State {
     images: HashSet<String>,
     calls: Vec<String>,
     failing: HashSet<String>,
+    /// Bytes that every container uses.
+    working_set: u64,
+    /// Every container's configuration and its sandbox's, in order.
+    created: Vec<(ContainerConfig, PodSandboxConfig)>,
 }
 
 impl State {
@@ -59,9 +63,19 @@ impl Fake {
         self.held.send_modify(|held| set(held, call, hold));
     }
 
-    /// Makes `exec COMMAND` exit with 1 or `stop sandbox` return an error, or heals it.
+    /// Makes `exec COMMAND` exit with 1 or `stop sandbox` or `update NAME` return an error, or heals it.
     pub(crate) fn fail(&self, call: &str, fail: bool) {
         set(&mut self.state.lock().failing, call, fail);
+    }
+
+    /// Sets the memory that every container uses.
+    pub(crate) fn use_memory(&self, bytes: u64) {
+        self.state.lock().working_set = bytes;
+    }
+
+    /// The configuration of each container created so far, with its sandbox's.
+    pub(crate) fn created(&self) -> Vec<(ContainerConfig, PodSandboxConfig)> {
+        self.state.lock().created.clone()
     }
 
     /// Removes the containers of a name behind the kubelet's back.
@@ -190,8 +204,10 @@ impl Runtime for Fake {
 
     fn create_container(&self, request: CreateContainerRequest) -> Answer<'_, CreateContainerResponse> {
         let config = request.config.unwrap();
-        let log_folder = request.sandbox_config.unwrap_or_default().log_directory;
+        let sandbox = request.sandbox_config.unwrap_or_default();
+        let log_folder = sandbox.log_directory.clone();
         let mut state = self.state.lock();
+        state.created.push((config.clone(), sandbox));
         let now = state.now();
         let id = format!("container{now}");
         let status = ContainerStatus {
@@ -202,6 +218,7 @@ impl Runtime for Fake {
             labels: config.labels,
             annotations: config.annotations,
             mounts: config.mounts,
+            resources: config.linux.map(|linux| ContainerResources { linux: linux.resources, windows: None }),
             log_path: format!("{log_folder}/{}", config.log_path),
             ..Default::default()
         };
@@ -231,6 +248,30 @@ impl Runtime for Fake {
             }
             Ok(StopContainerResponse {})
         })
+    }
+
+    fn update_container_resources(
+        &self,
+        request: UpdateContainerResourcesRequest,
+    ) -> Answer<'_, UpdateContainerResourcesResponse> {
+        Box::pin(async move {
+            let name = self.update(&request.container_id, |one, _| one.metadata.clone().unwrap().name)?;
+            let call = format!("update {name}");
+            self.call(call.clone()).await;
+            if self.state.lock().failing.contains(&call) {
+                return Err(tonic::Status::internal("device or resource busy").into());
+            }
+            self.update(&request.container_id, |container, _| {
+                container.resources = Some(ContainerResources { linux: request.linux, windows: None });
+                UpdateContainerResourcesResponse {}
+            })
+        })
+    }
+
+    fn list_container_stats(&self, _: ListContainerStatsRequest) -> Answer<'_, ListContainerStatsResponse> {
+        let working_set_bytes = Some(UInt64Value { value: self.state.lock().working_set });
+        let memory = Some(MemoryUsage { working_set_bytes, ..Default::default() });
+        ready(Ok(ListContainerStatsResponse { stats: vec![ContainerStats { memory, ..Default::default() }] }))
     }
 
     fn exec_sync(&self, request: ExecSyncRequest) -> Answer<'_, ExecSyncResponse> {

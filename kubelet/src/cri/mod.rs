@@ -30,6 +30,11 @@ pub(crate) struct RuntimeError {
 }
 
 impl RuntimeError {
+    /// A failure outside the runtime that is retried like one of its own.
+    pub(crate) fn internal(message: String) -> Self {
+        Self { code: Code::Internal, message }
+    }
+
     /// There is no such sandbox, container or image.
     pub(crate) fn is_not_found(&self) -> bool {
         self.code == Code::NotFound

@@ -91,6 +91,10 @@ runtime! {
     runtime.start_container(StartContainerRequest) -> StartContainerResponse within |_| WORK;
     /// Ends a container: signal, grace, kill. Answers when it has ended.
     runtime.stop_container(StopContainerRequest) -> StopContainerResponse within |request| seconds(request.timeout) + WORK;
+    /// Changes the cgroup settings of a container; those that are zero or empty stay.
+    runtime.update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse within |_| WORK;
+    /// Tells the runtime that the pod's cgroup has new settings.
+    runtime.update_pod_sandbox_resources(UpdatePodSandboxResourcesRequest) -> UpdatePodSandboxResourcesResponse within |_| LOOK;
     /// Removes a container.
     runtime.remove_container(RemoveContainerRequest) -> RemoveContainerResponse within |_| WORK;
     /// All containers that match.

@@ -1,12 +1,12 @@
 //! The last part of a pod's life: ending it, and removing what is left.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::Object;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::Code;
 use tracing::{info, warn};
 
 use super::observed::Observed;
@@ -18,6 +18,7 @@ use crate::cri::message::{
     RemoveContainerRequest, RemovePodSandboxRequest, StopContainerRequest, StopPodSandboxRequest,
 };
 use crate::cri::{RuntimeError, gone_is_fine};
+use crate::logs;
 
 /// Seconds that a container gets whose pod nobody remembers.
 const ORPHAN_GRACE: i64 = 10;
@@ -46,8 +47,7 @@ impl Worker {
         self.terminate(pod, &observed).await?;
         let observed = self.look().await?;
         if observed.is_running() {
-            let message = "containers still run after they were stopped".to_owned();
-            return Err(RuntimeError { code: Code::Internal, message });
+            return Err(RuntimeError::internal("containers still run after they were stopped".to_owned()));
         }
         let pod = match &*self.wishes().borrow() {
             Wish::Run(newest) => newest.clone(),
@@ -55,14 +55,47 @@ impl Worker {
         };
         let status = self.observe(&pod, &observed);
         self.probes.clear();
-        if let Err(error) = self.shared.volumes.release(&self.uid) {
-            warn!(pod = %pod.key(), %error, "cannot take away the pod's volumes");
+        // The final phase tells the scheduler that the pod's devices are free.
+        if let Err(error) = self.release_devices(&pod).await {
+            self.report(status, true);
+            return Err(error);
         }
+        self.finish(&pod, status);
+        Ok(Next::Now)
+    }
+
+    /// Takes back what a pod that has ended holds on the node. Only then may it be deleted from the API.
+    pub(super) async fn release(&mut self, pod: &Arc<Pod>) -> Result<Next, RuntimeError> {
+        if self.released {
+            return Ok(Next::Wait(None));
+        }
+        self.release_devices(pod).await?;
+        if self.eviction.is_some() {
+            // Their writable layers and logs may be what fills the disk.
+            let observed = self.observer.look().await?;
+            self.remove_containers(&observed).await?;
+            if let Err(error) = logs::remove(&self.shared.settings.pod_logs_dir, &self.uid) {
+                warn!(pod = %pod.key(), %error, "cannot remove the logs of an evicted pod");
+            }
+        }
+        self.shared.volumes.release(&self.uid).await.map_err(|error| {
+            let message = format!("cannot release the pod's volumes: {error}");
+            self.shared.events.warning(pod, "FailedUnmount", message.clone());
+            RuntimeError::internal(message)
+        })?;
         if let Err(error) = self.shared.cgroups.remove(&self.uid).await {
             warn!(pod = %pod.key(), %error, "cannot remove the pod's cgroup");
         }
-        self.finish(&pod, status);
+        self.released = true;
+        self.reports.send_modify(|report| report.finished = true);
         Ok(Next::Wait(None))
+    }
+
+    async fn release_devices(&self, pod: &Pod) -> Result<(), RuntimeError> {
+        self.shared.devices.release(&self.uid).await.map_err(|message| {
+            self.shared.events.warning(pod, "FailedUnprepareDynamicResources", message.clone());
+            RuntimeError::internal(message)
+        })
     }
 
     /// Stops containers and sandboxes. Hooks run once and the grace period only shrinks, however often
@@ -71,9 +104,12 @@ impl Worker {
         self.probes.only_readiness();
         let (shared, mut wishes) = (self.shared.clone(), self.wishes());
         let in_flight = InFlight::new(Vec::new(), observed);
+        let mut orders = self.orders.clone();
         loop {
             let (now, first) = (Instant::now(), self.kill_at.is_none());
+            let grace = orders.borrow_and_update().as_ref().map(|order| order.grace_of(pod));
             let own = self.kill_at.unwrap_or(now + stop::grace(pod));
+            let own = grace.map_or(own, |grace| own.min(now + grace));
             let of_shutdown = shared.node.shutdown.deadline(pod);
             let kill_at = *self.kill_at.insert(of_shutdown.map_or(own, |deadline| deadline.min(own)));
             let shutdown = async {
@@ -81,11 +117,16 @@ impl Worker {
                     std::future::pending::<()>().await;
                 }
             };
-            let manner = Manner { grace: kill_at.saturating_duration_since(now), first };
+            let mut manner = Manner { first, ..Manner::within(kill_at.saturating_duration_since(now)) };
+            if grace.is_some_and(|grace| grace.is_zero()) {
+                // The node may run out of memory within the least grace.
+                manner.least = Duration::ZERO;
+            }
             tokio::select! {
                 stopped = self.while_reporting(&in_flight, stop::pod(&shared, pod, observed, manner)) => return stopped,
                 sooner = hurried(&mut wishes, kill_at) => self.kill_at = Some(sooner),
                 () = shutdown => {}
+                Ok(()) = orders.changed() => self.take_eviction(pod),
             }
         }
     }
@@ -98,19 +139,24 @@ impl Worker {
             Some(pod) => self.terminate(pod, &observed).await?,
             None => self.stop_orphan(&observed).await?,
         }
+        self.remove_containers(&observed).await?;
         let runtime = &self.shared.runtime;
-        for instance in &observed.containers {
-            let request = RemoveContainerRequest { container_id: instance.id.clone() };
-            gone_is_fine(runtime.remove_container(request).await)?;
-        }
         for sandbox in &observed.sandboxes {
             let request = RemovePodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
             gone_is_fine(runtime.remove_pod_sandbox(request).await)?;
         }
-        leftovers::remove(&self.shared, &self.uid).await;
         self.shared.ledger.release(&self.uid);
+        leftovers::remove(&self.shared, &self.uid).await.map_err(RuntimeError::internal)?;
         info!(uid = self.uid, pod = pod.map(|pod| pod.key().to_string()), "pod is gone");
         Ok(Next::Done)
+    }
+
+    async fn remove_containers(&self, observed: &Observed) -> Result<(), RuntimeError> {
+        for instance in &observed.containers {
+            let request = RemoveContainerRequest { container_id: instance.id.clone() };
+            gone_is_fine(self.shared.runtime.remove_container(request).await)?;
+        }
+        Ok(())
     }
 
     async fn stop_orphan(&self, observed: &Observed) -> Result<(), RuntimeError> {

@@ -35,7 +35,7 @@ impl Worker {
                 "SandboxChanged",
                 "Pod sandbox changed, it will be killed and re-created.",
             );
-            let manner = stop::Manner { grace: stop::grace(pod), first: true };
+            let manner = stop::Manner::within(stop::grace(pod));
             self.while_reporting(&in_flight, stop::pod(&shared, pod, observed, manner)).await?;
         }
         for kill in &plan.kill {
@@ -43,7 +43,14 @@ impl Worker {
         }
         let newest = observed.sandboxes.first();
         let attempt = plan.create_sandbox.or(newest.map(|sandbox| sandbox.attempt)).unwrap_or_default();
-        let config = sandbox::config(&shared, pod, attempt);
+        let config = sandbox::config(&shared, pod, attempt).map_err(|message| {
+            shared.events.warning(
+                pod,
+                "FailedCreatePodSandBox",
+                format!("Failed to create pod sandbox: {message}"),
+            );
+            RuntimeError::internal(message)
+        })?;
         let (id, observed) = if plan.create_sandbox.is_some() {
             self.forget_init(pod, observed).await?;
             let id = self.create_sandbox(pod, config.clone()).await?;

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Mutex, watch};
 
-use super::{Wish, spec};
+use super::{Eviction, Wish, spec};
 use crate::status::has_final_phase;
 
 /// Locked during runtime calls that must not be cancelled. A cancelled `RunPodSandbox` or
@@ -17,10 +17,10 @@ pub(super) type Uninterruptible = Mutex<()>;
 pub(super) async fn wait(
     mut wishes: watch::Receiver<Wish>,
     start_time: Timestamp,
-    shutdown: impl Future,
+    ordered: impl Future,
     calls: &Uninterruptible,
 ) {
-    let mut shutdown = std::pin::pin!(shutdown);
+    let mut ordered = std::pin::pin!(ordered);
     loop {
         let deadline = match &*wishes.borrow_and_update() {
             Wish::Run(pod) if pod.metadata.deletion_timestamp.is_none() && !has_final_phase(pod) => {
@@ -31,10 +31,19 @@ pub(super) async fn wait(
         tokio::select! {
             Ok(()) = wishes.changed() => {}
             () = sleep_until(deadline) => break,
-            _ = &mut shutdown => break,
+            _ = &mut ordered => break,
         }
     }
     drop(calls.lock().await);
+}
+
+/// Completes once the node shuts down or evicts the pod.
+pub(super) async fn ordered(shutdown: impl Future, mut orders: watch::Receiver<Option<Eviction>>) {
+    let evicted = async { orders.wait_for(Option::is_some).await.is_ok() };
+    tokio::select! {
+        _ = shutdown => {}
+        true = evicted => {}
+    }
 }
 
 /// When the pod has been active for as long as it may.

@@ -1,20 +1,23 @@
 //! Who has a place on this node. The scheduler decides by what it knew a moment ago, and pods can be
 //! bound without it: the node has the last word.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::pod::{Side, parsed, total};
 use client::{Cache, Client, Key, Object};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{Notify, OnceCell};
 
 use super::{sandbox, spec};
 pub(crate) use crate::admission::Rejection;
-use crate::shutdown::CRITICAL;
+use crate::admission::{Allocation, preemption};
+use crate::node::pressure::is_critical;
 use crate::static_pods::is_mirror;
 use crate::status::is_final;
 
@@ -22,10 +25,42 @@ use crate::status::is_final;
 const RESTORE_LIMIT: Duration = Duration::from_secs(30);
 const RESTORE_POLL: Duration = Duration::from_millis(20);
 
+type Allocatable = BTreeMap<String, Quantity>;
+
+/// Why a resize was not allocated.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Pending {
+    /// It may fit later.
+    Deferred(String),
+    /// It never will on this node.
+    Infeasible(String),
+}
+
+/// A resize that waits for room.
+struct Deferred {
+    /// With the desired resources.
+    pod: Arc<Pod>,
+    since: Timestamp,
+    wake: Arc<Notify>,
+}
+
+impl Deferred {
+    /// The lowest goes first: by priority, then Guaranteed pods, then the longest wait.
+    fn rank(&self) -> (Reverse<i32>, bool, Timestamp) {
+        (
+            Reverse(spec::of(&self.pod).priority.unwrap_or_default()),
+            spec::qos(&self.pod) != "Guaranteed",
+            self.since,
+        )
+    }
+}
+
 /// The pods that have a place, by uid.
 #[derive(Default)]
 pub(crate) struct Ledger {
     pods: Mutex<HashMap<String, Arc<Pod>>>,
+    /// At most one for each pod. Locked after `pods`.
+    deferred: Mutex<HashMap<String, Deferred>>,
     client: Option<Client>,
     /// The pods bound to this node, as the API server has them.
     bound: Option<Cache<Pod>>,
@@ -65,83 +100,171 @@ impl Ledger {
         node.map(Some).ok_or_else(|| format!("node {name:?} is not registered"))
     }
 
-    /// Gives the pod a place if there is one; a pod that runs here already keeps its own.
+    /// Gives the pod a place if there is one; a pod that runs here already keeps its own. Returns the pods
+    /// whose places a critical pod has taken: the caller must evict them.
     pub(crate) fn admit(
         &self,
         pod: &Arc<Pod>,
         runs: bool,
-        allocatable: &std::collections::BTreeMap<String, Quantity>,
-    ) -> Result<(), Rejection> {
+        allocatable: &Allocatable,
+    ) -> Result<Vec<Arc<Pod>>, Rejection> {
         let mut pods = self.pods.lock();
+        let mut victims = Vec::new();
         if !runs && !pods.contains_key(pod.uid()) {
-            fits(pod, pods.values(), allocatable)?;
+            victims = make_room(pod, &pods.values().collect::<Vec<_>>(), allocatable)?;
         }
+        pods.retain(|uid, _| victims.iter().all(|victim| victim.uid() != uid));
         pods.insert(pod.uid().to_owned(), pod.clone());
-        Ok(())
+        Ok(victims)
     }
 
-    /// Counts the pod with its new requests, if they fit beside the other pods'.
+    /// The pod with the resources that it is counted with.
+    pub(crate) fn allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+        let counted = self.pods.lock().get(pod.uid()).cloned();
+        counted.map_or_else(|| pod.clone(), |counted| Allocation::of(spec::of(&counted)).apply_shared(pod))
+    }
+
+    /// Counts the pod with its new requests, if they fit beside the other pods' and the deferred resizes that
+    /// come first. A deferred one is queued, and `wake` is notified when it is worth trying again.
     pub(crate) fn resize(
         &self,
         pod: &Arc<Pod>,
-        allocatable: &std::collections::BTreeMap<String, Quantity>,
-    ) -> Result<(), Rejection> {
+        since: Timestamp,
+        wake: &Arc<Notify>,
+        allocatable: &Allocatable,
+    ) -> Result<(), Pending> {
         let mut pods = self.pods.lock();
-        fits(pod, pods.values().filter(|other| other.uid() != pod.uid()), allocatable)?;
-        pods.entry(pod.uid().to_owned()).and_modify(|counted| *counted = pod.clone());
-        Ok(())
+        let mut queue = self.deferred.lock();
+        let own = Deferred { pod: pod.clone(), since, wake: wake.clone() };
+        let before = queue.remove(pod.uid());
+        let mut ahead: Vec<_> = queue.values().filter(|other| other.rank() < own.rank()).collect();
+        ahead.sort_by_key(|other| other.rank());
+        let mut planned = pods.clone();
+        for other in ahead {
+            // One that does not fit holds up no other.
+            let _ = grow(&mut planned, &other.pod, allocatable);
+        }
+        let result = grow(&mut planned, pod, allocatable);
+        let is_deferred = matches!(result, Err(Pending::Deferred(_)));
+        if !is_deferred || before.is_some_and(|before| before.pod.spec != pod.spec) {
+            queue.values().for_each(|other| other.wake.notify_one());
+        }
+        if is_deferred {
+            queue.insert(pod.uid().to_owned(), own);
+        } else if result.is_ok() {
+            pods.entry(pod.uid().to_owned()).and_modify(|counted| *counted = pod.clone());
+        }
+        result
+    }
+
+    /// Takes the pod's deferred resize out of the queue, and has the others tried again.
+    pub(crate) fn withdraw(&self, uid: &str) {
+        let mut queue = self.deferred.lock();
+        if queue.remove(uid).is_some() {
+            queue.values().for_each(|other| other.wake.notify_one());
+        }
     }
 
     /// Gives the pod's place back.
     pub(crate) fn release(&self, uid: &str) {
         self.pods.lock().remove(uid);
+        let mut queue = self.deferred.lock();
+        queue.remove(uid);
+        queue.values().for_each(|other| other.wake.notify_one());
     }
 }
 
-fn fits<'a>(
-    pod: &Pod,
-    others: impl Iterator<Item = &'a Arc<Pod>> + Clone,
-    allocatable: &std::collections::BTreeMap<String, Quantity>,
-) -> Result<(), Rejection> {
-    let wanted = total(spec::of(pod), Side::Requests);
+/// What the pod takes of a resource: millicores of CPU, else whole units.
+pub(crate) fn requested(pod: &Pod, resource: &str) -> i64 {
+    if resource == "pods" {
+        return 1;
+    }
+    total(spec::of(pod), Side::Requests).get(resource).map_or(0, |quantity| amount(resource, *quantity))
+}
+
+fn amount(resource: &str, quantity: api::quantity::Quantity) -> i64 {
+    if resource == "cpu" { quantity.milli() } else { quantity.value() }
+}
+
+/// A resource of which the node has too little for a pod.
+struct Shortage {
+    resource: String,
+    requested: i64,
+    used: i64,
+    capacity: i64,
+}
+
+impl Shortage {
+    fn message(&self) -> String {
+        let Self { resource, requested, used, capacity } = self;
+        format!(
+            "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
+        )
+    }
+
+    fn missing(&self) -> (String, i64) {
+        (self.resource.clone(), self.used.saturating_add(self.requested) - self.capacity)
+    }
+}
+
+fn shortages(pod: &Pod, others: &[&Arc<Pod>], allocatable: &Allocatable) -> Vec<Shortage> {
     let mut capacities = parsed(Some(allocatable));
     // Unlike an extended resource, a page size that the node does not list cannot come from elsewhere.
-    for name in wanted.keys().filter(|name| name.starts_with("hugepages-")) {
-        capacities.entry(name.clone()).or_default();
+    for name in total(spec::of(pod), Side::Requests).into_keys().filter(|name| name.starts_with("hugepages-"))
+    {
+        capacities.entry(name).or_default();
     }
-    for (name, capacity) in capacities {
-        let amount = |quantity: api::quantity::Quantity| {
-            if name == "cpu" { quantity.milli() } else { quantity.value() }
-        };
-        let of = |pod: &Pod| {
-            total(spec::of(pod), Side::Requests).get(&name).map_or(0, |quantity| amount(*quantity))
-        };
-        let (requested, used) = if name == "pods" {
-            (1, i64::try_from(others.clone().count()).unwrap_or(i64::MAX))
-        } else {
-            (
-                wanted.get(&name).map_or(0, |quantity| amount(*quantity)),
-                others.clone().map(|pod| of(pod)).fold(0, i64::saturating_add),
-            )
-        };
-        let capacity = amount(capacity);
-        if requested > 0 && used.saturating_add(requested) > capacity {
-            let reason = format!("OutOf{name}");
-            let mut message = format!(
-                "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-            );
-            if spec::of(pod).priority >= Some(CRITICAL) {
-                message.push_str("; the kubelet does not preempt other pods for a critical pod");
-            }
-            return Err(Rejection { reason, message });
-        }
+    let all = capacities.into_iter().filter_map(|(resource, capacity)| {
+        let own = Some(requested(pod, &resource)).filter(|own| *own > 0)?;
+        let used = others.iter().map(|other| requested(other, &resource)).fold(0, i64::saturating_add);
+        Some(Shortage { requested: own, used, capacity: amount(&resource, capacity), resource })
+    });
+    all.filter(|one| one.used.saturating_add(one.requested) > one.capacity).collect()
+}
+
+/// The pods that must go for this one to fit; none unless it is critical.
+fn make_room(pod: &Pod, others: &[&Arc<Pod>], allocatable: &Allocatable) -> Result<Vec<Arc<Pod>>, Rejection> {
+    let shortages = shortages(pod, others, allocatable);
+    if let Some(first) = shortages.first().filter(|_| !is_critical(pod)) {
+        return Err(Rejection::new(format!("OutOf{}", first.resource), first.message()));
     }
-    let taken: Vec<_> = others.flat_map(|pod| host_ports(pod)).collect();
+    let taken: Vec<_> = others.iter().flat_map(|pod| host_ports(pod)).collect();
     if host_ports(pod).any(|port| taken.iter().any(|other| clash(port, other))) {
         let message =
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-        return Err(Rejection { reason: "NodePorts".to_owned(), message: message.to_owned() });
+        return Err(Rejection::new("NodePorts", message));
     }
+    preemption::victims(pod, others, &shortages.iter().map(Shortage::missing).collect()).map_err(|unmet| {
+        let unmet: Vec<_> =
+            unmet.iter().map(|(name, amount)| format!("(res: {name}, q: {amount})")).collect();
+        let message =
+            format!("preemption: no set of running pods found to reclaim resources: [{}]", unmet.join(", "));
+        Rejection::new("UnexpectedAdmissionError", message)
+    })
+}
+
+/// Replaces the pod's entry if the requests that grow still fit.
+fn grow(
+    pods: &mut HashMap<String, Arc<Pod>>,
+    pod: &Arc<Pod>,
+    allocatable: &Allocatable,
+) -> Result<(), Pending> {
+    let others: Vec<_> = pods.values().filter(|other| other.uid() != pod.uid()).collect();
+    let mut shortages = shortages(pod, &others, allocatable);
+    shortages
+        .retain(|one| pods.get(pod.uid()).is_none_or(|old| requested(old, &one.resource) < one.requested));
+    if let Some(Shortage { resource, requested, capacity, .. }) =
+        shortages.iter().find(|one| one.requested > one.capacity)
+    {
+        let message = format!(
+            "Node didn't have enough capacity: {resource}, requested: {requested}, capacity: {capacity}"
+        );
+        return Err(Pending::Infeasible(message));
+    }
+    if let Some(first) = shortages.first() {
+        return Err(Pending::Deferred(first.message()));
+    }
+    pods.insert(pod.uid().to_owned(), pod.clone());
     Ok(())
 }
 
@@ -200,10 +323,37 @@ mod tests {
         let (ledger, allocatable) =
             (Ledger::default(), [("cpu".to_owned(), Quantity("1".to_owned()))].into());
         ledger.admit(&pod("a", "600m", 80), false, &allocatable).unwrap();
-        ledger.resize(&pod("a", "900m", 80), &allocatable).unwrap();
-        assert_eq!(ledger.resize(&pod("a", "2", 80), &allocatable).unwrap_err().reason, "OutOfcpu");
+        let resize = |cpu| ledger.resize(&pod("a", cpu, 80), Timestamp::now(), &Arc::default(), &allocatable);
+        resize("900m").unwrap();
+        let too_large = "Node didn't have enough capacity: cpu, requested: 2000, capacity: 1000";
+        assert_eq!(resize("2"), Err(Pending::Infeasible(too_large.to_owned())));
         let rejection = ledger.admit(&pod("b", "200m", 81), false, &allocatable).unwrap_err();
         assert!(rejection.message.contains("used: 900"), "{rejection:?}");
+    }
+
+    #[test]
+    fn deferred_resizes_get_room_by_priority_then_class_then_age() {
+        let (ledger, allocatable) =
+            (Ledger::default(), [("cpu".to_owned(), Quantity("1".to_owned()))].into());
+        let order = ["full", "urgent", "firm", "old", "young"];
+        let resize = |uid: &str| {
+            let mut pod = Pod::clone(&pod(uid, "600m", 0));
+            pod.spec.as_mut().unwrap().priority = Some((uid == "urgent").into());
+            pod.status.get_or_insert_default().qos_class = (uid == "firm").then(|| "Guaranteed".to_owned());
+            let since = Timestamp::from_second(if uid == "old" { 1 } else { 2 }).unwrap();
+            ledger.resize(&Arc::new(pod), since, &Arc::default(), &allocatable)
+        };
+        for uid in order {
+            ledger
+                .admit(&pod(uid, if uid == "full" { "600m" } else { "50m" }, 0), false, &allocatable)
+                .unwrap();
+        }
+        for turn in 0..order.len() - 1 {
+            assert!(order[turn + 1..].iter().all(|uid| matches!(resize(uid), Err(Pending::Deferred(_)))));
+            ledger.release(order[turn]);
+            assert!(order[turn + 2..].iter().all(|uid| resize(uid).is_err()), "{} is next", order[turn + 1]);
+            assert_eq!(resize(order[turn + 1]), Ok(()));
+        }
     }
 
     #[test]

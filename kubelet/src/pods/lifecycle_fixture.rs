@@ -94,6 +94,27 @@ impl Node {
         condition(&self.stored(|stored| stored.typed().status.unwrap()), "Ready").unwrap().status == "True"
     }
 
+    /// The fields of a condition; null if the pod does not have it.
+    pub(super) fn condition(&self, kind: &str, fields: &[&str]) -> Value {
+        let conditions = self.status("/conditions");
+        let found = conditions.as_array().unwrap().iter().find(|one| one["type"] == kind);
+        found.map_or(Value::Null, |one| fields.iter().map(|field| one[field].clone()).collect())
+    }
+
+    pub(super) fn pods(&self) -> Pods {
+        self.stored(|stored| stored.kubelet.clone())
+    }
+
+    /// Runs a second pod, of which the API server keeps nothing.
+    pub(super) async fn beside(&self, uid: &str, spec: Value) -> Arc<Pod> {
+        let mut pod = pod(spec);
+        pod.metadata.uid = Some(uid.to_owned());
+        let pod = Arc::new(pod);
+        self.pods().wish(uid, Wish::Run(pod.clone()));
+        settle().await;
+        pod
+    }
+
     pub(super) fn calls_of(&self, verb: &str) -> Vec<String> {
         self.runtime
             .calls()

@@ -1,26 +1,30 @@
 //! The pods of this node: one worker each.
 
 pub(crate) mod back_off;
+pub(crate) mod checkpoint;
+pub(crate) mod ledger;
 pub(crate) mod observed;
 pub(crate) mod plan;
 pub(crate) mod spec;
 pub(crate) mod termination_message;
 
 mod ending;
+mod eviction;
 mod execute;
 mod exits;
 mod hooks;
 mod interrupt;
-mod ledger;
 mod leftovers;
 mod process_end;
 mod relist;
 mod reporting;
+mod resize;
 mod restart_all;
 mod sandbox;
 mod start;
 mod stop;
 mod storage;
+mod user_namespace;
 mod worker;
 
 use std::collections::HashMap;
@@ -36,6 +40,7 @@ use tokio::sync::{Notify, watch};
 use crate::cgroups::Cgroups;
 use crate::cluster::Cluster;
 use crate::cri::Runtime;
+use crate::devices::Devices;
 use crate::events::Events;
 use crate::images::Images;
 use crate::node::Facts;
@@ -46,6 +51,7 @@ use crate::status::publisher::Report;
 use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;
 
+pub(crate) use eviction::{Evicting, Eviction, Evictions, PREEMPTING};
 pub(crate) use ledger::Ledger;
 pub(crate) use relist::relist;
 
@@ -82,6 +88,10 @@ pub(crate) struct Shared {
     pub(crate) node: Facts,
     /// The pods that have a place on it.
     pub(crate) ledger: Ledger,
+    /// Devices and exclusive CPUs.
+    pub(crate) devices: Devices,
+    /// Orders to evict pods.
+    pub(crate) evictions: Evictions,
 }
 
 struct Handle {
@@ -230,6 +240,31 @@ impl Pods {
         let mut pods: Vec<_> = pods.collect();
         pods.sort_by_key(|pod| pod.key());
         pods
+    }
+
+    /// The admitted pods whose containers may run, terminating ones included, with their allocated resources.
+    pub(crate) fn active(&self) -> Vec<Arc<Pod>> {
+        let workers = self.workers.lock();
+        let active = workers.values().filter(|handle| handle.reports.borrow().may_run);
+        let pods = active.filter_map(|handle| match &*handle.wish.borrow() {
+            Wish::Run(pod) => Some(self.shared.ledger.allocated(pod)),
+            Wish::Remove(_) => None,
+        });
+        pods.collect()
+    }
+
+    /// Ends the pod as `Failed`, whether or not the result is awaited. That is true once its containers, logs
+    /// and volumes are removed, and false for an unknown pod or long after the grace period.
+    pub(crate) fn evict(&self, uid: &str, eviction: Eviction) -> impl Future<Output = bool> + use<> {
+        let pod = self.workers.lock().get(uid).and_then(|handle| match &*handle.wish.borrow() {
+            Wish::Run(pod) => Some(pod.clone()),
+            Wish::Remove(pod) => pod.clone(),
+        });
+        let evicting = pod.and_then(|pod| self.shared.evictions.order(&pod, eviction));
+        async move {
+            let Some(mut evicting) = evicting else { return false };
+            evicting.until(|report| report.finished).await
+        }
     }
 
     /// The pods of which something may still run; `None` for one whose specification is unknown.

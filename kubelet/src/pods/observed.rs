@@ -43,6 +43,19 @@ pub(crate) enum Life {
     Unknown,
 }
 
+/// A container's cgroup settings; a limit that is not positive is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cgroup {
+    /// CPU shares.
+    pub(crate) shares: i64,
+    /// Microseconds of CPU in each period.
+    pub(crate) quota: i64,
+    /// Microseconds.
+    pub(crate) period: i64,
+    /// Bytes.
+    pub(crate) memory: i64,
+}
+
 /// A container of the pod, dead or alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Instance {
@@ -76,6 +89,10 @@ pub(crate) struct Instance {
     pub(crate) log_path: String,
     /// Paths in the container that the runtime mounted recursively read-only.
     pub(crate) recursive_read_only: Vec<String>,
+    /// Its cgroup settings, if the runtime reports them.
+    pub(crate) cgroup: Option<Cgroup>,
+    /// The UID, GID and supplemental groups of its first process, if the runtime reports them.
+    pub(crate) user: Option<(i64, i64, Vec<i64>)>,
 }
 
 impl Instance {
@@ -102,6 +119,8 @@ impl Instance {
             restarts: 0,
             log_path: String::new(),
             recursive_read_only: Vec::new(),
+            cgroup: None,
+            user: None,
         }
     }
 }
@@ -248,7 +267,19 @@ fn instance(status: ContainerStatus, sandbox: &str) -> Instance {
     let note = |key: &str| status.annotations.get(key).map(String::as_str).unwrap_or_default();
     let metadata = status.metadata.clone().unwrap_or_default();
     let recursive = status.mounts.iter().filter(|mount| mount.recursive_read_only);
+    // Every container has shares: without them, zeros mean "not reported", not "no limit".
+    let linux = status.resources.and_then(|resources| resources.linux).filter(|linux| linux.cpu_shares > 0);
     Instance {
+        cgroup: linux.map(|linux| Cgroup {
+            shares: linux.cpu_shares,
+            quota: linux.cpu_quota,
+            period: linux.cpu_period,
+            memory: linux.memory_limit_in_bytes,
+        }),
+        user: status
+            .user
+            .and_then(|user| user.linux)
+            .map(|user| (user.uid, user.gid, user.supplemental_groups)),
         recursive_read_only: recursive.map(|mount| mount.container_path.clone()).collect(),
         life,
         message,

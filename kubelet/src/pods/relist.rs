@@ -60,7 +60,7 @@ pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
                     let gone = leftovers::find(&pods.shared);
                     for uid in &gone {
                         if !running.contains(uid) && !is_ours(uid) {
-                            leftovers::remove(&pods.shared, uid).await;
+                            pods.wish(uid, Wish::Remove(None));
                         }
                     }
                 }

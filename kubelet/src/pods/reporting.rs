@@ -81,6 +81,7 @@ impl Worker {
         let mut status = status::generate(&status::Facts {
             pod: &self.admission.allocated(pod),
             old,
+            lag: &self.admission.lag,
             observed,
             failures: &self.failures,
             verdicts: &|id| self.probes.verdicts(id),
@@ -89,7 +90,8 @@ impl Worker {
             ended,
             now: Timestamp::now(),
         });
-        self.admission.add_condition(&mut status);
+        self.admission.add_conditions(&mut status);
+        self.shared.devices.add_status(pod, &mut status);
         terminations::count(old, &status);
         status
     }
@@ -103,7 +105,7 @@ impl Worker {
             metrics::POD_START_SECONDS.observe(self.seen_at.elapsed().as_secs_f64());
         }
         self.status = Some(status.clone());
-        let finished = self.ended;
+        let finished = self.released;
         self.reports.send_replace(Report { status: Some(status), may_run, finished });
     }
 
@@ -147,9 +149,9 @@ impl Worker {
             match self.look().await {
                 Ok(observed) => {
                     // A new generation counts as observed only together with the response to its resize.
-                    if let Ok(pod) = self.admission.review(&self.shared, &pod, &observed).await {
-                        self.report_observed(&pod, &in_flight.mask(observed));
-                    }
+                    self.admission.put_off_resize(&pod);
+                    let pod = self.admission.shared_allocated(&pod);
+                    self.report_observed(&pod, &in_flight.mask(observed));
                 }
                 Err(error) => {
                     warn!(uid = self.uid, %error, "cannot read the pod from the runtime");

@@ -30,7 +30,7 @@ impl Worker {
         };
         let mut affected = observed.clone();
         affected.containers.retain(|one| container(one).is_some());
-        stop::containers(&self.shared, pod, &affected, Manner { grace: Duration::ZERO, first: true }).await?;
+        stop::containers(&self.shared, pod, &affected, Manner::within(Duration::ZERO)).await?;
         let stopped = self.look().await?;
         self.report_observed(pod, &stopped);
         tokio::time::sleep_until(self.restart_all_at).await;

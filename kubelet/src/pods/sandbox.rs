@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 
 use client::Object;
-use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use tonic::Code;
 
-use super::{Shared, spec};
+use super::{Shared, spec, user_namespace};
 use crate::admission::sysctls::dotted;
 use crate::container::{resources, security};
 use crate::cri::RuntimeError;
 use crate::cri::message::security_profile::ProfileType;
 use crate::cri::message::{
-    Int64Value, LinuxPodSandboxConfig, LinuxSandboxSecurityContext, PodSandboxConfig, PodSandboxMetadata,
-    PortMapping, Protocol, RunPodSandboxRequest, SecurityProfile,
+    Int64Value, LinuxPodSandboxConfig, LinuxSandboxSecurityContext, NamespaceOption, PodSandboxConfig,
+    PodSandboxMetadata, PortMapping, Protocol, RunPodSandboxRequest, SecurityProfile, UserNamespace,
 };
 use crate::volumes::{dns, hosts};
 use crate::{identity, logs, metrics};
@@ -21,8 +21,9 @@ use crate::{identity, logs, metrics};
 /// The kernel's limit.
 const HOST_NAME_MAX: usize = 64;
 
-/// The configuration of the pod's sandbox.
-pub(crate) fn config(shared: &Shared, pod: &Pod, attempt: u32) -> PodSandboxConfig {
+/// The configuration of the pod's sandbox. Fails if the pod cannot have its user namespace.
+pub(crate) fn config(shared: &Shared, pod: &Pod, attempt: u32) -> Result<PodSandboxConfig, String> {
+    let users = user_namespace::of(shared, pod)?;
     let settings = &shared.settings;
     let pod_spec = spec::of(pod);
     let (dns, warnings) = dns::config(pod, settings);
@@ -36,7 +37,7 @@ pub(crate) fn config(shared: &Shared, pod: &Pod, attempt: u32) -> PodSandboxConf
         let full = pod_spec.set_hostname_as_fqdn == Some(true);
         domain.filter(|_| full).map_or(hostname.clone(), |domain| format!("{hostname}.{domain}"))
     };
-    PodSandboxConfig {
+    Ok(PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
             name: pod.name().to_owned(),
             namespace: pod.namespace().to_owned(),
@@ -55,12 +56,17 @@ pub(crate) fn config(shared: &Shared, pod: &Pod, attempt: u32) -> PodSandboxConf
             .flatten()
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect(),
-        linux: Some(linux(shared, pod)),
+        linux: Some(linux(shared, pod, users)),
         windows: None,
-    }
+    })
 }
 
-fn linux(shared: &Shared, pod: &Pod) -> LinuxPodSandboxConfig {
+/// The user namespace that a sandbox's containers must join.
+pub(super) fn users(config: &PodSandboxConfig) -> Option<UserNamespace> {
+    config.linux.as_ref()?.security_context.as_ref()?.namespace_options.as_ref()?.userns_options.clone()
+}
+
+fn linux(shared: &Shared, pod: &Pod, userns_options: Option<UserNamespace>) -> LinuxPodSandboxConfig {
     let pod_spec = spec::of(pod);
     let context = pod_spec.security_context.as_ref();
     let number = |value: Option<i64>| value.map(|value| Int64Value { value });
@@ -68,7 +74,7 @@ fn linux(shared: &Shared, pod: &Pod) -> LinuxPodSandboxConfig {
         one.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))
     });
     let security = LinuxSandboxSecurityContext {
-        namespace_options: Some(security::namespaces(pod)),
+        namespace_options: Some(NamespaceOption { userns_options, ..security::namespaces(pod) }),
         selinux_options: context.and_then(|context| context.se_linux_options.clone()).map(security::selinux),
         run_as_user: number(context.and_then(|context| context.run_as_user)),
         // CRI forbids a group without a user. Containers get theirs with the image's user.
@@ -85,13 +91,12 @@ fn linux(shared: &Shared, pod: &Pod) -> LinuxPodSandboxConfig {
     let sysctls = context.and_then(|context| context.sysctls.clone()).unwrap_or_default();
     let sysctls: HashMap<_, _> =
         sysctls.into_iter().map(|sysctl| (dotted(&sysctl.name), sysctl.value)).collect();
-    let overhead = pod_spec.overhead.as_ref().map(|overhead| api::pod::parsed(Some(overhead)));
     LinuxPodSandboxConfig {
         cgroup_parent: shared.cgroups.parent(pod),
         security_context: Some(security),
         sysctls,
-        overhead: overhead.map(|overhead| resources::linux(&overhead, &overhead)),
-        resources: Some(resources::of_pod(&PodSpec { overhead: None, ..pod_spec.clone() })),
+        overhead: resources::overhead(pod_spec),
+        resources: Some(resources::without_overhead(pod_spec)),
     }
 }
 
@@ -135,12 +140,6 @@ pub(crate) async fn create(
     pod: &Pod,
     config: PodSandboxConfig,
 ) -> Result<String, RuntimeError> {
-    if spec::of(pod).host_users == Some(false) {
-        // It relies on being nobody outside: better not at all than as root.
-        let message =
-            "can't set `spec.hostUsers: false`, runtime does not support user namespaces".to_owned();
-        return Err(RuntimeError { code: Code::Unimplemented, message });
-    }
     if config.hostname.len() > HOST_NAME_MAX {
         let message = format!(
             "setHostnameAsFQDN: FQDN {} is too long ({HOST_NAME_MAX} characters at most)",
@@ -149,6 +148,8 @@ pub(crate) async fn create(
         return Err(RuntimeError { code: Code::InvalidArgument, message });
     }
     let runtime_handler = handler(shared, pod).await?;
+    user_namespace::check_support(shared, pod, &runtime_handler)
+        .map_err(|message| RuntimeError { code: Code::Unimplemented, message })?;
     std::fs::create_dir_all(&config.log_directory).map_err(|error| RuntimeError {
         code: Code::Internal,
         message: format!("cannot create {}: {error}", config.log_directory),

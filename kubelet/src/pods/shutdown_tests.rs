@@ -11,14 +11,8 @@ fn shut_down(pods: &Pods) -> JoinHandle<()> {
     tokio::spawn(async move { manager.shut_down().await })
 }
 
-fn kubelet(node: &Node) -> Pods {
-    node.stored(|stored| stored.kubelet.clone())
-}
-
 fn disruption(node: &Node) -> Value {
-    let conditions = node.status("/conditions");
-    let found = conditions.as_array().unwrap().iter().find(|one| one["type"] == "DisruptionTarget");
-    found.map_or(Value::Null, |one| json!([one["status"], one["reason"], one["message"]]))
+    node.condition("DisruptionTarget", &["status", "reason", "message"])
 }
 
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
@@ -30,7 +24,7 @@ async fn a_pod_ends_with_its_hook_and_says_why() {
     {
         let node = Node::running(single(json!({"lifecycle": {"preStop": exec("bye")}}))).await;
         node.runtime.hold("exec bye", true);
-        let shutdown = shut_down(&kubelet(&node));
+        let shutdown = shut_down(&node.pods());
         settle().await;
         assert_eq!((node.called("exec bye"), node.status("/phase")), (1, json!("Running")));
         assert_eq!(disruption(&node), Value::Null);
@@ -80,14 +74,14 @@ async fn shutdown_cuts_a_deletions_grace_period_and_a_start_short() {
     let node = Node::running(single(json!({}))).await;
     node.runtime.hold("stop a", true);
     node.delete(600).await;
-    shut_down(&kubelet(&node));
+    shut_down(&node.pods());
     settle().await;
     assert_eq!(node.calls_of("stop"), ["a within 600 s", "a within 20 s"]);
 
     let node = Node::new();
     node.runtime.hold("exec slow", true);
     node.create(node.kubelet(), single(json!({"lifecycle": {"postStart": exec("slow")}}))).await;
-    shut_down(&kubelet(&node));
+    shut_down(&node.pods());
     settle().await;
     assert_eq!((node.called("stop a within 7 s"), disruption(&node)[0].clone()), (1, json!("True")));
 }
@@ -114,7 +108,7 @@ async fn a_finished_pod_is_left_as_it_is() {
     let node =
         Node::running(json!({"containers": [container("a", json!({}))], "restartPolicy": "Never"})).await;
     node.exit("a", 0).await;
-    shut_down(&kubelet(&node)).await.unwrap();
+    shut_down(&node.pods()).await.unwrap();
     assert_eq!((node.status("/phase"), node.status("/reason")), (json!("Succeeded"), Value::Null));
     assert_eq!(disruption(&node), Value::Null);
 }

@@ -10,9 +10,9 @@ use super::interrupt::Uninterruptible;
 use super::observed::Observed;
 use super::plan::{Cause, Kill};
 use super::spec::{self, Role};
-use super::{Shared, hooks, stop};
+use super::{Shared, hooks, sandbox, stop, storage};
 use crate::container::downward::Surroundings;
-use crate::container::{Place, config, with_target};
+use crate::container::{Place, config, join_user_namespace, with_target};
 use crate::cri::message::{CreateContainerRequest, PodSandboxConfig, StartContainerRequest};
 use crate::events::OfContainer;
 use crate::status::Failure;
@@ -70,6 +70,7 @@ impl Home<'_> {
                     events.warning("Failed", format!("Error: {}", failure.reason));
                 },
             )?;
+        let volumes = storage::with_images(self, container, events).await?;
         let folder = self.shared.settings.pod_folder(client::Object::uid(self.pod));
         let log_folder = Path::new(&self.sandbox_config.log_directory).join(&container.name);
         let restarts = match self.observed.latest(&container.name) {
@@ -90,7 +91,7 @@ impl Home<'_> {
             cluster: &*self.shared.cluster,
             services: &services,
             around: self.around,
-            volumes: self.volumes,
+            volumes: &volumes,
             folder: &folder,
             image: &image.id,
             user: &image.user,
@@ -102,7 +103,11 @@ impl Home<'_> {
         let made = made.and_then(|config| {
             std::fs::create_dir_all(&log_folder).map(|()| config).map_err(|error| error.to_string())
         });
-        let config = made.map_err(misconfigured)?;
+        let mut config = made.map_err(misconfigured)?;
+        self.shared.devices.configure(self.pod, container, &mut config).await.map_err(misconfigured)?;
+        if let Some(users) = sandbox::users(self.sandbox_config) {
+            join_user_namespace(&mut config, users);
+        }
         let guard = self.uninterruptible.lock().await;
         let id = self.create(config, events).await?;
         self.run(container, &id, restarts, events).await?;

@@ -29,6 +29,15 @@ pub(crate) struct Manner {
     pub(crate) grace: Duration,
     /// Whether this is the first try: events are written and hooks run once.
     pub(crate) first: bool,
+    /// What a container gets after its signal even if the grace period is over.
+    pub(crate) least: Duration,
+}
+
+impl Manner {
+    /// A first try with this grace period.
+    pub(crate) fn within(grace: Duration) -> Self {
+        Self { grace, first: true, least: LEAST_GRACE }
+    }
 }
 
 /// The grace period that the deletion, or else the pod itself, gives.
@@ -96,7 +105,7 @@ pub(crate) async fn one(
     });
     let own = probe.and_then(|probe| probe.termination_grace_period_seconds);
     let grace = own.map_or_else(|| grace(pod), bounded);
-    end(shared, pod, observed, instance, found, Manner { grace, first: true }, None).await
+    end(shared, pod, observed, instance, found, Manner::within(grace), None).await
 }
 
 /// The names whose end a container waits for, and those that have ended.
@@ -144,7 +153,7 @@ async fn end(
         // Whether its turn has come or the time is up: now it ends.
         let _ = tokio::time::timeout_at(deadline, ended.wait_for(|names| after.is_subset(names))).await;
     }
-    let left = deadline.saturating_duration_since(Instant::now()).max(LEAST_GRACE);
+    let left = deadline.saturating_duration_since(Instant::now()).max(manner.least);
     // Whole seconds are all that the runtime takes; the hook's first millisecond must not cost one.
     let timeout = i64::try_from((left + Duration::from_millis(500)).as_secs()).unwrap_or(i64::MAX);
     gone_is_fine(

@@ -13,10 +13,12 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::back_off::BackOff;
+use super::eviction::Eviction;
 use super::exits::Exits;
 use super::interrupt::{self, Uninterruptible};
 use super::observed::{Observed, Observer};
 use super::plan::{Cause, Plan, Situation, plan};
+use super::resize::Retry;
 use super::storage::Storage;
 use super::{Shared, Wish, execute, spec};
 use crate::admission::Admission;
@@ -24,12 +26,14 @@ use crate::container::downward::Surroundings;
 use crate::cri::RuntimeError;
 use crate::identity::container_hash;
 use crate::probes::Probes;
+use crate::static_pods;
 use crate::status::publisher::{Publisher, Report};
 use crate::status::{self, Failure, is_final};
 
 /// After the runtime refused or did not answer; doubles with each failure in a row.
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 const RUNTIME_RETRY_MOST: Duration = Duration::from_secs(16);
+const PREPARE_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 /// When the worker goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +64,13 @@ pub(super) struct Worker {
     pub(super) storage: Storage,
     /// Nothing runs and nothing will; the last status is out.
     pub(super) ended: bool,
+    /// After that, its volumes and its cgroup are gone too.
+    pub(super) released: bool,
+    /// The order to evict it, if there is one.
+    pub(super) orders: watch::Receiver<Option<Eviction>>,
+    /// The order that it ends by; a pod that was done before is not evicted.
+    pub(super) eviction: Option<Eviction>,
+    pub(super) resize_retry: Option<Retry>,
     /// When the grace period ends, once termination has begun. Nothing starts after that.
     pub(super) kill_at: Option<Instant>,
     /// It ends because the node shuts down.
@@ -80,24 +91,36 @@ impl Worker {
         wake: Arc<Notify>,
     ) -> Self {
         let node_address = shared.node.addresses.first().cloned().unwrap_or_default();
+        let reports = watch::Sender::new(Report::default());
+        let orders = shared.evictions.connect(
+            uid,
+            &shared.settings.pod_folder(uid),
+            wake.clone(),
+            reports.subscribe(),
+        );
+        let eviction = orders.borrow().clone();
         Self {
             observer: Observer::new(shared.runtime.clone(), uid),
             probes: Probes::new(shared.runtime.clone(), shared.events.clone(), node_address, wake.clone()),
             exits: Exits::new(shared.runtime.clone(), wake.clone()),
             uid: uid.to_owned(),
-            reports: watch::Sender::new(Report::default()),
             admission: Admission::default(),
             status: None,
             failures: HashMap::new(),
             crashes: BackOff::default(),
             storage: Storage::new(wake.clone()),
             ended: false,
+            released: false,
+            resize_retry: None,
             kill_at: None,
             is_shut_down: false,
             restart_all_at: Instant::now(),
             uninterruptible: Arc::default(),
             definitions: HashMap::new(),
             seen_at: Instant::now(),
+            reports,
+            orders,
+            eviction,
             shared,
             wish,
             wake,
@@ -126,7 +149,7 @@ impl Worker {
                     next
                 }
                 Err(error) => {
-                    warn!(uid = self.uid, %error, "the runtime did not do as it was told");
+                    warn!(uid = self.uid, %error, "cannot sync the pod");
                     let until = Timestamp::now() + pause;
                     pause = (pause * 2).min(RUNTIME_RETRY_MOST);
                     Next::Wait(Some(until))
@@ -135,7 +158,7 @@ impl Worker {
             match next {
                 Next::Now => {}
                 Next::Wait(until) => self.wait(until).await,
-                Next::Done => return,
+                Next::Done => return self.shared.evictions.disconnect(&self.uid),
             }
         }
     }
@@ -152,7 +175,7 @@ impl Worker {
     /// Brings the pod closer to what it should be.
     async fn keep(&mut self, pod: &Arc<Pod>) -> Result<Next, RuntimeError> {
         if self.ended {
-            return Ok(Next::Wait(None));
+            return self.release(pod).await;
         }
         let observed = self.look().await?;
         let shown = pod.status.clone().unwrap_or_default();
@@ -160,15 +183,16 @@ impl Worker {
         let is_over = is_final(shown.phase.as_deref());
         if self.status.is_none() && is_over && at_rest && !status::shows_running(&shown) {
             // It ended before we started. There is nothing to add to what the API shows.
-            self.ended = true;
-            self.report(shown, false);
-            return Ok(Next::Wait(None));
+            self.settle(shown);
+            return Ok(Next::Now);
         }
         let shutdown = self.shared.node.shutdown.clone();
         let shutdown_changed = shutdown.changed();
+        // An evicted pod that has lost its sandbox must not be admitted again.
+        self.admission.is_evicted = self.eviction.is_some();
         let reviewed = tokio::select! {
             biased;
-            reviewed = self.admission.review(&self.shared, pod, &observed) => reviewed,
+            reviewed = self.admission.review(&self.shared, pod, &observed, &self.wake) => reviewed,
             // A deletion must not wait for the Node.
             Ok(()) = self.wish.changed() => return Ok(Next::Now),
             () = shutdown_changed => return Ok(Next::Now),
@@ -176,9 +200,8 @@ impl Worker {
         let pod = &match reviewed {
             Ok(allocated) => allocated,
             Err(rejected) => {
-                self.ended = true;
-                self.report(*rejected, false);
-                return Ok(Next::Wait(None));
+                self.settle(*rejected);
+                return Ok(Next::Now);
             }
         };
         self.forget_outdated_failures(pod);
@@ -195,6 +218,12 @@ impl Worker {
             self.shared.events.normal(pod, "DeadlineExceeded", status::DEADLINE);
             status::exceed_deadline(pod, &mut status, Timestamp::now());
         }
+        if !is_final(status.phase.as_deref()) {
+            self.take_eviction(pod);
+        }
+        if let Some(eviction) = &self.eviction {
+            status::disruption::mark_evicted(pod, &mut status, eviction, Timestamp::now());
+        }
         let verdicts = &|id: &str| self.probes.verdicts(id);
         let plan = plan(&Situation { pod, observed: &observed, status: &status, verdicts });
         let is_done = is_final(status.phase.as_deref()) || (plan.stop_pod && plan.create_sandbox.is_none());
@@ -204,9 +233,10 @@ impl Worker {
             return self.end(pod, observed).await;
         }
         let (wishes, calls) = (self.wishes(), self.uninterruptible.clone());
+        let ordered = interrupt::ordered(shutdown.due(pod), self.orders.clone());
         let next = tokio::select! {
             biased;
-            () = interrupt::wait(wishes, start_time, shutdown.due(pod), &calls) => Next::Now,
+            () = interrupt::wait(wishes, start_time, ordered, &calls) => Next::Now,
             next = self.work(pod, &observed, plan) => next?,
         };
         Ok(match next {
@@ -217,7 +247,18 @@ impl Worker {
 
     /// Whether no container will be started any more.
     pub(super) fn is_ending(&self, pod: &Pod) -> bool {
-        self.kill_at.is_some() || self.is_shut_down || pod.is_terminating()
+        self.kill_at.is_some() || self.is_shut_down || self.eviction.is_some() || pod.is_terminating()
+    }
+
+    /// Accepts the order to evict the pod, if there is one. A static pod is admitted anew by the next kubelet.
+    pub(super) fn take_eviction(&mut self, pod: &Pod) {
+        let order = self.orders.borrow().clone();
+        if let Some(order) = order.filter(|order| self.eviction.as_ref() != Some(order)) {
+            if !static_pods::is_static(pod) {
+                order.save(&self.shared.settings.pod_folder(&self.uid));
+            }
+            self.eviction = Some(order);
+        }
     }
 
     /// A container with a new image does not sit out the back-off of the old one.
@@ -241,8 +282,12 @@ impl Worker {
             self.restart_all(pod, observed).await?;
             return Ok(Next::Now);
         }
+        let resize_at = match self.resize(pod, observed, &mut plan).await {
+            Ok(true) => return Ok(Next::Now),
+            waiting => waiting.err(),
+        };
         let now = Timestamp::now();
-        let wake_at = self.put_off(pod, &mut plan, now);
+        let wake_at = self.put_off(pod, &mut plan, now).into_iter().chain(resize_at).min();
         if plan == Plan::default() {
             let around = self.around(observed.addresses());
             let renew_at = self.storage.refresh(&self.shared, pod, &around).await;
@@ -277,12 +322,17 @@ impl Worker {
         earliest
     }
 
-    /// Makes the pod's cgroup and volumes, or says when to try again.
+    /// Makes the pod's cgroup, and prepares its resource claims and volumes, or says when to try again.
     async fn prepare(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Timestamp> {
-        if let Err(error) = self.shared.cgroups.ensure(pod).await {
+        let (linux, max_pids) = (self.pod_settings(pod), self.shared.settings.pod_max_pids);
+        if let Err(error) = self.shared.cgroups.ensure(pod, &linux, max_pids).await {
             let message = format!("unable to ensure pod container exists: {error}");
             self.shared.events.warning(pod, "FailedCreatePodContainer", message);
-            return Err(Timestamp::now() + SignedDuration::from_secs(10));
+            return Err(Timestamp::now() + PREPARE_RETRY);
+        }
+        if let Err(message) = self.shared.devices.prepare(pod).await {
+            self.shared.events.warning(pod, "FailedPrepareDynamicResources", message);
+            return Err(Timestamp::now() + PREPARE_RETRY);
         }
         let around = self.around(observed.addresses());
         self.storage.prepare(&self.shared, pod, &around).await
@@ -300,11 +350,19 @@ impl Worker {
 
     /// Notes that nothing runs and nothing will.
     pub(super) fn finish(&mut self, pod: &Pod, mut status: PodStatus) {
-        info!(pod = %pod.key(), phase = status.phase, "pod has ended");
-        status::terminate(pod, &mut status, Timestamp::now());
-        if self.is_shut_down {
-            status::disruption::mark_shutdown(pod, &mut status, Timestamp::now());
+        let now = Timestamp::now();
+        status::terminate(pod, &mut status, now);
+        if let Some(eviction) = &self.eviction {
+            status::disruption::mark_evicted(pod, &mut status, eviction, now);
+        } else if self.is_shut_down {
+            status::disruption::mark_shutdown(pod, &mut status, now);
         }
+        info!(pod = %pod.key(), phase = status.phase, "pod has ended");
+        self.settle(status);
+    }
+
+    /// Reports the last status and gives the pod's place back.
+    fn settle(&mut self, status: PodStatus) {
         self.shared.ledger.release(&self.uid);
         self.ended = true;
         self.storage = Storage::new(self.wake.clone());

@@ -1,11 +1,15 @@
 //! Whole lives of pods, on a runtime and an API server in memory.
 
+#[path = "eviction_tests.rs"]
+mod eviction;
 #[path = "lifecycle_fixture.rs"]
 mod fixture;
 #[path = "lifecycle_tests.rs"]
 mod lifecycle;
 #[path = "recovery_tests.rs"]
 mod recovery;
+#[path = "resize_tests.rs"]
+mod resize;
 #[path = "shutdown_tests.rs"]
 mod shutdown;
 
@@ -73,7 +77,7 @@ impl Cluster for Server {
     fn patch_pod_status<'a>(&'a self, _: &'a Key, patch: Value) -> Answer<'a, Pod> {
         let phase = patch["status"]["phase"].as_str().map(str::to_owned);
         self.phases.lock().extend(phase.clone());
-        if let Some(stored) = &mut *self.stored.lock() {
+        if let Some(stored) = self.stored.lock().as_mut().filter(|_| patch["metadata"]["uid"] == "u") {
             return Box::pin(std::future::ready(stored.patch(&patch)));
         }
         let status = json!({"phase": phase});
@@ -121,6 +125,8 @@ impl Node {
         let periods = ["--shutdown-grace-period=30s", "--shutdown-grace-period-critical-pods=10s"];
         let cluster: Arc<dyn Cluster> = self.server.clone();
         let events = self.events.clone();
+        let allocatable = serde_json::from_value(json!({"cpu": "2", "memory": "1Gi"})).unwrap();
+        std::fs::create_dir_all(self.folder.path().join("cgroups")).unwrap();
         let shared = Shared {
             settings: Settings::try_parse_from(flags.into_iter().chain(periods)).unwrap(),
             runtime: self.runtime.clone(),
@@ -131,10 +137,12 @@ impl Node {
             images: Images::new(self.runtime.clone(), cluster.clone()),
             volumes: Volumes::new(cluster, self.folder.path()),
             watches: Watches::new(None, &Drain::new()),
-            cgroups: Cgroups::none(),
+            cgroups: Cgroups::in_directory(&self.folder.path().join("cgroups")),
             services,
-            node: Facts::well("n1", "10.0.0.9"),
+            node: Facts { allocatable, ..Facts::well("n1", "10.0.0.9") },
             ledger: Ledger::default(),
+            devices: Default::default(),
+            evictions: Default::default(),
         };
         Pods::new(Arc::new(shared), &Drain::new())
     }

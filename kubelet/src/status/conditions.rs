@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec, Po
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{Facts, condition, of_container, restart_all};
-use crate::admission::RESIZE_PENDING;
+use crate::admission::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use crate::pods::spec;
 
 /// There is a sandbox with an address, so containers can be started.
@@ -17,8 +17,17 @@ const SCHEDULED: &str = "PodScheduled";
 
 /// Whether the kubelet alone writes conditions of this type.
 pub(crate) fn is_ours(kind: &str) -> bool {
-    [READY_TO_START, INITIALIZED, READY, CONTAINERS_READY, SCHEDULED, restart_all::CONDITION, RESIZE_PENDING]
-        .contains(&kind)
+    [
+        READY_TO_START,
+        INITIALIZED,
+        READY,
+        CONTAINERS_READY,
+        SCHEDULED,
+        restart_all::CONDITION,
+        RESIZE_PENDING,
+        RESIZE_IN_PROGRESS,
+    ]
+    .contains(&kind)
 }
 
 /// A condition before it gets its times.

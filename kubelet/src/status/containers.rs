@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
-    ContainerStatus, VolumeMountStatus,
+    ContainerStatus, ContainerUser, LinuxContainerUser, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::{Facts, find, restart_all};
+use super::{Facts, find, resources, restart_all};
 use crate::pods::observed::{Instance, Life};
 use crate::pods::spec::{self, Role};
 
@@ -93,7 +93,14 @@ fn seen(
         image_id: newest.image_ref.clone(),
         container_id: Some(id),
         allocated_resources: requests.filter(|requests| !requests.is_empty()),
-        resources: Some(container.resources.clone().unwrap_or_default()),
+        resources: Some(resources::of_container(spec::of(facts.pod), container, newest, facts.lag)),
+        user: newest.user.clone().map(|(uid, gid, groups)| ContainerUser {
+            linux: Some(LinuxContainerUser {
+                uid,
+                gid,
+                supplemental_groups: (!groups.is_empty()).then_some(groups),
+            }),
+        }),
         ..ContainerStatus::default()
     }
 }

@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use crate::admission::Lag;
 use crate::pods::observed::{Life, Observed};
 use crate::pods::plan::{Verdicts, sandbox_needed};
 use crate::pods::spec::{self, Role};
@@ -34,6 +35,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) pod: &'a Pod,
     /// The status made last, or the API's if this is the first since we started.
     pub(crate) old: &'a PodStatus,
+    /// The cgroups that do not have the pod's resources yet.
+    pub(crate) lag: &'a Lag,
     /// What the runtime has.
     pub(crate) observed: &'a Observed,
     /// Why containers could not be started, by name.
@@ -69,7 +72,7 @@ pub(crate) fn generate(facts: &Facts<'_>) -> PodStatus {
         ephemeral_container_statuses: containers::ephemeral(facts),
         observed_generation: facts.pod.metadata.generation,
         qos_class: facts.pod.status.as_ref().and_then(|status| status.qos_class.clone()),
-        resources: Some(resources::of_pod(pod_spec)),
+        resources: Some(resources::of_pod(pod_spec, facts.lag.pod)),
         allocated_resources: resources::allocated(pod_spec),
         start_time: facts.old.start_time.clone().or(Some(Time(facts.now))),
         ..PodStatus::default()

@@ -148,6 +148,7 @@ fn statuses_are_those_that_upstream_wrote() {
             let facts = Facts {
                 pod: &pod,
                 old: &old,
+                lag: &Default::default(),
                 observed: &observed,
                 failures: &failures,
                 verdicts: &|id| verdicts.get(id).copied().unwrap_or_default(),

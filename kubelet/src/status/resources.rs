@@ -1,18 +1,46 @@
-//! What the pod as a whole is granted, as the status shows it.
+//! What the pod and its containers are granted, as the status shows it.
 
 use std::collections::BTreeMap;
 
 use api::pod::{Amounts, Side, total};
-use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use crate::container::resources::pod_limits;
+use crate::admission::{Lag, corrected, set_amount};
+use crate::container::resources::{Size, pod_limits};
+use crate::pods::observed::{Instance, Life};
 
 type Texts = BTreeMap<String, Quantity>;
 
-/// Requests and limits of the whole pod.
-pub(crate) fn of_pod(spec: &PodSpec) -> ResourceRequirements {
-    ResourceRequirements { limits: texts(spec, &pod_limits(spec)), requests: allocated(spec), claims: None }
+/// Requests and limits of the whole pod; during a resize, those of the size that its cgroup has.
+pub(crate) fn of_pod(spec: &PodSpec, applied: Option<Size>) -> ResourceRequirements {
+    use api::quantity::Quantity as Amount;
+    let (mut requests, mut limits) = (allocated(spec), texts(spec, &pod_limits(spec)));
+    if let Some(size) = applied {
+        set_amount(&mut requests, "cpu", Amount::from_milli(size.cpu_request));
+        set_amount(&mut requests, "memory", Amount::from_value(size.memory_request));
+        set_amount(&mut limits, "cpu", Amount::from_milli(size.cpu_limit));
+        set_amount(&mut limits, "memory", Amount::from_value(size.memory_limit));
+    }
+    ResourceRequirements { limits, requests, claims: None }
+}
+
+/// What a running container has: what it was given last, unless the runtime reports otherwise.
+/// Any other shows what its next instance will get.
+pub(super) fn of_container(
+    spec: &PodSpec,
+    container: &Container,
+    instance: &Instance,
+    lag: &Lag,
+) -> ResourceRequirements {
+    let (own, size) = match lag.containers.get(&instance.id) {
+        Some(applied) => (applied.resources.clone(), applied.size),
+        None => (container.resources.clone().unwrap_or_default(), Size::of_container(spec, container)),
+    };
+    match instance.cgroup.filter(|_| instance.life == Life::Running) {
+        Some(actual) => corrected(own, size, actual),
+        None => own,
+    }
 }
 
 /// What is set aside for the pod.
@@ -81,7 +109,7 @@ mod tests {
         let spec = serde_json::json!({"containers": [
             {"name": "a", "resources": {"limits": {"cpu": "1", "memory": "64Mi"}}},
             {"name": "b", "resources": {"limits": {"cpu": "2"}}}]});
-        let limits = of_pod(&serde_json::from_value(spec).unwrap()).limits;
+        let limits = of_pod(&serde_json::from_value(spec).unwrap(), None).limits;
         assert_eq!(limits, Some([("cpu".to_owned(), Quantity("3".to_owned()))].into()));
     }
 }

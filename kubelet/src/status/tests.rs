@@ -26,6 +26,7 @@ fn status_of(
     generate(&Facts {
         pod,
         old,
+        lag: &Default::default(),
         observed,
         failures,
         verdicts: &|_| Verdicts::default(),

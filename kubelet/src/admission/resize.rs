@@ -1,0 +1,197 @@
+//! In-place resize (KEP-1287): allocating the desired resources, and the conditions that report on it.
+//!
+//! `pods::resize` then applies what is allocated.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use client::Object;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::{Admission, Allocation};
+use crate::container::resources::Size;
+use crate::pods::ledger::Pending;
+use crate::pods::observed::Observed;
+use crate::pods::{Shared, spec};
+use crate::{static_pods, status};
+
+/// Condition of a pod whose spec asks for other resources than are allocated to it.
+pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
+/// Condition of a pod whose cgroups do not have the allocated resources yet.
+pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+const DEFERRED: &str = "Deferred";
+
+/// The two conditions of a pod.
+#[derive(Default)]
+pub(super) struct Conditions {
+    pending: Option<PodCondition>,
+    in_progress: Option<PodCondition>,
+}
+
+impl Conditions {
+    /// As an earlier kubelet published them.
+    pub(super) fn published(pod: &Pod) -> Self {
+        let find = |kind| status::condition(pod.status.as_ref()?, kind).cloned();
+        Self { pending: find(RESIZE_PENDING), in_progress: find(RESIZE_IN_PROGRESS) }
+    }
+}
+
+impl Admission {
+    /// Gives the status exactly the resize conditions that hold.
+    pub(crate) fn add_conditions(&self, status: &mut PodStatus) {
+        let conditions = status.conditions.get_or_insert_default();
+        conditions
+            .retain(|condition| ![RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&condition.type_.as_str()));
+        if !status::is_final(status.phase.as_deref()) {
+            conditions.extend(self.resize.pending.iter().chain(&self.resize.in_progress).cloned());
+        }
+    }
+
+    /// Answers a resize that arrives while containers are being started or stopped with the old resources.
+    pub(crate) fn put_off_resize(&mut self, pod: &Pod) {
+        if matches!(self.allocated(pod), Cow::Borrowed(_)) {
+            self.resize.pending = None;
+        } else if self
+            .resize
+            .pending
+            .as_ref()
+            .is_none_or(|one| one.observed_generation != pod.metadata.generation)
+        {
+            let message = "the kubelet is starting or stopping a container of the pod";
+            self.set_pending(pod, DEFERRED, message.to_owned());
+        }
+    }
+
+    /// Shows why the allocated resources could not be applied.
+    pub(crate) fn fail_resize(&mut self, shared: &Shared, allocated: &Pod, message: String) {
+        let Some(in_progress) = &mut self.resize.in_progress else { return };
+        if in_progress.reason.replace("Error".to_owned()).is_none() {
+            let summary = summary(allocated, in_progress.observed_generation, Some(&message));
+            shared.events.warning(allocated, "ResizeError", format!("Pod resize error: {summary}"));
+        }
+        in_progress.message = Some(message);
+    }
+
+    /// Allocates the desired resources if they fit, and notices when a resize is complete. `wake` is
+    /// notified when a deferred resize may fit.
+    pub(super) async fn review_resize(
+        &mut self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        observed: &Observed,
+        wake: &Arc<Notify>,
+    ) {
+        match self.allocated(pod) {
+            Cow::Owned(_) if pod.is_terminating() => {
+                shared.ledger.withdraw(pod.uid());
+                self.put_off_resize(pod);
+            }
+            Cow::Owned(allocated) => match self.claim(shared, &allocated, pod, wake).await {
+                Ok(()) => self.allocate(shared, &allocated, pod, observed),
+                Err(pending) => self.decline(shared, pod, pending),
+            },
+            Cow::Borrowed(_) => {
+                if self.resize.pending.take().is_some() {
+                    shared.ledger.withdraw(pod.uid());
+                }
+            }
+        }
+        if self.lag.retain_running(observed) {
+            self.save(shared, pod);
+        }
+        if !self.lag.is_empty() {
+            // A kubelet that was stopped may not have published it.
+            self.resize.in_progress.get_or_insert_with(|| condition(RESIZE_IN_PROGRESS, pod));
+        } else if let Some(done) = self.resize.in_progress.take() {
+            let summary = summary(&self.allocated(pod), done.observed_generation, None);
+            shared.events.normal(pod, "ResizeCompleted", format!("Pod resize completed: {summary}"));
+        }
+    }
+
+    /// Has the ledger count the pod with its desired requests.
+    async fn claim(
+        &self,
+        shared: &Shared,
+        allocated: &Pod,
+        pod: &Arc<Pod>,
+        wake: &Arc<Notify>,
+    ) -> Result<(), Pending> {
+        let cpu = |pod: &Pod| -> Vec<_> {
+            let containers = spec::init(spec::of(pod)).iter().chain(&spec::of(pod).containers);
+            containers.map(|one| Size::of_container(spec::of(pod), one).cpu_request).collect()
+        };
+        let is_exclusive =
+            shared.devices.has_exclusive_cpus(allocated) || shared.devices.has_exclusive_cpus(pod);
+        if is_exclusive && cpu(allocated) != cpu(pod) {
+            shared.ledger.withdraw(pod.uid());
+            let message = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
+            return Err(Pending::Infeasible(message.to_owned()));
+        }
+        if !static_pods::is_static(pod) {
+            // It must not take the place of a pod that is not counted yet.
+            shared.ledger.restored().await;
+        }
+        let since = self.resize.pending.as_ref().and_then(|pending| pending.last_transition_time.as_ref());
+        let since = since.map_or_else(Timestamp::now, |since| since.0);
+        shared.ledger.resize(pod, since, wake, &shared.node.allocatable)
+    }
+
+    fn allocate(&mut self, shared: &Shared, before: &Pod, pod: &Pod, observed: &Observed) {
+        self.lag.note(spec::of(before), spec::of(pod), observed);
+        self.allocation = Some(Allocation::of(spec::of(pod)));
+        self.save(shared, pod);
+        self.resize = Conditions { pending: None, in_progress: Some(condition(RESIZE_IN_PROGRESS, pod)) };
+        let summary = summary(pod, pod.metadata.generation, None);
+        shared.events.normal(pod, "ResizeStarted", format!("Pod resize started: {summary}"));
+    }
+
+    fn decline(&mut self, shared: &Shared, pod: &Pod, pending: Pending) {
+        let (reason, message) = match pending {
+            Pending::Deferred(message) => (DEFERRED, message),
+            Pending::Infeasible(message) => ("Infeasible", message),
+        };
+        let summary = summary(pod, pod.metadata.generation, Some(&message));
+        self.set_pending(pod, reason, message);
+        if self.declined.replace((reason, pod.metadata.generation)) != Some((reason, pod.metadata.generation))
+        {
+            shared.events.warning(pod, &format!("Resize{reason}"), format!("Pod resize {reason}: {summary}"));
+        }
+    }
+
+    fn set_pending(&mut self, pod: &Pod, reason: &str, message: String) {
+        let pending = self.resize.pending.get_or_insert_with(|| condition(RESIZE_PENDING, pod));
+        pending.reason = Some(reason.to_owned());
+        pending.message = Some(message);
+        pending.observed_generation = pod.metadata.generation;
+    }
+}
+
+fn condition(kind: &str, pod: &Pod) -> PodCondition {
+    PodCondition {
+        type_: kind.to_owned(),
+        status: "True".to_owned(),
+        observed_generation: pod.metadata.generation,
+        last_transition_time: Some(Time(Timestamp::now())),
+        ..PodCondition::default()
+    }
+}
+
+/// The JSON that ends the message of a resize event.
+fn summary(pod: &Pod, generation: Option<i64>, error: Option<&str>) -> Value {
+    let list = |containers: &[Container]| -> Value {
+        let one = |one: &Container| json!({"name": one.name, "resources": one.resources.clone().unwrap_or_default()});
+        containers.iter().map(one).collect()
+    };
+    let mut summary = json!({"containers": list(&spec::of(pod).containers), "generation": generation});
+    if !spec::init(spec::of(pod)).is_empty() {
+        summary["initContainers"] = list(spec::init(spec::of(pod)));
+    }
+    if let Some(error) = error {
+        summary["error"] = error.into();
+    }
+    summary
+}
