@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 
 use super::environment::Variables;
 use super::expansion::expand;
-use crate::cri::message::{Mount, MountPropagation};
+use crate::cri::message::{ImageSpec, Mount, MountPropagation};
 use crate::pods::spec;
 use crate::volumes::{Mounted, hosts, nested, subpath};
 
@@ -82,7 +82,7 @@ fn of_volume(
         sub_path_expr,
     } = wanted;
     let missing = || format!("cannot find volume {name:?} to mount into container {:?}", container.name);
-    let volume = folders.volumes.get(name).ok_or_else(missing)?;
+    let volume = folders.volumes.get(name).filter(|volume| !volume.block).ok_or_else(missing)?;
     let supported = volume.supports_recursive_read_only == Some(true);
     let recursive_read_only = match recursive_read_only.as_deref() {
         Some("Enabled") if !supported => {
@@ -97,6 +97,17 @@ fn of_volume(
         Some(expression) => expand_sub_path(expression, variables)?,
         None => sub_path.clone().unwrap_or_default(),
     };
+    let container_path = text(&Path::new("/").join(mount_path));
+    if let Some(image) = &volume.image {
+        let image = ImageSpec {
+            image: image.id.clone(),
+            user_specified_image: image.reference.clone(),
+            ..ImageSpec::default()
+        };
+        let (image, image_sub_path) = (Some(image), sub_path);
+        // CRI allows neither a host path nor `recursive_read_only` here, and an image has no submounts.
+        return Ok(Mount { container_path, image, image_sub_path, readonly: true, ..Mount::default() });
+    }
     let path = if sub_path.is_empty() {
         volume.path.clone()
     } else {
@@ -114,7 +125,7 @@ fn of_volume(
         _ => MountPropagation::PropagationPrivate,
     };
     Ok(Mount {
-        container_path: text(&Path::new("/").join(mount_path)),
+        container_path,
         host_path: text(&path),
         readonly: *read_only == Some(true) || volume.read_only,
         recursive_read_only,
@@ -194,6 +205,18 @@ mod tests {
             });
             assert_eq!(found, expected, "{mode}");
         }
+    }
+
+    #[test]
+    fn an_image_volume_has_no_host_path() {
+        let image =
+            crate::volumes::image::Image { reference: "data:1".to_owned(), id: "sha256:1".to_owned() };
+        let volumes = [(String::new(), Ready { image: Some(image), ..Ready::default() })].into();
+        let folders = Folders { volumes: &volumes, pod: Path::new("") };
+        let wanted = VolumeMount { sub_path: Some("etc".to_owned()), ..Default::default() };
+        let mount = of_volume(&Container::default(), 0, &wanted, &folders, &Variables::default()).unwrap();
+        assert_eq!((&*mount.host_path, &*mount.image_sub_path, mount.readonly), ("", "etc", true));
+        assert_eq!(mount.image.unwrap().image, "sha256:1");
     }
 
     #[test]

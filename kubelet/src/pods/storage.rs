@@ -4,19 +4,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::Notify;
 
+use super::start::Home;
 use super::{Shared, spec};
 use crate::cluster::beside;
 use crate::container::downward::Surroundings;
 use crate::cri::message::StatusRequest;
+use crate::events::OfContainer;
+use crate::status::Failure;
 use crate::volumes::watches::{Followed, Listener};
-use crate::volumes::{self, Fault, Mounted};
+use crate::volumes::{self, Fault, Mounted, image};
 
 /// After a volume could not be made; doubles with each failure.
 const RETRY: SignedDuration = SignedDuration::from_millis(500);
 const RETRY_MOST: SignedDuration = SignedDuration::from_secs(122);
+/// How often the CSI volumes of a running pod are republished and checked for expansion.
+const CSI_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 
 /// The volumes of one pod.
 pub(super) struct Storage {
@@ -28,13 +33,31 @@ pub(super) struct Storage {
     /// Hears when an object that the contents show has changed.
     listener: Arc<Listener>,
     followed: Vec<Arc<Followed>>,
+    /// Hears when a claim or CSI volume that failed is worth another attempt.
+    unblocked: Arc<Listener>,
+    /// When claims, NFS and CSI volumes are looked at again: at once for an adopted pod.
+    external_at: Option<Timestamp>,
+    /// Whether the last look at them failed.
+    external_failed: bool,
+    /// The pod at that look.
+    external_for: Option<Arc<Pod>>,
 }
 
 impl Storage {
     /// No volumes yet. `wake` is rung when contents must be brought up to date.
     pub(super) fn new(wake: Arc<Notify>) -> Self {
-        let listener = Arc::new(Listener::new(wake));
-        Self { mounted: None, retry: None, shown: None, listener, followed: Vec::new() }
+        let (listener, unblocked) = (Arc::new(Listener::new(wake.clone())), Arc::new(Listener::new(wake)));
+        Self {
+            mounted: None,
+            retry: None,
+            shown: None,
+            listener,
+            followed: Vec::new(),
+            unblocked,
+            external_at: Some(Timestamp::MIN),
+            external_failed: false,
+            external_for: None,
+        }
     }
 
     /// The volumes that are there.
@@ -60,11 +83,16 @@ impl Storage {
             return Ok(());
         }
         let now = Timestamp::now();
-        if let Some((_, at)) = self.retry.filter(|(_, at)| *at > now) {
+        let is_unblocked = self.unblocked.take();
+        if let Some((_, at)) = self.retry.filter(|(_, at)| *at > now && !is_unblocked) {
             return Err(at);
+        }
+        if volumes::has_external(pod) {
+            shared.volumes.waiting.add(&self.unblocked);
         }
         match mount(shared, pod, around).await {
             Ok(mounted) => {
+                self.note_external(pod, Some(&mounted));
                 self.mounted = Some(mounted);
                 self.retry = None;
                 self.follow(shared, pod);
@@ -80,9 +108,43 @@ impl Storage {
         }
     }
 
+    /// Keeps the volumes of a running pod up to date. Returns when to call it again.
+    pub(super) async fn refresh(
+        &mut self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        around: &Surroundings,
+    ) -> Option<Timestamp> {
+        let files_at = self.refresh_files(shared, pod, around).await;
+        if !volumes::has_external(pod) {
+            return files_at;
+        }
+        // As with upstream's kubelet, a new annotation makes it look at once.
+        let is_annotated = self
+            .external_for
+            .as_ref()
+            .is_some_and(|old| old.metadata.annotations != pod.metadata.annotations);
+        let is_unblocked = self.unblocked.take() && self.external_failed;
+        if self.external_at.is_some_and(|at| at <= Timestamp::now() || is_annotated || is_unblocked) {
+            shared.volumes.waiting.add(&self.unblocked);
+            let refreshed = shared.volumes.refresh_external(pod, around).await;
+            self.note_external(pod, refreshed.as_ref().ok());
+            report(shared, pod, refreshed.err().unwrap_or_default());
+        }
+        files_at.into_iter().chain(self.external_at).min()
+    }
+
+    /// Plans the next look at external volumes; `mounted` is `None` after a failure.
+    fn note_external(&mut self, pod: &Arc<Pod>, mounted: Option<&Mounted>) {
+        let is_periodic = mounted.is_none_or(|mounted| mounted.values().any(|volume| volume.is_csi));
+        self.external_at = is_periodic.then(|| Timestamp::now() + CSI_PERIOD);
+        self.external_failed = mounted.is_none();
+        self.external_for = is_periodic.then(|| pod.clone());
+    }
+
     /// Brings contents up to date if an object that they show has changed, or the pod itself, or a
     /// token must be renewed. Answers when the next token must be.
-    pub(super) async fn refresh(
+    async fn refresh_files(
         &mut self,
         shared: &Shared,
         pod: &Arc<Pod>,
@@ -125,12 +187,39 @@ impl Storage {
     }
 }
 
+/// The pod's volumes, with the images of those that the container mounts pulled by their policy.
+pub(super) async fn with_images(
+    home: &Home<'_>,
+    container: &Container,
+    events: OfContainer<'_>,
+) -> Result<Mounted, Failure> {
+    let mut mounted = home.volumes.clone();
+    for volume in spec::of(home.pod).volumes.iter().flatten() {
+        let is_used = container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
+        let image = mounted.get_mut(&volume.name).and_then(|ready| ready.image.as_mut());
+        let (true, Some(source), Some(image)) = (is_used, &volume.image, image) else { continue };
+        let wanted = Container {
+            image: source.reference.clone(),
+            image_pull_policy: source.pull_policy.clone(),
+            ..Container::default()
+        };
+        let present = home.shared.images.ensure(home.pod, &wanted, home.sandbox_config, events).await;
+        image.id =
+            present.inspect_err(|failure| events.warning("Failed", format!("Error: {}", failure.reason)))?.id;
+    }
+    Ok(mounted)
+}
+
 /// Makes the volumes, and reports their settings that have no effect.
 async fn mount(shared: &Shared, pod: &Pod, around: &Surroundings) -> Result<Mounted, Vec<Fault>> {
     let mut mounted = shared.volumes.mount(pod, around).await?;
     for (name, volume) in &mut mounted {
         if let Some(ignored) = volume.ignored {
             shared.events.warning(pod, "UnsupportedField", format!("volume {name:?}: {ignored}"));
+        }
+        if volume.image.is_some() {
+            image::check_runtime(&shared.node.runtime, &shared.node.runtime_version, has_sub_path(pod, name))
+                .map_err(|message| vec![Fault { volume: name.clone(), message }])?;
         }
         if wants_recursive_read_only(pod, name) {
             let supported = supports_recursive_read_only(shared, pod).await;
@@ -139,6 +228,13 @@ async fn mount(shared: &Shared, pod: &Pod, around: &Surroundings) -> Result<Moun
         }
     }
     Ok(mounted)
+}
+
+fn has_sub_path(pod: &Pod, volume: &str) -> bool {
+    spec::all(spec::of(pod)).any(|(_, container)| {
+        let mut mounts = container.volume_mounts.iter().flatten().filter(|mount| mount.name == volume);
+        mounts.any(|mount| mount.sub_path.iter().chain(&mount.sub_path_expr).any(|path| !path.is_empty()))
+    })
 }
 
 fn wants_recursive_read_only(pod: &Pod, volume: &str) -> bool {

@@ -1,55 +1,148 @@
 //! Volumes that outlive pods: what a pod's claim is bound to.
 
-use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use client::Object;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod};
 
-use super::source::Claim;
-use super::{Ready, group, host_path};
+use super::source::{self, Claim, VolumeSource};
+use super::stats::Method;
+use super::{Purpose, Ready, Volumes, csi, folders, host_path, local, nfs, ownership, unmount};
 use crate::cluster::{Cluster, beside};
 use crate::pods::spec;
 
 /// Keeps a claim that is being deleted until no pod uses it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
-/// The persistent volume that a pod's volume stands for. `folder` is the pod's.
-pub(super) async fn open(
+impl Volumes {
+    /// Mounts the PersistentVolume that the pod's volume `name` stands for.
+    pub(super) async fn open_claim(
+        &self,
+        pod: &Pod,
+        name: &str,
+        wanted: &Claim,
+        purpose: Purpose,
+    ) -> Result<Ready, String> {
+        let (claim, volume) = fetch(&*self.cluster, pod, wanted).await?;
+        let spec = volume.spec.clone().unwrap_or_default();
+        check_mode(pod, name, &spec)?;
+        if purpose == Purpose::Start {
+            self.check_affinity(&spec)?;
+        }
+        let path =
+            spec.local.as_ref().map(|local| &local.path).or(spec.host_path.as_ref().map(|host| &host.path));
+        let is_exclusive = matches!(spec.access_modes.as_deref(), Some([mode]) if mode == "ReadWriteOncePod");
+        let path = Path::new(path.map_or(volume.name(), String::as_str));
+        self.users.enter(pod.uid(), volume.name(), path, is_exclusive && purpose == Purpose::Start)?;
+
+        let options = spec.mount_options.as_deref().unwrap_or_default();
+        let ready = if let Some(source) = &spec.csi {
+            let read_only = only_reads(pod, &wanted.name);
+            let source = csi::Source::persistent(volume.name(), &spec, source, read_only, claim);
+            self.open_csi(pod, name, source, purpose).await?
+        } else if let Some(source) = &spec.local {
+            self.open_local(pod, name, &source.path, &spec, wanted.read_only, purpose).await?
+        } else if is_block(&spec) {
+            return Err(format!(
+                "volume {} has volumeMode Block, which needs a csi or local source",
+                volume.name()
+            ));
+        } else if let Some(source) = &spec.nfs {
+            let ready = nfs::mount(source, options, &self.pod_directory(pod.uid()), volume.name()).await?;
+            self.meters.add(pod.uid(), name, Method::Filesystem(ready.path.clone()));
+            ready
+        } else if let Some(source) = &spec.host_path {
+            host_path::check(source)?;
+            let ignored = (!options.is_empty()).then_some("a hostPath PersistentVolume has no mountOptions");
+            Ready { path: PathBuf::from(&source.path), ignored, ..Ready::default() }
+        } else {
+            return Err(format!("volume {} is not of type csi, local, nfs or hostPath", volume.name()));
+        };
+        Ok(Ready { read_only: ready.read_only || wanted.read_only, ..ready })
+    }
+
+    /// Has the driver publish a volume, and applies `fsGroup` where that is left to the kubelet.
+    pub(super) async fn open_csi(
+        &self,
+        pod: &Pod,
+        name: &str,
+        source: csi::Source,
+        purpose: Purpose,
+    ) -> Result<Ready, String> {
+        let started = self.started.get().ok_or("CSI volumes are not available yet")?;
+        let published = started.csi.set_up(pod, &source).await?;
+        let (path, read_only, block) = (published.path, source.read_only, source.record.block);
+        if published.needs_ownership && purpose == Purpose::Start {
+            // In memory: after a reboot an inline volume is a new one.
+            let marker = folders::secrets(&self.root).join(pod.uid()).join(format!(".owned-{name}"));
+            ownership::apply_once(&path, pod, &marker).await?;
+        }
+        self.meters.add(pod.uid(), name, Method::Csi(source.record));
+        let relabel = !read_only && !block && unmount::has_labels(&path).unwrap_or_default();
+        Ok(Ready { path, read_only, block, relabel, is_csi: true, ..Ready::default() })
+    }
+
+    async fn open_local(
+        &self,
+        pod: &Pod,
+        name: &str,
+        path: &str,
+        spec: &PersistentVolumeSpec,
+        read_only: bool,
+        purpose: Purpose,
+    ) -> Result<Ready, String> {
+        if is_block(spec) {
+            return local::device(path);
+        }
+        let volumes = self.pod_directory(pod.uid()).join("volumes");
+        let options = spec.mount_options.as_deref().unwrap_or_default();
+        let ready = local::directory(path, options, volumes.join("windlass.dev~local").join(name))?;
+        // A reader that changed the group or the SELinux label would lock the writer out.
+        let is_managed = !read_only && !ready.read_only;
+        if is_managed && purpose == Purpose::Start {
+            let marker = volumes.join("kubernetes.io~local-volume").join(name);
+            ownership::apply_once(&ready.path, pod, &marker).await?;
+        }
+        self.meters.add(pod.uid(), name, Method::ClaimDirectory(path.into()));
+        Ok(Ready { relabel: is_managed, ..ready })
+    }
+
+    /// A pod with `nodeName` has not been through the scheduler, and the same path on another node is
+    /// another volume.
+    fn check_affinity(&self, spec: &PersistentVolumeSpec) -> Result<(), String> {
+        let required = spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
+        let (Some(required), Some(started)) = (required, self.started.get()) else { return Ok(()) };
+        let failed = |why| format!("NodeAffinity check failed: {why}");
+        let node = started.node.get(&started.key).ok_or_else(|| failed("the Node is not known yet"))?;
+        let labels = node.metadata.labels.clone().unwrap_or_default();
+        let fits =
+            required.node_selector_terms.iter().any(|term| api::node::selects(term, node.name(), &labels));
+        if fits { Ok(()) } else { Err(failed("no matching NodeSelectorTerms")) }
+    }
+}
+
+/// The claim and its volume, read live.
+async fn fetch(
     cluster: &dyn Cluster,
     pod: &Pod,
-    volume: &str,
-    Claim { name, read_only, ephemeral }: Claim,
-    folder: &Path,
-) -> Result<Ready, String> {
-    let key = beside(pod, &name);
+    Claim { name, ephemeral, read_only: _ }: &Claim,
+) -> Result<(PersistentVolumeClaim, PersistentVolume), String> {
+    let key = beside(pod, name);
     let refuse = |why: String| format!("error processing PVC {key}: {why}");
     let claim = cluster.claim(&key).await.map_err(|error| error.to_string());
     let claim =
         claim.and_then(|claim| claim.ok_or_else(|| format!("persistentvolumeclaims {name:?} not found")));
     let claim = claim.map_err(|why| refuse(format!("failed to fetch PVC from API server: {why}")))?;
     let is_ours = claim.metadata.owner_references.iter().flatten().any(|owner| owner.uid == pod.uid());
-    if ephemeral && !is_ours {
+    if *ephemeral && !is_ours {
         return Err(format!("PVC {key} was not created for pod {} (pod is not owner)", pod.key()));
     }
     let bound = bound(&claim).map_err(|why| refuse(why.to_owned()))?;
     let found = cluster.persistent_volume(bound).await.map_err(|error| error.to_string());
     let found = found.and_then(|found| found.ok_or_else(|| format!("persistentvolumes {bound:?} not found")));
     let found = found.map_err(|why| refuse(format!("failed to fetch PV {bound} from API server: {why}")))?;
-    let path = path(&found, &claim).map_err(refuse)?;
-    // Goes with the pod's volumes. Once given, permissions are the containers' business.
-    let given = folder.join("volumes/kubernetes.io~local-volume").join(volume);
-    let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
-    // A reader that changed the group or the SELinux label would lock the writer out.
-    let is_managed = is_local && !read_only;
-    if is_managed && !given.exists() {
-        give(&path, pod).await?;
-        std::fs::create_dir_all(&given)
-            .map_err(|error| format!("cannot create {}: {error}", given.display()))?;
-    }
-    let options = found.spec.and_then(|spec| spec.mount_options).unwrap_or_default();
-    let ignored = (!options.is_empty()).then_some("the PersistentVolume's mountOptions are not applied");
-    Ok(Ready { path, read_only, relabel: is_managed, ignored, ..Ready::default() })
+    check_holder(&found, &claim).map_err(refuse)?;
+    Ok((claim, found))
 }
 
 /// The volume that the claim has got.
@@ -65,64 +158,42 @@ fn bound(claim: &PersistentVolumeClaim) -> Result<&str, &'static str> {
     name.filter(|name| !name.is_empty()).ok_or("PVC has empty pvc.Spec.VolumeName")
 }
 
-fn path(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<PathBuf, String> {
-    let (name, spec) = (volume.name(), volume.spec.clone().unwrap_or_default());
-    let holder = spec.claim_ref.and_then(|claim| claim.uid).unwrap_or_default();
-    if holder != claim.uid() {
-        let why = "does not point to claim.UID";
-        return Err(format!(
-            "found PV object {name} but its pv.Spec.ClaimRef.UID {holder} {why} {}",
-            claim.uid()
-        ));
-    }
-    if spec.volume_mode.as_deref() == Some("Block") {
-        return Err(format!("volume {name} has volumeMode Block, but is specified in volumeMounts"));
-    }
-    if let Some(source) = &spec.host_path {
-        host_path::check(source)?;
-        return Ok(PathBuf::from(&source.path));
-    }
-    let local = spec.local.ok_or_else(|| {
-        format!("volume {name} is neither hostPath nor local: this kubelet supports no others, and no CSI")
-    })?;
-    if Path::new(&local.path).is_dir() {
-        Ok(PathBuf::from(local.path))
-    } else if Path::new(&local.path).exists() {
-        Err(format!("path {:?} is not a directory: this kubelet does not mount block devices", local.path))
-    } else {
-        Err(format!("path {:?} does not exist", local.path))
-    }
-}
-
-/// Lets the pod's group read and write all that is on the volume.
-async fn give(root: &Path, pod: &Pod) -> Result<(), String> {
-    let Some(group) = group(pod) else { return Ok(()) };
-    let context = spec::of(pod).security_context.as_ref();
-    let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
-    let is_given =
-        std::fs::metadata(root).is_ok_and(|root| root.gid() == group && root.mode() & 0o2770 == 0o2770);
-    if policy == Some("OnRootMismatch") && is_given {
+fn check_holder(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
+    let holder = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    let (name, holder, uid) = (volume.name(), holder.unwrap_or_default(), claim.uid());
+    if holder == uid {
         return Ok(());
     }
-    let folder = root.to_owned();
-    let walk = tokio::task::spawn_blocking(move || give_all(&folder.canonicalize()?, group)).await;
-    let given = walk.map_err(std::io::Error::other).and_then(|given| given);
-    given.map_err(|error| format!("cannot give {} to group {group}: {error}", root.display()))
+    Err(format!(
+        "found PV object {name} but its pv.Spec.ClaimRef.UID {holder} does not point to claim.UID {uid}"
+    ))
 }
 
-fn give_all(path: &Path, group: u32) -> std::io::Result<()> {
-    let found = std::fs::symlink_metadata(path)?;
-    if found.is_dir() {
-        for entry in std::fs::read_dir(path)? {
-            give_all(&entry?.path(), group)?;
+fn is_block(spec: &PersistentVolumeSpec) -> bool {
+    spec.volume_mode.as_deref() == Some("Block")
+}
+
+/// A block volume goes in `volumeDevices`, any other in `volumeMounts`.
+fn check_mode(pod: &Pod, name: &str, volume: &PersistentVolumeSpec) -> Result<(), String> {
+    for (_, container) in spec::all(spec::of(pod)) {
+        if is_block(volume) && container.volume_mounts.iter().flatten().any(|mount| mount.name == name) {
+            return Err(format!("volume {name} has volumeMode Block, but is specified in volumeMounts"));
+        }
+        if !is_block(volume) && container.volume_devices.iter().flatten().any(|device| device.name == name) {
+            return Err(format!(
+                "volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
+            ));
         }
     }
-    lchown(path, None, Some(group))?;
-    if found.is_symlink() {
-        return Ok(());
-    }
-    let more = if found.is_dir() { 0o2770 } else { 0o660 };
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(found.mode() | more))
+    Ok(())
+}
+
+/// Whether all of the pod's volumes for this claim are read-only. They share one publication.
+fn only_reads(pod: &Pod, claim: &str) -> bool {
+    spec::of(pod).volumes.iter().flatten().all(|volume| match source::of(pod.name(), volume) {
+        Ok(VolumeSource::Claim(other)) => other.name != claim || other.read_only,
+        _ => true,
+    })
 }
 
 #[cfg(test)]
@@ -147,18 +218,13 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_for_its_claim_alone_and_must_be_there() {
-        let folder = tempfile::tempdir().unwrap();
+    fn a_volume_is_for_its_claim_alone() {
         let claim: PersistentVolumeClaim = serde_json::from_str(r#"{"metadata": {"uid": "c"}}"#).unwrap();
-        let open = |uid: &str, path: &Path| {
-            let volume = serde_json::json!({
-                "metadata": {"name": "v"},
-                "spec": {"claimRef": {"uid": uid}, "local": {"path": path}}
-            });
-            super::path(&serde_json::from_value(volume).unwrap(), &claim)
+        let check = |uid: &str| {
+            let volume = serde_json::json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"uid": uid}}});
+            check_holder(&serde_json::from_value(volume).unwrap(), &claim)
         };
-        assert_eq!(open("c", folder.path()).as_deref(), Ok(folder.path()));
-        assert!(open("c", &folder.path().join("x")).unwrap_err().ends_with("does not exist"));
-        assert!(open("d", folder.path()).unwrap_err().contains("does not point to claim.UID c"));
+        assert_eq!(check("c"), Ok(()));
+        assert!(check("d").unwrap_err().contains("does not point to claim.UID c"));
     }
 }

@@ -1,15 +1,17 @@
 //! Folders for volumes: on disk, or in memory.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, PodSpec};
 use nix::mount::{MsFlags, mount};
 
 /// Permissions of an `emptyDir` that is not finished: nobody may enter.
 const UNFINISHED: u32 = 0;
+const HUGE_PAGES: &str = "HugePages";
 
 /// Where contents live that must not reach a disk: one file system for all pods, so that starting a
 /// pod needs no mount.
@@ -19,7 +21,7 @@ pub(crate) fn secrets(root: &Path) -> PathBuf {
 
 /// Makes a folder whose contents stay in memory, unless it is one already.
 pub(crate) fn keep_in_memory(path: &Path) -> io::Result<()> {
-    tmpfs(path, "mode=0750")
+    mount_once("tmpfs", path, "mode=0750")
 }
 
 /// Makes a folder for what belongs to pods: nobody else on this machine may look into it.
@@ -28,12 +30,12 @@ pub(crate) fn private(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o750))
 }
 
-fn tmpfs(path: &Path, options: &str) -> io::Result<()> {
+fn mount_once(filesystem: &str, path: &Path, options: &str) -> io::Result<()> {
     std::fs::create_dir_all(path)?;
     if is_mount(path)? {
         return Ok(());
     }
-    mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options))?;
+    mount(Some(filesystem), path, Some(filesystem), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options))?;
     Ok(())
 }
 
@@ -46,25 +48,26 @@ fn is_mount(path: &Path) -> io::Result<bool> {
 /// only what is in it, but also who may enter.
 pub(crate) fn empty(path: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> io::Result<()> {
     let EmptyDirVolumeSource { medium, size_limit } = source;
-    let in_memory = match medium.as_deref().unwrap_or_default() {
-        "" => false,
-        "Memory" => true,
-        other => {
-            return Err(io::Error::other(format!("this kubelet does not support emptyDir medium {other:?}")));
-        }
-    };
+    let medium = medium.as_deref().unwrap_or_default();
+    let page_size = medium.strip_prefix(HUGE_PAGES).and_then(|suffix| bytes(suffix.strip_prefix('-')?));
+    let in_memory = medium == "Memory";
+    if !medium.is_empty() && !in_memory && page_size.is_none() {
+        return Err(io::Error::other(format!("this kubelet does not support emptyDir medium {medium:?}")));
+    }
     std::fs::create_dir_all(path.parent().unwrap_or(path))?;
     match std::fs::DirBuilder::new().mode(UNFINISHED).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => made?,
     }
+    let size = size_limit.as_ref().and_then(|limit| bytes(&limit.0));
+    let options =
+        format!("mode={UNFINISHED:o}{}", size.map(|size| format!(",size={size}")).unwrap_or_default());
     if in_memory {
-        let size = size_limit
-            .as_ref()
-            .and_then(|limit| bytes(&limit.0))
-            .map(|limit| format!(",size={limit}"))
-            .unwrap_or_default();
-        tmpfs(path, &format!("mode={UNFINISHED:o}{size}"))?;
+        mount_once("tmpfs", path, &options)?;
+    } else if let Some(page_size) = page_size {
+        mount_once("hugetlbfs", path, &format!("{options},pagesize={page_size}")).map_err(|error| {
+            io::Error::other(format!("cannot mount hugetlbfs with pages of {page_size} bytes: {error}"))
+        })?;
     }
     if std::fs::metadata(path)?.mode() & 0o7777 != UNFINISHED {
         return Ok(());
@@ -79,11 +82,34 @@ pub(crate) fn empty(path: &Path, source: &EmptyDirVolumeSource, group: Option<u3
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
 }
 
-/// The setting of an `emptyDir` that has no effect, if any.
-pub(super) fn ignored(source: &EmptyDirVolumeSource) -> Option<&'static str> {
-    bytes(&source.size_limit.as_ref()?.0)?;
-    let on_disk = source.medium.as_deref().is_none_or(str::is_empty);
-    on_disk.then_some("emptyDir.sizeLimit is not enforced on disk, only with medium Memory")
+/// Gives a `HugePages` medium without a size the one size that the pod's containers request.
+pub(super) fn with_page_size(
+    source: &EmptyDirVolumeSource,
+    pod: &PodSpec,
+) -> io::Result<EmptyDirVolumeSource> {
+    let Some(suffix) = source.medium.as_deref().and_then(|medium| medium.strip_prefix(HUGE_PAGES)) else {
+        return Ok(source.clone());
+    };
+    let containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
+    let resources = containers.filter_map(|container| container.resources.as_ref()).chain(&pod.resources);
+    let names = resources.flat_map(|resources| resources.requests.iter().chain(&resources.limits).flatten());
+    let requested: BTreeSet<_> =
+        names.filter_map(|(name, _)| bytes(name.strip_prefix("hugepages-")?)).collect();
+    let medium = format!("{HUGE_PAGES}{suffix}");
+    let size = match suffix.strip_prefix('-').map(bytes) {
+        None if requested.len() > 1 => {
+            Err(format!("medium: {medium} can't be used if container requests multiple huge page sizes"))
+        }
+        None => requested
+            .first()
+            .copied()
+            .ok_or_else(|| format!("medium {medium}: the pod requests no huge pages")),
+        Some(size) => size
+            .filter(|size| requested.contains(size))
+            .ok_or_else(|| format!("medium {medium}: the pod requests no huge pages of that size")),
+    };
+    let medium = Some(format!("{HUGE_PAGES}-{}", size.map_err(io::Error::other)?));
+    Ok(EmptyDirVolumeSource { medium, size_limit: source.size_limit.clone() })
 }
 
 /// A limit of zero is no limit.
@@ -108,6 +134,30 @@ mod tests {
             empty(&path, &source, None).unwrap();
             assert_eq!(mode(), 0o700);
             let _ = nix::mount::umount(&path);
+        }
+    }
+
+    #[test]
+    fn the_page_size_is_one_that_the_pod_requests() {
+        for (medium, requested, expected) in [
+            ("Memory", "", Some("Memory")),
+            ("HugePages", "2Mi", Some("HugePages-2097152")),
+            ("HugePages-1Gi", "2Mi 1Gi", Some("HugePages-1073741824")),
+            ("HugePages", "2Mi 1Gi", None),
+            ("HugePages", "", None),
+            ("HugePages-1Gi", "2Mi", None),
+            ("HugePages-x", "2Mi", None),
+        ] {
+            let limits: serde_json::Map<_, _> =
+                requested.split_whitespace().map(|size| (format!("hugepages-{size}"), size.into())).collect();
+            let pod = serde_json::json!({"containers": [{"name": "c", "resources": {"limits": limits}}]});
+            let source = EmptyDirVolumeSource { medium: Some(medium.to_owned()), ..Default::default() };
+            let found = with_page_size(&source, &serde_json::from_value(pod).unwrap());
+            assert_eq!(
+                found.ok().and_then(|source| source.medium).as_deref(),
+                expected,
+                "{medium} {requested}"
+            );
         }
     }
 }

@@ -2,35 +2,59 @@
 
 pub(crate) mod dns;
 pub(crate) mod hosts;
+pub(crate) mod image;
 pub(crate) mod nested;
 pub(crate) mod subpath;
+pub(crate) mod tokens;
 pub(crate) mod watches;
 
 mod atomic;
 mod claims;
+mod csi;
 mod folders;
 mod host_path;
+mod local;
+mod nfs;
+mod ownership;
 mod payload;
+mod provisioner;
 mod source;
-mod tokens;
+mod start;
+mod stats;
+mod tree;
 mod unmount;
+mod users;
 
 use std::collections::{BTreeSet, HashMap};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use client::Object;
 use futures_util::future::join_all;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use tracing::warn;
 
 use crate::cluster::Cluster;
 use crate::container::downward::Surroundings;
+use crate::cri::message::Device;
 use crate::pods::spec;
 
 use source::{Projected, VolumeSource};
-use watches::Source;
+use watches::{Source, Waiting};
+
+pub(crate) use start::{Flags, Start};
+pub(crate) use stats::VolumeStats;
+#[cfg(test)]
+pub(crate) use stats::{ClaimRef, Usage};
+pub(crate) use tree::disk_usage;
+
+/// How long [`Volumes::release`] waits for CSI drivers. Their calls go on afterwards.
+const RELEASE_WAIT: Duration = Duration::from_secs(15);
+/// The same for [`Volumes::forget`], whose caller has other pods to see to.
+const FORGET_WAIT: Duration = Duration::from_secs(2);
 
 /// A volume that containers can be given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +71,12 @@ pub(crate) struct Ready {
     pub(crate) supports_recursive_read_only: Option<bool>,
     /// A setting of it that has no effect, worded for an event.
     pub(crate) ignored: Option<&'static str>,
+    /// Whether `path` is a block device.
+    pub(crate) block: bool,
+    /// Whether a CSI driver serves it.
+    pub(crate) is_csi: bool,
+    /// The image that the runtime mounts in place of `path`.
+    pub(crate) image: Option<image::Image>,
 }
 
 impl Ready {
@@ -73,11 +103,25 @@ pub(crate) struct Fault {
     pub(crate) message: String,
 }
 
+/// Why a volume is set up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// A container is about to start.
+    Start,
+    /// Containers use it: its permissions stay, and it is not refused.
+    Refresh,
+}
+
 /// The node's volumes.
 pub(crate) struct Volumes {
     cluster: Arc<dyn Cluster>,
     root: PathBuf,
     tokens: tokens::Tokens,
+    users: Arc<users::Users>,
+    meters: stats::Meters,
+    started: OnceLock<start::Started>,
+    /// The pods that wait for a volume.
+    pub(crate) waiting: Arc<Waiting>,
 }
 
 impl Volumes {
@@ -91,17 +135,34 @@ impl Volumes {
                 warn!(folder = %folder.display(), %error, "cannot keep others out");
             }
         }
-        Self { tokens: tokens::Tokens::new(cluster.clone()), cluster, root: root.to_owned() }
+        Self {
+            tokens: tokens::Tokens::new(cluster.clone()),
+            cluster,
+            root: root.to_owned(),
+            users: Arc::new(users::Users::new(root)),
+            meters: stats::Meters::default(),
+            started: OnceLock::new(),
+            waiting: Arc::default(),
+        }
     }
 
     /// Makes the volumes that the pod's containers mount.
     pub(crate) async fn mount(&self, pod: &Pod, around: &Surroundings) -> Result<Mounted, Vec<Fault>> {
-        self.make_all(pod, around, |_| true).await
+        self.make_all(pod, around, |_| true, Purpose::Start).await
     }
 
     /// Brings those up to date that show what changes. The others are in the containers' hands.
     pub(crate) async fn refresh(&self, pod: &Pod, around: &Surroundings) -> Result<(), Vec<Fault>> {
-        self.make_all(pod, around, shows_what_changes).await.map(|_| ())
+        self.make_all(pod, around, shows_what_changes, Purpose::Refresh).await.map(|_| ())
+    }
+
+    /// Takes over the claims, NFS and CSI volumes of a running pod, and republishes and expands CSI volumes.
+    pub(crate) async fn refresh_external(
+        &self,
+        pod: &Pod,
+        around: &Surroundings,
+    ) -> Result<Mounted, Vec<Fault>> {
+        self.make_all(pod, around, is_external, Purpose::Refresh).await
     }
 
     async fn make_all(
@@ -109,13 +170,17 @@ impl Volumes {
         pod: &Pod,
         around: &Surroundings,
         are_meant: fn(&Volume) -> bool,
+        purpose: Purpose,
     ) -> Result<Mounted, Vec<Fault>> {
         let wanted = mounted_names(pod);
         let volumes = spec::of(pod).volumes.iter().flatten();
         let volumes = volumes.filter(|volume| wanted.contains(&volume.name) && are_meant(volume));
         let results = join_all(volumes.map(|volume| async move {
             let fault = |message| Fault { volume: volume.name.clone(), message };
-            self.make(pod, volume, around).await.map(|ready| (volume.name.clone(), ready)).map_err(fault)
+            self.make(pod, volume, around, purpose)
+                .await
+                .map(|ready| (volume.name.clone(), ready))
+                .map_err(fault)
         }))
         .await;
         let (mut mounted, mut faults) = (Mounted::new(), Vec::new());
@@ -128,20 +193,40 @@ impl Volumes {
         if faults.is_empty() { Ok(mounted) } else { Err(faults) }
     }
 
-    async fn make(&self, pod: &Pod, volume: &Volume, around: &Surroundings) -> Result<Ready, String> {
-        let pod_folder = self.root.join("pods").join(pod.uid());
+    async fn make(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        around: &Surroundings,
+        purpose: Purpose,
+    ) -> Result<Ready, String> {
+        let name = &volume.name;
         match source::of(pod.name(), volume)? {
             VolumeSource::HostPath(source) => {
                 host_path::check(source)?;
                 Ok(Ready { path: PathBuf::from(&source.path), ..Ready::default() })
             }
-            VolumeSource::Claim(claim) => {
-                claims::open(&*self.cluster, pod, &volume.name, claim, &pod_folder).await
+            // Boxed, so that a pod without such volumes does not carry their large futures.
+            VolumeSource::Claim(claim) => Box::pin(self.open_claim(pod, name, &claim, purpose)).await,
+            VolumeSource::Csi(source) => {
+                Box::pin(self.open_csi(pod, name, csi::Source::inline(pod, name, source), purpose)).await
+            }
+            VolumeSource::Nfs(source) => {
+                let ready = Box::pin(nfs::mount(source, &[], &self.pod_directory(pod.uid()), name)).await?;
+                self.meters.add(pod.uid(), name, stats::Method::Filesystem(ready.path.clone()));
+                Ok(ready)
+            }
+            VolumeSource::Image(source) => {
+                let reference = source.reference.clone().unwrap_or_default();
+                let image = Some(image::Image { reference, id: String::new() });
+                Ok(Ready { image, read_only: true, ..Ready::default() })
             }
             VolumeSource::EmptyDir(source) => {
-                let path = pod_folder.join("volumes/kubernetes.io~empty-dir").join(&volume.name);
-                folders::empty(&path, source, group(pod)).map_err(|error| error.to_string())?;
-                Ok(Ready { path, relabel: true, ignored: folders::ignored(source), ..Ready::default() })
+                let path = self.empty_dir(pod.uid(), name);
+                folders::with_page_size(source, spec::of(pod))
+                    .and_then(|source| folders::empty(&path, &source, group(pod)))
+                    .map_err(|error| format!("{}: {error}", path.display()))?;
+                Ok(Ready { path, relabel: true, ..Ready::default() })
             }
             VolumeSource::Projected(source) => {
                 let payload = payload::of(&*self.cluster, &self.tokens, pod, &source, around).await?;
@@ -157,22 +242,43 @@ impl Volumes {
         self.tokens.renew_at(uid)
     }
 
-    /// Takes away the volumes of a pod that has ended. Its last words stay until it is forgotten.
-    pub(crate) fn release(&self, uid: &str) -> std::io::Result<()> {
-        let folder = self.root.join("pods").join(uid);
-        for part in
-            [folder.join("volume-subpaths"), folder.join("volumes"), folders::secrets(&self.root).join(uid)]
-        {
-            unmount::remove(&part)?;
-        }
-        self.tokens.forget(uid);
-        Ok(())
+    /// Takes away the volumes of a pod that has ended. Its last words stay until it is forgotten. After an
+    /// error a CSI volume may still be published: call it again.
+    pub(crate) async fn release(&self, uid: &str) -> io::Result<()> {
+        self.release_within(uid, RELEASE_WAIT).await
     }
 
     /// Takes away all that there is of a pod that is gone.
-    pub(crate) fn forget(&self, uid: &str) -> std::io::Result<()> {
-        self.release(uid)?;
-        unmount::remove(&self.root.join("pods").join(uid))
+    pub(crate) async fn forget(&self, uid: &str) -> io::Result<()> {
+        self.release_within(uid, FORGET_WAIT).await?;
+        remove(vec![self.pod_directory(uid)]).await
+    }
+
+    async fn release_within(&self, uid: &str, wait: Duration) -> io::Result<()> {
+        let directory = self.pod_directory(uid);
+        self.meters.forget(uid);
+        self.tokens.forget(uid);
+        // First, because a subPath mount keeps its volume busy.
+        remove(vec![directory.join("volume-subpaths"), folders::secrets(&self.root).join(uid)]).await?;
+        if let Some(started) = self.started.get() {
+            started.csi.release(uid, wait).await.map_err(io::Error::other)?;
+        }
+        csi::check_released(&self.root, uid)?;
+        let claims = directory.join(users::DIRECTORY);
+        let had_claims = claims.exists();
+        remove(vec![directory.join("volumes"), directory.join("volumeDevices"), claims]).await?;
+        if had_claims {
+            self.waiting.ring();
+        }
+        Ok(())
+    }
+
+    fn pod_directory(&self, uid: &str) -> PathBuf {
+        self.root.join("pods").join(uid)
+    }
+
+    fn empty_dir(&self, uid: &str, name: &str) -> PathBuf {
+        self.pod_directory(uid).join("volumes/kubernetes.io~empty-dir").join(name)
     }
 
     /// Uids of pods that have a folder here.
@@ -183,6 +289,37 @@ impl Volumes {
     }
 }
 
+/// The CRI devices for a container's `volumeDevices`.
+pub(crate) fn devices(container: &Container, mounted: &Mounted) -> Result<Vec<Device>, String> {
+    let devices = container.volume_devices.iter().flatten().map(|device| {
+        let volume = mounted.get(&device.name).filter(|volume| volume.block).ok_or_else(|| {
+            format!("cannot find block volume {:?} to pass into container {:?}", device.name, container.name)
+        })?;
+        Ok(Device {
+            container_path: Path::new("/").join(&device.device_path).to_string_lossy().into_owned(),
+            host_path: volume.path.to_string_lossy().into_owned(),
+            permissions: if volume.read_only { "r" } else { "mrw" }.to_owned(),
+        })
+    });
+    devices.collect()
+}
+
+/// Runs file operations that may take long off the async threads.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+/// Unmounts and removes those of the paths that exist, in order.
+async fn remove(mut paths: Vec<PathBuf>) -> io::Result<()> {
+    paths.retain(|path| {
+        path.symlink_metadata().err().is_none_or(|error| error.kind() != io::ErrorKind::NotFound)
+    });
+    if paths.is_empty() {
+        return Ok(());
+    }
+    blocking(move || paths.iter().try_for_each(|path| unmount::remove(path))).await
+}
+
 /// Writes a projected volume and returns its path.
 fn project(
     root: &Path,
@@ -190,7 +327,7 @@ fn project(
     name: &str,
     source: &Projected,
     payload: &payload::Payload,
-) -> std::io::Result<PathBuf> {
+) -> io::Result<PathBuf> {
     // Containers that upstream's kubelet started still read its copy.
     let adopted = root.join(format!("pods/{}/volumes/kubernetes.io~{}/{name}", pod.uid(), source.plugin));
     if adopted.join(atomic::DATA).exists() {
@@ -223,6 +360,18 @@ pub(crate) fn needs_refresh(pod: &Pod) -> bool {
     spec::of(pod).volumes.iter().flatten().any(shows_what_changes)
 }
 
+/// Whether the pod has claims, NFS or CSI volumes.
+pub(crate) fn has_external(pod: &Pod) -> bool {
+    spec::of(pod).volumes.iter().flatten().any(is_external)
+}
+
+fn is_external(volume: &Volume) -> bool {
+    volume.persistent_volume_claim.is_some()
+        || volume.ephemeral.is_some()
+        || volume.csi.is_some()
+        || volume.nfs.is_some()
+}
+
 fn shows_what_changes(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
@@ -240,6 +389,7 @@ fn mounted_names(pod: &Pod) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for (_, container) in spec::all(spec::of(pod)) {
         names.extend(container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
+        names.extend(container.volume_devices.iter().flatten().map(|device| device.name.clone()));
         let files =
             container.env.iter().flatten().filter_map(|one| one.value_from.as_ref()?.file_key_ref.as_ref());
         names.extend(files.map(|file| file.volume_name.clone()));

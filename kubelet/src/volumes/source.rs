@@ -2,9 +2,10 @@
 //! honoured or rejected.
 
 use k8s_openapi::api::core::v1::{
-    ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeSource,
-    EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, PersistentVolumeClaimVolumeSource,
-    ProjectedVolumeSource, SecretProjection, SecretVolumeSource, Volume, VolumeProjection,
+    CSIVolumeSource, ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection,
+    DownwardAPIVolumeSource, EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource,
+    ImageVolumeSource, NFSVolumeSource, PersistentVolumeClaimVolumeSource, ProjectedVolumeSource,
+    SecretProjection, SecretVolumeSource, Volume, VolumeProjection,
 };
 
 /// A source that this kubelet supports.
@@ -13,6 +14,9 @@ pub(super) enum VolumeSource<'a> {
     HostPath(&'a HostPathVolumeSource),
     EmptyDir(&'a EmptyDirVolumeSource),
     Claim(Claim),
+    Csi(&'a CSIVolumeSource),
+    Nfs(&'a NFSVolumeSource),
+    Image(&'a ImageVolumeSource),
     Projected(Projected),
 }
 
@@ -39,10 +43,10 @@ pub(super) fn of<'a>(pod: &str, volume: &'a Volume) -> Result<VolumeSource<'a>, 
     #[rustfmt::skip]
     let Volume {
         name, host_path, empty_dir, persistent_volume_claim, ephemeral, config_map, secret, downward_api,
-        projected,
+        projected, csi, image, nfs,
         aws_elastic_block_store: None, azure_disk: None, azure_file: None, cephfs: None, cinder: None,
-        csi: None, fc: None, flex_volume: None, flocker: None, gce_persistent_disk: None, git_repo: None,
-        glusterfs: None, image: None, iscsi: None, nfs: None, photon_persistent_disk: None,
+        fc: None, flex_volume: None, flocker: None, gce_persistent_disk: None, git_repo: None,
+        glusterfs: None, iscsi: None, photon_persistent_disk: None,
         portworx_volume: None, quobyte: None, rbd: None, scale_io: None, storageos: None,
         vsphere_volume: None,
     } = volume else {
@@ -55,6 +59,12 @@ pub(super) fn of<'a>(pod: &str, volume: &'a Volume) -> Result<VolumeSource<'a>, 
         VolumeSource::HostPath(source)
     } else if let Some(source) = empty_dir {
         VolumeSource::EmptyDir(source)
+    } else if let Some(source) = csi {
+        VolumeSource::Csi(source)
+    } else if let Some(source) = nfs {
+        VolumeSource::Nfs(source)
+    } else if let Some(source) = image {
+        VolumeSource::Image(source)
     } else if let Some(PersistentVolumeClaimVolumeSource { claim_name, read_only }) = persistent_volume_claim
     {
         let read_only = *read_only == Some(true);

@@ -46,17 +46,27 @@ impl Tokens {
         source: &ServiceAccountTokenProjection,
     ) -> Result<String, Error> {
         let ServiceAccountTokenProjection { audience, expiration_seconds, path: _ } = source;
-        let seconds = expiration_seconds.unwrap_or(LIFETIME);
-        let audience = audience.clone().unwrap_or_default();
+        let token = self.with_expiry(pod, audience.clone().unwrap_or_default(), *expiration_seconds).await;
+        token.map(|(text, _)| text)
+    }
+
+    /// As [`Tokens::get`], with the time at which the token expires.
+    pub(crate) async fn with_expiry(
+        &self,
+        pod: &Pod,
+        audience: String,
+        seconds: Option<i64>,
+    ) -> Result<(String, Timestamp), Error> {
+        let seconds = seconds.unwrap_or(LIFETIME);
         let which = (pod.uid().to_owned(), audience.clone(), seconds);
         let now = Timestamp::now();
         let old = {
             let known = self.known.lock();
             let old = known.get(&which).filter(|token| now < token.expires_at);
             if let Some(token) = old.filter(|token| now < token.renew_at) {
-                return Ok(token.text.clone());
+                return Ok((token.text.clone(), token.expires_at));
             }
-            old.map(|token| token.text.clone())
+            old.map(|token| (token.text.clone(), token.expires_at))
         };
         let account = spec::of(pod).service_account_name.as_deref().unwrap_or("default");
         let answer = match self.cluster.token(&beside(pod, account), request(pod, audience, seconds)).await {
@@ -68,7 +78,7 @@ impl Tokens {
         let text = answer.token.unwrap_or_default();
         let renew_at = (now + expires_at.duration_since(now) * 4 / 5).min(now + LONGEST_USE);
         self.known.lock().insert(which, Token { text: text.clone(), renew_at, expires_at });
-        Ok(text)
+        Ok((text, expires_at))
     }
 
     /// When the first token of a pod must be renewed.

@@ -8,18 +8,45 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
+const MOUNT_INFO: &str = "/proc/self/mountinfo";
+
 /// Unmounts everything at and below `path`, then removes it. What was mounted keeps its data.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    if let (Some(parent), Some(name)) = (path.parent(), path.file_name())
-        && path.symlink_metadata().err().is_none_or(|error| error.kind() != io::ErrorKind::NotFound)
-    {
-        // The kernel lists mount points with their symbolic links resolved.
-        let resolved = parent.canonicalize()?.join(name);
-        for target in mounts(&std::fs::read("/proc/self/mountinfo")?, &resolved) {
-            detach(&target)?;
-        }
+    if path.symlink_metadata().err().is_none_or(|error| error.kind() != io::ErrorKind::NotFound) {
+        points(path)?.iter().try_for_each(|target| detach(target))?;
     }
     process::remove_tree(path)
+}
+
+/// Mount points at and below `path`, parents first. Does not touch `path`, whose server may hang.
+pub(super) fn points(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let Some(resolved) = resolved(path)? else { return Ok(Vec::new()) };
+    Ok(mounts(&std::fs::read(MOUNT_INFO)?, &resolved))
+}
+
+/// Whether something is mounted at `path`.
+pub(super) fn is_mounted(path: &Path) -> io::Result<bool> {
+    let Some(resolved) = resolved(path)? else { return Ok(false) };
+    Ok(points(path)?.contains(&resolved))
+}
+
+/// Whether the filesystem mounted at `path` stores SELinux labels.
+pub(super) fn has_labels(path: &Path) -> io::Result<bool> {
+    let Some(resolved) = resolved(path)? else { return Ok(false) };
+    Ok(std::fs::read(MOUNT_INFO)?.split(|byte| *byte == b'\n').any(|line| {
+        let mut fields = line.split(|byte| *byte == b' ');
+        fields.nth(4).is_some_and(|point| unescaped(point) == resolved)
+            && fields.flat_map(|field| field.split(|byte| *byte == b',')).any(|option| option == b"seclabel")
+    }))
+}
+
+/// The kernel lists mount points with their symbolic links resolved. `None` if the parent is missing.
+fn resolved(path: &Path) -> io::Result<Option<PathBuf>> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(None) };
+    match parent.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        parent => Ok(Some(parent?.join(name))),
+    }
 }
 
 fn detach(target: &Path) -> io::Result<()> {

@@ -44,6 +44,25 @@ impl Listener {
     }
 }
 
+/// Pods whose volumes could not be mounted. They try again at once when a driver registers, a volume is
+/// attached or another pod lets go of one.
+#[derive(Default)]
+pub(crate) struct Waiting(Mutex<Vec<Weak<Listener>>>);
+
+impl Waiting {
+    /// Has the listener hear of the next such change.
+    pub(crate) fn add(&self, listener: &Arc<Listener>) {
+        let (mut all, new) = (self.0.lock(), Arc::downgrade(listener));
+        all.retain(|old| old.strong_count() > 0 && !old.ptr_eq(&new));
+        all.push(new);
+    }
+
+    pub(super) fn ring(&self) {
+        let all = std::mem::take(&mut *self.0.lock());
+        all.iter().filter_map(Weak::upgrade).for_each(|listener| listener.ring());
+    }
+}
+
 /// A watch on one object; it ends when nobody holds it.
 pub(crate) struct Followed {
     drain: Drain,

@@ -1,0 +1,97 @@
+//! Calls to one CSI driver's Node service.
+
+use std::error::Error as _;
+use std::path::Path;
+use std::time::Duration;
+
+use proto::csi::NodeGetCapabilitiesRequest;
+use proto::csi::node_client::NodeClient;
+use proto::csi::node_service_capability::{Type, rpc};
+use thiserror::Error;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+use crate::plugins;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A call that failed.
+#[derive(Clone, Debug, Error)]
+#[error("{call} failed: rpc error: code = {code:?} desc = {message}")]
+pub(super) struct CallError {
+    call: &'static str,
+    pub(super) code: Code,
+    message: String,
+    /// Whether the driver is known to have stopped working on it. Otherwise it may still take effect.
+    pub(super) is_final: bool,
+}
+
+/// What a driver says it can do.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Capabilities {
+    pub(super) stage: bool,
+    pub(super) stats: bool,
+    pub(super) expand: bool,
+    pub(super) single_node_multi_writer: bool,
+    pub(super) mount_group: bool,
+}
+
+/// A connection to a driver. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Driver(Channel);
+
+impl Driver {
+    pub(super) fn new(endpoint: &Path) -> Self {
+        Self(plugins::connect(endpoint))
+    }
+
+    pub(super) fn client(&self) -> NodeClient<Channel> {
+        NodeClient::new(self.0.clone())
+    }
+
+    pub(super) async fn capabilities(&self) -> Result<Capabilities, CallError> {
+        let request = request(NodeGetCapabilitiesRequest {});
+        let response = call("NodeGetCapabilities", self.client().node_get_capabilities(request)).await?;
+        let has = |wanted: rpc::Type| {
+            let mut types = response.capabilities.iter().filter_map(|capability| capability.r#type);
+            types.any(|Type::Rpc(rpc)| rpc.r#type() == wanted)
+        };
+        Ok(Capabilities {
+            stage: has(rpc::Type::StageUnstageVolume),
+            stats: has(rpc::Type::GetVolumeStats),
+            expand: has(rpc::Type::ExpandVolume),
+            single_node_multi_writer: has(rpc::Type::SingleNodeMultiWriter),
+            mount_group: has(rpc::Type::VolumeMountGroup),
+        })
+    }
+}
+
+/// A request that tells the driver its deadline.
+pub(super) fn request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(TIMEOUT);
+    request
+}
+
+/// Waits for the response, within the time limit.
+pub(super) async fn call<T>(
+    name: &'static str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, CallError> {
+    let late = |_| Err(Status::deadline_exceeded(format!("no response within {} s", TIMEOUT.as_secs())));
+    let response = tokio::time::timeout(TIMEOUT, call).await.unwrap_or_else(late);
+    response.map(Response::into_inner).map_err(|status| {
+        let code = status.code();
+        let is_transient = matches!(
+            code,
+            Code::Cancelled
+                | Code::DeadlineExceeded
+                | Code::Unavailable
+                | Code::ResourceExhausted
+                | Code::Aborted
+        );
+        // A status with a source comes from the connection, not from the driver.
+        let is_final = !is_transient && status.source().is_none();
+        CallError { call: name, code, message: status.message().to_owned(), is_final }
+    })
+}

@@ -1,0 +1,216 @@
+//! CSI volumes on this node: which pods use them, and what drivers have staged and published.
+//!
+//! All calls that change one volume run under its lock, in a task that outlives the pod worker's patience.
+
+mod attachment;
+mod driver;
+mod expansion;
+mod record;
+mod registry;
+mod set_up;
+mod source;
+mod tear_down;
+#[cfg(test)]
+mod test_driver;
+#[cfg(test)]
+mod test_node;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use client::{Client, Key};
+use parking_lot::Mutex;
+use process::Drain;
+use proto::csi::volume_usage::Unit;
+use proto::csi::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse};
+use tokio::sync::{Notify, watch};
+
+use super::Start;
+use super::stats::Usage;
+use super::tokens::Tokens;
+use super::watches::Waiting;
+use crate::events::Events;
+use crate::plugins::Handler;
+
+use driver::{Capabilities, call, request};
+use record::Layout;
+use registry::Registry;
+
+pub(super) use record::{Record, check_released};
+pub(super) use source::Source;
+
+/// A pod's UID, and the volume's name in its directory.
+type UserKey = (String, String);
+
+/// A pod's use of a volume, from before the first call until the volume is unpublished.
+struct User {
+    record: Record,
+    /// The driver's capabilities when it confirmed the publication. `None` while that is uncertain, as after
+    /// a restart.
+    published: Option<Capabilities>,
+    /// The pod has ended.
+    is_leaving: bool,
+    /// Why the last attempt to unpublish failed.
+    error: Option<String>,
+    /// The size in bytes that needs no expansion on this node.
+    size: Option<i64>,
+}
+
+impl User {
+    fn new(record: Record) -> Self {
+        Self { record, published: None, is_leaving: false, error: None, size: None }
+    }
+}
+
+/// A volume that a pod wants, or that may be staged.
+struct Volume {
+    record: Record,
+    users: BTreeMap<UserKey, User>,
+    /// Whether the driver has confirmed the staging since the kubelet started.
+    is_staged: bool,
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes the task that tears down, while there is one.
+    tear_down: Option<Arc<Notify>>,
+}
+
+impl Volume {
+    fn new(record: Record) -> Self {
+        Self { record, users: BTreeMap::new(), is_staged: false, lock: Arc::default(), tear_down: None }
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// By unique name.
+    volumes: BTreeMap<String, Volume>,
+    /// `volumesInUse` as last given to the reporter.
+    advertised: BTreeSet<String>,
+}
+
+/// The node's CSI volumes.
+pub(super) struct Csi {
+    client: Client,
+    layout: Layout,
+    registry: Arc<Registry>,
+    /// Apart from those of projected volumes, which are renewed on a schedule.
+    tokens: Tokens,
+    state: Mutex<State>,
+    /// Told when the Node, the advertised volumes or the progress of a teardown have changed.
+    changes: watch::Sender<()>,
+    news: Arc<Notify>,
+    events: Events,
+    drain: Drain,
+}
+
+impl Csi {
+    /// Rebuilds the state from the records on disk. A volume stays published until its pod is released.
+    pub(super) fn start(start: &Start, root: &Path, waiting: Arc<Waiting>, drain: &Drain) -> Arc<Self> {
+        let Start { client, node, events, news, flags: _ } = start;
+        let layout = Layout { root: root.to_owned(), node: node.clone() };
+        let mut state = State::default();
+        // Publications come first, and their records say more than upstream's for a staged volume.
+        for (record, uid) in layout.scan() {
+            let volume =
+                state.volumes.entry(record.unique_name()).or_insert_with(|| Volume::new(record.clone()));
+            volume.users.extend(uid.map(|uid| ((uid, record.name.clone()), User::new(record))));
+        }
+        let key = Key::new("", node.as_str());
+        let csi = Arc::new(Self {
+            registry: Arc::new(Registry::new(client.clone(), key, events.clone(), waiting, drain)),
+            tokens: Tokens::new(Arc::new(client.clone())),
+            client: client.clone(),
+            layout,
+            state: Mutex::new(state),
+            changes: watch::Sender::default(),
+            news: news.clone(),
+            events: events.clone(),
+            drain: drain.clone(),
+        });
+        for volume in csi.state.lock().volumes.values_mut().filter(|volume| volume.users.is_empty()) {
+            csi.tear_down_soon(volume);
+        }
+        csi
+    }
+
+    /// The handler for the plugin watcher.
+    pub(super) fn drivers(&self) -> Arc<dyn Handler> {
+        self.registry.clone()
+    }
+
+    /// To be called when the Node's lists of volumes have changed.
+    pub(super) fn node_changed(&self) {
+        self.changes.send_replace(());
+    }
+
+    /// The volumes that must not be detached.
+    pub(super) fn advertise(&self) -> Vec<String> {
+        let mut state = self.state.lock();
+        let in_use = state.volumes.iter().filter(|(_, volume)| volume.record.attachable);
+        let in_use: BTreeSet<_> = in_use.map(|(name, _)| name.clone()).collect();
+        if state.advertised != in_use {
+            state.advertised.clone_from(&in_use);
+            self.changes.send_replace(());
+        }
+        in_use.into_iter().collect()
+    }
+
+    /// What the driver says of the usage of a published volume.
+    pub(super) async fn usage(&self, record: &Record, uid: &str) -> Result<Usage, String> {
+        let driver = self.registry.get(&record.driver)?;
+        let capabilities = driver.capabilities().await.map_err(|error| error.to_string())?;
+        if !capabilities.stats {
+            return Err("the driver lacks the GET_VOLUME_STATS capability".to_owned());
+        }
+        let stats = request(NodeGetVolumeStatsRequest {
+            volume_id: record.handle.clone(),
+            volume_path: text(&self.layout.target(record, uid)),
+            staging_target_path: self.staging_path(record, capabilities),
+        });
+        let response = call("NodeGetVolumeStats", driver.client().node_get_volume_stats(stats)).await;
+        response.map(usage).map_err(|error| error.to_string())
+    }
+
+    /// The `staging_target_path` of requests; empty for a volume that is not staged.
+    fn staging_path(&self, record: &Record, driver: Capabilities) -> String {
+        if driver.stage && !record.inline { text(&self.layout.staging(record)) } else { String::new() }
+    }
+
+    fn with_volume<T>(&self, record: &Record, change: impl FnOnce(&mut Volume) -> T) -> Option<T> {
+        self.state.lock().volumes.get_mut(&record.unique_name()).map(change)
+    }
+
+    fn with_user<T>(&self, record: &Record, uid: &str, change: impl FnOnce(&mut User) -> T) -> Option<T> {
+        let key = (uid.to_owned(), record.name.clone());
+        self.with_volume(record, |volume| volume.users.get_mut(&key).map(change)).flatten()
+    }
+
+    /// Works on the records, off the async threads.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        record: &Record,
+        work: impl FnOnce(&Layout, &Record) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let (layout, record) = (self.layout.clone(), record.clone());
+        super::blocking(move || work(&layout, &record)).await.map_err(|error| error.to_string())
+    }
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+fn usage(response: NodeGetVolumeStatsResponse) -> Usage {
+    let amounts = |unit: Unit| {
+        let found = response.usage.iter().find(|usage| usage.unit() == unit);
+        found.map_or([None; 3], |usage| {
+            [usage.used, usage.total, usage.available].map(|n| u64::try_from(n).ok())
+        })
+    };
+    let [used_bytes, capacity_bytes, available_bytes] = amounts(Unit::Bytes);
+    let [inodes_used, inodes, inodes_free] = amounts(Unit::Inodes);
+    let abnormal = response.volume_condition.as_ref().map(|condition| condition.abnormal);
+    Usage { used_bytes, capacity_bytes, available_bytes, inodes, inodes_free, inodes_used, abnormal }
+}

@@ -1,0 +1,121 @@
+//! `local` PersistentVolumes: a directory or a block device of the node.
+
+use std::io;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use super::{Ready, unmount};
+
+/// The options that a bind mount can have. The others belong to the filesystem below it.
+const OPTIONS: [(&str, MsFlags); 10] = [
+    ("ro", MsFlags::MS_RDONLY),
+    ("nosuid", MsFlags::MS_NOSUID),
+    ("nodev", MsFlags::MS_NODEV),
+    ("noexec", MsFlags::MS_NOEXEC),
+    ("noatime", MsFlags::MS_NOATIME),
+    ("nodiratime", MsFlags::MS_NODIRATIME),
+    ("relatime", MsFlags::MS_RELATIME),
+    ("strictatime", MsFlags::MS_STRICTATIME),
+    ("rw", MsFlags::empty()),
+    ("defaults", MsFlags::empty()),
+];
+/// A remount would lift these from the filesystem's own mount.
+const INHERITED: [(FsFlags, MsFlags); 4] = [
+    (FsFlags::ST_RDONLY, MsFlags::MS_RDONLY),
+    (FsFlags::ST_NOSUID, MsFlags::MS_NOSUID),
+    (FsFlags::ST_NODEV, MsFlags::MS_NODEV),
+    (FsFlags::ST_NOEXEC, MsFlags::MS_NOEXEC),
+];
+const IGNORED: &str =
+    "of a local volume's mountOptions only ro, nosuid, nodev, noexec and the atime options apply";
+
+/// The block device at `path`.
+pub(super) fn device(path: &str) -> Result<Ready, String> {
+    match std::fs::metadata(path) {
+        Ok(found) if found.file_type().is_block_device() => {
+            Ok(Ready { path: path.into(), block: true, ..Ready::default() })
+        }
+        Ok(_) => Err(format!("path {path:?} is not a block device")),
+        Err(_) => Err(format!("path {path:?} does not exist")),
+    }
+}
+
+/// The directory at `path`; with `options`, its bind mount at `target`. It is never created: a lost disk
+/// must not look like an empty volume.
+pub(super) fn directory(path: &str, options: &[String], target: PathBuf) -> Result<Ready, String> {
+    match std::fs::metadata(path) {
+        Ok(found) if found.is_dir() => {}
+        Ok(_) => {
+            return Err(format!(
+                "path {path:?} is not a directory: this kubelet does not mount block devices"
+            ));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(format!("path {path:?} does not exist"));
+        }
+        Err(error) => return Err(format!("cannot read {path:?}: {error}")),
+    }
+    let (flags, ignored) = flags(options);
+    if flags.is_empty() {
+        return Ok(Ready { path: path.into(), ignored, ..Ready::default() });
+    }
+    bind(Path::new(path), &target, flags).map_err(|error| format!("cannot mount {path:?}: {error}"))?;
+    Ok(Ready { path: target, read_only: flags.contains(MsFlags::MS_RDONLY), ignored, ..Ready::default() })
+}
+
+fn flags(options: &[String]) -> (MsFlags, Option<&'static str>) {
+    let (mut flags, mut ignored) = (MsFlags::empty(), None);
+    for option in options.iter().flat_map(|option| option.split(',')) {
+        match OPTIONS.iter().find(|(name, _)| *name == option) {
+            Some((_, flag)) => flags |= *flag,
+            None => ignored = Some(IGNORED),
+        }
+    }
+    (flags, ignored)
+}
+
+fn bind(source: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
+    if !unmount::is_mounted(target)? {
+        std::fs::create_dir_all(target)?;
+        mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+    }
+    let has = statvfs(source)?.flags();
+    let inherited = INHERITED.iter().filter(|(flag, _)| has.contains(*flag));
+    let flags = inherited.fold(flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT, |all, (_, flag)| all | *flag);
+    Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_options_apply_to_the_pods_mount_alone() {
+        let root = tempfile::tempdir().unwrap();
+        let (source, target) = (root.path().join("disk"), root.path().join("pod/v"));
+        let open = |options: &[&str]| {
+            let options: Vec<_> = options.iter().map(ToString::to_string).collect();
+            directory(source.to_str().unwrap(), &options, target.clone())
+        };
+        assert!(open(&[]).unwrap_err().ends_with("does not exist"));
+        std::fs::create_dir(&source).unwrap();
+        assert_eq!(open(&["rw"]).unwrap(), Ready { path: source.clone(), ..Ready::default() });
+        assert!(device(source.to_str().unwrap()).unwrap_err().ends_with("is not a block device"));
+
+        open(&["ro,noexec", "discard"]).unwrap();
+        let ready = open(&["ro,noexec", "discard"]).unwrap();
+        let (flags, mounts) = (statvfs(&target).unwrap().flags(), unmount::points(&target).unwrap());
+        std::fs::write(source.join("file"), "").unwrap();
+        unmount::remove(&root.path().join("pod")).unwrap();
+        assert_eq!(
+            ready,
+            Ready { path: target, read_only: true, ignored: Some(IGNORED), ..Ready::default() }
+        );
+        assert!(flags.contains(FsFlags::ST_RDONLY | FsFlags::ST_NOEXEC));
+        assert_eq!(mounts.len(), 1);
+        assert!(source.join("file").exists());
+    }
+}

@@ -1,0 +1,193 @@
+//! The node's half of the `windlass.dev/local` provisioner: creates and deletes volume directories as the
+//! controller orders in the Node's annotations.
+
+use std::fs::{DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use client::{Client, Error, Key, Next, PatchKind};
+use k8s_openapi::api::core::v1::Node;
+use serde_json::json;
+use tracing::{info, warn};
+
+use super::users::Users;
+use super::{blocking, unmount};
+
+const PREFIX: &str = "local.windlass.dev/";
+/// The mode of a directory whose creation is not finished.
+const UNFINISHED: u32 = 0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    Create,
+    Delete,
+}
+
+/// Carries out the orders for one node.
+pub(super) struct Provisioner {
+    pub(super) client: Client,
+    pub(super) node: Key,
+    pub(super) directory: PathBuf,
+    pub(super) users: Arc<Users>,
+}
+
+/// The names of the volumes with an order that has no response yet.
+pub(super) fn ordered(node: &Node) -> impl Iterator<Item = &str> {
+    orders(node).map(|(name, _)| name)
+}
+
+fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
+    node.metadata.annotations.iter().flatten().filter_map(|(key, value)| {
+        let order = match value.as_str() {
+            "create" => Order::Create,
+            "delete" => Order::Delete,
+            _ => return None,
+        };
+        Some((key.strip_prefix(PREFIX)?, order))
+    })
+}
+
+impl Provisioner {
+    /// Carries out the order for a volume, if the live Node has one, and writes the response.
+    pub(super) async fn reconcile(self: Arc<Self>, name: String) -> Result<Next, Error> {
+        let nodes = self.client.api::<Node>();
+        let Some(node) = nodes.get(&self.node).await? else { return Ok(Next::Wait) };
+        let Some((_, order)) = orders(&node).find(|(ordered, _)| *ordered == name) else {
+            return Ok(Next::Wait);
+        };
+        let (this, volume) = (self.clone(), name.clone());
+        let done = blocking(move || execute(order, &this.directory, &volume, &this.users)).await;
+        match &done {
+            Ok(response) => info!(volume = name, response, "local volume"),
+            Err(error) => warn!(volume = name, ?order, %error, "cannot provision a local volume"),
+        }
+        let response = done.unwrap_or_else(|error| format!("failed:{error}"));
+        let annotations = json!({format!("{PREFIX}{name}"): response});
+        let metadata = json!({"resourceVersion": node.metadata.resource_version, "annotations": annotations});
+        nodes.patch(&self.node, PatchKind::Merge, &json!({"metadata": metadata})).await?;
+        Ok(Next::Wait)
+    }
+}
+
+/// Returns the response to the order. Repeating an order has no further effect.
+fn execute(order: Order, parent: &Path, name: &str, users: &Users) -> io::Result<String> {
+    let is_uuid = |text: &str| uuid::Uuid::try_parse(text).is_ok_and(|uuid| uuid.to_string() == text);
+    if !name.strip_prefix("pvc-").is_some_and(is_uuid) {
+        return Err(io::Error::other(format!("{name:?} is not a name of the form pvc-UUID")));
+    }
+    let parent = std::path::absolute(parent)?;
+    let path = parent.join(name);
+    match order {
+        Order::Create => match create(&parent, &path) {
+            Ok(()) => Ok(format!("created:{}", path.display())),
+            Err(error) => Err(io::Error::other(format!("cannot create {}: {error}", path.display()))),
+        },
+        Order::Delete => delete(&parent, name, users).map(|()| "deleted".to_owned()),
+    }
+}
+
+fn create(parent: &Path, path: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(parent)?;
+    std::fs::set_permissions(parent, Permissions::from_mode(0o700))?;
+    match DirBuilder::new().mode(UNFINISHED).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
+        created => created?,
+    }
+    if path.metadata()?.mode() & 0o777 == UNFINISHED {
+        std::fs::set_permissions(path, Permissions::from_mode(0o777))?;
+    }
+    // Any of the parents may be new.
+    path.ancestors().try_for_each(|directory| match File::open(directory)?.sync_all() {
+        // A read-only root filesystem cannot be synced.
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
+        synced => synced,
+    })
+}
+
+/// Renames first, so that no pod can start on a half-deleted volume.
+fn delete(parent: &Path, name: &str, users: &Users) -> io::Result<()> {
+    let (path, trash) = (parent.join(name), parent.join(format!(".deleting-{name}")));
+    let directory = match File::open(parent.join(".")) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
+        opened => opened?,
+    };
+    process::remove_tree(&trash)?;
+    users.unless_used(&path, || {
+        if let Some(point) = unmount::points(&path)?.first() {
+            return Err(io::Error::other(format!("{} is a mount point", point.display())));
+        }
+        match std::fs::rename(&path, &trash) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(io::Error::other(format!("cannot remove {}: {error}", path.display())))
+            }
+            _ => Ok(()),
+        }
+    })?;
+    process::remove_tree(&trash)?;
+    directory.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use nix::mount::{MsFlags, mount, umount};
+
+    const NAME: &str = "pvc-0c9f4b0e-5a4c-4c0e-9d59-6f1f6d3e8a01";
+
+    fn node() -> (tempfile::TempDir, PathBuf, Users) {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("pods")).unwrap();
+        let (parent, users) = (root.path().join("volumes"), Users::new(root.path()));
+        (root, parent, users)
+    }
+
+    #[test]
+    fn a_repeated_create_keeps_contents_and_permissions() {
+        let (_root, parent, users) = node();
+        let path = parent.join(NAME);
+        let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
+        let create = || execute(Order::Create, &parent, NAME, &users).unwrap();
+        assert_eq!(create(), format!("created:{}", path.display()));
+        assert_eq!((mode(&parent), mode(&path)), (0o700, 0o777));
+        std::fs::write(path.join("data"), "").unwrap();
+        std::fs::set_permissions(&path, Permissions::from_mode(0o750)).unwrap();
+        create();
+        assert_eq!((mode(&path), path.join("data").exists()), (0o750, true));
+    }
+
+    #[test]
+    fn only_names_of_claims_are_accepted() {
+        let (_root, parent, users) = node();
+        for name in ["..", "pvc-", "pvc-..", "data", &NAME.to_uppercase(), &format!("{NAME}.x")] {
+            for order in [Order::Create, Order::Delete] {
+                let error = execute(order, &parent, name, &users).unwrap_err();
+                assert!(error.to_string().contains("pvc-UUID"), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_volume_with_a_user_or_a_mount_is_not_deleted() {
+        let (root, parent, users) = node();
+        let path = parent.join(NAME);
+        let delete = || execute(Order::Delete, &parent, NAME, &users).map_err(|error| error.to_string());
+        assert_eq!(delete().unwrap(), "deleted");
+        execute(Order::Create, &parent, NAME, &users).unwrap();
+        std::fs::create_dir(path.join("disk")).unwrap();
+
+        users.enter("u", "another-name", &path, false).unwrap();
+        assert_eq!(delete().unwrap_err(), "the volume is in use by the pod with UID u");
+        process::remove_tree(&root.path().join("pods/u")).unwrap();
+
+        mount(Some("tmpfs"), &path.join("disk"), Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        let refused = delete();
+        umount(&path.join("disk")).unwrap();
+        assert!(refused.unwrap_err().ends_with("/disk is a mount point"));
+
+        assert_eq!(delete().unwrap(), "deleted");
+        assert_eq!(std::fs::read_dir(&parent).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,228 @@
+//! The usage of pods' volumes, measured on demand and cached.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Object;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
+use process::Drain;
+use serde::Serialize;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::source::{self, VolumeSource};
+use super::{Volumes, blocking, csi, folders, tree};
+use crate::pods::spec;
+
+/// A measurement is used at least this long.
+const FRESH: Duration = Duration::from_secs(10);
+/// A slow one is used this many times as long as it took, up to `FRESH_MOST`.
+const COST_FACTOR: u32 = 50;
+const FRESH_MOST: Duration = Duration::from_secs(600);
+/// How long a caller waits for a measurement before it gets the previous one.
+const WAIT: Duration = Duration::from_secs(2);
+
+/// One entry of `pods[].volume` in the Summary API.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct VolumeStats {
+    /// Its name in the pod.
+    pub(crate) name: String,
+    /// When it was measured.
+    pub(crate) time: Time,
+    /// The claim it stands for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pvc_ref: Option<ClaimRef>,
+    /// What was measured.
+    #[serde(flatten)]
+    pub(crate) usage: Usage,
+    /// Whether it counts towards the pod's `ephemeral-storage`: an `emptyDir` on disk.
+    #[serde(skip)]
+    pub(crate) is_ephemeral_storage: bool,
+}
+
+/// A PersistentVolumeClaim.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct ClaimRef {
+    /// Its name.
+    pub(crate) name: String,
+    /// Its namespace.
+    pub(crate) namespace: String,
+}
+
+/// Bytes and inodes. For a directory, the totals are those of its filesystem.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Usage {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) used_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) capacity_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) available_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inodes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inodes_free: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inodes_used: Option<u64>,
+    /// Whether the CSI driver reports the volume as unhealthy.
+    #[serde(skip)]
+    pub(crate) abnormal: Option<bool>,
+}
+
+/// How a volume is measured.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    /// By walking a directory of the pod.
+    PodDirectory(PathBuf),
+    /// By walking a local PersistentVolume.
+    ClaimDirectory(PathBuf),
+    /// As a whole filesystem.
+    Filesystem(PathBuf),
+    /// By its driver.
+    Csi(csi::Record),
+}
+
+#[derive(Default)]
+struct Reading {
+    last: Option<(Timestamp, Usage)>,
+    fresh_until: Option<Instant>,
+    /// At most one measurement of a volume runs, so a hung server holds one thread.
+    is_running: bool,
+}
+
+struct Meter {
+    method: Method,
+    reading: watch::Sender<Reading>,
+}
+
+/// The meters of all volumes, by pod UID and volume name.
+pub(super) struct Meters {
+    meters: Mutex<HashMap<String, HashMap<String, Arc<Meter>>>>,
+    /// One walk at a time for pod directories and one for claims, so that a large claim delays no eviction.
+    walks: Arc<[Semaphore; 2]>,
+}
+
+impl Default for Meters {
+    fn default() -> Self {
+        Self { meters: Mutex::default(), walks: Arc::new([Semaphore::new(1), Semaphore::new(1)]) }
+    }
+}
+
+impl Meters {
+    /// Starts to measure a volume when asked.
+    pub(super) fn add(&self, uid: &str, volume: &str, method: Method) {
+        let meter = || Arc::new(Meter { method, reading: watch::Sender::default() });
+        self.meters.lock().entry(uid.to_owned()).or_default().entry(volume.to_owned()).or_insert_with(meter);
+    }
+
+    pub(super) fn forget(&self, uid: &str) {
+        self.meters.lock().remove(uid);
+    }
+
+    fn get(&self, uid: &str, volume: &str) -> Option<Arc<Meter>> {
+        self.meters.lock().get(uid)?.get(volume).cloned()
+    }
+}
+
+impl Volumes {
+    /// The usage of the pod's volumes, except `hostPath`, image and local block volumes and those whose first
+    /// measurement is not finished. Waits at most two seconds.
+    pub(crate) async fn stats(&self, pod: &Pod) -> Vec<VolumeStats> {
+        let all = spec::of(pod).volumes.iter().flatten().map(|volume| async move {
+            let (uid, name) = (pod.uid(), &volume.name);
+            let (mut pvc_ref, mut is_ephemeral_storage) = (None, false);
+            // These are found by their paths: an adopted pod has not been through `mount`.
+            let directory = match source::of(pod.name(), volume).ok()? {
+                VolumeSource::EmptyDir(source) => {
+                    is_ephemeral_storage = source.medium.as_deref().is_none_or(str::is_empty);
+                    Some(self.empty_dir(uid, name))
+                }
+                VolumeSource::Projected(_) => Some(folders::secrets(&self.root).join(uid).join(name)),
+                VolumeSource::Claim(claim) => {
+                    pvc_ref = Some(ClaimRef { name: claim.name, namespace: pod.namespace().to_owned() });
+                    None
+                }
+                _ => None,
+            };
+            if let Some(directory) = directory.filter(|directory| directory.exists()) {
+                self.meters.add(uid, name, Method::PodDirectory(directory));
+            }
+            let (time, usage) = self.read(uid, self.meters.get(uid, name)?).await?;
+            Some(VolumeStats { name: name.clone(), time: Time(time), pvc_ref, usage, is_ephemeral_storage })
+        });
+        join_all(all).await.into_iter().flatten().collect()
+    }
+
+    async fn read(&self, uid: &str, meter: Arc<Meter>) -> Option<(Timestamp, Usage)> {
+        let begins = meter.reading.send_if_modified(|reading| {
+            let is_due = !reading.is_running && reading.fresh_until.is_none_or(|end| end <= Instant::now());
+            reading.is_running |= is_due;
+            is_due
+        });
+        let mut reading = meter.reading.subscribe();
+        if begins {
+            let csi = self.started.get().map(|started| started.csi.clone());
+            let drain = self.started.get().map_or_else(Drain::new, |started| started.drain.clone());
+            drain.spawn_until_drain(
+                "volume stats",
+                update(meter, self.meters.walks.clone(), csi, uid.to_owned()),
+            );
+        }
+        // Whoever finds a slow measurement under way does not wait for it again.
+        if begins || reading.borrow().fresh_until.is_none() {
+            _ = tokio::time::timeout(WAIT, reading.wait_for(|reading| !reading.is_running)).await;
+        }
+        reading.borrow().last
+    }
+}
+
+async fn update(meter: Arc<Meter>, walks: Arc<[Semaphore; 2]>, csi: Option<Arc<csi::Csi>>, uid: String) {
+    let _permit = match meter.method {
+        Method::PodDirectory(_) => walks[0].acquire().await.ok(),
+        Method::ClaimDirectory(_) => walks[1].acquire().await.ok(),
+        Method::Filesystem(_) | Method::Csi(_) => None,
+    };
+    let began = Instant::now();
+    let measured = match (meter.method.clone(), csi) {
+        (Method::PodDirectory(path) | Method::ClaimDirectory(path), _) => {
+            blocking(move || directory(&path)).await
+        }
+        (Method::Filesystem(path), _) => blocking(move || filesystem(&path)).await,
+        (Method::Csi(record), Some(csi)) => csi.usage(&record, &uid).await.map_err(io::Error::other),
+        (Method::Csi(_), None) => Err(io::ErrorKind::Unsupported.into()),
+    };
+    let last = measured.inspect_err(|error| debug!(uid, %error, "cannot measure a volume")).ok();
+    let fresh_until = Some(Instant::now() + (began.elapsed() * COST_FACTOR).clamp(FRESH, FRESH_MOST));
+    let last = last.map(|usage| (Timestamp::now(), usage));
+    meter.reading.send_replace(Reading { last, fresh_until, is_running: false });
+}
+
+fn directory(path: &Path) -> io::Result<Usage> {
+    let (bytes, inodes) = tree::disk_usage(path)?;
+    Ok(Usage { used_bytes: Some(bytes), inodes_used: Some(inodes), ..filesystem(path)? })
+}
+
+fn filesystem(path: &Path) -> io::Result<Usage> {
+    let found = statvfs(path)?;
+    let bytes = |blocks: u64| Some(blocks.saturating_mul(found.fragment_size()));
+    Ok(Usage {
+        used_bytes: bytes(found.blocks().saturating_sub(found.blocks_free())),
+        capacity_bytes: bytes(found.blocks()),
+        available_bytes: bytes(found.blocks_available()),
+        inodes: Some(found.files()),
+        inodes_free: Some(found.files_free()),
+        inodes_used: Some(found.files().saturating_sub(found.files_free())),
+        abnormal: None,
+    })
+}
