@@ -46,9 +46,7 @@ use source::{Projected, VolumeSource};
 use watches::{Source, Waiting};
 
 pub(crate) use start::{Flags, Start};
-pub(crate) use stats::VolumeStats;
-#[cfg(test)]
-pub(crate) use stats::{ClaimRef, Usage};
+pub(crate) use stats::{ClaimRef, Usage, VolumeStats};
 pub(crate) use tree::disk_usage;
 
 /// How long [`Volumes::release`] waits for CSI drivers. Their calls go on afterwards.
