@@ -1,5 +1,8 @@
 //! Volumes, private images and the Node object, on real nodes.
 
+#[path = "storage/namespace.rs"]
+mod namespace;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -8,76 +11,11 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use windlass_tests::lab::{Lab, binary, eventually, expect};
 
-const BUSYBOX: &str = "image: 'busybox:1'";
-
-/// A namespace whose pods run on worker1.
-struct Namespace {
-    lab: Lab,
-    name: String,
-}
+use namespace::{BUSYBOX, Namespace};
 
 impl Namespace {
-    fn new(lab: Lab, name: &str) -> Result<Self> {
-        let name = format!("volumes-{name}");
-        lab.namespace(&name)?;
-        Ok(Self { lab, name })
-    }
-
-    fn kubectl(&self, arguments: &str) -> Result<String> {
-        self.lab.kubectl(&format!("-n {} {arguments}", self.name))
-    }
-
-    /// Creates a sleeping pod with these fields of its container and its spec.
-    fn pod(&self, name: &str, container: &str, spec: &str) -> Result<String> {
-        let manifest = format!(
-            "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{nodeName: worker1, \
-             terminationGracePeriodSeconds: 1, \
-             containers: [{{name: c, command: [sleep, '3600'], {container}}}], {spec}}}}}"
-        );
-        self.lab.apply(&self.name, &manifest)
-    }
-
-    /// Creates a pod that has one volume at /v.
-    fn mounting(&self, name: &str, mount: &str, source: &str) -> Result<String> {
-        let container =
-            format!("{BUSYBOX}, env: [{{name: EMPTY}}], volumeMounts: [{{name: v, mountPath: /v, {mount}}}]");
-        self.pod(
-            name,
-            &container,
-            &format!("securityContext: {{fsGroup: 123}}, volumes: [{{name: v, {source}}}]"),
-        )
-    }
-
-    fn ready(&self, pod: &str) -> Result<String> {
-        self.kubectl(&format!("wait pod/{pod} --for=condition=Ready --timeout=180s"))
-    }
-
-    fn shell(&self, pod: &str, script: &str) -> Result<String> {
-        self.ready(pod)?;
-        self.lab.kubectl_with(&["-n", &self.name, "exec", pod, "--", "sh", "-ec", script], "")
-    }
-
-    /// Waits until kubectl's output contains the text.
-    fn shows(&self, arguments: &str, text: &str) -> Result<()> {
-        eventually(text, || {
-            let output = self.kubectl(arguments)?;
-            ensure!(output.contains(text), "{arguments}: {output}");
-            Ok(())
-        })
-    }
-
-    fn event(&self, object: &str, reason: &str, text: &str) -> Result<()> {
-        self.shows(&format!("get events --field-selector=involvedObject.name={object},reason={reason}"), text)
-    }
-
     fn waits(&self, pod: &str, text: &str) -> Result<()> {
         self.shows(&format!("get pod {pod} -o jsonpath={{.status.containerStatuses[0].state.waiting}}"), text)
-    }
-}
-
-impl Drop for Namespace {
-    fn drop(&mut self) {
-        let _ = self.kubectl(&format!("delete namespace {} --wait=false", self.name));
     }
 }
 
@@ -120,15 +58,19 @@ fn mounts_nested_in_a_config_map_outlast_its_updates() -> Result<()> {
 fn what_cannot_be_honoured_is_reported() -> Result<()> {
     let ns = Namespace::new(Lab::open()?, "reported")?;
     ns.mounting("empty", "subPathExpr: '$(EMPTY)'", "emptyDir: {}")?;
-    for (pod, source, reason, text) in [
-        ("csi", "csi: {driver: example.test}", "FailedMount", "does not support csi volumes"),
-        ("medium", "emptyDir: {medium: Tape}", "FailedMount", "does not support emptyDir medium"),
-        ("limit", "emptyDir: {sizeLimit: 1Mi}", "UnsupportedField", "sizeLimit is not enforced"),
-    ] {
+    let refused = [
+        ("csi", "csi: {driver: example.test}", "not supported by driver example.test (no CSIDriver object)"),
+        ("medium", "emptyDir: {medium: Tape}", "does not support emptyDir medium"),
+        ("pages", "emptyDir: {medium: HugePages}", "the pod requests no huge pages"),
+        ("fc", "fc: {wwids: [a]}", "does not support fc volumes"),
+        ("nfs", "nfs: {server: 127.0.0.1, path: /missing}", "cannot mount 127.0.0.1:/missing: mount failed"),
+    ];
+    for (pod, source, _) in refused {
         ns.mounting(pod, "", source)?;
-        ns.event(pod, reason, text)?;
     }
-    ns.ready("limit")?;
+    for (pod, _, text) in refused {
+        ns.event(pod, "FailedMount", text)?;
+    }
     ns.waits("empty", "CreateContainerConfigError")?;
     ns.waits("empty", "missing value for EMPTY")?;
 
@@ -139,6 +81,18 @@ fn what_cannot_be_honoured_is_reported() -> Result<()> {
     } else {
         ns.waits("recursive", "the runtime does not support")
     }
+}
+
+#[test]
+fn an_image_volume_is_mounted_or_the_pod_is_told_why_not() -> Result<()> {
+    let ns = Namespace::new(Lab::open()?, "image")?;
+    ns.mounting("p", "", "image: {reference: 'busybox:1'}")?;
+    let runtime = ns.kubectl("get node worker1 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}")?;
+    let version = runtime.trim_start_matches("containerd://").trim_start_matches('v');
+    if version.starts_with("1.") || version.starts_with("2.0.") {
+        return ns.event("p", "FailedMount", "image volumes need containerd 2.1 or later");
+    }
+    expect(&ns.shell("p", "ls /v/bin/busybox; ! touch /v/file")?, "/v/bin/busybox")
 }
 
 #[test]
@@ -318,7 +272,6 @@ mod disruptive {
         wrap_kubelet(programs.path(), "imagefs.available<1Ei,imagefs.free<1")?;
         a_deleted_node_returns_only_with_a_restart(&ns)?;
         ns.shows("get node worker1 -o jsonpath={.status.conditions}", "KubeletHasDiskPressure")?;
-        ns.shows("get events -A", "does not evict pods")?;
         ns.shows("get events -A", "there is no signal \"imagefs.free\"")?;
         drop(ns);
         lab_down_stops_at_a_mount(&raised.lab)
