@@ -73,7 +73,7 @@ impl TryFrom<String> for GoDuration {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        process::flags::duration(&text).map(Self)
+        process::flags::duration(&text).map(Self).map_err(|error| format!("the duration {text:?}: {error}"))
     }
 }
 
@@ -89,7 +89,7 @@ pub(super) fn load(path: &Path, binaries: &Path) -> Result<Vec<Config>, String> 
         return Err(format!("{} names no provider", path.display()));
     }
     let mut names = HashSet::new();
-    for Config { name, .. } in &providers {
+    for Config { name, match_images, default_cache_duration, .. } in &providers {
         if !names.insert(name) {
             return Err(format!("the provider {name:?} is configured twice"));
         }
@@ -97,6 +97,7 @@ pub(super) fn load(path: &Path, binaries: &Path) -> Result<Vec<Config>, String> 
         if !binary.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0) {
             return Err(format!("the provider {name:?} has no executable at {}", binary.display()));
         }
+        tracing::info!(name, ?match_images, cache = ?default_cache_duration.0, "image credential provider");
     }
     Ok(providers)
 }
