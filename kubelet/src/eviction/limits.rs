@@ -17,10 +17,10 @@ use crate::node::usage;
 use crate::pods::{Pods, spec};
 
 const STORAGE: &str = "ephemeral-storage";
-/// Bounds of the pause between two rounds. Within them, measuring takes a twentieth of the time at most.
+/// Bounds of the pause between two rounds. Within them, measuring takes a tenth of the time at most.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-const PAUSE_FACTOR: u32 = 20;
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const PAUSE_FACTOR: u32 = 10;
 
 /// Measures the pods that have a limit, for ever.
 pub(super) async fn enforce(pods: Pods) {

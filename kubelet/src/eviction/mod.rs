@@ -15,6 +15,7 @@ use futures_util::future::OptionFuture;
 use k8s_openapi::api::core::v1::Pod;
 use process::Drain;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::metrics;
@@ -29,6 +30,8 @@ use tracker::{Levels, Tracker};
 pub(crate) const REASON: &str = "Evicted";
 /// The grace period of a pod that must go now.
 const IMMEDIATE: Option<Duration> = Some(Duration::from_secs(1));
+/// How long a new kubelet waits for its pods before it reclaims without the API server.
+const ADOPTION_LIMIT: Duration = Duration::from_secs(30);
 /// How often a runtime that does not name its image filesystem is asked again.
 const IMAGE_FILESYSTEM_RETRY: Duration = Duration::from_secs(10);
 
@@ -39,11 +42,14 @@ struct Manager {
     sources: Arc<Sources>,
     /// Rings when a condition changes.
     news: Arc<Notify>,
+    /// Fires once the pods that an earlier kubelet started are known. Until then, ranking would miss some.
+    adopted: CancellationToken,
 }
 
 /// Puts the pressure conditions in force, so that the first pod is admitted by them, and evicts until the drain.
 pub(crate) async fn start(pods: &Pods, news: Arc<Notify>, drain: &Drain) {
-    let manager = Manager { pods: pods.clone(), sources: Arc::default(), news };
+    let manager =
+        Manager { pods: pods.clone(), sources: Arc::default(), news, adopted: CancellationToken::new() };
     let settings = &pods.shared().settings;
     let thresholds = settings.eviction.thresholds(settings.reservations.limit_memory());
     let mut tracker = Tracker::new(thresholds, settings.eviction.eviction_pressure_transition_period);
@@ -56,6 +62,12 @@ pub(crate) async fn start(pods: &Pods, news: Arc<Notify>, drain: &Drain) {
         });
     }
     manager.observe(&mut tracker);
+    let (shared, adopted) = (pods.shared().clone(), manager.adopted.clone());
+    drain.spawn_until_drain("adoption", async move {
+        let _ = tokio::time::timeout(ADOPTION_LIMIT, shared.ledger.restored()).await;
+        tokio::time::sleep(relief::SETTLE).await;
+        adopted.cancel();
+    });
     let (shared, sources) = (pods.shared().clone(), manager.sources.clone());
     drain.spawn_until_drain("allocatable", async move {
         if let Some(limit) = allocatable::enforce(&shared).await {

@@ -17,22 +17,28 @@ use crate::node::storage::{self, Disk};
 use crate::node::usage;
 
 /// How long kernel and runtime get to free what was removed, before the signal is believed again.
-const SETTLE: Duration = Duration::from_secs(1);
+pub(super) const SETTLE: Duration = Duration::from_secs(1);
 /// The pause after an attempt that found nothing to do.
 const RETRY: Duration = Duration::from_secs(10);
-/// How long an eviction for memory waits for the containers' numbers, which only its message needs.
-const MESSAGE_WAIT: Duration = Duration::from_millis(100);
 
 impl Manager {
     /// Evicts at most one pod, and returns when the signal shows the effect.
     pub(super) async fn relieve(self, threshold: Threshold) {
+        self.adopted.cancelled().await;
         let (shared, signal) = (self.pods.shared(), threshold.signal);
         let resource = signal.resource();
+        let scarce = || self.sources.read(shared, signal).filter(|level| threshold.is_met(*level, true));
+        if scarce().is_none() {
+            return;
+        }
         let attempt = format!("Attempting to reclaim {}", resource.name());
         shared.events.warning_of_node(&shared.node.name, "EvictionThresholdMet", attempt);
         if resource.is_disk() {
             self.reclaim(signal).await;
             tokio::time::sleep(SETTLE).await;
+            if scarce().is_none() {
+                return;
+            }
         }
         let victim = self.candidates(signal).await.map(|all| rank::victim(all, resource));
         let mut victim = match victim {
@@ -47,15 +53,10 @@ impl Manager {
             }
         };
         if resource == Resource::Memory {
-            let listed = usage::list(&*shared.runtime, Some(victim.pod.uid()));
-            let listed = tokio::time::timeout(MESSAGE_WAIT, listed).await.into_iter().flatten().flatten();
-            victim.containers = listed.map(|one| (one.container, one.memory)).collect();
+            victim.containers = usage::container_working_sets(&shared.cgroups, &victim.pod);
         }
-        // Reclaiming and measuring took time, and may have been enough.
-        let Some(level) = self.sources.read(shared, signal).filter(|level| threshold.is_met(*level, true))
-        else {
-            return;
-        };
+        // Measuring took time.
+        let Some(level) = scarce() else { return };
         let message = rank::message(&victim, &threshold, level);
         let grace = grace(&threshold, shared.settings.eviction.eviction_max_pod_grace_period);
         evict(&self.pods, &victim.pod, signal.name(), message, grace, true).await;

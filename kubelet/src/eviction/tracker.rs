@@ -7,7 +7,7 @@ use super::thresholds::{Resource, Signal, Threshold};
 use crate::node::pressure::Conditions;
 
 /// Bounds of the pause between two readings.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// Bytes a second at which pods are assumed to take memory at most.
 const FASTEST_ALLOCATION: f64 = (4_u64 << 30) as f64;
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn readings_come_faster_as_memory_runs_out() {
         let tracker = tracker("--eviction-hard=memory.available<1Gi");
-        for (gibibytes, milliseconds) in [(None, 2000), (Some(64), 2000), (Some(3), 500), (Some(0), 100)] {
+        for (gibibytes, milliseconds) in [(None, 2000), (Some(64), 2000), (Some(3), 500), (Some(0), 50)] {
             let levels = levels(Signal::Memory, gibibytes.map(|count: u64| count << 30));
             assert_eq!(tracker.pause(&levels), Duration::from_millis(milliseconds));
         }

@@ -1,7 +1,7 @@
 //! What the node and its containers use.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -106,7 +106,27 @@ pub(crate) async fn image_filesystem(runtime: &dyn Runtime) -> Result<Option<(Pa
 
 /// Bytes of memory of one pod or of all, without inactive page cache. `None` without such a cgroup.
 pub(crate) fn working_set(cgroups: &Cgroups, pod: Option<&Pod>) -> Option<u64> {
-    let read = |name| std::fs::read_to_string(cgroups.file(pod, name)?).ok();
+    working_set_in(cgroups.file(pod, "memory.stat")?.parent()?)
+}
+
+/// The working set of each container in the pod's status, by name. Unlike [`list`], it waits for no runtime.
+pub(crate) fn container_working_sets(cgroups: &Cgroups, pod: &Pod) -> Vec<(String, u64)> {
+    let children = cgroups.file(Some(pod), "memory.stat").and_then(|file| file.parent()?.read_dir().ok());
+    let children: Vec<_> = children.into_iter().flatten().flatten().collect();
+    let lists =
+        pod.status.iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
+    let found = lists.flatten().flatten().filter_map(|status| {
+        let (_, id) = status.container_id.as_ref()?.split_once("://")?;
+        // CRI-O's monitor has a cgroup with the container's ID as well.
+        let is_own = |name: &str| name.contains(id) && !name.contains("conmon");
+        let own = children.iter().find(|child| child.file_name().to_str().is_some_and(is_own))?;
+        Some((status.name.clone(), working_set_in(&own.path())?))
+    });
+    found.collect()
+}
+
+fn working_set_in(cgroup: &Path) -> Option<u64> {
+    let read = |name: &str| std::fs::read_to_string(cgroup.join(name)).ok();
     let v1 = read("memory.usage_in_bytes").map(|usage| (usage, "total_inactive_file "));
     let (usage, field) = v1.or_else(|| Some((read("memory.current")?, "inactive_file ")))?;
     let inactive =
@@ -174,4 +194,24 @@ fn node_cpu() -> u64 {
 pub(crate) fn node_memory() -> (u64, u64) {
     let (available, all) = machine::available_memory().unwrap_or_default();
     (all.saturating_sub(available), available)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_working_set_leaves_out_inactive_page_cache() {
+        for (file, stat, expected) in [
+            ("memory.usage_in_bytes", "inactive_file 1\ntotal_inactive_file 30\n", Some(70)),
+            ("memory.current", "active_file 5\ninactive_file 40\n", Some(60)),
+            ("memory.current", "inactive_file 400\n", Some(0)),
+            ("memory.current", "", None),
+        ] {
+            let cgroup = tempfile::tempdir().unwrap();
+            std::fs::write(cgroup.path().join(file), "100\n").unwrap();
+            std::fs::write(cgroup.path().join("memory.stat"), stat).unwrap();
+            assert_eq!(working_set_in(cgroup.path()), expected, "{file}: {stat}");
+        }
+    }
 }
