@@ -141,6 +141,7 @@ fn a_csi_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
         },
     });
     cluster.create(VOLUMES, volume)?;
+    cluster.wait_for(&data, "/status/phase", json!("Bound"))?;
     let volumes = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});
 
     cluster.create_pod("first", "n1", volumes.clone())?;

@@ -104,7 +104,11 @@ impl Binder {
             None => true,
             Some(node) => node.as_ref().is_some_and(|node| volume::is_reached(volume, node)),
         };
-        let mut plan = plan::claim(&claim, &self.caches.volumes.list(), class.as_deref(), &is_near);
+        let volumes = match volume_of(&claim) {
+            Some(named) => Vec::from_iter(self.caches.volumes.get(&named)),
+            None => self.caches.volumes.list(),
+        };
+        let mut plan = plan::claim(&claim, &volumes, class.as_deref(), &is_near);
         if let (Some("Lost"), Some(volume)) = (plan.status.phase.as_deref(), volume_of(&claim)) {
             let live = self.volumes.get(&volume).await?.map(Arc::new);
             plan = plan::claim(&claim, live.as_slice(), class.as_deref(), &is_near);

@@ -163,7 +163,8 @@ impl Controller {
             overdue: &overdue,
             now: Timestamp::now(),
         };
-        if !plan::plan(&Observed { node: node.as_deref(), ..base }, &desired).detach.is_empty() {
+        let proposed = plan::plan(&Observed { node: node.as_deref(), ..base }, &desired).detach.len();
+        if proposed > 0 {
             let options = ListOptions { fields: format!("spec.nodeName={name}"), ..ListOptions::default() };
             let pods = self.client.api::<Pod>().list("", &options).await?;
             desired = self.storage.desired(name, &Vec::from_iter(pods.into_iter().map(Arc::new)));
@@ -192,7 +193,8 @@ impl Controller {
         self.remember(name, &memory, &plan.mounted, warnings);
         attached?;
         let waits = !(plan.attach.is_empty() && plan.pending.is_empty() && plan.mounted.is_empty());
-        Ok(if waits { Next::After(RECHECK) } else { Next::Wait })
+        // No event may follow a stale cache: a relist skips a pod that came and went.
+        Ok(if waits || proposed > plan.detach.len() { Next::After(RECHECK) } else { Next::Wait })
     }
 
     /// Fails with a conflict if the kubelet has reported since the node was read.

@@ -99,18 +99,24 @@ impl Provisioner {
         if self.pause(key, &plan).is_none() && plan.steps.iter().any(|step| *step != Step::Withdraw) {
             observed = self.live(observed).await?;
             plan = plan::plan(&observed, Timestamp::now());
+            // No event may follow a stale cache: a relist skips a claim that came and went.
+            plan.recheck = plan.recheck.or(plan.steps.is_empty().then_some(super::RESYNC));
         }
         if let Some(pause) = self.pause(key, &plan) {
             return Ok(Next::After(pause));
         }
-        for step in &plan.steps {
-            self.execute(&observed, step).await?;
+        let mut steps = plan.steps.iter();
+        if let Some(first) = steps.next() {
+            self.execute(&observed, first).await?;
         }
         if plan.is_attempt() {
             self.note_attempt(key);
         }
         if let Some((about, kind, reason, message)) = plan.event {
             self.recorder.event(about, kind, reason, message);
+        }
+        for step in steps {
+            self.execute(&observed, step).await?;
         }
         Ok(plan.recheck.map_or(Next::Wait, Next::After))
     }

@@ -49,7 +49,7 @@ pub(super) enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
-    /// Recorded once the steps have succeeded.
+    /// Recorded once the first step has succeeded: from then on, a new plan would not know the cause.
     pub(super) event: Option<(ObjectReference, EventType, &'static str, String)>,
     pub(super) recheck: Option<Duration>,
 }
