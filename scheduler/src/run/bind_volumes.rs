@@ -24,6 +24,8 @@ pub(super) enum VolumeError {
     Api(#[from] client::Error),
     #[error("persistentvolumeclaim {0:?} {1}")]
     Claim(String, &'static str),
+    #[error("provisioning failed for PVC {0:?}")]
+    Provisioning(String),
 }
 
 impl Scheduler {
@@ -39,10 +41,12 @@ impl Scheduler {
         }
         let begun = Instant::now();
         for reservation in reservations {
-            let error = |why| VolumeError::Claim(reservation.claim.name().to_owned(), why);
-            while !self.is_fulfilled(reservation, node).map_err(error)? {
+            while !self.is_fulfilled(reservation, node)? {
                 if begun.elapsed() > PATIENCE || !self.is_assumed_after(POLL, pod).await {
-                    return Err(error("was not bound in time"));
+                    return Err(VolumeError::Claim(
+                        reservation.claim.name().to_owned(),
+                        "was not bound in time",
+                    ));
                 }
             }
         }
@@ -71,25 +75,30 @@ impl Scheduler {
         Ok(())
     }
 
-    fn is_fulfilled(&self, reservation: &Reservation, node: &str) -> Result<bool, &'static str> {
+    fn is_fulfilled(&self, reservation: &Reservation, node: &str) -> Result<bool, VolumeError> {
+        let error = |why| VolumeError::Claim(reservation.claim.name().to_owned(), why);
         let claim = self.volumes.claims.get(&reservation.claim.key());
-        let claim = claim.filter(|claim| claim.uid() == reservation.claim.uid()).ok_or("was deleted")?;
+        let claim = claim
+            .filter(|claim| claim.uid() == reservation.claim.uid())
+            .ok_or_else(|| error("was deleted"))?;
         let node = self.shared.cluster.lock().node(node).map(|info| info.node.clone());
-        let node = node.ok_or("waited for a node that was deleted")?;
+        let node = node.ok_or_else(|| error("waited for a node that was deleted"))?;
         let volume = |name: &str| self.volumes.volumes.get(&Key::new("", name));
         if is_bound(&claim) {
             return match volume_name(&claim).and_then(volume) {
-                Some(volume) if !is_reached(&volume, &node) => Err("got a volume that the node cannot reach"),
+                Some(volume) if !is_reached(&volume, &node) => {
+                    Err(error("got a volume that the node cannot reach"))
+                }
                 found => Ok(found.is_some()),
             };
         }
         match &reservation.volume {
             Some(chosen) if !volume(chosen.name()).is_some_and(|now| is_meant_for(&now, &claim)) => {
-                Err("lost the volume that was reserved for it")
+                Err(error("lost the volume that was reserved for it"))
             }
             // A provisioner that cannot serve the node removes the annotation.
             None if selected_node(&claim) != Some(node.name()) => {
-                Err("could not be provisioned for the node")
+                Err(VolumeError::Provisioning(claim.name().to_owned()))
             }
             _ => Ok(false),
         }

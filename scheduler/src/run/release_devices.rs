@@ -1,8 +1,9 @@
 //! Takes devices back from the claims of a pod that is not bound.
 
-use client::{Error, Object};
+use client::{Error, Object, PatchKind};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use serde_json::json;
 use tracing::warn;
 
 use super::Scheduler;
@@ -62,6 +63,10 @@ impl Scheduler {
     pub(super) async fn deallocate(&self, mut claim: ResourceClaim, pod: &PodInfo) -> Result<(), Error> {
         let api = self.client.api::<ResourceClaim>();
         if extended::is_generated(&claim) && is_owned_by(&claim, &*pod.pod) {
+            // Or a node that advertises the resource would wait for this claim.
+            let patch =
+                json!({"metadata": {"uid": pod.pod.uid()}, "status": {"extendedResourceClaimStatus": null}});
+            self.pods.patch_status(&pod.key, PatchKind::Strategic, &patch).await?;
             claim.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != FINALIZER);
             api.update(&claim).await?;
             return api.delete(&claim.key(), claim.uid()).await;
