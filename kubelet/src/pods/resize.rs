@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use client::Object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use tokio::time::Instant;
@@ -98,7 +97,7 @@ impl Worker {
         observed: &Observed,
         plan: &mut Plan,
     ) -> Result<bool, Timestamp> {
-        if self.admission.lag.is_empty() || plan.stop_pod {
+        if self.admission.lag.is_empty() {
             return Ok(false);
         }
         let last = self.resize_retry.as_ref().filter(|retry| retry.generation == pod.metadata.generation);
@@ -106,7 +105,8 @@ impl Worker {
             return Err(Timestamp::now() + retry.at.duration_since(Instant::now()));
         }
         let pause = last.map_or(RETRY, |retry| (retry.pause * 2).min(RETRY_MOST));
-        let changes = changes(spec::of(pod), observed, &self.admission.lag);
+        let changes =
+            if plan.stop_pod { Vec::new() } else { changes(spec::of(pod), observed, &self.admission.lag) };
         let (restarts, updates): (Vec<_>, Vec<_>) =
             changes.into_iter().partition(|one| one.restart.is_some());
         let applied = self.apply_resize(pod, observed, &updates).await;
@@ -140,14 +140,15 @@ impl Worker {
         updates: &[Change],
     ) -> Result<(), String> {
         let to = Size::of_pod(spec::of(pod));
-        for update in updates.iter().filter(|one| lowers(one.from.memory_limit, one.to.memory_limit)) {
-            let usage = self.container_memory(update).await?;
-            check_memory(&format!("container {:?}", update.name), update.to.memory_limit, usage)?;
-        }
+        // First of all, because a container that starts meanwhile gets the allocated resources.
         if let Some(from) = self.admission.lag.pod.filter(|from| from.union(to) != *from) {
             self.resize_pod(pod, observed, from, from.union(to)).await?;
             self.admission.lag.pod = Some(from.union(to));
             self.admission.save(&self.shared, pod);
+        }
+        for update in updates.iter().filter(|one| lowers(one.from.memory_limit, one.to.memory_limit)) {
+            let usage = self.container_memory(update).await?;
+            check_memory(&format!("container {:?}", update.name), update.to.memory_limit, usage)?;
         }
         for update in updates {
             let linux = self.kernel_settings(pod, update.from, update.to);
@@ -192,20 +193,22 @@ impl Worker {
 
     async fn resize_pod(&self, pod: &Pod, observed: &Observed, from: Size, to: Size) -> Result<(), String> {
         let (shared, linux) = (&self.shared, self.kernel_settings(pod, from, to));
-        let ensured = shared.cgroups.ensure(pod, &linux, shared.settings.pod_max_pids).await;
-        ensured.map_err(|error| format!("cannot resize the pod's cgroup: {error}"))?;
-        let Some(sandbox) = observed.sandboxes.first().filter(|sandbox| sandbox.ready) else { return Ok(()) };
-        let request = UpdatePodSandboxResourcesRequest {
-            pod_sandbox_id: sandbox.id.clone(),
-            overhead: resources::overhead(spec::of(pod)),
-            resources: Some(resources::without_overhead(spec::of(pod))),
-        };
-        match shared.runtime.update_pod_sandbox_resources(request).await {
-            Err(error) if !error.is_unimplemented() => {
-                Err(format!("the runtime refused the new resources of pod {}: {error}", pod.key()))
+        if let Some(sandbox) = observed.sandboxes.first().filter(|sandbox| sandbox.ready) {
+            let request = UpdatePodSandboxResourcesRequest {
+                pod_sandbox_id: sandbox.id.clone(),
+                overhead: resources::overhead(spec::of(pod)),
+                resources: Some(resources::without_overhead(spec::of(pod))),
+            };
+            // containerd 2.2 lacks the call too, but says so only in its message.
+            if let Err(error) = shared.runtime.update_pod_sandbox_resources(request).await
+                && !error.is_unimplemented()
+                && !error.message.contains("not implemented")
+            {
+                return Err(format!("the runtime refused the pod's new resources: {error}"));
             }
-            _ => Ok(()),
         }
+        let ensured = shared.cgroups.ensure(pod, &linux, shared.settings.pod_max_pids).await;
+        ensured.map_err(|error| format!("cannot resize the pod's cgroup: {error}"))
     }
 
     /// The working set: the kernel reclaims the rest of the page cache to meet a limit.

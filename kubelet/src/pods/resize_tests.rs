@@ -129,19 +129,19 @@ async fn a_container_restarts_only_for_the_resource_that_its_policy_names() {
 async fn a_memory_limit_below_usage_is_not_applied_until_the_usage_falls() {
     let node = running(one("100m", "64Mi")).await;
     node.runtime.use_memory(40 << 20);
-    resize(&node, one("100m", "32Mi")).await;
+    resize(&node, one("200m", "32Mi")).await;
     let message = node.condition("PodResizeInProgress", &["message"]).to_string();
     assert!(message.contains("memory limit (33554432) below current usage (41943040)"), "{message}");
     node.restart(json!({})).await;
-    assert_eq!((state(&node), cgroup(&node)), (json!(["32Mi", "64Mi", null, ["Error", 2]]), [100, 64]));
+    assert_eq!((state(&node), cgroup(&node)), (json!(["32Mi", "64Mi", null, ["Error", 2]]), [200, 64]));
     node.runtime.use_memory(1 << 20);
     std::fs::write(control_file(&node, "memory.current"), "50000000\n").unwrap();
     std::fs::write(control_file(&node, "memory.stat"), "inactive_file 0\n").unwrap();
     pass(20).await;
-    assert_eq!((state(&node), cgroup(&node)), (json!(["32Mi", "32Mi", null, ["Error", 2]]), [100, 64]));
+    assert_eq!((state(&node), cgroup(&node)), (json!(["32Mi", "32Mi", null, ["Error", 2]]), [200, 64]));
     std::fs::write(control_file(&node, "memory.stat"), "anon 1\ninactive_file 40000000\n").unwrap();
     pass(20).await;
-    assert_eq!((state(&node), cgroup(&node)), (json!(["32Mi", "32Mi", null, null]), [100, 32]));
+    assert_eq!((state(&node), cgroup(&node)), (json!(["32Mi", "32Mi", null, null]), [200, 32]));
     assert_eq!(resize_events(&node), ["Started", "Error", "Completed"]);
     assert_eq!(node.called("start a"), 1);
 }
