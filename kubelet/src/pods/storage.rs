@@ -128,8 +128,10 @@ impl Storage {
         if self.external_at.is_some_and(|at| at <= Timestamp::now() || is_annotated || is_unblocked) {
             shared.volumes.waiting.add(&self.unblocked);
             let refreshed = shared.volumes.refresh_external(pod, around).await;
+            // After a restart, the first look may come before the drivers have registered again.
+            let is_first = self.external_for.is_none();
             self.note_external(pod, refreshed.as_ref().ok());
-            report(shared, pod, refreshed.err().unwrap_or_default());
+            report(shared, pod, refreshed.err().filter(|_| !is_first).unwrap_or_default());
         }
         files_at.into_iter().chain(self.external_at).min()
     }

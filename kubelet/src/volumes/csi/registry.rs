@@ -29,7 +29,7 @@ const NODE_ID: &str = "csi.volume.kubernetes.io/nodeid";
 const ATTEMPTS: u32 = 6;
 const RETRY: Duration = Duration::from_millis(100);
 /// How often a CSIDriver without `nodeAllocatableUpdatePeriodSeconds` is read again.
-const POLICY_PERIOD: Duration = Duration::from_secs(300);
+const POLICY_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Error)]
 enum Error {
