@@ -115,6 +115,9 @@ fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
 mod tests {
     use super::*;
 
+    /// Flags, header block, and the block after the replacement.
+    type Case<'a> = (u8, &'a [u8], Option<&'a [u8]>);
+
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, 1], payload].concat()
     }
@@ -122,7 +125,7 @@ mod tests {
     #[test]
     fn only_a_spelled_out_authority_is_replaced() {
         let long = [&b"\x41\x7f\x03"[..], &[b'/'; 130], b"\x84"].concat();
-        let cases: [(u8, &[u8], Option<&[u8]>); 7] = [
+        let cases: [Case<'_>; 7] = [
             (0, b"\x83\x44\x02/a\x41\x04/a/b\x86", Some(b"\x83\x44\x02/a\x41\x01x\x86")),
             (0, b"\x3f\xe1\x1f\x01\x82\xff\xff", Some(b"\x3f\xe1\x1f\x01\x01x")),
             (0, b"\x40\x0a:authority\x03%2F", Some(b"\x40\x0a:authority\x01x")),
