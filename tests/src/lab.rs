@@ -115,6 +115,26 @@ impl Lab {
         )
     }
 
+    /// Kills one of a node's services, and waits until it has been started again.
+    pub fn kill(&self, node: &str, service: &str) -> Result<()> {
+        let pid = self.pid(node, service)?;
+        run(Command::new("kill").args(["-9", &pid]), "").and_then(|output| succeed(output, &["kill"]))?;
+        eventually(&format!("{service} to be started again"), || {
+            ensure!(self.pid(node, service)? != pid, "the old pid");
+            Ok(())
+        })
+    }
+
+    fn pid(&self, node: &str, service: &str) -> Result<String> {
+        let status: Value = serde_json::from_str(&self.wladm("status -o json")?)?;
+        let named = |list: &Value, name: &str| {
+            list.as_array().and_then(|all| all.iter().find(|one| one["name"] == name).cloned())
+        };
+        let node = named(&status, node).with_context(|| format!("no node {node} in {status}"))?;
+        let service = named(&node["services"], service).with_context(|| format!("no {service} in {node}"))?;
+        Ok(service["pid"].as_i64().context("it does not run")?.to_string())
+    }
+
     /// A namespace of the test's own, empty, with its default service account.
     pub fn namespace(&self, name: &str) -> Result<()> {
         let _ = self.try_kubectl(

@@ -237,17 +237,6 @@ fn rollouts_and_drains_lose_no_request_and_a_broken_rollout_stops() -> Result<()
     Ok(())
 }
 
-/// The pid of one of a node's processes.
-fn process(lab: &Lab, node: &str, program: &str) -> Result<String> {
-    let status: Value = serde_json::from_str(&lab.wladm("status -o json")?)?;
-    let named = |list: &Value, name: &str| {
-        list.as_array().and_then(|all| all.iter().find(|one| one["name"] == name).cloned())
-    };
-    let node = named(&status, node).with_context(|| format!("no node {node} in {status}"))?;
-    let service = named(&node["services"], program).with_context(|| format!("no {program} in {node}"))?;
-    Ok(service["pid"].as_i64().context("it does not run")?.to_string())
-}
-
 #[test]
 fn any_process_may_be_killed() -> Result<()> {
     let lab = Lab::open()?;
@@ -272,15 +261,7 @@ fn any_process_may_be_killed() -> Result<()> {
     .enumerate()
     {
         on(&format!("create configmap acknowledged-{index}"))?;
-        let pid = process(&lab, node, program)?;
-        ensure!(
-            std::process::Command::new("kill").args(["-9", &pid]).status()?.success(),
-            "cannot kill {program}"
-        );
-        eventually(&format!("{program} to be started again"), || {
-            ensure!(process(&lab, node, program)? != pid, "the old pid");
-            Ok(())
-        })?;
+        lab.kill(node, program)?;
         for earlier in 0..=index {
             eventually(&format!("configmap {earlier} after {program} was killed"), || {
                 on(&format!("get configmap acknowledged-{earlier}"))
