@@ -112,8 +112,8 @@ impl Manager {
         }
         let identity = request::certificate(&connect(&state.config)?, &self.node).await?;
         let file = self.store.save(&identity, now)?;
-        if state.is_bootstrap {
-            store::write_kubeconfig(&self.kubeconfig, &state.config, &file)?;
+        if let Some(bootstrap) = self.bootstrap.as_ref().filter(|_| state.is_bootstrap) {
+            store::write_kubeconfig(&self.kubeconfig, &state.config, ca_file(bootstrap)?.as_deref(), &file)?;
         }
         // As the next round will read it, which then finds nothing to change.
         let saved = self.store.current().context("the saved certificate cannot be read")?;
@@ -157,4 +157,14 @@ fn bootstrapping(path: &Path) -> anyhow::Result<State> {
     let kubeconfig = Kubeconfig::read(path)?;
     let warnings = kubeconfig.warnings(None);
     Ok(State { config: kubeconfig.config(None)?, identity: None, is_bootstrap: true, warnings })
+}
+
+/// The file from which the kubeconfig at `path` takes its CA, unless it embeds that.
+fn ca_file(path: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let (kubeconfig, path) = (Kubeconfig::read(path)?, std::path::absolute(path)?);
+    let context = kubeconfig.contexts.iter().find(|one| one.name == kubeconfig.current_context);
+    let cluster =
+        kubeconfig.clusters.iter().find(|one| context.is_some_and(|used| used.context.cluster == one.name));
+    let cluster = cluster.map(|one| &one.cluster).filter(|one| one.certificate_authority_data.is_empty());
+    Ok(cluster.and_then(|one| Some(path.parent()?.join(one.certificate_authority.as_ref()?))))
 }

@@ -78,7 +78,7 @@ impl Store {
         let user = identity.map_or(json!({}), |own| {
             json!({"client-certificate-data": STANDARD.encode(&own.certificate), "client-key-data": STANDARD.encode(&own.key)})
         });
-        let (path, text) = (self.0.join(EFFECTIVE), kubeconfig(config, &user));
+        let (path, text) = (self.0.join(EFFECTIVE), kubeconfig(config, None, &user));
         if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
             replace(&path, text.as_bytes())?;
         }
@@ -87,13 +87,25 @@ impl Store {
 }
 
 /// Writes a kubeconfig for the server of `config` whose certificate and key are in the file `pem`.
-pub(super) fn write_kubeconfig(path: &Path, config: &Config, pem: &Path) -> anyhow::Result<()> {
+/// It names `ca_file` instead of embedding the CA, so that a rotated CA takes effect.
+pub(super) fn write_kubeconfig(
+    path: &Path,
+    config: &Config,
+    ca_file: Option<&Path>,
+    pem: &Path,
+) -> anyhow::Result<()> {
     let pem = pem.to_string_lossy();
-    replace(path, kubeconfig(config, &json!({"client-certificate": pem, "client-key": pem})).as_bytes())
+    replace(
+        path,
+        kubeconfig(config, ca_file, &json!({"client-certificate": pem, "client-key": pem})).as_bytes(),
+    )
 }
 
-fn kubeconfig(config: &Config, user: &Value) -> String {
-    let cluster = json!({"server": config.server, "certificate-authority-data": STANDARD.encode(&config.ca)});
+fn kubeconfig(config: &Config, ca_file: Option<&Path>, user: &Value) -> String {
+    let cluster = match ca_file {
+        Some(file) => json!({"server": config.server, "certificate-authority": file.to_string_lossy()}),
+        None => json!({"server": config.server, "certificate-authority-data": STANDARD.encode(&config.ca)}),
+    };
     let context = json!({"cluster": "default-cluster", "user": "default-auth", "namespace": "default"});
     api::yaml::print(&json!({
         "apiVersion": "v1",

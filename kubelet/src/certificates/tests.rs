@@ -157,3 +157,18 @@ async fn a_malformed_kubeconfig_is_not_overwritten() {
     assert!(reconcile(&manager, 2000, false).await.unwrap_err().to_string().contains("kubelet.conf"));
     assert_eq!(std::fs::read_to_string(&manager.kubeconfig).unwrap(), "users: [");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_ca_file_of_the_bootstrap_kubeconfig_stays_in_force() {
+    let directory = tempfile::tempdir().unwrap();
+    let (manager, path) = (manager(directory.path()), |name| directory.path().join(name));
+    let text = std::fs::read_to_string(path("bootstrap.conf")).unwrap();
+    let text = text.replace(r#""server""#, r#""certificate-authority": "ca.crt", "server""#);
+    std::fs::write(path("bootstrap.conf"), text).unwrap();
+    for ca in ["old", "new"] {
+        std::fs::write(path("ca.crt"), ca).unwrap();
+        reconcile(&manager, 2000, false).await.unwrap();
+        let effective = Kubeconfig::read(&path("pki/kubelet-client.kubeconfig")).unwrap();
+        assert_eq!(effective.config(None).unwrap().ca, ca.as_bytes());
+    }
+}
