@@ -7,7 +7,11 @@ use windlass_tests::lab::{Lab, eventually, expect};
 const BUSYBOX: &str = "docker.io/library/busybox:1";
 const NODE: &str = "worker1";
 const MEMORY_LIMIT: &str = "cat /sys/fs/cgroup/memory.max || cat /sys/fs/cgroup/memory/memory.limit_in_bytes";
-const PENDING: &str = "{.status.conditions[?(@.type==\"PodResizePending\")].reason}";
+const CPU_QUOTA: &str = "cut -d' ' -f1 /sys/fs/cgroup/cpu.max || cat /sys/fs/cgroup/cpu/cpu.cfs_quota_us";
+/// Of `c`: its allocated memory, the memory limit that it has, and its restarts.
+const MEMORY: &str = "{.status.containerStatuses[0].allocatedResources.memory},\
+    {.status.containerStatuses[0].resources.limits.memory},{.status.containerStatuses[0].restartCount}";
+const IN_PROGRESS: &str = "{.status.conditions[?(@.type==\"PodResizeInProgress\")].status}";
 
 /// A test's namespace, deleted with this value.
 struct Namespace {
@@ -107,20 +111,26 @@ fn a_pod_that_does_not_suit_its_node_is_rejected() -> Result<()> {
 #[test]
 fn what_the_node_cannot_honour_shows_in_events() -> Result<()> {
     let namespace = Namespace::new("unsupported")?;
-    namespace.pod("storage", json!({}), json!({"resources": {"limits": {"ephemeral-storage": "1Mi"}}}))?;
-    let claims = json!({"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]});
-    namespace.pod("claim", claims, json!({"resources": {"claims": [{"name": "gpu"}]}}))?;
+    namespace.pod("unknown", json!({}), json!({"resources": {"limits": {"example.com/none": "1"}}}))?;
     namespace.pod("users", json!({"hostUsers": false}), json!({}))?;
     namespace.pod("fqdn", json!({"setHostnameAsFQDN": true, "subdomain": "s".repeat(40)}), json!({}))?;
     namespace.pod("nul", json!({}), json!({"env": [{"name": "KEY", "value": "a\0b"}]}))?;
     namespace.has_event(
-        "storage",
+        "unknown",
         "UnsupportedField",
-        "spec.containers{c}.resources.limits[ephemeral-storage]",
+        "spec.containers{c}.resources.limits[example.com/none]",
     )?;
-    namespace.shows("storage", "{.status.phase}", "Running")?;
-    namespace.has_event("claim", "Failed", "resources.claims is not supported")?;
-    namespace.has_event("users", "FailedCreatePodSandBox", "hostUsers")?;
+    namespace.shows("unknown", "{.status.phase}", "Running")?;
+    let handlers =
+        format!("get node {NODE} -o jsonpath={{.status.runtimeHandlers[*].features.userNamespaces}}");
+    if namespace.kubectl(&handlers)?.contains("true") {
+        expect(
+            &namespace.exec("users", "awk '{ print $1, ($2 > 0), $3 }' /proc/self/uid_map")?,
+            "0 1 65536",
+        )?;
+    } else {
+        namespace.has_event("users", "FailedCreatePodSandBox", "does not support user namespaces")?;
+    }
     namespace.has_event("fqdn", "FailedCreatePodSandBox", "is too long")?;
     namespace.has_event("nul", "Failed", "\"KEY\" contains a NUL byte")
 }
@@ -212,69 +222,84 @@ fn log_options_select_and_stamp_whole_lines() -> Result<()> {
     Ok(())
 }
 
+/// Requests next to no CPU, of which other tests may leave little.
+fn size(cpu: &str, memory: &str) -> Value {
+    json!({"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": "1m", "memory": memory}})
+}
+
 #[test]
-fn a_resize_that_needs_no_cgroup_change_completes() -> Result<()> {
-    let namespace = Namespace::new("equivalent")?;
-    let template = format!("{{.status.containerStatuses[0].resources.requests.cpu}},{PENDING}");
-    namespace.pod("p", json!({}), json!({"resources": {"requests": {"cpu": "2m"}}}))?;
-    namespace.shows("p", &template, "2m,")?;
-    namespace.resize("p", json!({"requests": {"cpu": "1m"}}))?;
-    namespace.shows("p", &template, "1m,")
+fn a_resize_reaches_the_cgroup_and_restarts_nothing() -> Result<()> {
+    let namespace = Namespace::new("resize")?;
+    let (template, limits) = (format!("{MEMORY},{IN_PROGRESS}"), format!("{CPU_QUOTA}; {MEMORY_LIMIT}"));
+    namespace.pod("p", json!({}), json!({"resources": size("200m", "64Mi")}))?;
+    expect(&namespace.exec("p", &limits)?, "20000\n67108864")?;
+    // On cgroup v1 the kernel refuses a quota above the pod's, and a pod's below a container's.
+    for (cpu, memory, expected) in
+        [("300m", "128Mi", "30000\n134217728"), ("150m", "48Mi", "15000\n50331648")]
+    {
+        namespace.resize("p", size(cpu, memory))?;
+        namespace.shows("p", &template, &format!("{memory},{memory},0,"))?;
+        expect(&namespace.exec("p", &limits)?, expected)?;
+    }
+    namespace.resize("p", size("150m", "8Ki"))?;
+    namespace.has_event("p", "ResizeError", "memory limit (8192) below current usage")?;
+    namespace.shows("p", &template, "8Ki,48Mi,0,True")
 }
 
 mod disruptive {
     use super::*;
 
-    fn restart_kubelet(lab: &Lab) -> Result<()> {
-        let pid = || -> Result<i64> {
-            let named =
-                |list: &Value, name: &str| list.as_array()?.iter().find(|one| one["name"] == name).cloned();
-            let node = named(&serde_json::from_str(&lab.wladm("status -o json")?)?, NODE);
-            node.and_then(|node| named(&node["services"], "kubelet")?["pid"].as_i64())
-                .context("no kubelet runs")
-        };
-        let old = pid()?;
-        ensure!(std::process::Command::new("kill").args(["-9", &old.to_string()]).status()?.success());
-        eventually("a new kubelet", || (pid()? != old).then_some(()).context("the old pid"))
-    }
-
     #[test]
-    fn status_shows_the_resources_in_force_across_restarts() -> Result<()> {
-        let namespace = Namespace::new("resize")?;
-        let memory = |amount: &str| json!({"limits": {"memory": amount}, "requests": {"memory": amount}});
-        let status = ".status.containerStatuses[0]";
-        let template = format!(
-            "{{{status}.resources.limits.memory}},{{.status.allocatedResources.memory}},{{{status}.restartCount}},{PENDING}"
-        );
+    fn resizes_go_on_across_kubelet_restarts() -> Result<()> {
+        let namespace = Namespace::new("restart")?;
+        let template = format!("{MEMORY},{IN_PROGRESS}");
         let node = |label: &str| namespace.lab.kubectl(&format!("label --overwrite node {NODE} {label}"));
         node("fields=yes")?;
-        namespace.pod(
-            "p",
-            json!({"nodeSelector": {"fields": "yes"}}),
-            json!({"resources": memory("64Mi")}),
-        )?;
+        let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+        let container = json!({"resources": size("200m", "64Mi"), "resizePolicy": policy});
+        namespace.pod("p", json!({"nodeSelector": {"fields": "yes"}}), container)?;
         expect(&namespace.exec("p", MEMORY_LIMIT)?, "67108864")?;
         // The next kubelet would reject the pod if it were new.
         node("fields-")?;
-        namespace.resize("p", memory("128Mi"))?;
-        namespace.shows("p", &template, "64Mi,64Mi,0,Infeasible")?;
-        namespace.has_event("p", "ResizeInfeasible", "recreate the pod")?;
-
-        restart_kubelet(&namespace.lab)?;
-        namespace.resize("p", memory("256Mi"))?;
-        namespace.shows("p", &template, "64Mi,64Mi,0,Infeasible")?;
+        namespace.resize("p", size("200m", "8Ki"))?;
+        namespace.shows("p", &template, "8Ki,64Mi,0,True")?;
+        namespace.lab.kill(NODE, "kubelet")?;
+        namespace.resize("p", size("200m", "96Mi"))?;
+        namespace.shows("p", &template, "96Mi,96Mi,0,")?;
 
         // As after an upgrade from a kubelet that wrote no checkpoint.
         let uid = namespace.kubectl("get pod p -o jsonpath={.metadata.uid}")?;
         namespace.lab.wladm(&format!("exec {NODE} rm /var/lib/kubelet/pods/{uid}/allocation.json"))?;
-        restart_kubelet(&namespace.lab)?;
-        namespace.resize("p", memory("192Mi"))?;
-        // The container may take the command down with it; the restart count shows that it ran.
-        let _ = namespace.exec("p", "mkdir -p /tmp; touch /tmp/stop");
-        namespace.shows("p", &template, "64Mi,64Mi,1,Infeasible")?;
-        expect(&namespace.exec("p", MEMORY_LIMIT)?, "67108864")?;
+        namespace.lab.kill(NODE, "kubelet")?;
+        namespace.resize("p", size("300m", "128Mi"))?;
+        namespace.shows("p", &template, "128Mi,128Mi,1,")?;
+        expect(&namespace.exec("p", &format!("{CPU_QUOTA}; {MEMORY_LIMIT}"))?, "30000\n134217728")
+    }
 
-        namespace.resize("p", memory("64Mi"))?;
-        namespace.shows("p", &template, "64Mi,64Mi,1,")
+    #[test]
+    fn a_critical_pod_preempts_only_the_pod_that_has_what_it_needs() -> Result<()> {
+        const SEAT: &str = "example.com/seat";
+        let namespace = Namespace::new("preemption")?;
+        let offer = |seats: Value| {
+            let patch = json!({"status": {"capacity": {SEAT: seats}, "allocatable": {SEAT: seats}}});
+            namespace.kubectl(&format!("patch node {NODE} --subresource status --type merge -p {patch}"))
+        };
+        let seated = || json!({"resources": {"limits": {SEAT: "1"}}});
+        let preempt = || -> Result<()> {
+            namespace.pod("bystander", json!({}), json!({}))?;
+            namespace.pod("victim", json!({}), seated())?;
+            namespace.shows("bystander", "{.status.phase}", "Running")?;
+            namespace.shows("victim", "{.status.phase}", "Running")?;
+            namespace.pod("critical", json!({"priorityClassName": "system-cluster-critical"}), seated())?;
+            let disruption = "{.status.conditions[?(@.type==\"DisruptionTarget\")].reason}";
+            let template = format!("{{.status.phase}},{{.status.reason}},{disruption}");
+            namespace.shows("victim", &template, "Failed,Preempting,TerminationByKubelet")?;
+            namespace.shows("critical", &template, "Running,,")?;
+            namespace.shows("bystander", &template, "Running,,")
+        };
+        offer("1".into())?;
+        let result = preempt();
+        offer(Value::Null)?;
+        result
     }
 }
