@@ -14,6 +14,7 @@ mod csi;
 mod folders;
 mod host_path;
 mod local;
+mod needs;
 mod nfs;
 mod ownership;
 mod payload;
@@ -25,7 +26,7 @@ mod tree;
 mod unmount;
 mod users;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -42,9 +43,11 @@ use crate::container::downward::Surroundings;
 use crate::cri::message::Device;
 use crate::pods::spec;
 
+use needs::{group, is_external, mounted_names, shows_what_changes};
 use source::{Projected, VolumeSource};
-use watches::{Source, Waiting};
+use watches::Waiting;
 
+pub(crate) use needs::{are_all_in, has_external, needs_refresh, sources};
 pub(crate) use start::{Flags, Start};
 pub(crate) use stats::{ClaimRef, Usage, VolumeStats};
 pub(crate) use tree::disk_usage;
@@ -335,70 +338,6 @@ fn project(
     nested::create_parents(pod, name, &path)?;
     atomic::write(&path, payload, group(pod))?;
     Ok(path)
-}
-
-/// The objects that the pod's volumes show.
-pub(crate) fn sources(pod: &Pod) -> impl Iterator<Item = (Source, String)> {
-    let volumes = spec::of(pod).volumes.iter().flatten();
-    volumes.flat_map(|volume| {
-        let map = volume.config_map.iter().map(|source| (Source::ConfigMap, source.name.clone()));
-        let secret =
-            volume.secret.iter().filter_map(|source| Some((Source::Secret, source.secret_name.clone()?)));
-        let projections = volume.projected.iter().flat_map(|source| source.sources.iter().flatten());
-        let projected = projections.flat_map(|projection| {
-            let map = projection.config_map.iter().map(|source| (Source::ConfigMap, source.name.clone()));
-            map.chain(projection.secret.iter().map(|source| (Source::Secret, source.name.clone())))
-        });
-        map.chain(secret).chain(projected).collect::<Vec<_>>()
-    })
-}
-
-/// Whether the pod has volumes that must be kept up to date.
-pub(crate) fn needs_refresh(pod: &Pod) -> bool {
-    spec::of(pod).volumes.iter().flatten().any(shows_what_changes)
-}
-
-/// Whether the pod has claims, NFS or CSI volumes.
-pub(crate) fn has_external(pod: &Pod) -> bool {
-    spec::of(pod).volumes.iter().flatten().any(is_external)
-}
-
-fn is_external(volume: &Volume) -> bool {
-    volume.persistent_volume_claim.is_some()
-        || volume.ephemeral.is_some()
-        || volume.csi.is_some()
-        || volume.nfs.is_some()
-}
-
-fn shows_what_changes(volume: &Volume) -> bool {
-    volume.config_map.is_some()
-        || volume.secret.is_some()
-        || volume.projected.is_some()
-        || volume.downward_api.is_some()
-}
-
-/// Whether these are all that the pod's containers mount: an ephemeral container may want one more.
-pub(crate) fn are_all_in(pod: &Pod, mounted: &Mounted) -> bool {
-    mounted_names(pod).iter().all(|name| mounted.contains_key(name))
-}
-
-/// Volumes that containers mount, or read environment variables from.
-fn mounted_names(pod: &Pod) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for (_, container) in spec::all(spec::of(pod)) {
-        names.extend(container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
-        names.extend(container.volume_devices.iter().flatten().map(|device| device.name.clone()));
-        let files =
-            container.env.iter().flatten().filter_map(|one| one.value_from.as_ref()?.file_key_ref.as_ref());
-        names.extend(files.map(|file| file.volume_name.clone()));
-    }
-    names
-}
-
-/// The group that owns the pod's volumes.
-fn group(pod: &Pod) -> Option<u32> {
-    let context = spec::of(pod).security_context.as_ref()?;
-    context.fs_group.and_then(|group| u32::try_from(group).ok())
 }
 
 #[cfg(test)]
