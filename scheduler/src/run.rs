@@ -10,6 +10,7 @@ mod release_devices;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod watch_devices;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +19,6 @@ use std::time::Duration;
 use client::{Api, Change, Client, Informer, Object, Recorder};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use parking_lot::Mutex;
 use process::{Drain, Health};
@@ -93,10 +93,8 @@ pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
                 shared.wake(Event::Attachment);
             }
         }),
-        follow(device_classes, &weak, drain, |shared, _| shared.wake(Event::DeviceClass)),
-        follow(Informer::<ResourceSlice>::new(&client), &weak, drain, Shared::slice_changed),
-        follow(Informer::<ResourceClaim>::new(&client), &weak, drain, Shared::claim_changed),
     ];
+    let device_lists = watch_devices::start(&client, device_classes, &weak, drain);
     let namespaces = follow(Informer::<Namespace>::new(&client), &weak, drain, Shared::namespace_changed);
     let nodes = Informer::<Node>::new(&client);
     let known_nodes = nodes.cache();
@@ -111,6 +109,7 @@ pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
     }
     budgets.synced().await;
     pods.await;
+    device_lists.await;
     synced.pass();
     info!(nodes = known_nodes.list().len(), "scheduling");
     let scheduler = Scheduler {

@@ -20,6 +20,8 @@ enum Fault {
     /// No allocation arrives, and nobody is told.
     LostRequest,
     RejectedBinding,
+    /// Listing claims fails with this code.
+    UnlistedClaims(i32),
 }
 
 #[derive(Debug)]
@@ -69,6 +71,14 @@ impl Transport for Server {
     }
 
     fn list(&self, target: &Target, _: &ListOptions) -> Response<Page> {
+        if let Fault::UnlistedClaims(code) = self.fault {
+            if target.resource == "resourceclaims" {
+                return Box::pin(ready(Err(status(code))));
+            }
+            if target.resource == "resourceslices" && code != 500 {
+                self.writes.lock().push("list of devices".to_owned());
+            }
+        }
         let objects = self.objects.lock();
         let items =
             objects.iter().filter(|one| is_of(one, target)).map(|one| one.to_string().into()).collect();
@@ -104,6 +114,10 @@ async fn writes(pods: &[&str], fault: Fault, seconds: u64) -> Vec<String> {
         objects.push(json!({"kind": "Pod", "metadata": {"name": name, "namespace": "default", "uid": name},
             "spec": {"resourceClaims": [{"name": "c", "resourceClaimName": name}]}}));
     }
+    writes_with(objects, fault, seconds).await
+}
+
+async fn writes_with(objects: Vec<Value>, fault: Fault, seconds: u64) -> Vec<String> {
     let server = Arc::new(Server { objects: Mutex::new(objects), fault, writes: Mutex::default() });
     let (client, drain) = (Client::over(server.clone()).expect("a client"), Drain::new());
     let ended = tokio::time::timeout(Duration::from_secs(seconds), run(client, &Health::new(), &drain)).await;
@@ -129,6 +143,17 @@ async fn an_allocation_of_unknown_outcome_keeps_its_device_until_it_is_certainly
     let (early, late) = (writes_in(80).await, writes_in(120).await);
     assert!(early.iter().all(|write| matches!(write.as_str(), "claim a x 1" | "claim b y 1")), "{early:?}");
     assert!(late.len() > early.len() && late.iter().all(|write| write.starts_with("claim")), "{late:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_api_for_claims_other_pods_are_placed_and_no_device_is_offered() {
+    let node = json!({"kind": "Node", "metadata": {"name": "n"}, "status": {"allocatable": {"pods": "9"}}});
+    let pod =
+        json!({"kind": "Pod", "metadata": {"name": "p", "namespace": "default", "uid": "p"}, "spec": {}});
+    for (code, expected) in [(403, &["binding p"][..]), (404, &["binding p"]), (500, &[])] {
+        let writes = writes_with(vec![node.clone(), pod.clone()], Fault::UnlistedClaims(code), 20).await;
+        assert_eq!(writes, expected, "{code}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,61 @@
+//! Watches the `resource.k8s.io` API, which upstream's API server may have turned off.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use client::{Client, Error, Informer, ListOptions, Target};
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use process::Drain;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::follow;
+use super::shared::Shared;
+use crate::framework::Event;
+
+/// How long the first lists are awaited before the server is asked whether it allows them.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Starts the informers. The future ends once they have listed, or the API proves unavailable; they keep trying.
+pub(super) fn start(
+    client: &Client,
+    classes: Informer<DeviceClass>,
+    shared: &Weak<Shared>,
+    drain: &Drain,
+) -> impl Future<Output = ()> + use<> {
+    let classes = follow(classes, shared, drain, |shared, _| shared.wake(Event::DeviceClass));
+    let claims = follow(Informer::<ResourceClaim>::new(client), shared, drain, Shared::claim_changed);
+    let (slices, shared, running) = (Informer::<ResourceSlice>::new(client), shared.clone(), drain.clone());
+    let (sender, listed) = oneshot::channel();
+    drain.spawn_until_drain("devices", async move {
+        // Until all claims are known, every device would look free.
+        claims.await;
+        follow(slices, &shared, &running, Shared::slice_changed).await;
+        classes.await;
+        let _ = sender.send(());
+    });
+    let client = client.clone();
+    async move {
+        tokio::select! {
+            _ = listed => {}
+            error = unavailable(&client) => warn!(%error, "cannot list devices; pods that need one will wait"),
+        }
+    }
+}
+
+/// Ends when one of the kinds is not served, or is forbidden: without the API, upstream's role lacks it too.
+async fn unavailable(client: &Client) -> Error {
+    let options = ListOptions { limit: 1, ..ListOptions::default() };
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        for target in
+            [Target::of::<ResourceClaim>(), Target::of::<ResourceSlice>(), Target::of::<DeviceClass>()]
+        {
+            if let Err(error) = client.list(&target, &options).await
+                && matches!(error.code(), Some(403 | 404))
+            {
+                return error;
+            }
+        }
+    }
+}
