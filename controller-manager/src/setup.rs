@@ -6,7 +6,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Cache, Client, Error, Index, Informer, Next, Object, Recorder, WorkQueue};
+use client::{Cache, Client, Error, Index, Informer, ListOptions, Next, Object, Recorder, Target, WorkQueue};
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -29,6 +29,10 @@ use crate::flags::Flags;
 
 /// How often a reloaded file is checked for a change.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Upstream's API server may have this group turned off. Only the controllers for devices read it.
+const OPTIONAL_GROUP: &str = "resource.k8s.io";
+/// How long the first list of such a kind is awaited before the server is asked whether it has the kind.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 macro_rules! shared {
     (
@@ -69,8 +73,8 @@ macro_rules! shared {
         }
 
         impl Caches {
-            async fn synced(&self) {
-                $(self.$field.synced().await;)*
+            async fn synced(&self, client: &Client) {
+                $(synced_or_unserved(&self.$field, client).await;)*
             }
         }
     };
@@ -131,6 +135,19 @@ shared! {
 /// Something to do with informers of any kind.
 pub(crate) trait Visitor {
     fn visit<K: Object>(&self, informer: &mut Informer<K>);
+}
+
+/// Waits for the first list, unless the kind is optional and not served. Its informer keeps trying.
+async fn synced_or_unserved<K: Object>(cache: &Cache<K>, client: &Client) {
+    let (target, options) = (Target::of::<K>(), ListOptions { limit: 1, ..ListOptions::default() });
+    while tokio::time::timeout(PROBE_INTERVAL, cache.synced()).await.is_err() {
+        if target.group == OPTIONAL_GROUP
+            && client.list(&target, &options).await.is_err_and(|error| error.is_not_found())
+        {
+            warn!(kind = K::KIND, "the API server does not serve this kind; starting without it");
+            return;
+        }
+    }
 }
 
 /// The uid of the controlling owner.
@@ -236,7 +253,7 @@ impl Setup {
     /// Fills the caches, then lets the controllers work.
     pub(crate) async fn start(self) {
         self.informers.start(&self.drain);
-        self.caches.synced().await;
+        self.caches.synced(&self.shared_client).await;
         for start in self.starts {
             start();
         }

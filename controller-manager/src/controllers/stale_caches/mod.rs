@@ -5,7 +5,7 @@ mod storage;
 
 use serde_json::{Value, json};
 
-use self::server::{resource_of, writes, writes_with};
+use self::server::{resource_of, starts_without, writes, writes_with};
 use crate::fixtures::with;
 
 const PAST: &str = "2020-01-01T00:00:00Z";
@@ -65,6 +65,12 @@ async fn guarded(controller: &str, step: &str, cached: Value, live: Value) {
     assert!(fresh.contains(step), "{controller}: no {step} in\n{fresh}");
     let stale = writes(controller, cached, live).await;
     assert!(!stale.contains(step), "{controller}: {step} in\n{stale}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn controllers_start_without_the_api_for_devices_but_not_without_another() {
+    assert!(starts_without("resource.k8s.io").await);
+    assert!(!starts_without("storage.k8s.io").await);
 }
 
 #[tokio::test(start_paused = true)]

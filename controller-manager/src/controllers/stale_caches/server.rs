@@ -30,7 +30,7 @@ pub(super) async fn writes_with(
     cached: &[Value],
     live: &[Value],
 ) -> String {
-    let server = Arc::new(Server { objects: Mutex::new(cached.to_vec()), writes: Mutex::default() });
+    let server = Arc::new(Server { objects: Mutex::new(cached.to_vec()), ..Server::default() });
     let (drain, flags) = (Drain::new(), Flags::parse_from([&["test", "--kubeconfig=none"], flags].concat()));
     let mut setup = Setup::new(Client::over(server.clone()).unwrap(), flags, drain.clone());
     let (changing, live) = (server.clone(), live.to_vec());
@@ -42,8 +42,17 @@ pub(super) async fn writes_with(
     server.writes.lock().join("\n")
 }
 
-#[derive(Debug)]
+/// Whether the controllers start within a minute if the server lacks an API group.
+pub(super) async fn starts_without(group: &'static str) -> bool {
+    let client = Client::over(Arc::new(Server { unserved: Some(group), ..Server::default() })).unwrap();
+    let setup = Setup::new(client, Flags::parse_from(["test", "--kubeconfig=none"]), Drain::new());
+    tokio::time::timeout(Duration::from_secs(60), setup.start()).await.is_ok()
+}
+
+#[derive(Debug, Default)]
 struct Server {
+    /// An API group whose lists are not found.
+    unserved: Option<&'static str>,
     objects: Mutex<Vec<Value>>,
     writes: Mutex<Vec<String>>,
 }
@@ -104,6 +113,9 @@ impl Transport for Server {
     }
 
     fn list(&self, target: &Target, _: &ListOptions) -> Response<Page> {
+        if self.unserved.is_some_and(|group| target.group == group) {
+            return Box::pin(ready(Err(failure(404, "NotFound", target))));
+        }
         let items = self.all(&target.resource).into_iter().map(raw).collect();
         Box::pin(ready(Ok(Page { items, resource_version: "1".to_owned(), continue_token: String::new() })))
     }
