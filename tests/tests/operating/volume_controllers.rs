@@ -87,7 +87,7 @@ fn local_volumes_are_created_expanded_and_deleted() -> Result<()> {
     cluster.wait_for_event("data", "ProvisioningFailed", "no space left on device")?;
     cluster
         .wait(&data, "/metadata/annotations", |all| all.is_object() && all.get(SELECTED_NODE).is_none())?;
-    answer(&cluster, &uid, "delete", "deleted")?;
+    wait_until_no_orders(&cluster)?;
     select(&data)?;
     answer(&cluster, &uid, "create", &format!("created:/volumes/pvc-{uid}"))?;
     cluster.wait_for(&data, "/status/phase", json!("Bound"))?;

@@ -31,7 +31,9 @@ async fn no_directory_is_removed_that_a_volume_or_claim_still_has() {
     }
     let created =
         with(&node, "metadata.annotations", json!({"local.windlass.dev/pvc-c": "created:/v/pvc-c"}));
-    guarded(local, ORDER_DELETE, json!([created]), json!([created, retained])).await;
+    for owner in [retained, object("PersistentVolumeClaim", "c", json!({}))] {
+        guarded(local, ORDER_DELETE, json!([created]), json!([created, owner])).await;
+    }
     guarded(local, "DELETE persistentvolumes", json!([released]), json!([released, node])).await;
 }
 

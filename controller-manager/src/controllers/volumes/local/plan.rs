@@ -76,20 +76,20 @@ impl Plan {
 pub(super) fn plan(observed: &Observed, now: Timestamp) -> Plan {
     let order = observed.node.as_ref().and_then(|node| Order::read(node, &observed.name));
     if let Some(volume) = &observed.volume {
-        return match volume::node(volume) {
-            Some(node) if node == observed.node_name => existing(observed, volume, order, now),
-            Some(_) => discard(observed, order),
-            // The directory may be this volume's.
-            None => Plan::of(order.map(|_| Step::Withdraw)),
-        };
+        let is_here = volume::node(volume) == Some(&*observed.node_name);
+        return if is_here { existing(observed, volume, order, now) } else { leave(order) };
     }
-    let is_here = |claim: &&PersistentVolumeClaim| {
-        volume::is_requested(claim) && selected_node(claim).unwrap_or_default() == observed.node_name
+    let Some(claim) = observed.claim.as_deref().filter(|claim| !claim.is_terminating()) else {
+        return discard(observed, order);
     };
-    let Some(claim) = observed.claim.as_deref().filter(is_here) else { return discard(observed, order) };
+    if !volume::is_requested(claim) || selected_node(claim).unwrap_or_default() != observed.node_name {
+        return leave(order);
+    }
     match volume::check(claim, observed.class.as_deref()) {
+        // The scheduler has yet to choose again.
+        Ok(_) if observed.node_name.is_empty() => Plan::default(),
         Ok(class) => provision(observed, claim, class, order),
-        Err(_) if order.is_some() => discard(observed, order),
+        Err(_) if order.is_some() => leave(order),
         Err(why) => Plan { recheck: Some(RESYNC), ..Plan::default() }.warn(claim, "ProvisioningFailed", why),
     }
 }
@@ -114,7 +114,7 @@ fn provision(
             let message = format!("Successfully provisioned volume {name}");
             Plan::of([Step::CreateVolume(volume)]).note(claim, "ProvisioningSucceeded", message)
         }
-        Some(Order::Failed(why)) => failed(Plan::of([Step::Reschedule, Step::Order("delete")]), why),
+        Some(Order::Failed(why)) => failed(Plan::of([Step::Reschedule, Step::Withdraw]), why),
         _ if nodes::readiness(node) == Some(false) => {
             failed(Plan::of([Step::Reschedule]), "the node is not ready")
         }
@@ -126,7 +126,13 @@ fn provision(
     }
 }
 
-/// Removes a directory that never became a volume.
+/// Gives up a directory without removing it. It is usually empty, but a restore from before its volume was
+/// created makes one with the claim's data look the same.
+fn leave(order: Option<Order<'_>>) -> Plan {
+    Plan::of(order.map(|_| Step::Withdraw))
+}
+
+/// Removes the directory of a claim that was deleted before it had a volume.
 fn discard(observed: &Observed, order: Option<Order<'_>>) -> Plan {
     let (Some(node), Some(order)) = (&observed.node, order) else { return Plan::default() };
     match order {

@@ -67,9 +67,9 @@ fn a_claim_gets_a_directory_and_then_a_volume() {
         (node(None), "create (Provisioning)"),
         (node(Some("create")), ""),
         (node(Some(PATH)), "CreateVolume (ProvisioningSucceeded)"),
-        (node(Some("failed:disk full")), "Reschedule delete (ProvisioningFailed)"),
-        (node(Some("created:/etc")), "Reschedule delete (ProvisioningFailed)"),
-        (node(Some("created:/a/../pvc-u")), "Reschedule delete (ProvisioningFailed)"),
+        (node(Some("failed:disk full")), "Reschedule Withdraw (ProvisioningFailed)"),
+        (node(Some("created:/etc")), "Reschedule Withdraw (ProvisioningFailed)"),
+        (node(Some("created:/a/../pvc-u")), "Reschedule Withdraw (ProvisioningFailed)"),
         (node(Some("delete")), ""),
         (node(Some("deleted")), "create (Provisioning)"),
         (unready, "Reschedule (ProvisioningFailed)"),
@@ -87,18 +87,52 @@ fn a_claim_gets_a_directory_and_then_a_volume() {
 }
 
 #[test]
-fn a_directory_that_no_claim_waits_for_is_removed() {
+fn a_claim_that_was_sent_back_to_the_scheduler_waits_without_a_warning() {
+    let mut claim = claim();
+    claim["metadata"]["annotations"].as_object_mut().unwrap().remove(SELECTED_NODE);
+    for (mode, warns) in [("WaitForFirstConsumer", false), ("Immediate", true)] {
+        let observed = Observed {
+            name: "pvc-u".to_owned(),
+            node_name: String::new(),
+            node: None,
+            volume: None,
+            claim: parse(&claim),
+            class: parse(&with(&class(), "volumeBindingMode", json!(mode))),
+        };
+        let plan = plan::plan(&observed, Timestamp::UNIX_EPOCH);
+        assert_eq!(
+            (plan.steps, plan.event.is_some(), plan.recheck.is_some()),
+            (vec![], warns, warns),
+            "{mode}"
+        );
+    }
+}
+
+#[test]
+fn a_directory_without_a_volume_stays_while_its_claim_exists() {
     let mut moved = claim();
     moved["metadata"]["annotations"][SELECTED_NODE] = json!("other");
     let mut elsewhere = volume("Bound");
     elsewhere["metadata"]["annotations"]["local.windlass.dev/node"] = json!("other");
     for (volume, claim) in [
-        (Value::Null, Value::Null),
-        (Value::Null, deleted(&claim())),
+        (Value::Null, with(&claim(), "spec.volumeMode", json!("Block"))),
         (Value::Null, with(&claim(), "spec.volumeName", json!("static"))),
         (Value::Null, moved),
         (elsewhere, bound()),
     ] {
+        for order in ["create", PATH, "delete", "failed:busy", "deleted"] {
+            assert_eq!(
+                decide(&node(Some(order)), &volume, &claim, 0),
+                "Withdraw",
+                "{order} {volume} {claim}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_directory_of_a_claim_that_was_deleted_early_is_removed() {
+    for claim in [Value::Null, deleted(&claim())] {
         for (order, expected) in [
             (None, ""),
             (Some("create"), "delete"),
@@ -107,7 +141,7 @@ fn a_directory_that_no_claim_waits_for_is_removed() {
             (Some("failed:busy"), "delete (VolumeFailedDelete)"),
             (Some("deleted"), "Withdraw"),
         ] {
-            assert_eq!(decide(&node(order), &volume, &claim, 0), expected, "{order:?} {volume} {claim}");
+            assert_eq!(decide(&node(order), &Value::Null, &claim, 0), expected, "{order:?} {claim}");
         }
     }
 }

@@ -61,7 +61,9 @@ pub(super) fn check<'a>(
         "claims with a selector".to_owned()
     } else if spec.volume_attributes_class_name.is_some_and(|name| !name.is_empty()) {
         "volumeAttributesClassName".to_owned()
-    } else if api::volume::selected_node(claim).is_none_or(str::is_empty) {
+    } else if class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer")
+        && api::volume::selected_node(claim).is_none_or(str::is_empty)
+    {
         "Immediate binding: the StorageClass needs volumeBindingMode WaitForFirstConsumer".to_owned()
     } else {
         return Ok(class);
