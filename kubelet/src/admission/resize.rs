@@ -95,9 +95,9 @@ impl Admission {
                 Err(pending) => self.decline(shared, pod, pending),
             },
             Cow::Borrowed(_) => {
-                if self.resize.pending.take().is_some() {
-                    shared.ledger.withdraw(pod.uid());
-                }
+                // Also without the condition, which `put_off_resize` may have removed.
+                shared.ledger.withdraw(pod.uid());
+                self.resize.pending = None;
             }
         }
         if self.lag.retain_running(observed) {

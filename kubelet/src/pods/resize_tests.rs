@@ -16,7 +16,7 @@ fn one(cpu: &str, memory: &str) -> Value {
 async fn running(spec: Value) -> Node {
     let node = Node::new();
     std::fs::create_dir_all(control_file(&node, "")).unwrap();
-    for name in ["cpu.max", "memory.max"] {
+    for name in ["cpu.max", "memory.max", "hugetlb.2MB.max"] {
         std::fs::write(control_file(&node, name), "").unwrap();
     }
     node.create(node.kubelet(), spec).await;
@@ -100,6 +100,23 @@ async fn a_resize_waits_for_room_and_one_beyond_the_node_is_infeasible() {
     settle().await;
     assert_eq!(state(&node), json!(["512Mi", "512Mi", null, null]));
     assert_eq!(resize_events(&node), ["Infeasible", "Deferred", "Started", "Completed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deferred_resize_that_is_taken_back_during_a_start_reserves_nothing() {
+    let node = running(one("100m", "64Mi")).await;
+    let other = node.beside("other", json!({"containers": [sized("b", "100m", "900Mi")]})).await;
+    resize(&node, one("100m", "512Mi")).await;
+    node.runtime.hold("start a", true);
+    node.exit("a", 1).await;
+    resize(&node, one("100m", "64Mi")).await;
+    node.runtime.hold("start a", false);
+    node.pods().wish("other", Wish::Remove(Some(other)));
+    settle().await;
+    for memory in ["64Mi", "900Mi"] {
+        node.beside("third", json!({"containers": [sized("c", "100m", memory)]})).await;
+    }
+    assert_eq!(node.calls_of("update"), ["c"]);
 }
 
 #[tokio::test(start_paused = true)]
