@@ -70,7 +70,8 @@ impl Cgroups {
     /// Cgroup v2 in a plain directory, where only the control files that a test has made exist.
     #[cfg(test)]
     pub(crate) fn in_directory(tree: &Path) -> Self {
-        Self { trees: vec![tree.to_owned()], unified: true, base: "/kubepods".to_owned(), ..Self::none() }
+        let (trees, base) = (vec![tree.to_owned()], "/kubepods".to_owned());
+        Self { trees, unified: true, base, systemd: None, page_sizes: vec![2 << 20] }
     }
 
     /// Makes the groups of the classes.
@@ -100,10 +101,11 @@ impl Cgroups {
             quota: 0,
             memory: limit("memory").unwrap_or(UNLIMITED),
             pids: limit("pid").unwrap_or(UNLIMITED),
-            // Pages that are added to the pool later must not be denied.
-            huge_pages: self.huge_pages(&amounts).into_iter().filter(|one| one.limit > 0).collect(),
         };
-        self.apply(&self.base, &limits).await
+        self.apply(&self.base, &limits).await?;
+        // Pages that are added to the pool later must not be denied.
+        let huge_pages = self.huge_pages(&amounts).into_iter().filter(|one| one.limit > 0);
+        self.set_huge_pages(&self.base, huge_pages)
     }
 
     /// Whether limits of huge pages can be enforced.
@@ -140,16 +142,20 @@ impl Cgroups {
         linux: &LinuxContainerResources,
         max_pids: i64,
     ) -> io::Result<()> {
-        let huge_pages = self.huge_pages(&total(spec::of(pod), Side::Limits));
         // Even if the group is there: we may have been stopped before it got its limits.
-        self.apply(&self.group(pod), &Limits { pids: max_pids.max(0), huge_pages, ..Limits::of(linux) })
-            .await?;
+        self.apply(&self.group(pod), &Limits { pids: max_pids.max(0), ..Limits::of(linux) }).await?;
         if max_pids > 0 && self.file(Some(pod), "pids.max").is_none() {
             return Err(io::Error::other(
                 "--pod-max-pids needs the pids cgroup controller, which is missing",
             ));
         }
         Ok(())
+    }
+
+    /// Limits the huge pages of a pod in whose group nothing runs. A process that has more pages already
+    /// makes the kernel refuse the limit, and one that has mapped more gets SIGBUS.
+    pub(crate) fn limit_huge_pages(&self, pod: &Pod) -> io::Result<()> {
+        self.set_huge_pages(&self.group(pod), self.huge_pages(&total(spec::of(pod), Side::Limits)))
     }
 
     /// Removes the pod's group, which must be empty of processes.
@@ -215,17 +221,41 @@ impl Cgroups {
     /// Makes the group and sets those of its limits that are not zero.
     async fn apply(&self, group: &str, wanted: &Limits) -> io::Result<()> {
         if let Some(systemd) = &self.systemd {
-            systemd.apply(group, self.exists(group), systemd::properties(wanted, self.unified)).await?;
-        } else {
-            self.make(group)?;
-            self.limit(group, wanted)?;
+            return systemd.apply(group, self.exists(group), systemd::properties(wanted, self.unified)).await;
         }
-        // systemd has no property for these, and leaves their files alone.
+        self.make(group)?;
+        self.limit(group, wanted)
+    }
+
+    /// With either driver: systemd has no property for these, and leaves their files alone.
+    fn set_huge_pages(&self, group: &str, limits: impl IntoIterator<Item = HugepageLimit>) -> io::Result<()> {
         let suffix = if self.unified { "max" } else { "limit_in_bytes" };
-        let mut sizes = wanted.huge_pages.iter();
-        sizes.try_for_each(|one| {
-            self.write(group, &format!("hugetlb.{}.{suffix}", one.page_size), &one.limit.to_string())
-        })
+        for HugepageLimit { page_size, limit } in limits {
+            let file = format!("hugetlb.{page_size}.{suffix}");
+            if self.systemd.is_some() && self.find(group, &file).is_none() {
+                self.add_hugetlb(group)?;
+            }
+            self.write(group, &file, &limit.to_string())?;
+            // The limit on reservations fails `mmap`; the other alone kills at the first access.
+            self.write(group, &format!("hugetlb.{page_size}.rsvd.{suffix}"), &limit.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Gives a slice the hugetlb controller, which systemd does not know.
+    fn add_hugetlb(&self, group: &str) -> io::Result<()> {
+        let path = self.path(group);
+        for tree in &self.trees {
+            if self.unified {
+                let parents = path.match_indices('/').map(|(end, _)| join(tree, &path[..end]));
+                // Where it was not delegated to us the pod still runs, as with cgroupfs.
+                parents
+                    .for_each(|parent| _ = std::fs::write(parent.join("cgroup.subtree_control"), "+hugetlb"));
+            } else if tree.ends_with("hugetlb") {
+                std::fs::create_dir_all(join(tree, &path))?;
+            }
+        }
+        Ok(())
     }
 
     fn make(&self, group: &str) -> io::Result<()> {
@@ -354,7 +384,7 @@ mod tests {
     #[tokio::test]
     async fn all_pods_together_get_what_is_allocatable() {
         let tree = tempfile::tempdir().unwrap();
-        let cgroups = Cgroups { page_sizes: vec![2 << 20], ..Cgroups::in_directory(tree.path()) };
+        let cgroups = Cgroups::in_directory(tree.path());
         let read = control_files(
             tree.path().join("kubepods"),
             ["cpu.weight", "memory.max", "pids.max", "hugetlb.2MB.max"],
@@ -383,10 +413,11 @@ mod tests {
         );
         let read = control_files(
             tree.path().join("kubepods/besteffort/pod7"),
-            ["pids.max", "hugetlb.2MB.max", "hugetlb.1GB.max"],
+            ["pids.max", "hugetlb.2MB.max", "hugetlb.2MB.rsvd.max", "hugetlb.1GB.max"],
         );
         cgroups.ensure(&pod, &linux, 50).await.unwrap();
-        assert_eq!(read(), ["50", "4194304", "0"]);
+        cgroups.limit_huge_pages(&pod).unwrap();
+        assert_eq!(read(), ["50", "4194304", "4194304", "0"]);
     }
 
     #[test]

@@ -21,7 +21,6 @@ pub(super) struct Limits {
     /// Bytes.
     pub(super) memory: i64,
     pub(super) pids: i64,
-    pub(super) huge_pages: Vec<HugepageLimit>,
 }
 
 impl Limits {
@@ -90,7 +89,7 @@ mod tests {
         let texts = |limits: &Limits, unified| -> Vec<_> {
             limits.files(unified).into_iter().map(|(file, text)| format!("{file}={text}")).collect()
         };
-        let set = Limits { shares: 1024, quota: 50_000, memory: 4096, pids: 9, ..Limits::default() };
+        let set = Limits { shares: 1024, quota: 50_000, memory: 4096, pids: 9 };
         assert_eq!(
             texts(&set, true),
             ["cpu.weight=39", "cpu.max=50000 100000", "memory.max=4096", "pids.max=9"]

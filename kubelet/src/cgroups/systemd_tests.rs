@@ -81,3 +81,20 @@ fn a_limit_can_be_lifted() {
     let lifted = Limits { quota: UNLIMITED, memory: UNLIMITED, pids: 70, ..Limits::default() };
     assert_eq!(systemd::properties(&lifted, true)[2..], ["CPUQuota=", "MemoryMax=infinity", "TasksMax=70"]);
 }
+
+#[test]
+fn a_slice_is_given_the_hugetlb_controller() {
+    for (unified, tree) in [(true, "cgroup"), (false, "hugetlb")] {
+        let directory = tempfile::tempdir().unwrap();
+        let (tree, pod) = (directory.path().join(tree), pod("Burstable"));
+        let cgroups = Cgroups { page_sizes: vec![2 << 20], ..cgroups(&tree, unified, "/kubepods") };
+        let slice = join(&tree, &cgroups.parent(&pod));
+        std::fs::create_dir_all(if unified { &slice } else { &tree }).unwrap();
+        cgroups.limit_huge_pages(&pod).unwrap();
+        let enables = |group: &Path| {
+            std::fs::read(group.join("cgroup.subtree_control")).is_ok_and(|text| text == b"+hugetlb")
+        };
+        let enabled: Vec<_> = slice.ancestors().take(5).map(enables).collect();
+        assert_eq!((slice.exists(), enabled), (true, vec![false, unified, unified, unified, false]));
+    }
+}

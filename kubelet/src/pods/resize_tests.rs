@@ -216,3 +216,17 @@ async fn a_resize_during_a_start_is_applied_after_it() {
     settle().await;
     assert_eq!((state(&node), node.called("update a")), (json!(["128Mi", "128Mi", null, null]), 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn huge_pages_are_not_limited_under_a_running_container() {
+    let both = |memory| json!({"containers": [sized("a", "100m", memory), sized("b", "100m", memory)]});
+    let node = running(both("64Mi")).await;
+    let file = control_file(&node, "hugetlb.2MB.max");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "0");
+    // As an older kubelet left it.
+    std::fs::write(&file, "max").unwrap();
+    node.exit("a", 1).await;
+    resize(&node, both("80Mi")).await;
+    assert_eq!((node.called("start a"), cgroup(&node)), (2, [200, 160]));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "max");
+}

@@ -325,7 +325,12 @@ impl Worker {
     /// Makes the pod's cgroup, and prepares its resource claims and volumes, or says when to try again.
     async fn prepare(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Timestamp> {
         let (linux, max_pids) = (self.pod_settings(pod), self.shared.settings.pod_max_pids);
-        if let Err(error) = self.shared.cgroups.ensure(pod, &linux, max_pids).await {
+        let mut ensured = self.shared.cgroups.ensure(pod, &linux, max_pids).await;
+        // An older kubelet's containers may use huge pages without having asked for them.
+        if !observed.is_running() {
+            ensured = ensured.and_then(|()| self.shared.cgroups.limit_huge_pages(pod));
+        }
+        if let Err(error) = ensured {
             let message = format!("unable to ensure pod container exists: {error}");
             self.shared.events.warning(pod, "FailedCreatePodContainer", message);
             return Err(Timestamp::now() + PREPARE_RETRY);
