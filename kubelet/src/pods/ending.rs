@@ -13,7 +13,7 @@ use super::observed::Observed;
 use super::reporting::InFlight;
 use super::stop::{self, Manner};
 use super::worker::{Next, Worker};
-use super::{Wish, leftovers};
+use super::{PREEMPTING, Wish, leftovers};
 use crate::cri::message::{
     RemoveContainerRequest, RemovePodSandboxRequest, StopContainerRequest, StopPodSandboxRequest,
 };
@@ -70,7 +70,7 @@ impl Worker {
             return Ok(Next::Wait(None));
         }
         self.release_devices(pod).await?;
-        if self.eviction.is_some() {
+        if self.eviction.as_ref().is_some_and(|eviction| eviction.reason != PREEMPTING) {
             // Their writable layers and logs may be what fills the disk.
             let observed = self.observer.look().await?;
             self.remove_containers(&observed).await?;

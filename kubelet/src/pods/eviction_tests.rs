@@ -106,6 +106,8 @@ async fn a_critical_pod_starts_once_its_victim_has_stopped() {
         outcome(&node),
         json!(["Failed", "Preempting", "Preempted in order to admit critical pod", disruption])
     );
+    let left = node.pods().shared().runtime.clone().list_containers(Default::default()).await;
+    assert_eq!(left.unwrap().containers.len(), 2, "the victim's container stays, with its log");
     node.beside("equal", needs("equal", CRITICAL)).await;
     assert!(node.events.lock().contains(&"UnexpectedAdmissionError ".to_owned()));
 }
