@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::cpu::CpuSet;
 use super::dra::Claim;
@@ -80,8 +81,8 @@ impl Record {
 pub(super) struct Checkpoint {
     file: Option<PathBuf>,
     record: Mutex<Arc<Record>>,
-    /// Apart from `record`, so that no reader waits for the disk.
-    writing: Mutex<()>,
+    /// Whether the file lags behind the record. Held while writing, so that no reader waits for the disk.
+    is_stale: Mutex<bool>,
 }
 
 impl Checkpoint {
@@ -108,15 +109,33 @@ impl Checkpoint {
 
     /// Changes the record. Readers see the change once it is on disk; after an error nothing has changed.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Record) -> T) -> io::Result<T> {
-        let _writing = self.writing.lock();
+        let mut is_stale = self.is_stale.lock();
         let old = self.read();
         let mut new = Record::clone(&old);
         let result = change(&mut new);
-        if let Some(file) = self.file.as_ref().filter(|_| new != *old) {
-            save(file, serde_json::to_value(&new)?, true)?;
+        if new != *old {
+            self.store(&new)?;
+            *is_stale = false;
         }
         *self.record.lock() = Arc::new(new);
         Ok(result)
+    }
+
+    /// Takes something out of the record, even if the disk is full: a pod must end before its space is freed.
+    /// Nothing can be given out again until the file is written, and a new kubelet releases what it still lists.
+    pub(super) fn release(&self, change: impl FnOnce(&mut Record)) {
+        let mut is_stale = self.is_stale.lock();
+        let old = self.read();
+        let mut new = Record::clone(&old);
+        change(&mut new);
+        if *is_stale || new != *old {
+            *is_stale = self.store(&new).map_err(|error| warn!("{}", unsaved(error))).is_err();
+        }
+        *self.record.lock() = Arc::new(new);
+    }
+
+    fn store(&self, record: &Record) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| save(file, serde_json::to_value(record)?, true))
     }
 }
 

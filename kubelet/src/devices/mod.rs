@@ -144,10 +144,11 @@ impl Devices {
     /// Frees what a pod had whose containers have all ended.
     ///
     /// # Errors
-    /// If a DRA driver has not unprepared a claim, or the checkpoint cannot be written. Call it again.
+    /// If a DRA driver has not unprepared a claim. Call it again.
     pub(crate) async fn release(&self, uid: &str) -> Result<(), String> {
-        if self.0.checkpoint.read().pods.contains_key(uid) {
-            self.0.checkpoint.update(|record| record.pods.remove(uid)).map_err(checkpoint::unsaved)?;
+        let had_any = self.0.checkpoint.read().pods.contains_key(uid);
+        self.0.checkpoint.release(|record| drop(record.pods.remove(uid)));
+        if had_any {
             self.0.shared_pool_changed.notify_one();
         }
         self.unprepare(uid).await.map_err(|error| format!("unprepare dynamic resources: {error}"))

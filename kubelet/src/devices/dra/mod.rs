@@ -140,9 +140,13 @@ impl Devices {
             }
             devices.extend(result.devices.into_iter().map(|device| Device::new(driver, device)));
         }
-        self.change_claim(&key, |claim| {
-            (claim.prepared, claim.boot_id) = (devices, Some(self.0.boot_id.clone()))
-        })
+        let prepared =
+            |claim: &mut Claim| (claim.prepared, claim.boot_id) = (devices, Some(self.0.boot_id.clone()));
+        self.0
+            .checkpoint
+            .update(|record| record.claims.get_mut(&key).map(prepared))
+            .map(drop)
+            .map_err(unsaved)
     }
 
     /// Takes the pod off its claims, and unprepares those that no other pod here uses.
@@ -159,10 +163,11 @@ impl Devices {
         let _lock = self.0.claim_locks.lock(key).await;
         let Some(claim) = self.0.checkpoint.read().claims.get(key).cloned() else { return Ok(()) };
         if claim.pods != BTreeSet::from([uid.to_owned()]) {
-            return self.change_claim(key, |claim| claim.pods.retain(|pod| pod != uid));
+            self.release_claim(key, |claim| claim.pods.retain(|pod| pod != uid));
+            return Ok(());
         }
         // From here on, a pod that joins must have it prepared again.
-        self.change_claim(key, |claim| claim.boot_id = None)?;
+        self.release_claim(key, |claim| claim.boot_id = None);
         for driver in &claim.drivers {
             let mut client = DraPluginClient::new(self.0.drivers.connect(driver).await?);
             let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
@@ -179,14 +184,14 @@ impl Devices {
                 ));
             }
         }
-        self.0.checkpoint.update(|record| record.claims.remove(key)).map_err(unsaved)?;
+        self.0.checkpoint.release(|record| drop(record.claims.remove(key)));
         // A pod may be waiting for a new claim of this name.
         self.wake_claimants();
         Ok(())
     }
 
-    fn change_claim(&self, key: &str, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
-        self.0.checkpoint.update(|record| record.claims.get_mut(key).map(change)).map(drop).map_err(unsaved)
+    fn release_claim(&self, key: &str, change: impl FnOnce(&mut Claim)) {
+        self.0.checkpoint.release(|record| _ = record.claims.get_mut(key).map(change));
     }
 
     /// Wakes the pods that have claims.

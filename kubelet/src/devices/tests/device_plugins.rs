@@ -188,6 +188,21 @@ async fn a_pod_waits_for_the_devices_of_one_that_is_being_removed() {
 }
 
 #[tokio::test]
+async fn a_full_disk_lets_a_pod_end_but_gives_out_no_device() {
+    let (host, gpus) = (Host::new(), Gpus::default());
+    let devices = host.kubelet("1", Inner::default()).await;
+    let _server = gpus.register(&host, &devices).await;
+    devices.admit(&wanting(&host, "old", "3")).await.unwrap();
+    let full = host.full_disk();
+    devices.release("old").await.unwrap();
+    let rejection = devices.admit(&wanting(&host, "new", "3")).await.unwrap_err();
+    assert!(rejection.message.contains("cannot write the checkpoint"), "{rejection:?}");
+    drop(full);
+    devices.release("old").await.unwrap();
+    assert!(host.kubelet("1", Inner::default()).await.pods().is_empty());
+}
+
+#[tokio::test]
 async fn devices_of_init_containers_are_reused_but_not_those_of_sidecars() {
     let (host, gpus) = (Host::new(), Gpus::default());
     let devices = host.kubelet("1", Inner::default()).await;

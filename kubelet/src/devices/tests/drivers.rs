@@ -174,6 +174,7 @@ async fn a_shared_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     devices.prepare(&p).await.unwrap();
     devices.release("p").await.unwrap();
     assert_eq!(world.calls(), ["prepare u1"], "a reboot does");
+    let _full = host.full_disk();
     devices.release("q").await.unwrap();
     assert_eq!(world.calls(), ["unprepare u1"]);
     assert!(devices.pods().is_empty());
@@ -237,5 +238,10 @@ async fn only_the_slices_of_a_driver_that_stays_away_are_deleted() {
     eventually(|| world.0.lock().slices == [slice(DRIVER)]).await;
     assert!(begun.elapsed() >= Duration::from_secs(30));
     drop(server);
+    // In real time: a child that another test is starting holds the socket until its `exec`.
+    tokio::time::resume();
+    let socket = host.path("plugins_registry/dra.sock");
+    eventually(|| std::os::unix::net::UnixStream::connect(&socket).is_err()).await;
+    tokio::time::pause();
     eventually(|| world.0.lock().slices.is_empty()).await;
 }

@@ -83,6 +83,11 @@ impl Host {
         self.root.path().join(below)
     }
 
+    /// Makes every write of the checkpoint fail until the result is dropped.
+    fn full_disk(&self) -> tempfile::TempDir {
+        tempfile::Builder::new().prefix("devices.tmp").rand_bytes(0).tempdir_in(&self.root).unwrap()
+    }
+
     /// Ends the running kubelet, if any, and starts another.
     async fn kubelet(self: &Arc<Self>, boot_id: &str, inner: Inner) -> Devices {
         let drain = Drain::new();
