@@ -24,37 +24,18 @@ pub(super) fn walk(
     root: &Path,
     mut visit: impl FnMut(&File, &OsStr, &Metadata) -> io::Result<()>,
 ) -> io::Result<bool> {
-    let root = File::open(root)?;
-    let device = root.metadata()?.dev();
-    let mut stack = vec![listed(root)?];
+    let mut stack = vec![listed(File::open(root)?)?];
     let mut is_complete = true;
     loop {
         let has_room = stack.len() < MAX_DEPTH;
         let Some((directory, entries)) = stack.last_mut() else { return Ok(is_complete) };
-        let (name, metadata) = match entries.next().map(|entry| {
-            let entry = entry?;
-            io::Result::Ok((entry.file_name(), entry.metadata()?))
-        }) {
-            Some(Err(error)) if error.kind() == ErrorKind::NotFound => continue,
-            Some(entry) => entry?,
-            None => {
-                stack.pop();
-                continue;
-            }
-        };
-        let child = if metadata.is_dir() {
-            let how = OpenHow::new()
-                .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
-                .resolve(ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_NO_SYMLINKS);
-            match openat2(&*directory, name.as_os_str(), how) {
-                Err(Errno::EXDEV | Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => continue,
-                opened => Some(File::from(opened?)),
-            }
-        } else if metadata.dev() != device && is_mounted_file(directory, &name) {
+        let Some(entry) = entries.next() else {
+            stack.pop();
             continue;
-        } else {
-            None
         };
+        let name = entry?.file_name();
+        let Some((opened, metadata)) = open(directory, &name)? else { continue };
+        let child = metadata.is_dir().then_some(opened);
         match visit(directory, &name, &metadata) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             visited => visited?,
@@ -73,7 +54,7 @@ pub(crate) fn disk_usage(root: &Path) -> io::Result<(u64, u64)> {
     let mut linked = HashSet::new();
     let walked = walk(root, |_, _, metadata| {
         entries += 1;
-        if metadata.is_dir() || metadata.nlink() == 1 || linked.insert(metadata.ino()) {
+        if metadata.is_dir() || metadata.nlink() <= 1 || linked.insert(metadata.ino()) {
             bytes += metadata.blocks() * BLOCK_BYTES;
             inodes += 1;
         }
@@ -85,11 +66,19 @@ pub(crate) fn disk_usage(root: &Path) -> io::Result<(u64, u64)> {
     }
 }
 
-/// The device number alone does not tell: on overlayfs and btrfs it differs within one mount.
-fn is_mounted_file(directory: &File, name: &OsStr) -> bool {
+/// `None` for a mount point or an entry that has vanished. Opens first: `stat` would ask the mounted filesystem,
+/// which fails or hangs if its server or FUSE daemon is gone.
+fn open(directory: &File, name: &OsStr) -> io::Result<Option<(File, Metadata)>> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_XDEV);
-    matches!(openat2(directory, name, how), Err(Errno::EXDEV))
+    let opened = match openat2(directory, name, how) {
+        Err(Errno::EXDEV | Errno::ENOENT) => return Ok(None),
+        opened => File::from(opened?),
+    };
+    match opened.metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        metadata => Ok(Some((opened, metadata?))),
+    }
 }
 
 fn listed(directory: File) -> io::Result<(File, ReadDir)> {
@@ -114,10 +103,13 @@ mod tests {
         std::fs::hard_link(path("volume/deep/file"), path("volume/again")).unwrap();
         std::fs::write(path("outside/file"), vec![1; 1 << 20]).unwrap();
         std::os::unix::fs::symlink(path("outside"), path("volume/link")).unwrap();
-        mount(Some(&path("outside")), &path("volume/mounted"), None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .unwrap();
+        std::fs::write(path("volume/bound"), "").unwrap();
+        let mounts = [("outside", "volume/mounted"), ("outside/file", "volume/bound")];
+        for (source, target) in mounts {
+            mount(Some(&path(source)), &path(target), None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        }
         let usage = disk_usage(&path("volume"));
-        umount(&path("volume/mounted")).unwrap();
+        mounts.iter().for_each(|(_, target)| umount(&path(target)).unwrap());
         let (bytes, inodes) = usage.unwrap();
         assert_eq!((bytes >> 20, inodes), (1, 4));
     }
