@@ -51,8 +51,13 @@ fn resolved(path: &Path) -> io::Result<Option<PathBuf>> {
 
 fn detach(target: &Path) -> io::Result<()> {
     // It went with its parent, and the name now leads elsewhere.
-    if target.canonicalize().is_ok_and(|resolved| resolved != target) {
+    if resolved(target).is_ok_and(|resolved| resolved.is_some_and(|resolved| resolved != target)) {
         return Ok(());
+    }
+    // Any other call on the path asks an NFS server first, and fails for good on a stale handle.
+    match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
+        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
+        Err(_) => {}
     }
     // A bind mount is a peer of its source: unmounting its submounts would unmount the volume's own.
     let private =
@@ -119,5 +124,18 @@ mod tests {
         assert!(!path("real/pod").exists());
         assert_eq!(files.map(|file| std::fs::read_to_string(file).unwrap()), ["kept"; 2]);
         remove(&path("volume")).unwrap();
+    }
+
+    #[test]
+    fn idle_busy_and_stacked_mounts_are_all_undone() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join("pod").join(name);
+        for name in ["idle", "busy", "stacked", "stacked"] {
+            std::fs::create_dir_all(path(name)).unwrap();
+            mount(Some("tmpfs"), &path(name), Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        }
+        let _open = std::fs::File::create(path("busy/file")).unwrap();
+        remove(&root.path().join("pod")).unwrap();
+        assert!(!path("").exists());
     }
 }
