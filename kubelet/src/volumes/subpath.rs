@@ -13,9 +13,18 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, mkdirat};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Mounts `sub_path` of a volume at `target`, makes missing folders on the way, and answers where it is.
 pub(crate) fn prepare(volume: &Path, sub_path: &str, target: &Path) -> io::Result<PathBuf> {
+    // The volume's server may hang: other tasks move to another thread meanwhile.
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        return tokio::task::block_in_place(|| bind(volume, sub_path, target));
+    }
+    bind(volume, sub_path, target)
+}
+
+fn bind(volume: &Path, sub_path: &str, target: &Path) -> io::Result<PathBuf> {
     let opened = open(volume, Path::new(sub_path))?;
     let found = File::from(opened);
     if let Some(parent) = target.parent() {
@@ -80,5 +89,22 @@ mod tests {
         assert!(opens("in") && opens("fine") && opens("new/deeper"));
         assert!(volume.join("new/deeper").is_dir());
         assert!(!opens("out") && !opens("up") && !opens("../x") && !opens("/etc") && !opens("out/passwd"));
+    }
+
+    #[test]
+    fn a_volume_that_hangs_stops_no_other_task() {
+        let directory = tempfile::tempdir().unwrap();
+        // Opening a FIFO blocks until it has a writer.
+        let (volume, target) = (directory.path().join("v"), directory.path().join("target"));
+        nix::unistd::mkfifo(&volume, Mode::S_IRWXU).unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let ((sender, receiver), hanging) = (std::sync::mpsc::channel(), volume.clone());
+        runtime.spawn(async move {
+            tokio::spawn(async move { sender.send(()) });
+            prepare(&hanging, "data", &target)
+        });
+        let other = receiver.recv_timeout(std::time::Duration::from_secs(120));
+        File::options().write(true).open(volume).unwrap();
+        assert_eq!(other, Ok(()));
     }
 }
