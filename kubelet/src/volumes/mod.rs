@@ -33,7 +33,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::Object;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use tracing::warn;
@@ -56,6 +56,8 @@ pub(crate) use tree::disk_usage;
 const RELEASE_WAIT: Duration = Duration::from_secs(15);
 /// The same for [`Volumes::forget`], whose caller has other pods to see to.
 const FORGET_WAIT: Duration = Duration::from_secs(2);
+/// Within a pod's directory.
+const EMPTY_DIRS: &str = "volumes/kubernetes.io~empty-dir";
 
 /// A volume that containers can be given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -261,9 +263,11 @@ impl Volumes {
         self.tokens.forget(uid);
         // First, because a subPath mount keeps its volume busy.
         remove(vec![directory.join("volume-subpaths"), folders::secrets(&self.root).join(uid)]).await?;
-        if let Some(started) = self.started.get() {
-            started.csi.release(uid, wait).await.map_err(io::Error::other)?;
-        }
+        // An evicted pod must free its memory and disk even if a driver fails, or the next pod is evicted.
+        let csi = OptionFuture::from(self.started.get().map(|started| started.csi.release(uid, wait)));
+        let (unpublished, emptied) = tokio::join!(csi, remove(vec![directory.join(EMPTY_DIRS)]));
+        unpublished.transpose().map_err(io::Error::other)?;
+        emptied?;
         csi::check_released(&self.root, uid)?;
         let claims = directory.join(users::DIRECTORY);
         let had_claims = claims.exists();
@@ -279,7 +283,7 @@ impl Volumes {
     }
 
     fn empty_dir(&self, uid: &str, name: &str) -> PathBuf {
-        self.pod_directory(uid).join("volumes/kubernetes.io~empty-dir").join(name)
+        self.pod_directory(uid).join(EMPTY_DIRS).join(name)
     }
 
     /// Uids of pods that have a folder here.
