@@ -87,11 +87,13 @@ impl Layout {
         if record.block { path.is_symlink() } else { path.join(FILE).exists() }
     }
 
-    /// Whether a pod has an entry of the volume's name whose record cannot be read.
+    /// Whether a pod has an entry whose record cannot be read and that may be of this volume. Upstream's record
+    /// of a staged volume has no name to tell by.
     pub(super) fn has_unknown_user(&self, record: &Record) -> bool {
-        entries(&self.root.join("pods")).any(|(_, pod)| {
-            let directory = pod.join(MOUNTS).join(&record.name);
-            directory.join("mount").exists() && read(&directory, false).is_err()
+        let all = entries(&self.root.join("pods")).flat_map(|(_, pod)| entries(&pod.join(MOUNTS)));
+        all.filter(|(name, _)| record.name.is_empty() || *name == record.name).any(|(_, directory)| {
+            // Listed, because a mount whose server is gone cannot be examined.
+            entries(&directory).any(|(name, _)| name == "mount") && read(&directory, false).is_err()
         })
     }
 
@@ -113,7 +115,7 @@ impl Layout {
         sync_parents(&entry, &self.root)
     }
 
-    /// Removes what is left of a publication. Never recursive: a volume that is still mounted is an error.
+    /// Removes what is left of a publication. A target that is still mounted or holds files is an error.
     pub(super) fn end_publish(&self, record: &Record, uid: &str) -> io::Result<()> {
         let entry = self.in_pod(record, uid);
         if !record.block {
@@ -127,19 +129,22 @@ impl Layout {
 
     pub(super) fn end_stage(&self, record: &Record) -> io::Result<()> {
         remove(&self.staging(record))?;
-        if record.block { Ok(()) } else { remove_record(&self.shared(record)) }
+        if record.block { Ok(()) } else { process::remove_tree(&self.shared(record)) }
     }
 
-    /// Removes the directories that all users of a block volume shared.
+    /// Removes the directories that all users of an unstaged volume shared.
     pub(super) fn end_use(&self, record: &Record) -> io::Result<()> {
         if !record.block {
-            return Ok(());
+            return self.end_stage(record);
         }
+        // It holds the driver's own files, never the volume's.
+        process::remove_tree(&self.staging(record))?;
         let own = self.devices().join(&record.name);
         remove(&self.devices().join("publish").join(&record.name))?;
         remove(&own.join("dev"))?;
-        remove_record(&self.shared(record))?;
-        remove(&own)
+        // Not recursive: for a volume named `staging` or `publish` these are other volumes' directories.
+        let data = self.shared(record);
+        [data.join(TEMPORARY), data.join(FILE), data, own].iter().try_for_each(|path| remove(path))
     }
 
     /// All readable records, with the pod's UID for publications.
@@ -267,15 +272,10 @@ fn sync_parents(path: &Path, root: &Path) -> io::Result<()> {
     parents.try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
+/// Files that the driver has left beside the target go with the record.
 fn remove_entry(directory: &Path) -> io::Result<()> {
     remove(&directory.join("mount"))?;
-    remove_record(directory)
-}
-
-fn remove_record(directory: &Path) -> io::Result<()> {
-    [directory.join(TEMPORARY), directory.join(FILE), directory.to_owned()]
-        .iter()
-        .try_for_each(|path| remove(path))
+    process::remove_tree(directory)
 }
 
 /// Removes a file or an empty directory. The kernel refuses a mount point.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
 use super::driver::{call, request};
-use super::{Csi, Record, Volume, text};
+use super::{Csi, Layout, Record, Volume, text};
 
 const RETRY: Duration = Duration::from_millis(500);
 const RETRY_MOST: Duration = Duration::from_secs(120);
@@ -173,7 +173,6 @@ impl Csi {
                 response.map_err(|error| error.to_string())?;
             }
         }
-        self.on_disk(record, |layout, record| layout.end_stage(record).and_then(|()| layout.end_use(record)))
-            .await
+        self.on_disk(record, Layout::end_use).await
     }
 }

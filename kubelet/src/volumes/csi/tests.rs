@@ -197,6 +197,41 @@ async fn a_volume_that_stays_mounted_keeps_its_data() {
 }
 
 #[tokio::test]
+async fn files_left_beside_its_paths_keep_no_volume_in_use() {
+    let node = TestNode::with_driver().await;
+    let path = node.mount(&pod("a", json!({}))).await.unwrap().path;
+    let left = [path, node.root.join(STAGING)].map(|path| path.with_file_name("left-by-the-driver"));
+    left.iter().for_each(|file| std::fs::write(file, "").unwrap());
+    node.release("a").await;
+    assert_eq!(node.settled().await, WHOLE_LIFE);
+    assert!(left.iter().all(|file| !file.exists()));
+}
+
+#[tokio::test]
+async fn a_damaged_record_may_be_of_any_volume_that_upstream_staged() {
+    let node = TestNode::with_driver().await;
+    let path = node.mount(&pod("a", json!({}))).await.unwrap().path;
+    let staged = json!({"driverName": NAME, "volumeHandle": "h"}).to_string();
+    std::fs::write(node.root.join(STAGING).with_file_name("vol_data.json"), staged).unwrap();
+    let layout = &node.volumes.started.get().unwrap().csi.layout;
+    let (staged, _) = layout.scan().pop().unwrap();
+    assert!(staged.name.is_empty() && !layout.has_unknown_user(&staged));
+    std::fs::write(path.with_file_name("vol_data.json"), "{").unwrap();
+    assert!(layout.has_unknown_user(&staged));
+}
+
+#[tokio::test]
+async fn a_failing_driver_does_not_hold_the_pods_empty_dirs() {
+    let node = TestNode::with_driver().await;
+    let published = node.mount(&pod("a", json!({}))).await.unwrap().path;
+    let volumes = json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]);
+    let scratch = node.mount(&pod("a", json!({"volumes": volumes}))).await.unwrap().path;
+    fail(&node, "Unpublish", Some(Code::Internal));
+    node.volumes.release("a").await.unwrap_err();
+    assert!(published.exists() && !scratch.exists());
+}
+
+#[tokio::test]
 async fn a_restarted_kubelet_keeps_volumes_in_use_and_tears_down_those_of_deleted_pods() {
     let mut node = TestNode::with_driver().await;
     node.change_driver(json!({"attachRequired": true}));
@@ -266,6 +301,7 @@ async fn a_block_volume_is_a_device_and_survives_a_restart() {
     assert_eq!(devices.join("publish/pv/a"), std::path::Path::new(&device.host_path));
     assert_eq!((&*device.container_path, &*device.permissions), ("/dev/v", "mrw"));
 
+    std::fs::write(devices.join("staging/pv/left-by-the-driver"), "").unwrap();
     node.restart(|_| {}).await;
     node.release("a").await;
     assert_eq!(node.settled().await, WHOLE_LIFE);
