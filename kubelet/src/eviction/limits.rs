@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::signals::Sources;
 use super::{IMMEDIATE, evict};
 use crate::node::pressure::is_critical;
-use crate::node::storage::PodStorage;
-use crate::node::usage;
+use crate::node::storage::{ContainerStorage, PodStorage};
+use crate::node::usage::{self, Use};
 use crate::pods::{Pods, spec};
 
 const STORAGE: &str = "ephemeral-storage";
@@ -23,13 +24,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR: u32 = 10;
 
 /// Measures the pods that have a limit, for ever.
-pub(super) async fn enforce(pods: Pods) {
+pub(super) async fn enforce(pods: Pods, sources: Arc<Sources>) {
     let mut pause = SHORTEST_PAUSE;
     loop {
         tokio::time::sleep(pause).await;
         let (begun, mut evictions) = (Instant::now(), Vec::new());
         for pod in pods.active().into_iter().filter(|pod| !is_critical(pod)) {
-            if let Some((signal, message)) = check(&pods, &pod).await {
+            if let Some((signal, message)) = check(&pods, &sources, &pod).await {
                 evictions.push(evict(&pods, &pod, signal, message, IMMEDIATE, false));
             }
         }
@@ -38,21 +39,34 @@ pub(super) async fn enforce(pods: Pods) {
     }
 }
 
-async fn check(pods: &Pods, pod: &Arc<Pod>) -> Option<(&'static str, String)> {
+async fn check(pods: &Pods, sources: &Sources, pod: &Arc<Pod>) -> Option<(&'static str, String)> {
     let (shared, pod_spec) = (pods.shared(), spec::of(pod));
     let storage = if pod_limit(pod_spec).is_some() {
         // Without the writable layers the sum is too low, which evicts no pod wrongly.
         let containers = usage::list(&*shared.runtime, Some(pod.uid())).await;
         let containers = containers.inspect_err(|error| debug!(%error, "cannot measure writable layers"));
-        PodStorage::measure(shared, pod, &containers.unwrap_or_default()).await
+        let running = containers.unwrap_or_default();
+        of_running(PodStorage::measure(shared, pod, &running).await, &running)
     } else if size_limits(pod_spec).next().is_some() {
         PodStorage { volumes: shared.volumes.stats(pod).await, ..PodStorage::default() }
     } else {
         return None;
     };
     let volume = |name: &str| storage.volumes.iter().find(|one| one.name == name)?.usage.used_bytes;
-    let container = |name: &str| storage.containers.get(name).map(|one| one.layer.bytes + one.logs.bytes);
+    let has_image_filesystem = sources.has_image_filesystem(&shared.settings.root_dir);
+    let container = |name: &str| storage.containers.get(name).map(|one| charged(one, has_image_filesystem));
     exceeded(pod_spec, volume, storage.total().bytes, container)
+}
+
+/// As upstream, the logs of a container that has ended, such as an init container, count towards no limit.
+fn of_running(mut storage: PodStorage, running: &[Use]) -> PodStorage {
+    storage.containers.retain(|name, _| running.iter().any(|one| one.container == *name));
+    storage
+}
+
+/// The bytes that count towards a container's own limit. As upstream, a layer on another filesystem does not.
+fn charged(container: &ContainerStorage, has_image_filesystem: bool) -> u64 {
+    container.logs.bytes + if has_image_filesystem { 0 } else { container.layer.bytes }
 }
 
 /// The first limit that is exceeded, as the label of `kubelet_evictions` and upstream's message. The functions
@@ -109,6 +123,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::node::storage::Disk;
 
     #[test]
     fn the_first_exceeded_limit_is_named() {
@@ -134,5 +149,15 @@ mod tests {
             assert_eq!(found, expected.map(|(signal, message)| (signal, message.to_owned())));
         }
         assert_eq!(exceeded(&PodSpec::default(), |_| Some(1 << 40), 1 << 40, |_| Some(1 << 40)), None);
+    }
+
+    #[test]
+    fn ended_containers_and_layers_on_another_filesystem_are_not_charged() {
+        let disk = |bytes| Disk { bytes, inodes: 1 };
+        let each = ContainerStorage { layer: disk(10), logs: disk(1) };
+        let containers = ["init", "app"].map(|name| (name.to_owned(), each)).into();
+        let running = [Use { container: "app".to_owned(), ..Use::default() }];
+        assert_eq!(of_running(PodStorage { containers, volumes: Vec::new() }, &running).total().bytes, 11);
+        assert_eq!([charged(&each, false), charged(&each, true)], [11, 1]);
     }
 }

@@ -75,7 +75,7 @@ pub(crate) async fn start(pods: &Pods, news: Arc<Notify>, drain: &Drain) {
         }
     });
     if settings.local_storage_capacity_isolation {
-        drain.spawn_until_drain("storage limits", limits::enforce(pods.clone()));
+        drain.spawn_until_drain("storage limits", limits::enforce(pods.clone(), manager.sources.clone()));
     }
     drain.spawn_until_drain("eviction", manager.run(tracker));
 }

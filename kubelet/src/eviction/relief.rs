@@ -116,7 +116,10 @@ impl Manager {
 /// The most time that the victim gets; `None` for its own grace period.
 fn grace(threshold: &Threshold, max_pod_grace_period: i64) -> Option<Duration> {
     match threshold.signal.resource() {
-        _ if !threshold.is_hard() => max_pod_grace_period.try_into().ok().map(Duration::from_secs),
+        // Zero would kill without a SIGTERM.
+        _ if !threshold.is_hard() => {
+            u64::try_from(max_pod_grace_period).ok().map(|most| Duration::from_secs(most.max(1)))
+        }
         // A second is enough for a pod to take what is left.
         Resource::Memory => Some(Duration::ZERO),
         _ => IMMEDIATE,
@@ -135,7 +138,7 @@ mod tests {
             ("--eviction-hard=memory.available<1", 30, Some(0)),
             ("--eviction-hard=nodefs.available<1", 30, Some(1)),
             (soft, 30, Some(30)),
-            (soft, 0, Some(0)),
+            (soft, 0, Some(1)),
             (soft, -1, None),
         ] {
             let threshold = flags(text).unwrap().thresholds(false)[0];
