@@ -47,7 +47,9 @@ impl Daemon {
         });
         let mut command = Command::new(env!("CARGO_BIN_EXE_windlass-proxy"));
         command.current_dir(lab.directory()).env_remove("RUST_LOG");
-        command.args("--config=config --api-protocol=rest --resolv-conf=resolv.conf".split(' '));
+        command
+            .args("--config=config --hold-load-balancer-addresses=true --resolv-conf=resolv.conf".split(' '));
+        command.args((!flags.contains("--pod-network")).then_some("--pod-network=auto"));
         command.args("--cni-conf-dir=net.d --cni-state-dir=addresses --cni-cache-dir=.".split(' '));
         command.args(flags.split_whitespace()).stderr(std::fs::File::create(file("log")).unwrap());
         let daemon =
