@@ -21,8 +21,13 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-client", &["windlass-api", "windlass-proto", "windlass-process"]),
     ("windlass-store", &["windlass-proto", "windlass-process"]),
     ("windlass-apiserver", &["windlass-api", "windlass-proto", "windlass-process"]),
-    ("windlass-scheduler", &["windlass-api", "windlass-client", "windlass-process"]),
-    ("windlass-controller-manager", &["windlass-api", "windlass-client", "windlass-process"]),
+    ("windlass-cloud", &["windlass-api", "windlass-proto", "windlass-process"]),
+    ("windlass-scheduler", &["windlass-api", "windlass-client", "windlass-cloud", "windlass-process"]),
+    (
+        "windlass-controller-manager",
+        &["windlass-api", "windlass-client", "windlass-cloud", "windlass-process"],
+    ),
+    ("windlass-ingress", &["windlass-api", "windlass-client", "windlass-process"]),
     ("windlass-kubelet", &["windlass-api", "windlass-client", "windlass-process", "windlass-proto"]),
     ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-process"]),
     (
@@ -36,7 +41,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("wlctl", &["windlass-api", "windlass-client", "windlass-process"]),
-    ("wladm", &["windlass-api", "windlass-client", "windlass-process", "windlass-proto"]),
+    ("wladm", &["windlass-api", "windlass-client", "windlass-cloud", "windlass-process", "windlass-proto"]),
     ("xtask", &[]),
 ];
 

@@ -1,0 +1,1 @@
+//! `windlass-ingress` serves Ingress and Gateway API routes.

@@ -1,0 +1,3 @@
+//! The `windlass-ingress` binary.
+
+fn main() {}
