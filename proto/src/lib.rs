@@ -37,6 +37,12 @@ mod generated {
     pub mod pod_resources {
         include!("generated/v1.rs");
     }
+    pub mod node_groups {
+        include!("generated/clusterautoscaler.cloudprovider.v1.externalgrpc.rs");
+    }
+    pub mod cloud {
+        include!("generated/windlass.cloud.v1.rs");
+    }
     pub mod windlass {
         include!("generated/windlass.v1.rs");
     }
@@ -46,6 +52,8 @@ use codec::Codec;
 
 /// Users and roles of the etcd v3 API.
 pub use generated::authpb as etcd_auth;
+/// Instances and routes of a cloud provider: see `cloud.proto`.
+pub use generated::cloud;
 /// The Node service of the Container Storage Interface v1.
 pub use generated::csi;
 /// The device plugin API v1beta1.
@@ -60,6 +68,8 @@ pub use generated::etcdserverpb as etcd;
 pub use generated::kms;
 /// The stored record and its change events, etcd v3 API.
 pub use generated::mvccpb as kv;
+/// Node groups, by cluster-autoscaler's external gRPC provider protocol.
+pub use generated::node_groups;
 /// Registration of plugins with the kubelet.
 pub use generated::plugin_registration;
 /// The kubelet's pod-resources API v1.

@@ -3,7 +3,8 @@
 use anyhow::{Context, Result};
 use std::path::Path;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 12] = [
+    "cloud",
     "cri",
     "csi",
     "device_plugin",
@@ -11,6 +12,7 @@ const FILES: [&str; 10] = [
     "dra_health",
     "etcd",
     "kms",
+    "node_groups",
     "plugin_registration",
     "pod_resources",
     "windlass",
