@@ -8,6 +8,7 @@ mod check;
 mod containers;
 mod cost;
 mod declare;
+pub mod device;
 mod environment;
 mod escape;
 mod estimate;
@@ -54,7 +55,12 @@ pub struct Program {
 impl Program {
     /// Reads and checks an expression. The message tells all that is wrong with it.
     pub fn compile(text: &str, environment: &Environment) -> Result<Self, String> {
-        let checked = parse::parse(text).and_then(|(tree, info)| check::check(&tree, &info, environment));
+        Self::compile_in(parse::Dialect::Standard, text, environment)
+    }
+
+    fn compile_in(dialect: parse::Dialect, text: &str, environment: &Environment) -> Result<Self, String> {
+        let checked =
+            parse::parse(dialect, text).and_then(|(tree, info)| check::check(&tree, &info, environment));
         let mut root = checked.map_err(|faults| fault::show(text, faults))?;
         let mut variables = Vec::new();
         root.visit(&mut |node| {

@@ -13,23 +13,35 @@ use super::fault::Fault;
 /// Where macros gather their result.
 pub(super) const RESULT: &str = "@result";
 
+/// Which macros an expression may use.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Dialect {
+    Standard,
+    /// Also `cel.bind`.
+    WithBindings,
+}
+
 /// The tree of an expression, and where its parts stand in the text.
-pub(super) fn parse(text: &str) -> Result<(IdedExpr, SourceInfo), Vec<Fault>> {
-    static ENV: LazyLock<Env> = LazyLock::new(|| {
-        let mut env = Env::stdlib();
-        // For its macro `sortBy`.
-        extensions::lists(&mut env).expect("the extension is added once");
-        for (name, arguments, expand) in MACROS {
-            env.add_macro(Macro::receiver(*name, *arguments, *expand)).expect("no macro is there twice");
-        }
-        env
-    });
-    ENV.parser().parse_with_source_info(text).map_err(|errors| {
+pub(super) fn parse(dialect: Dialect, text: &str) -> Result<(IdedExpr, SourceInfo), Vec<Fault>> {
+    static STANDARD: LazyLock<Env> = LazyLock::new(|| with_macros(&[]));
+    static WITH_BINDINGS: LazyLock<Env> = LazyLock::new(|| with_macros(&[("bind", 3, bind)]));
+    let env = if dialect == Dialect::Standard { &STANDARD } else { &WITH_BINDINGS };
+    env.parser().parse_with_source_info(text).map_err(|errors| {
         // The crate also complains about trees that it could not finish.
         let is_real = |error: &&ParseError| !error.msg.starts_with("Incomplete `");
         let fault = |error: &ParseError| Fault::at(error.pos.0, error.pos.1, expecting_end(&error.msg));
         errors.errors.iter().filter(is_real).map(fault).collect()
     })
+}
+
+fn with_macros(more: &[(&str, usize, Expand)]) -> Env {
+    let mut env = Env::stdlib();
+    // For its macro `sortBy`.
+    extensions::lists(&mut env).expect("the extension is added once");
+    for (name, arguments, expand) in MACROS.iter().chain(more) {
+        env.add_macro(Macro::receiver(*name, *arguments, *expand)).expect("no macro is there twice");
+    }
+    env
 }
 
 /// After a whole expression upstream names only what must end it, the crate all that could go on with it.
@@ -122,6 +134,29 @@ impl Pairs {
             result,
         })))
     }
+}
+
+/// `cel.bind(name, value, result)` is a comprehension over nothing, whose accumulator has that name.
+fn bind(
+    helper: Helper<'_, '_>,
+    target: &mut Option<IdedExpr>,
+    args: &mut Vec<IdedExpr>,
+) -> Result<Option<IdedExpr>, ParseError> {
+    if !target.as_ref().is_some_and(|target| matches!(&target.expr, Expr::Ident(name) if name == "cel")) {
+        return Ok(None);
+    }
+    let variable = name(helper, &args[0])?;
+    let comprehension = ComprehensionExpr {
+        iter_range: helper.next_expr(Expr::List(ListExpr::new(Vec::new()))),
+        iter_var: "#unused".to_owned(),
+        iter_var2: None,
+        result: args.remove(2),
+        accu_init: args.remove(1),
+        loop_cond: constant(helper, LiteralValue::Boolean(false.into())),
+        loop_step: ident(helper, &variable),
+        accu_var: variable,
+    };
+    Ok(Some(helper.next_expr(Expr::Comprehension(Box::new(comprehension)))))
 }
 
 fn quantify(

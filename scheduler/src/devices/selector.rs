@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
-use api::cel::{Environment, Key, Map, Object, Program, RunError, Thing, Type, Value, Variables};
+use api::cel::{Environment, Key, Map, Program, RunError, Thing, Type, Value, Variables};
 use api::quantity::Quantity;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 use parking_lot::Mutex;
@@ -17,27 +17,12 @@ const REMEMBERED: usize = 8;
 /// Domains that one evaluation may name although the device has nothing in them.
 const ABSENT_DOMAINS: usize = 16;
 
-static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
-    let by_domain = |value| Type::map(Type::map(value));
-    let fields = [
-        ("driver", Type::Simple("string")),
-        ("attributes", by_domain(Type::Dyn)),
-        ("capacity", by_domain(Type::Simple("kubernetes.Quantity"))),
-        ("allowMultipleAllocations", Type::Simple("bool")),
-    ];
-    let fields = fields.map(|(name, of)| (name.to_owned(), of)).into();
-    let device = Object { name: "kubernetes.DRADevice".to_owned(), fields: Some(fields) };
-    declare("device", Type::Object(Arc::new(device)))
-});
-
 /// Only the CEL library can make a version value.
 static SEMVER: LazyLock<Program> = LazyLock::new(|| {
-    Program::compile("semver(text)", &declare("text", Type::Simple("string"))).expect("a valid expression")
+    let variables = [("text".to_owned(), Type::Simple("string"))].into();
+    Program::compile("semver(text)", &Environment { variables, has_patches: false })
+        .expect("a valid expression")
 });
-
-fn declare(name: &str, of: Type) -> Environment {
-    Environment { variables: [(name.to_owned(), of)].into(), has_patches: false }
-}
 
 /// A compiled expression.
 #[derive(Debug)]
@@ -59,7 +44,7 @@ impl Compiled {
         if let Some(known) = by_text.get(expression) {
             return Ok(known.clone());
         }
-        let program = Program::compile(expression, &ENVIRONMENT)?;
+        let program = api::cel::device::compile(expression)?;
         if by_text.len() >= COMPILED {
             by_text.clear();
         }
@@ -187,6 +172,7 @@ mod tests {
             ("device.attributes['example.com'].numa == 1", Ok(true)),
             ("device.attributes['gpu.test'].firmware.isGreaterThan(semver('1.9.0'))", Ok(true)),
             ("device.capacity['gpu.test'].memory.compareTo(quantity('16384Mi')) == 0", Ok(true)),
+            ("cel.bind(gpu, device.attributes['gpu.test'], gpu.fast && gpu.model == 'a100')", Ok(true)),
             ("has(device.attributes['other.test'].model)", Ok(false)),
             ("size(device.capacity['a.test']) + size(device.attributes['b.test']) == 0", Ok(true)),
             ("'other.test' in device.attributes && device.attributes['other.test'].fast", Ok(false)),
