@@ -1,6 +1,6 @@
 //! The `windlass.v1` protocol.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -8,6 +8,7 @@ use proto::windlass as pb;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
+use crate::request_metrics::RequestMetrics;
 use crate::{
     Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Raw, RawEvent, RawKind, Target,
     WriteOptions,
@@ -26,6 +27,7 @@ const MESSAGE_BYTES: usize = 64 << 20;
 pub(crate) struct Grpc {
     calls: pb::api_client::ApiClient<Channel>,
     credentials: Credentials,
+    metrics: RequestMetrics,
 }
 
 impl Grpc {
@@ -51,11 +53,15 @@ impl Grpc {
             .initial_connection_window_size(16 << 20)
             .connect_lazy();
         let calls = pb::api_client::ApiClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
-        Ok(Self { calls, credentials: config.credentials.clone() })
+        Ok(Self {
+            calls,
+            credentials: config.credentials.clone(),
+            metrics: RequestMetrics::new(&config.server),
+        })
     }
 
     pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
-        Self { calls: self.calls.clone(), credentials }
+        Self { calls: self.calls.clone(), credentials, metrics: self.metrics.clone() }
     }
 
     fn request<T>(&self, message: T) -> Result<Request<T>, Error> {
@@ -75,9 +81,22 @@ impl Grpc {
         Ok(request)
     }
 
+    /// Records a call under the method and status code that it has in REST.
+    fn finish<T>(
+        &self,
+        method: &str,
+        begun: Instant,
+        response: Result<tonic::Response<T>, tonic::Status>,
+    ) -> Result<T, Error> {
+        let result = response.map(tonic::Response::into_inner).map_err(refusal);
+        let success = if method == "POST" { 201 } else { 200 };
+        self.metrics.observe(method, begun, result.as_ref().map_or_else(Error::code, |_| Some(success)));
+        result
+    }
+
     pub(crate) async fn get(&self, target: &Target) -> Result<Raw, Error> {
         let request = self.call(pb::GetRequest { target: Some(wire(target)), ..Default::default() })?;
-        object(self.calls.clone().get(request).await)
+        Ok(self.finish("GET", Instant::now(), self.calls.clone().get(request).await)?.json)
     }
 
     pub(crate) async fn list(&self, target: &Target, options: &ListOptions) -> Result<Page, Error> {
@@ -90,7 +109,7 @@ impl Grpc {
             r#continue: options.continue_token.clone(),
             ..Default::default()
         })?;
-        let mut parts = self.calls.clone().list(request).await.map_err(refusal)?.into_inner();
+        let mut parts = self.finish("GET", Instant::now(), self.calls.clone().list(request).await)?;
         let mut page = Page::default();
         while let Some(part) = parts.message().await.map_err(refusal)? {
             page.items.extend(part.items);
@@ -113,7 +132,7 @@ impl Grpc {
             allow_bookmarks: true,
             ..Default::default()
         })?;
-        let events = self.calls.clone().watch(request).await.map_err(refusal)?.into_inner();
+        let events = self.finish("GET", Instant::now(), self.calls.clone().watch(request).await)?;
         Ok(events.map(|event| received(event.map_err(refusal)?)).boxed())
     }
 
@@ -124,7 +143,7 @@ impl Grpc {
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
         let write = pb::WriteRequest { target: Some(wire(target)), json, options: options.query() };
-        object(self.calls.clone().create(self.call(write)?).await)
+        Ok(self.finish("POST", Instant::now(), self.calls.clone().create(self.call(write)?).await)?.json)
     }
 
     pub(crate) async fn update(
@@ -134,7 +153,7 @@ impl Grpc {
         options: &WriteOptions<'_>,
     ) -> Result<Raw, Error> {
         let write = pb::WriteRequest { target: Some(wire(target)), json, options: options.query() };
-        object(self.calls.clone().update(self.call(write)?).await)
+        Ok(self.finish("PUT", Instant::now(), self.calls.clone().update(self.call(write)?).await)?.json)
     }
 
     pub(crate) async fn patch(
@@ -150,12 +169,12 @@ impl Grpc {
             patch,
             options: options.query(),
         };
-        object(self.calls.clone().patch(self.call(request)?).await)
+        Ok(self.finish("PATCH", Instant::now(), self.calls.clone().patch(self.call(request)?).await)?.json)
     }
 
     pub(crate) async fn delete(&self, target: &Target, request: &DeleteRequest) -> Result<Raw, Error> {
         let request = pb::DeleteRequest { target: Some(wire(target)), options_json: request.body() };
-        object(self.calls.clone().delete(self.call(request)?).await)
+        Ok(self.finish("DELETE", Instant::now(), self.calls.clone().delete(self.call(request)?).await)?.json)
     }
 }
 
@@ -168,10 +187,6 @@ fn wire(target: &Target) -> pb::Target {
         name: target.name.clone(),
         subresource: target.subresource.clone(),
     }
-}
-
-fn object(answer: Result<tonic::Response<pb::Object>, tonic::Status>) -> Result<Raw, Error> {
-    answer.map(|response| response.into_inner().json).map_err(refusal)
 }
 
 fn received(event: pb::WatchEvent) -> Result<RawEvent, Error> {

@@ -1,17 +1,34 @@
-//! Flags that kubeadm passes to scheduler and controller manager, and that have no effect here.
+//! The flags of the secure port of scheduler and controller manager, some of which kubeadm passes.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 
 use clap::Args;
+use process::{Drain, Health};
 use tracing::warn;
 
-/// Why the flags of upstream's HTTPS port for health and metrics have no effect.
-pub const NO_SECURE_PORT: &str = "health and metrics are served over plain HTTP at --ops-bind-address";
+use crate::Client;
+pub use crate::secure_port::SecurePortError;
 
-/// Accepted so that kubeadm's command lines work; [`SecurePortArgs::warn`] names those that were given.
+/// Why some flags of upstream's HTTPS port for health and metrics have no effect.
+pub const NO_SECURE_PORT: &str = "health and metrics are served over plain HTTP at --ops-bind-address, \
+    and at --secure-port, if given, to bearer tokens that are reviewed with --kubeconfig";
+
+/// The port is off without `--secure-port`; [`SecurePortArgs::warn`] names the flags that have no effect.
 #[derive(Args, Clone, Debug)]
 pub struct SecurePortArgs {
-    /// No effect; see --ops-bind-address.
+    /// Serves health, and metrics to authorized bearer tokens, over HTTPS on this port; 0 is off.
+    #[arg(long, value_name = "PORT", default_value_t = 0)]
+    secure_port: u16,
+    /// The address of --secure-port [default: 0.0.0.0].
     #[arg(long, value_name = "IP")]
-    bind_address: Option<std::net::IpAddr>,
+    bind_address: Option<IpAddr>,
+    /// The certificate of --secure-port.
+    #[arg(long, value_name = "FILE")]
+    tls_cert_file: Option<PathBuf>,
+    /// Its key.
+    #[arg(long, value_name = "FILE")]
+    tls_private_key_file: Option<PathBuf>,
     /// No effect.
     #[arg(long, value_name = "FILE")]
     authentication_kubeconfig: Option<String>,
@@ -21,11 +38,34 @@ pub struct SecurePortArgs {
 }
 
 impl SecurePortArgs {
-    /// Logs a warning for each of them that was given.
+    /// Logs a warning for each flag that was given and has no effect.
     pub fn warn(&self) {
-        warn_if(self.bind_address.is_some(), "--bind-address", NO_SECURE_PORT);
+        for (is_given, flag) in [
+            (self.bind_address.is_some(), "--bind-address"),
+            (self.tls_cert_file.is_some(), "--tls-cert-file"),
+            (self.tls_private_key_file.is_some(), "--tls-private-key-file"),
+        ] {
+            warn_if(is_given && self.secure_port == 0, flag, "there is no --secure-port");
+        }
         warn_if(self.authentication_kubeconfig.is_some(), "--authentication-kubeconfig", NO_SECURE_PORT);
         warn_if(self.authorization_kubeconfig.is_some(), "--authorization-kubeconfig", NO_SECURE_PORT);
+    }
+
+    /// Serves the secure port, if there is one, until the drain. `client` reviews the tokens.
+    pub async fn serve(
+        &self,
+        client: &Client,
+        health: &Health,
+        drain: &Drain,
+    ) -> Result<(), SecurePortError> {
+        if self.secure_port == 0 {
+            return Ok(());
+        }
+        let files = self.tls_cert_file.clone().zip(self.tls_private_key_file.clone());
+        let files = files.ok_or(SecurePortError::NoCertificate)?;
+        let ip = self.bind_address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let address = SocketAddr::new(ip, self.secure_port);
+        crate::secure_port::serve(address, files, client.clone(), health.clone(), drain).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! How every component and command talks to an API server: typed calls over gRPC or plain
 //! Kubernetes REST, caches kept by watches, work queues, leader election, events.
 
+pub mod delegation;
 pub mod kubeadm;
 pub mod kubeconfig;
 pub mod leader;
@@ -17,7 +18,9 @@ mod grpc;
 mod mock;
 mod queue;
 mod queue_metrics;
+mod request_metrics;
 mod retry;
+mod secure_port;
 mod service_accounts;
 mod target;
 mod typed;

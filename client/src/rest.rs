@@ -1,7 +1,7 @@
 //! Kubernetes REST.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -17,6 +17,7 @@ use process::Reloading;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::request_metrics::RequestMetrics;
 use crate::retry::{Effect, retry};
 use crate::{
     Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Raw, RawEvent, RawKind, Target,
@@ -45,6 +46,7 @@ pub(crate) struct Pools {
     server: String,
     credentials: Credentials,
     user_agent: HeaderValue,
+    metrics: RequestMetrics,
 }
 
 impl Pools {
@@ -82,6 +84,7 @@ impl Pools {
             upgrades: client(false)?,
             server: config.server.trim_end_matches('/').to_owned(),
             credentials: config.credentials.clone(),
+            metrics: RequestMetrics::new(&config.server),
             user_agent: HeaderValue::from_str(&config.user_agent)
                 .map_err(|_| Error::Config(format!("{:?} cannot be a user agent", config.user_agent)))?,
         })
@@ -89,6 +92,18 @@ impl Pools {
 
     pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
         Self { credentials, ..self.clone() }
+    }
+
+    async fn send(
+        &self,
+        pool: &HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, Error> {
+        let (method, begun) = (request.method().clone(), Instant::now());
+        let response = pool.request(self.prepare(request)?).await;
+        let code = response.as_ref().ok().map(|response| response.status().as_u16());
+        self.metrics.observe(method.as_str(), begun, code);
+        response.map_err(unreachable)
     }
 
     fn prepare(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, Error> {
@@ -116,7 +131,7 @@ impl Rest {
     /// errors included. There is no time limit: the body may go on for ever.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
         let pools = self.0.current();
-        pools.http.request(pools.prepare(request)?).await.map_err(unreachable)
+        pools.send(&pools.http, request).await
     }
 
     /// Sends a request whose answer is read as it comes; one that is no success becomes an error.
@@ -132,7 +147,7 @@ impl Rest {
     /// Sends a request that may turn its connection into something else (`Upgrade`), over HTTP/1.1.
     pub async fn upgrade(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
         let pools = self.0.current();
-        pools.upgrades.request(pools.prepare(request)?).await.map_err(unreachable)
+        pools.send(&pools.upgrades, request).await
     }
 
     /// Reads a document that is no object, as `/version` or a discovery document.

@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 type Checks = BTreeMap<&'static str, Result<(), String>>;
+/// By endpoint, check and whether it passed.
+type Reported = BTreeMap<(&'static str, &'static str, bool), u64>;
+
+const ENDPOINTS: [&str; 3] = ["healthz", "livez", "readyz"];
 
 /// The checks of one daemon. It is ready when all of them pass, alive as long as it answers.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     checks: Arc<RwLock<Checks>>,
+    /// How often each check was reported on `/healthz`, `/livez` or `/readyz`, by whether it passed.
+    reported: Arc<Mutex<Reported>>,
 }
 
 impl Health {
@@ -42,6 +48,12 @@ impl Health {
         let checks = self.checks.read();
         let is_excluded = |name: &str| excluded.iter().any(|one| one == name);
         let ready = checks.iter().all(|(name, state)| state.is_ok() || is_excluded(name));
+        if let Some(endpoint) = ENDPOINTS.into_iter().find(|known| *known == endpoint) {
+            let mut reported = self.reported.lock();
+            for (name, passes) in verdicts(&checks).filter(|(name, _)| !is_excluded(name)) {
+                *reported.entry((endpoint, name, passes)).or_default() += 1;
+            }
+        }
         if ready && !verbose {
             return (true, "ok".to_owned());
         }
@@ -61,6 +73,29 @@ impl Health {
         let _ = writeln!(text, "{endpoint} check {}", if ready { "passed" } else { "failed" });
         (ready, text)
     }
+
+    /// The body of `/metrics/slis` (KEP-3466).
+    pub(crate) fn slis(&self) -> String {
+        let mut text = String::from(
+            "# HELP kubernetes_healthcheck 1 if the check passes.\n# TYPE kubernetes_healthcheck gauge\n",
+        );
+        for (name, passes) in verdicts(&self.checks.read()) {
+            let value = u8::from(passes);
+            let _ = writeln!(text, "kubernetes_healthcheck{{name={name:?},type=\"readyz\"}} {value}");
+        }
+        text.push_str("# HELP kubernetes_healthchecks_total Results of checks that were reported.\n");
+        text.push_str("# TYPE kubernetes_healthchecks_total counter\n");
+        for ((endpoint, name, passes), count) in self.reported.lock().iter() {
+            let status = if *passes { "success" } else { "error" };
+            let labels = format!("name={name:?},status={status:?},type={endpoint:?}");
+            let _ = writeln!(text, "kubernetes_healthchecks_total{{{labels}}} {count}");
+        }
+        text
+    }
+}
+
+fn verdicts(checks: &Checks) -> impl Iterator<Item = (&'static str, bool)> {
+    [("ping", true)].into_iter().chain(checks.iter().map(|(name, state)| (*name, state.is_ok())))
 }
 
 /// One part's own verdict on itself.
@@ -103,5 +138,14 @@ mod tests {
         );
         cache.pass();
         assert_eq!(health.report("readyz", false, &[]), (true, "ok".to_owned()));
+        store.fail("gone");
+        let slis = health.slis();
+        for line in [
+            r#"kubernetes_healthcheck{name="store",type="readyz"} 0"#,
+            r#"kubernetes_healthchecks_total{name="cache",status="error",type="readyz"} 1"#,
+            r#"kubernetes_healthchecks_total{name="store",status="success",type="readyz"} 3"#,
+        ] {
+            assert!(slis.lines().any(|one| one == line), "{line} in {slis}");
+        }
     }
 }

@@ -6,6 +6,7 @@
 pub mod flags;
 pub mod health;
 pub mod logging;
+pub mod series;
 pub mod server;
 pub mod tls;
 
@@ -19,7 +20,7 @@ mod streams;
 
 pub use drain::Drain;
 pub use health::Health;
-pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, version};
+pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, slis, version};
 pub use panics::{Panicked, contain, contained};
 pub use reloading::Reloading;
 pub use remove::remove_tree;

@@ -61,6 +61,7 @@ pub fn routes(health: Health) -> Router {
         .route("/readyz", get(|s, q| report("readyz", s, q)))
         .route("/livez", get(|| async { "ok" }))
         .route("/metrics", get(|| async { metrics() }))
+        .route("/metrics/slis", get(|State(health): State<Health>| async move { slis(&health) }))
         .with_state(health)
 }
 
@@ -77,10 +78,15 @@ async fn report(
 }
 
 async fn keep_metrics(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
-    if request.uri().path() == "/metrics" && !peer.address.ip().is_loopback() {
+    if request.uri().path().starts_with("/metrics") && !peer.address.ip().is_loopback() {
         return (StatusCode::FORBIDDEN, "metrics are answered to loopback only").into_response();
     }
     next.run(request).await
+}
+
+/// The health checks as metrics, in Prometheus' text format.
+pub fn slis(health: &Health) -> Response {
+    ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], health.slis()).into_response()
 }
 
 /// All numbers of this process, in Prometheus' text format.
@@ -109,6 +115,7 @@ mod tests {
         for (router, address, path, expected) in [
             (&known, "10.0.0.1:1", "/metrics", StatusCode::OK),
             (&anybody, "10.0.0.1:1", "/metrics", StatusCode::FORBIDDEN),
+            (&anybody, "10.0.0.1:1", "/metrics/slis", StatusCode::FORBIDDEN),
             (&anybody, "10.0.0.1:1", "/healthz", StatusCode::OK),
             (&anybody, "127.0.0.1:1", "/metrics", StatusCode::OK),
         ] {

@@ -1,11 +1,12 @@
 //! One process's dealings with a `Lease`: acquire, renew, release.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use prometheus::{IntGauge, IntGaugeVec};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -18,7 +19,16 @@ const RENEW_SHARE: f64 = 0.4;
 const RETRY_FAILED_RENEWAL: Duration = Duration::from_millis(250);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+static LEADING: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    process::series::gauges(
+        "leader_election_master_status",
+        "1 while this process holds the lease.",
+        &["name"],
+    )
+});
+
 pub(super) struct Candidate {
+    leading: IntGauge,
     leases: Api<Lease>,
     key: Key,
     duration: Duration,
@@ -36,6 +46,7 @@ impl Candidate {
     pub(super) fn new(client: &Client, options: LeaseOptions) -> Self {
         let LeaseOptions { key, duration, renew_deadline, retry } = options;
         Self {
+            leading: LEADING.with_label_values(&[&key.name]),
             leases: client.api(),
             key,
             duration,
@@ -53,6 +64,7 @@ impl Candidate {
         while timeout(self.renew_deadline, self.attempt()).await != Ok(true) {
             sleep(jitter(self.retry)).await;
         }
+        self.leading.set(1);
         info!(lease = %self.key, identity = self.identity, "leading");
     }
 
@@ -75,12 +87,14 @@ impl Candidate {
             }
         };
         self.fence.close();
+        self.leading.set(0);
         LeaderError::Lost { lease: self.key.clone(), reason }
     }
 
     /// Leaves the lease to whoever comes next, so that they need not wait for it to run out.
     pub(super) async fn release(&self) {
         self.fence.close();
+        self.leading.set(0);
         if !self.fence.is_settled(self.duration) {
             return warn!(lease = %self.key, "a write may still be under way; the lease is left to run out");
         }
