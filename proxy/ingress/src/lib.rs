@@ -1,1 +1,3 @@
 //! `windlass-ingress` serves Ingress and Gateway API routes.
+
+pub mod table;

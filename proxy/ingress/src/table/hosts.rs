@@ -1,0 +1,111 @@
+//! Host names with wildcards, and a map that finds their values from the most specific to the least.
+
+use std::collections::HashMap;
+
+/// The names that a route or certificate is for, in lower case and without a port.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Host {
+    /// This name.
+    Exact(String),
+    /// An Ingress's `*.example.com`, given as `example.com`: exactly one label in front of it.
+    OneLabel(String),
+    /// Gateway API's `*.example.com`, given as `example.com`: one or more labels in front of it.
+    Suffix(String),
+    /// Every name, and none.
+    Any,
+}
+
+impl Host {
+    /// A host as an Ingress writes it; empty for any.
+    pub fn ingress(name: &str) -> Self {
+        Self::parse(name, Self::OneLabel)
+    }
+
+    /// A hostname as Gateway API writes it; empty for any.
+    pub fn gateway(name: &str) -> Self {
+        Self::parse(name, Self::Suffix)
+    }
+
+    fn parse(name: &str, wildcard: fn(String) -> Self) -> Self {
+        match name.strip_prefix("*.") {
+            Some(parent) => wildcard(parent.to_ascii_lowercase()),
+            None if name.is_empty() => Self::Any,
+            None => Self::Exact(name.to_ascii_lowercase()),
+        }
+    }
+}
+
+/// Values by host. A lookup hashes once for each label of the name, however many hosts there are.
+#[derive(Debug)]
+pub(super) struct Hosts<T> {
+    exact: HashMap<Box<str>, T>,
+    one_label: HashMap<Box<str>, T>,
+    suffix: HashMap<Box<str>, T>,
+    any: Option<T>,
+}
+
+impl<T> Default for Hosts<T> {
+    fn default() -> Self {
+        Self { exact: HashMap::new(), one_label: HashMap::new(), suffix: HashMap::new(), any: None }
+    }
+}
+
+impl<T: Default> Hosts<T> {
+    pub(super) fn entry(&mut self, host: &Host) -> &mut T {
+        let (map, name) = match host {
+            Host::Exact(name) => (&mut self.exact, name),
+            Host::OneLabel(name) => (&mut self.one_label, name),
+            Host::Suffix(name) => (&mut self.suffix, name),
+            Host::Any => return self.any.get_or_insert_default(),
+        };
+        map.entry(name.as_str().into()).or_default()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.one_label.is_empty() && self.suffix.is_empty() && self.any.is_none()
+    }
+
+    /// The values of all hosts that match `name`, the most specific first.
+    pub(super) fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
+        fn parent(name: &str) -> Option<&str> {
+            name.split_once('.').filter(|(label, _)| !label.is_empty()).map(|(_, parent)| parent)
+        }
+        let parents =
+            std::iter::once(name).flat_map(|name| std::iter::successors(parent(name), |name| parent(name)));
+        let wildcards = parents.enumerate().flat_map(|(depth, parent)| {
+            let one_label = if depth == 0 { self.one_label.get(parent) } else { None };
+            one_label.into_iter().chain(self.suffix.get(parent))
+        });
+        self.exact.get(name).into_iter().chain(wildcards).chain(&self.any)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_match_from_the_most_specific() {
+        let mut hosts = Hosts::<&str>::default();
+        for (host, value) in [
+            (Host::ingress(""), "any"),
+            (Host::gateway("*.com"), "com"),
+            (Host::gateway("*.example.com"), "many"),
+            (Host::ingress("*.example.com"), "one"),
+            (Host::ingress("A.example.com"), "exact"),
+        ] {
+            *hosts.entry(&host) = value;
+        }
+        for (name, expected) in [
+            ("a.example.com", "exact one many com any"),
+            ("b.example.com", "one many com any"),
+            ("b.a.example.com", "many com any"),
+            ("example.com", "com any"),
+            ("badexample.com", "com any"),
+            (".example.com", "any"),
+            ("", "any"),
+        ] {
+            assert_eq!(hosts.matching(name).copied().collect::<Vec<_>>().join(" "), expected, "{name}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! What a request must look like for a rule to apply.
+
+use std::borrow::Cow;
+
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, Method};
+use regex::bytes::{Regex, RegexBuilder};
+
+use super::path;
+
+/// The most memory that one compiled regular expression, and each of its search caches, may take.
+const REGEX_SIZE: usize = 256 << 10;
+
+/// Conditions that must all hold. The default matches every request.
+#[derive(Clone, Debug, Default)]
+pub struct Match {
+    /// Compared with the normalised path, case-sensitively.
+    pub path: Path,
+    /// Any, if absent.
+    pub method: Option<Method>,
+    /// Repeated request headers are compared as one, joined by commas.
+    pub headers: Vec<(HeaderName, Value)>,
+    /// Compared with the first parameter of each name, after percent-decoding.
+    pub query: Vec<(String, Value)>,
+}
+
+/// A condition on the path. Precedence is in this order, and `Prefix("/")` comes last.
+#[derive(Clone, Debug)]
+pub enum Path {
+    /// This path; a trailing slash counts.
+    Exact(String),
+    /// In the order they were added.
+    Regex(Pattern),
+    /// Whole segments, the longest first; a trailing slash does not count.
+    Prefix(String),
+    /// This method of any gRPC service. A service alone is `Prefix("/service")`, both are `Exact`.
+    GrpcMethod(String),
+}
+
+impl Default for Path {
+    fn default() -> Self {
+        Self::Prefix("/".to_owned())
+    }
+}
+
+/// A condition on a header or query parameter.
+#[derive(Clone, Debug)]
+pub enum Value {
+    /// Equal, case-sensitively.
+    Exact(String),
+    /// Matched as a whole.
+    Regex(Pattern),
+}
+
+/// A regular expression in RE2's syntax that must match the whole text. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Pattern(Regex);
+
+impl Pattern {
+    /// Fails if the expression is invalid or too large.
+    pub fn new(expression: &str) -> Result<Self, regex::Error> {
+        let build = |text: &str| {
+            RegexBuilder::new(text).unicode(false).size_limit(REGEX_SIZE).dfa_size_limit(REGEX_SIZE).build()
+        };
+        // By itself first: `a)|(b` would be valid between the anchors, and escape them.
+        build(expression)?;
+        build(&format!("^(?:{expression})$")).map(Self)
+    }
+
+    pub(super) fn matches(&self, text: &[u8]) -> bool {
+        self.0.is_match(text)
+    }
+}
+
+impl Value {
+    fn matches(&self, text: &[u8]) -> bool {
+        match self {
+            Self::Exact(expected) => expected.as_bytes() == text,
+            Self::Regex(pattern) => pattern.matches(text),
+        }
+    }
+}
+
+/// A [`Match`] without its path.
+#[derive(Debug)]
+pub(super) struct Conditions {
+    pub(super) method: Option<Method>,
+    pub(super) headers: Vec<(HeaderName, Value)>,
+    pub(super) query: Vec<(String, Value)>,
+}
+
+impl Conditions {
+    /// Gateway API's precedence among matches of the same path: the greater goes first.
+    pub(super) fn rank(&self) -> (bool, usize, usize) {
+        (self.method.is_some(), self.headers.len(), self.query.len())
+    }
+
+    pub(super) fn hold(&self, request: &Parts) -> bool {
+        let query = request.uri.query().unwrap_or_default();
+        let holds =
+            |value: &Value, text: Option<Cow<'_, [u8]>>| text.is_some_and(|text| value.matches(&text));
+        self.method.as_ref().is_none_or(|method| *method == request.method)
+            && self.headers.iter().all(|(name, value)| holds(value, header(&request.headers, name)))
+            && self.query.iter().all(|(name, value)| holds(value, parameter(query, name)))
+    }
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<Cow<'a, [u8]>> {
+    let values = headers.get_all(name).into_iter().map(|value| Cow::Borrowed(value.as_bytes()));
+    values.reduce(|joined, next| Cow::Owned([&*joined, b",", &*next].concat()))
+}
+
+fn parameter<'a>(query: &'a str, name: &str) -> Option<Cow<'a, [u8]>> {
+    let decode = |text: &'a str| match text.contains(['%', '+']) {
+        true => Cow::Owned(path::decode(&text.replace('+', " "))),
+        false => Cow::Borrowed(text.as_bytes()),
+    };
+    let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.find(|(key, _)| *decode(key) == *name.as_bytes()).map(|(_, value)| decode(value))
+}

@@ -1,0 +1,40 @@
+//! The routing table: what is served on which port, as plain data that knows nothing of Kubernetes.
+//!
+//! A table is immutable once it is served, except for the endpoints of its [`Upstream`]s.
+
+mod certificates;
+mod hosts;
+mod matching;
+pub(crate) mod path;
+mod routes;
+mod rule;
+mod upstream;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use certificates::{Certificate, Certificates};
+pub use hosts::Host;
+pub use matching::{Match, Path, Pattern, Value};
+pub(crate) use routes::Found;
+pub use routes::Routes;
+pub use rule::{
+    Backend, Filter, HeaderModifier, PathModifier, Redirect, Rewrite, Rule, Source, Target, Timeouts,
+};
+pub use upstream::{Protocol, Upstream};
+
+/// Everything that is served. A port is bound while it has a listener here.
+#[derive(Clone, Debug, Default)]
+pub struct Table {
+    /// By port. In tests, port 0 binds any free port.
+    pub listeners: BTreeMap<u16, Listener>,
+}
+
+/// What one port serves.
+#[derive(Clone, Debug, Default)]
+pub struct Listener {
+    /// HTTPS with these certificates; plain HTTP without.
+    pub tls: Option<Arc<Certificates>>,
+    /// Ports with the same routes may share them.
+    pub routes: Arc<Routes>,
+}

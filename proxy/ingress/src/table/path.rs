@@ -1,0 +1,137 @@
+//! Request paths in the one form in which they are matched and forwarded (RFC 3986, section 6.2.2).
+
+use std::borrow::Cow;
+use std::fmt::Write;
+
+/// Decodes escaped unreserved characters, writes other escapes in upper case, escapes what is not ASCII,
+/// merges slashes and resolves dot segments. `None` for a malformed escape, NUL or a relative path.
+pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
+    let bytes = path.as_bytes();
+    if bytes.first() != Some(&b'/') {
+        return None;
+    }
+    let is_plain = |pair: &[u8]| !matches!(pair, [b'/', b'/' | b'.'] | [_, b'%' | 0x80..]);
+    if bytes.windows(2).all(is_plain) {
+        return Some(Cow::Borrowed(path));
+    }
+    let mut text = String::with_capacity(path.len());
+    let mut rest = bytes;
+    while let Some((&first, tail)) = rest.split_first() {
+        let is_escaped = first == b'%';
+        let (byte, tail) = if is_escaped { (escaped(tail)?, &tail[2..]) } else { (first, tail) };
+        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        match byte {
+            0 => return None,
+            _ if is_unreserved || (byte.is_ascii() && !is_escaped) => text.push(byte.into()),
+            _ => write!(text, "%{byte:02X}").ok()?,
+        }
+        rest = tail;
+    }
+    Some(Cow::Owned(resolve(&text)))
+}
+
+/// How else a backend may read a normalised path.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// In no other way.
+    Same,
+    /// As this path, if it takes encoded slashes and backslashes for separators and drops `;parameters`.
+    Other(String),
+    /// As one with dot segments.
+    Traversal,
+}
+
+/// What a lenient backend makes of a normalised path.
+pub(crate) fn lenient_reading(path: &str) -> Reading {
+    if !path.bytes().any(|byte| matches!(byte, b'%' | b'\\' | b';')) {
+        return Reading::Same;
+    }
+    let separated = path.replace("%2F", "/").replace("%5C", "/").replace('\\', "/").replace("%3B", ";");
+    let segments: Vec<_> = separated.split('/').filter_map(|segment| segment.split(';').next()).collect();
+    if segments.iter().any(|segment| matches!(*segment, "." | "..")) {
+        return Reading::Traversal;
+    }
+    let other = resolve(&segments.join("/"));
+    if other == path { Reading::Same } else { Reading::Other(other) }
+}
+
+/// Percent-decodes; a malformed escape stays as it is.
+pub(super) fn decode(text: &str) -> Vec<u8> {
+    let mut decoded = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
+    while let Some((&first, tail)) = rest.split_first() {
+        let byte = escaped(tail).filter(|_| first == b'%');
+        decoded.push(byte.unwrap_or(first));
+        rest = if byte.is_some() { &tail[2..] } else { tail };
+    }
+    decoded
+}
+
+fn escaped(digits: &[u8]) -> Option<u8> {
+    let digit = |index: usize| char::from(*digits.get(index)?).to_digit(16);
+    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+}
+
+fn resolve(path: &str) -> String {
+    let mut resolved = String::with_capacity(path.len());
+    let mut is_directory = true;
+    for segment in path.split('/') {
+        is_directory = matches!(segment, "" | "." | "..");
+        if segment == ".." {
+            resolved.truncate(resolved.rfind('/').unwrap_or(0));
+        } else if !is_directory {
+            resolved.extend(["/", segment]);
+        }
+    }
+    if is_directory {
+        resolved.push('/');
+    }
+    resolved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_normalised() {
+        for (path, expected) in [
+            ("/", Some("/")),
+            ("/a/b.c/", Some("/a/b.c/")),
+            ("/.well-known/x", Some("/.well-known/x")),
+            ("/a/b/c/./../../g", Some("/a/g")),
+            ("/a/..", Some("/")),
+            ("/a/b/.", Some("/a/b/")),
+            ("/../../a", Some("/a")),
+            ("//a///b", Some("/a/b")),
+            ("/a/%2e%2E/%61dmin", Some("/admin")),
+            ("/a%2fb%20c", Some("/a%2Fb%20c")),
+            ("/%252e%252e/a", Some("/%252e%252e/a")),
+            ("/é", Some("/%C3%A9")),
+            ("/a%", None),
+            ("/a%2", None),
+            ("/%%32e", None),
+            ("/a%00", None),
+            ("*", None),
+            ("", None),
+        ] {
+            assert_eq!(normalize(path).as_deref(), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn other_readings_are_found() {
+        let other = |path: &str| Reading::Other(path.to_owned());
+        for (path, expected) in [
+            ("/a/b%20c", Reading::Same),
+            ("/a%2Fb", other("/a/b")),
+            ("/%2Fa\\b%5Cc", other("/a/b/c")),
+            ("/a;v=1/b", other("/a/b")),
+            ("/a/..%2Fb", Reading::Traversal),
+            ("/a/..\\b", Reading::Traversal),
+            ("/a/..;/b", Reading::Traversal),
+        ] {
+            assert_eq!(lenient_reading(path), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Finds the rule for a request: by host, then path, then the other conditions.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use http::request::Parts;
+
+use super::hosts::{Host, Hosts};
+use super::matching::{Conditions, Match, Path, Pattern};
+use super::path;
+use super::rule::Rule;
+
+/// The routes of a port.
+///
+/// Precedence is Gateway API's, which includes Ingress's: the most specific host that has a matching rule,
+/// the path (see [`Path`]), a method, the most headers, the most query parameters, the first added.
+/// A lookup hashes once for each label and path segment; only a host's regular expressions, and matches
+/// of one path, are tried one by one.
+#[derive(Debug, Default)]
+pub struct Routes {
+    hosts: Hosts<Paths>,
+    default: Option<Arc<Rule>>,
+}
+
+/// The result of a lookup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found<'a> {
+    pub(crate) rule: &'a Arc<Rule>,
+    /// Bytes of the path that were matched.
+    pub(crate) matched: usize,
+}
+
+#[derive(Debug, Default)]
+struct Paths {
+    /// Exact paths, prefixes without a trailing slash, and gRPC methods.
+    literal: HashMap<Box<str>, Vec<Entry>>,
+    patterns: Vec<(Pattern, Entry)>,
+    /// Of the keys of `literal`: a path of thousands of segments is not hashed thousands of times.
+    longest: usize,
+    is_isolated: bool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    kind: Kind,
+    conditions: Option<Box<Conditions>>,
+    rule: Arc<Rule>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Exact,
+    Regex,
+    Prefix,
+    GrpcMethod,
+}
+
+impl Routes {
+    /// Adds a route. Of equally specific ones the first added wins, so add the oldest objects first.
+    pub fn add(&mut self, host: &Host, matching: Match, rule: Arc<Rule>) {
+        let Match { path, method, headers, query } = matching;
+        let conditions = Conditions { method, headers, query };
+        let rank = conditions.rank();
+        let conditions = (rank != (false, 0, 0)).then(|| Box::new(conditions));
+        let paths = self.hosts.entry(host);
+        let normal = |text: &str| path::normalize(text).map_or_else(|| text.to_owned(), Cow::into_owned);
+        let (kind, key) = match path {
+            Path::Exact(text) => (Kind::Exact, normal(&text)),
+            Path::Prefix(text) => (Kind::Prefix, normal(&text).trim_end_matches('/').to_owned()),
+            Path::GrpcMethod(name) => (Kind::GrpcMethod, name),
+            Path::Regex(pattern) => {
+                let at = paths.patterns.partition_point(|(_, entry)| entry.rank() >= rank);
+                return paths.patterns.insert(at, (pattern, Entry { kind: Kind::Regex, conditions, rule }));
+            }
+        };
+        paths.longest = paths.longest.max(key.len());
+        let entries = paths.literal.entry(key.into()).or_insert_with(|| Vec::with_capacity(1));
+        let at = entries.partition_point(|entry| entry.rank() >= rank);
+        entries.insert(at, Entry { kind, conditions, rule });
+    }
+
+    /// Makes `host` a Gateway listener's hostname: its requests never reach routes of less specific hosts
+    /// or the default, and get 421 on a TLS connection that was opened for another listener.
+    pub fn isolate(&mut self, host: &Host) {
+        self.hosts.entry(host).is_isolated = true;
+    }
+
+    /// Sets the rule for requests that match nothing; without one they get 404.
+    pub fn set_default(&mut self, rule: Arc<Rule>) {
+        self.default = Some(rule);
+    }
+
+    /// Whether nothing was added.
+    pub fn is_empty(&self) -> bool {
+        self.hosts.is_empty() && self.default.is_none()
+    }
+
+    /// The rule that serves `request` for this host (in lower case) and normalised path.
+    pub fn rule(&self, host: &str, path: &str, request: &Parts) -> Option<&Arc<Rule>> {
+        self.find(host, path, request).map(|found| found.rule)
+    }
+
+    pub(crate) fn find(&self, host: &str, path: &str, request: &Parts) -> Option<Found<'_>> {
+        for paths in self.hosts.matching(host) {
+            let found = paths.find(path, request);
+            if found.is_some() || paths.is_isolated {
+                return found;
+            }
+        }
+        self.default.as_ref().map(|rule| Found { rule, matched: 0 })
+    }
+
+    /// Whether `host` belongs to a Gateway listener other than that of the TLS server name.
+    pub(crate) fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
+        let listener =
+            |name| self.hosts.matching(name).find(|paths| paths.is_isolated).map(std::ptr::from_ref);
+        server_name != host && listener(host).is_some_and(|own| Some(own) != listener(server_name))
+    }
+}
+
+impl Paths {
+    fn find(&self, path: &str, request: &Parts) -> Option<Found<'_>> {
+        let literal = |kind: Kind, key: &str, matched: usize| {
+            let entries = if key.len() <= self.longest { self.literal.get(key)? } else { return None };
+            let entry = entries.iter().find(|entry| entry.kind == kind && entry.accepts(request))?;
+            Some(Found { rule: &entry.rule, matched })
+        };
+        let pattern = || {
+            let mut matching = self.patterns.iter().filter(|(pattern, _)| pattern.matches(path.as_bytes()));
+            let (_, entry) = matching.find(|(_, entry)| entry.accepts(request))?;
+            Some(Found { rule: &entry.rule, matched: path.len() })
+        };
+        let prefix = || {
+            let ends = std::iter::once(path.len()).chain(path.rmatch_indices('/').map(|(at, _)| at));
+            ends.filter(|&end| end > 0).find_map(|end| literal(Kind::Prefix, &path[..end], end))
+        };
+        literal(Kind::Exact, path, path.len())
+            .or_else(pattern)
+            .or_else(prefix)
+            .or_else(|| literal(Kind::GrpcMethod, path.get(1..)?.split_once('/')?.1, path.len()))
+            .or_else(|| literal(Kind::Prefix, "", 0))
+    }
+}
+
+impl Entry {
+    fn rank(&self) -> (bool, usize, usize) {
+        self.conditions.as_ref().map(|conditions| conditions.rank()).unwrap_or_default()
+    }
+
+    fn accepts(&self, request: &Parts) -> bool {
+        self.conditions.as_ref().is_none_or(|conditions| conditions.hold(request))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderName, Method, Request};
+
+    use super::*;
+    use crate::table::{Source, Value};
+
+    fn rule(name: &str) -> Arc<Rule> {
+        let source = Arc::new(Source { name: name.to_owned(), ..Source::default() });
+        Arc::new(Rule { source, ..Rule::default() })
+    }
+
+    fn at(path: Path) -> Match {
+        Match { path, ..Match::default() }
+    }
+
+    fn find<'a>(routes: &'a Routes, host: &str, request: http::request::Builder) -> &'a str {
+        let (request, ()) = request.body(()).unwrap().into_parts();
+        routes.rule(host, request.uri.path(), &request).map_or("none", |rule| &rule.source.name)
+    }
+
+    #[test]
+    fn paths_take_precedence_by_kind_and_length() {
+        let mut routes = Routes::default();
+        for (path, name) in [
+            (Path::Prefix("/".into()), "root"),
+            (Path::GrpcMethod("Get".into()), "method"),
+            (Path::Prefix("/aaa".into()), "aaa"),
+            (Path::Prefix("/aaa".into()), "younger"),
+            (Path::Prefix("/aaa/bbb/".into()), "bbb"),
+            (Path::Regex(Pattern::new(r"/aaa/\d+|/x").unwrap()), "regex"),
+            (Path::Exact("/aaa/1".into()), "exact"),
+            (Path::Exact("/%7ee/".into()), "escaped"),
+        ] {
+            routes.add(&Host::Any, at(path), rule(name));
+        }
+        for (path, expected) in [
+            ("/", "root"),
+            ("/aaa", "aaa"),
+            ("/aaa/", "aaa"),
+            ("/aaab", "root"),
+            ("/AAA", "root"),
+            ("/aaa/bbb", "bbb"),
+            ("/aaa/bbb/ccc", "bbb"),
+            ("/aaa/bbbxyz", "aaa"),
+            ("/aaa/1", "exact"),
+            ("/aaa/1/", "aaa"),
+            ("/aaa/12", "regex"),
+            ("/y/x", "root"),
+            ("/aaa/Get", "aaa"),
+            ("/pkg.Service/Get", "method"),
+            ("/~e/", "escaped"),
+            ("/~e", "root"),
+        ] {
+            assert_eq!(find(&routes, "any", Request::get(path)), expected, "{path}");
+        }
+        assert!(Pattern::new("a)|(b").is_err());
+        assert!(Pattern::new("(a{1000}){1000}").is_err());
+    }
+
+    #[test]
+    fn method_goes_before_headers_and_headers_before_query() {
+        let version = |value| vec![(HeaderName::from_static("version"), value)];
+        let mut routes = Routes::default();
+        for (matching, name) in [
+            (Match::default(), "plain"),
+            (Match { query: vec![("q".into(), Value::Exact("a b".into()))], ..Match::default() }, "query"),
+            (Match { headers: version(Value::Exact("1,2".into())), ..Match::default() }, "joined"),
+            (
+                Match { headers: version(Value::Regex(Pattern::new(r"\d").unwrap())), ..Match::default() },
+                "digit",
+            ),
+            (Match { method: Some(Method::POST), ..Match::default() }, "method"),
+        ] {
+            routes.add(&Host::Any, matching, rule(name));
+        }
+        for (request, expected) in [
+            (Request::post("/?q=a+b").header("version", "1"), "method"),
+            (Request::get("/?q=a+b").header("Version", "1"), "digit"),
+            (Request::get("/").header("version", "1").header("version", "2"), "joined"),
+            (Request::get("/?x&%71=a%20b").header("version", "11"), "query"),
+            (Request::get("/?q=c&q=a+b"), "plain"),
+        ] {
+            assert_eq!(find(&routes, "any", request), expected);
+        }
+    }
+
+    #[test]
+    fn a_request_falls_to_wider_hosts_but_not_out_of_its_listener() {
+        let mut routes = Routes::default();
+        routes.set_default(rule("default"));
+        routes.add(&Host::Any, at(Path::Prefix("/any".into())), rule("any"));
+        routes.add(&Host::ingress("a.org"), at(Path::Prefix("/a".into())), rule("org"));
+        routes.add(&Host::gateway("a.x.com"), at(Path::Prefix("/a".into())), rule("exact"));
+        routes.add(&Host::gateway("*.x.com"), at(Path::Prefix("/a/b".into())), rule("wide"));
+        routes.add(&Host::gateway("*.x.com"), at(Path::Prefix("/w".into())), rule("wide"));
+        routes.isolate(&Host::gateway("*.x.com"));
+        routes.isolate(&Host::gateway("own.x.com"));
+        for (host, path, expected) in [
+            ("a.org", "/a", "org"),
+            ("a.org", "/any", "any"),
+            ("a.org", "/b", "default"),
+            ("a.x.com", "/a/b", "exact"),
+            ("a.x.com", "/w", "wide"),
+            ("a.x.com", "/any", "none"),
+            ("own.x.com", "/w", "none"),
+        ] {
+            assert_eq!(find(&routes, host, Request::get(path)), expected, "{host}{path}");
+        }
+        assert!(routes.is_misdirected("a.x.com", "own.x.com"));
+        assert!(!routes.is_misdirected("a.x.com", "b.x.com"));
+        assert!(!routes.is_misdirected("a.x.com", "a.org"));
+    }
+}
