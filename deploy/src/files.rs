@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, fchown};
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -24,12 +24,17 @@ pub(crate) fn read_optional(path: &Path) -> Result<Option<String>> {
 
 /// Writes a file that only its owner can read. Returns whether the content changed.
 pub(crate) fn write_secret(path: &Path, content: impl AsRef<[u8]>) -> Result<bool> {
-    write(path, content.as_ref(), 0o600)
+    write(path, content.as_ref(), 0o600, None)
+}
+
+/// Writes a file that only the user `owner` can read.
+pub(crate) fn write_secret_for(owner: u32, path: &Path, content: impl AsRef<[u8]>) -> Result<bool> {
+    write(path, content.as_ref(), 0o400, Some(owner))
 }
 
 /// Writes a file that everybody can read. Returns whether the content changed.
 pub(crate) fn write_public(path: &Path, content: impl AsRef<[u8]>) -> Result<bool> {
-    write(path, content.as_ref(), 0o644)
+    write(path, content.as_ref(), 0o644, None)
 }
 
 /// Writes `value` as JSON that everybody can read.
@@ -46,7 +51,7 @@ pub(crate) fn remove(path: &Path) -> Result<bool> {
     }
 }
 
-fn write(path: &Path, content: &[u8], mode: u32) -> Result<bool> {
+fn write(path: &Path, content: &[u8], mode: u32, owner: Option<u32>) -> Result<bool> {
     // Components reconnect when a file's timestamp changes.
     if fs::read(path).is_ok_and(|present| present == content) {
         return Ok(false);
@@ -57,7 +62,8 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<bool> {
         fs::create_dir_all(directory)?;
         let partial = directory.join(format!(".wladm-{:016x}", rand::random::<u64>()));
         let mut file = File::options().write(true).create_new(true).mode(mode).open(&partial)?;
-        let written = file.write_all(content).and_then(|()| file.sync_all());
+        let owned = owner.map_or(Ok(()), |owner| fchown(&file, Some(owner), None));
+        let written = owned.and_then(|()| file.write_all(content)).and_then(|()| file.sync_all());
         if let Err(error) = written.and_then(|()| fs::rename(&partial, &path)) {
             let _ = fs::remove_file(&partial);
             return Err(error);

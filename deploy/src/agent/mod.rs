@@ -3,6 +3,7 @@
 mod approver;
 mod balancer;
 mod follow;
+mod ingress;
 mod virtual_ip;
 
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub(crate) async fn run() -> Result<()> {
         crate::backup::spawn(&current, &drain);
         let own = current.clone();
         keep(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));
+        let own = (client.clone(), current.clone());
+        keep(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
         keep(&drain, "approver", move || approver::run(client.clone(), current.clone()));
     }
     Ok(drain.until_signal(Duration::from_secs(1)).await?)

@@ -84,7 +84,7 @@ pub(crate) fn repair(host: &Host) -> Result<()> {
             info!(leaf = leaf.name, ?defect, "renewed a certificate");
         }
     }
-    Ok(())
+    node::ingress::refresh(host)
 }
 
 /// The agent's task.

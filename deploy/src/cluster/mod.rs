@@ -3,6 +3,7 @@
 pub(crate) mod connect;
 pub(crate) mod csr;
 pub(crate) mod discovery;
+pub(crate) mod ingress;
 pub(crate) mod members;
 pub(crate) mod record;
 pub(crate) mod shared_keys;
@@ -11,7 +12,7 @@ pub(crate) mod token;
 
 use anyhow::{Context, Result, bail, ensure};
 use client::{Client, Key, PatchKind, Target, WriteOptions};
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
@@ -38,6 +39,7 @@ pub(crate) async fn furnish(client: &Client, config: &Config) -> Result<()> {
         }
     }
     storage_class::reconcile(client, config).await?;
+    ingress::reconcile(client, config).await?;
     reserve_dns_address(client, config).await
 }
 
@@ -87,11 +89,13 @@ async fn reserve_dns_address(client: &Client, config: &Config) -> Result<()> {
 }
 
 async fn apply(client: &Client, object: &Value) -> Result<()> {
+    let namespace = object["metadata"]["namespace"].as_str().unwrap_or(NAMESPACE);
     let collection = match object["kind"].as_str() {
+        Some("Namespace") => Target::of::<Namespace>(),
         Some("ClusterRole") => Target::of::<ClusterRole>(),
         Some("ClusterRoleBinding") => Target::of::<ClusterRoleBinding>(),
-        Some("Role") => Target::of::<Role>().in_namespace(NAMESPACE),
-        Some("RoleBinding") => Target::of::<RoleBinding>().in_namespace(NAMESPACE),
+        Some("Role") => Target::of::<Role>().in_namespace(namespace),
+        Some("RoleBinding") => Target::of::<RoleBinding>().in_namespace(namespace),
         other => bail!("no manifest of ours has the kind {other:?}"),
     };
     let target = collection.named(object["metadata"]["name"].as_str().unwrap_or_default());

@@ -155,6 +155,9 @@ pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
     if Path::new(STORE_DATA).exists() {
         std::fs::set_permissions(STORE_DATA, Permissions::from_mode(0o700))?;
     }
+    if let Some(note) = crate::node::ingress::missing_binary(host) {
+        progress.note(&note);
+    }
     let wanted = services::all(host);
     host.supervisor.start_in_background(wanted.clone()).await?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))?;

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use crate::cluster::members::Store;
 use crate::cluster::{self, connect};
 use crate::files;
-use crate::node::{API_PORT, Host, Machine, services};
+use crate::node::{API_PORT, Host, Machine, ingress, services};
 
 const PROBE: Duration = Duration::from_secs(10);
 
@@ -64,6 +64,9 @@ fn show_services(host: &Host) -> Result<Vec<String>> {
         if !found.is_some_and(|one| one.is_up) {
             problems.push(format!("{} is {state}", service.name));
         }
+    }
+    if let Some(note) = ingress::missing_binary(host) {
+        println!("{note}");
     }
     Ok(problems)
 }

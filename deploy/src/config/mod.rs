@@ -88,6 +88,7 @@ pub(crate) enum Component {
     ControllerManager,
     Kubelet,
     Proxy,
+    Ingress,
 }
 
 /// What can be turned off.
@@ -100,6 +101,7 @@ pub(crate) enum BuiltIn {
     SecretsEncryption,
     Backups,
     LocalStorage,
+    Ingress,
 }
 
 impl Config {
@@ -136,6 +138,12 @@ impl Config {
     /// Whether a built-in is on.
     pub(crate) fn has(&self, built_in: BuiltIn) -> bool {
         !self.disable.contains(&built_in)
+    }
+
+    /// Whether the controller manager gives addresses to Services of type LoadBalancer.
+    pub(crate) fn has_load_balancer_range(&self) -> bool {
+        let mut extra = self.extra_flags.get(&Component::ControllerManager).into_iter().flatten();
+        self.load_balancer_range.is_some() || extra.any(|flag| flag.starts_with("--load-balancer-range"))
     }
 
     /// The pod and Service ranges.
@@ -198,7 +206,7 @@ impl Default for Backup {
 }
 
 impl Component {
-    /// All of them, in the order in which they start.
+    /// Those that every release has, in the order in which they start.
     pub(crate) const ALL: [Self; 6] =
         [Self::Store, Self::Apiserver, Self::Scheduler, Self::ControllerManager, Self::Kubelet, Self::Proxy];
 
@@ -211,6 +219,7 @@ impl Component {
             Self::ControllerManager => "controller-manager",
             Self::Kubelet => "kubelet",
             Self::Proxy => "proxy",
+            Self::Ingress => "ingress",
         }
     }
 }

@@ -22,6 +22,8 @@ pub(crate) const ADMIN: &str = "admin";
 pub(crate) const STORE_CLIENT: &str = "store-client";
 /// How API servers call themselves towards the servers behind them.
 pub(crate) const FRONT_PROXY: &str = "front-proxy-client";
+/// The identity of windlass-ingress, which reads Secrets.
+pub(crate) const INGRESS_CLIENT: &str = "ingress-client";
 /// The proxy's user.
 pub(crate) const PROXY_USER: &str = "system:kube-proxy";
 /// Each kubeconfig of a host, and the leaf it uses.
@@ -89,6 +91,7 @@ pub(crate) fn of(host: &Host) -> Vec<Leaf> {
             (FRONT_PROXY, FRONT_PROXY_CA, user(FRONT_PROXY, None)),
             ("scheduler-client", CLUSTER_CA, user("system:kube-scheduler", None)),
             ("controller-manager-client", CLUSTER_CA, user("system:kube-controller-manager", None)),
+            (INGRESS_CLIENT, CLUSTER_CA, user("windlass:ingress", None)),
             (ADMIN, CLUSTER_CA, user("admin", masters)),
         ]
         .map(|(name, ca, subject)| Leaf { name, ca, subject, signer: None }),

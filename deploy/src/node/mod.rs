@@ -1,5 +1,6 @@
 //! What makes a host a node: its state, files and services. The same for a lab's nodes and real ones.
 
+pub(crate) mod ingress;
 pub(crate) mod leaves;
 pub(crate) mod network;
 pub(crate) mod preflight;

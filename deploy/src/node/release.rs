@@ -74,8 +74,9 @@ pub(crate) fn digest(path: &Path) -> Result<String> {
 
 /// Each binary of a release: where it is now, and its name.
 fn binaries(source: &Path) -> Result<Vec<(PathBuf, String)>> {
-    let names = Component::ALL.map(|component| format!("windlass-{}", component.name()));
-    let components = names.into_iter().map(|name| (source.join(&name), name));
+    let name = |component: Component| format!("windlass-{}", component.name());
+    let newer = Some(name(Component::Ingress)).filter(|name| source.join(name).exists());
+    let components = Component::ALL.map(name).into_iter().chain(newer).map(|name| (source.join(&name), name));
     Ok(components.chain([(std::env::current_exe()?, "wladm".to_owned())]).collect())
 }
 
@@ -107,6 +108,9 @@ mod tests {
             std::os::unix::fs::symlink(from, kept.path().join(name)).unwrap();
         }
         assert!(is_copy(kept.path(), source.path()).unwrap());
+        fs::write(source.path().join("windlass-ingress"), "").unwrap();
+        assert!(!is_copy(kept.path(), source.path()).unwrap());
+        fs::remove_file(source.path().join("windlass-ingress")).unwrap();
         fs::remove_file(kept.path().join("windlass-proxy")).unwrap();
         fs::write(kept.path().join("windlass-proxy"), "windlass-proxY").unwrap();
         assert!(!is_copy(kept.path(), source.path()).unwrap());

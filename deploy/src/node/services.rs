@@ -8,7 +8,7 @@ use super::leaves::FRONT_PROXY;
 use super::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use super::supervisor::Supervisor;
 use super::{
-    API_PORT, Condition, ETC, Host, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT, Service,
+    API_PORT, Condition, ETC, Host, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT, Service, ingress,
 };
 use crate::config::{BuiltIn, Component};
 use crate::pki::keys::ENCRYPTION;
@@ -21,13 +21,15 @@ pub(crate) const CONTAINERD: &str = "containerd";
 const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 
-type Flags = Vec<(&'static str, String)>;
+pub(super) type Flags = Vec<(&'static str, String)>;
 
 /// The components that `host` runs.
 pub(crate) fn components(host: &Host) -> impl Iterator<Item = Component> {
-    Component::ALL.into_iter().filter(|component| match component {
+    Component::ALL.into_iter().chain([Component::Ingress]).filter(|component| match component {
         Component::Kubelet => true,
         Component::Proxy => host.cluster.config.has(BuiltIn::Proxy),
+        // The binary directories of earlier releases lack it.
+        Component::Ingress => ingress::is_wanted(host) && host.programs.binary(Component::Ingress).exists(),
         _ => host.machine.control_plane,
     })
 }
@@ -71,6 +73,7 @@ pub(crate) fn component(host: &Host, component: Component) -> Service {
         Component::ControllerManager => client(controller_manager(host)),
         Component::Kubelet => client(kubelet(host)),
         Component::Proxy => client(proxy(host)),
+        Component::Ingress => (ingress::flags(host), Vec::new()),
     };
     if component == Component::Kubelet && Containerd::of(host).is_some() {
         after.push(Condition::Finished(PAUSE_IMAGE.to_owned()));
@@ -219,8 +222,7 @@ fn proxy(host: &Host) -> Flags {
         flags.push(("pod-network", "none".to_owned()));
     }
     let mut newer = Vec::new();
-    let mut extra = config.extra_flags.get(&Component::ControllerManager).into_iter().flatten();
-    if config.load_balancer_range.is_none() && !extra.any(|flag| flag.starts_with("--load-balancer-range")) {
+    if !config.has_load_balancer_range() {
         newer.push(("hold-load-balancer-addresses", "false".to_owned()));
     }
     let has_plugin =

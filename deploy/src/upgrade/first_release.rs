@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::lease::UpgradeLease;
 use super::rollout::{Rollout, Services};
 use super::{Options, checks};
+use crate::config::Component;
 use crate::files;
 use crate::format::Format;
 use crate::node::supervisor::Observed;
@@ -117,7 +118,9 @@ async fn run(node: &Node<'_>, mut host: Host, new: &Programs, options: Options) 
 
 /// Only names and binaries count: the init keeps the first release's flags.
 fn components(host: &Host) -> Vec<Service> {
-    services::components(host).map(|component| services::component(host, component)).collect()
+    // The node's init cannot add a service; the ingress comes with its next boot.
+    let replaceable = services::components(host).filter(|component| Component::ALL.contains(component));
+    replaceable.map(|component| services::component(host, component)).collect()
 }
 
 impl Record {

@@ -10,7 +10,7 @@ use client::{Client, Config, Protocol};
 use crate::cluster::connect;
 use crate::files;
 use crate::node::runtime::Containerd;
-use crate::node::{API_PORT, Host, LOCAL_API, Service, services};
+use crate::node::{API_PORT, Host, LOCAL_API, Service, ingress, services};
 
 const PROBE: Duration = Duration::from_secs(10);
 /// A service that has ended so often since it was installed is not waited for any longer.
@@ -20,6 +20,7 @@ const CRASHES: u32 = 2;
 pub(super) async fn probe(host: &Host, service: &Service) -> Result<()> {
     match service.name.as_str() {
         "apiserver" => api_server(host, SocketAddr::new(host.machine.address, API_PORT)).await,
+        "ingress" if !ingress::is_active(host) => Ok(()),
         services::AGENT => api_server(host, LOCAL_API).await,
         services::CONTAINERD => match Containerd::of(host) {
             Some(containerd) => UnixStream::connect(containerd.socket).map(drop).context(containerd.socket),
@@ -48,6 +49,7 @@ fn endpoint(service: &Service) -> Option<(String, &'static str)> {
         "controller-manager" => 10257,
         "kubelet" => 10248,
         "proxy" => 10256,
+        "ingress" => 10254,
         _ => return None,
     };
     let address = flag("--ops-bind-address=").map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned);

@@ -15,9 +15,10 @@ use jiff::Timestamp;
 use crate::command::{missing_packages, output};
 
 /// The binaries of a release. Each has the name of its cargo package.
-const BINARIES: [&str; 8] = [
+const BINARIES: [&str; 9] = [
     "windlass-apiserver",
     "windlass-controller-manager",
+    "windlass-ingress",
     "windlass-kubelet",
     "windlass-proxy",
     "windlass-scheduler",

@@ -19,7 +19,7 @@ macro_rules! units {
 }
 
 /// In the order in which they start.
-const UNITS: [(&str, &str); 9] = units![
+const UNITS: [(&str, &str); 10] = units![
     "containerd",
     "pause-image",
     "store",
@@ -28,7 +28,8 @@ const UNITS: [(&str, &str); 9] = units![
     "scheduler",
     "controller-manager",
     "kubelet",
-    "proxy"
+    "proxy",
+    "ingress"
 ];
 /// Units here hide the package's, so that installing or removing it changes nothing that runs.
 const LOCAL: &str = "/etc/systemd/system";
@@ -218,7 +219,10 @@ mod tests {
 
     #[test]
     fn every_service_has_a_unit() {
-        let services = crate::node::services::all(&crate::node::Host::example(Path::new("/")));
+        let (mut host, binaries) = (crate::node::Host::example(Path::new("/")), tempfile::tempdir().unwrap());
+        host.programs.folder = binaries.path().to_owned();
+        fs::write(binaries.path().join("windlass-ingress"), "").unwrap();
+        let services = crate::node::services::all(&host);
         assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), UNITS.map(|(name, _)| name));
     }
 }

@@ -1,0 +1,80 @@
+# What windlass-ingress may do. A control plane's agent applies it once there is an Ingress or the Gateway API.
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: windlass-ingress
+  labels:
+    app.kubernetes.io/managed-by: wladm
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: windlass:ingress
+rules:
+- apiGroups: [""]
+  resources: [namespaces, nodes, secrets, services]
+  verbs: [list, watch]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [list, watch]
+- apiGroups: [networking.k8s.io]
+  resources: [ingressclasses, ingresses]
+  verbs: [list, watch]
+- apiGroups: [networking.k8s.io]
+  resources: [ingresses/status]
+  verbs: [patch]
+- apiGroups: [apiextensions.k8s.io]
+  resources: [customresourcedefinitions]
+  verbs: [list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources: [gatewayclasses, gateways, grpcroutes, httproutes, referencegrants]
+  verbs: [list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources: [gatewayclasses/status, gateways/status, grpcroutes/status, httproutes/status]
+  verbs: [patch]
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: windlass:ingress
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: windlass:ingress
+subjects:
+- apiGroup: rbac.authorization.k8s.io
+  kind: User
+  name: windlass:ingress
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: windlass:ingress
+  namespace: windlass-ingress
+rules:
+- apiGroups: [""]
+  resources: [services]
+  verbs: [create, delete, patch]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [create, patch]
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  verbs: [create, get, update]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: windlass:ingress
+  namespace: windlass-ingress
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: windlass:ingress
+subjects:
+- apiGroup: rbac.authorization.k8s.io
+  kind: User
+  name: windlass:ingress

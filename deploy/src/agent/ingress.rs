@@ -1,0 +1,55 @@
+//! Activates the host's windlass-ingress once the cluster has an Ingress or the Gateway API.
+
+use anyhow::Result;
+use client::{Client, ListOptions, RawKind, Target};
+use futures_util::StreamExt;
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use tracing::info;
+
+use super::Current;
+use crate::cluster;
+use crate::node::ingress;
+
+const GATEWAY_CLASSES: &str = "metadata.name=gatewayclasses.gateway.networking.k8s.io";
+
+/// Ends when the ingress is disabled, or a watch ends.
+pub(super) async fn run(client: Client, mut current: Current) -> Result<()> {
+    if !ingress::is_wanted(&current.borrow()) {
+        ingress::deactivate(&current.borrow())?;
+        current.wait_for(ingress::is_wanted).await?;
+    }
+    let host = current.borrow().clone();
+    let activation = async {
+        let is_needed = tokio::select! {
+            found = exists(&client, Target::of::<Ingress>(), "") => found?,
+            found = exists(&client, Target::of::<CustomResourceDefinition>(), GATEWAY_CLASSES) => found?,
+        };
+        if !is_needed {
+            return Ok(());
+        }
+        cluster::ingress::grant(&client).await?;
+        // The balancer shares this thread, and must not wait for the disk.
+        tokio::task::spawn_blocking(move || ingress::activate(&host)).await??;
+        info!("activated the ingress");
+        std::future::pending().await
+    };
+    let disabled = async { current.wait_for(|host| !ingress::is_wanted(host)).await.map(drop) };
+    tokio::select! {
+        ended = activation => ended,
+        disabled = disabled => Ok(disabled?),
+    }
+}
+
+/// True once the collection has an object that `fields` selects; false if the watch ends before.
+async fn exists(client: &Client, target: Target, fields: &str) -> Result<bool> {
+    let options = ListOptions { fields: fields.to_owned(), ..ListOptions::default() };
+    // Without a resourceVersion a watch begins with the present state.
+    let mut events = client.watch(&target, &options).await?;
+    while let Some(event) = events.next().await.transpose()? {
+        if event.kind != RawKind::Bookmark {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,91 @@
+//! The objects of the built-in ingress: its IngressClass, and once it is used its namespace and permissions.
+
+use anyhow::Result;
+use client::{Client, DeleteRequest, ListOptions, Raw, Target, WriteOptions};
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use serde_json::{Value, json};
+
+use super::MANAGED_BY;
+use crate::config::{BuiltIn, Config};
+
+const CLASS: &str = "windlass";
+/// Holds its Service, EndpointSlices and Lease, so that it may write no others.
+const NAMESPACE: &str = "windlass-ingress";
+const MANIFEST: &str = include_str!("../../manifests/ingress.yaml");
+
+/// Creates the class; one that exists is not changed. If the ingress is disabled, deletes class and namespace.
+pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
+    let (classes, all) = (Target::of::<IngressClass>(), ListOptions::default());
+    if !config.has(BuiltIn::Ingress) {
+        delete_if_managed(client, &classes.named(CLASS)).await?;
+        return delete_if_managed(client, &Target::of::<Namespace>().named(NAMESPACE)).await;
+    }
+    let present = parse(&client.list(&classes, &all).await?.items)?;
+    if present.iter().any(|class| class["metadata"]["name"] == CLASS) {
+        return Ok(());
+    }
+    let ingresses = parse(&client.list(&Target::of::<Ingress>(), &all).await?.items)?;
+    let is_default = may_be_default(&present, &ingresses);
+    let class = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+        "metadata": {
+            "name": CLASS,
+            "labels": { MANAGED_BY: "wladm" },
+            "annotations": { "ingressclass.kubernetes.io/is-default-class": is_default.to_string() },
+        },
+        "spec": { "controller": "windlass.dev/ingress" },
+    });
+    match client.create(&classes, class.to_string().into(), &WriteOptions::default()).await {
+        Err(error) if error.is_already_exists() => Ok(()),
+        created => Ok(created.map(drop)?),
+    }
+}
+
+/// Applies the namespace and the permissions.
+pub(crate) async fn grant(client: &Client) -> Result<()> {
+    for object in api::yaml::documents(MANIFEST)? {
+        super::apply(client, &object).await?;
+    }
+    Ok(())
+}
+
+/// Not where another controller may be at work: many serve Ingresses without a class, default or not.
+fn may_be_default(classes: &[Value], ingresses: &[Value]) -> bool {
+    classes.is_empty() && ingresses.iter().all(|ingress| ingress["spec"]["ingressClassName"] == CLASS)
+}
+
+async fn delete_if_managed(client: &Client, target: &Target) -> Result<()> {
+    let present: Value = match client.get(target).await {
+        Err(error) if error.is_not_found() => return Ok(()),
+        found => serde_json::from_slice(&found?)?,
+    };
+    let metadata = &present["metadata"];
+    if metadata["labels"][MANAGED_BY] != "wladm" || !metadata["deletionTimestamp"].is_null() {
+        return Ok(());
+    }
+    let options = serde_json::from_value(json!({ "preconditions": { "uid": metadata["uid"] } }))?;
+    match client.delete(target, &DeleteRequest { options: Some(options) }).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        deleted => Ok(deleted.map(drop)?),
+    }
+}
+
+fn parse(items: &[Raw]) -> serde_json::Result<Vec<Value>> {
+    items.iter().map(|item| serde_json::from_slice(item)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_the_default_only_where_no_other_controller_shows() {
+        let ingress = |class: Option<&str>| json!({"spec": {"ingressClassName": class}});
+        assert!(may_be_default(&[], &[]));
+        assert!(may_be_default(&[], &[ingress(Some(CLASS))]));
+        assert!(!may_be_default(&[json!({"metadata": {"name": "traefik"}})], &[]));
+        assert!(!may_be_default(&[], &[ingress(Some(CLASS)), ingress(None)]));
+        assert!(!may_be_default(&[], &[ingress(Some("traefik"))]));
+    }
+}
