@@ -1,6 +1,7 @@
 //! Label selectors, as `app in (a,b),!beta`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
@@ -95,7 +96,28 @@ impl Labels {
     }
 }
 
+/// The text form, as `app=x,tier in (a,b),!beta`.
+impl fmt::Display for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(Requirement::text).collect::<Vec<_>>().join(","))
+    }
+}
+
 impl Requirement {
+    fn text(&self) -> String {
+        let (key, values) = (&self.key, self.values.join(","));
+        match self.operator {
+            Operator::In if self.values.len() == 1 => format!("{key}={values}"),
+            Operator::In => format!("{key} in ({values})"),
+            Operator::NotIn if self.values.len() == 1 => format!("{key}!={values}"),
+            Operator::NotIn => format!("{key} notin ({values})"),
+            Operator::Exists => key.clone(),
+            Operator::DoesNotExist => format!("!{key}"),
+            Operator::Greater => format!("{key}>{values}"),
+            Operator::Less => format!("{key}<{values}"),
+        }
+    }
+
     fn new(key: String, operator: Operator, values: Vec<String>, exact: bool) -> Result<Self, SelectorError> {
         let mut faults = Vec::new();
         let key_faults = qualified_name(&key);

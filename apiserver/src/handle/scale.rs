@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use api::schema::ScalePaths;
-use api::selector::{Labels, Operator, Requirement};
+use api::selector::Labels;
 use api::{Cause, FieldError, Resource, Schema, apply};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -163,21 +163,5 @@ fn selector(resource: &Resource, selector: &Value) -> String {
     let selector = serde_json::from_value(selector.clone())
         .ok()
         .and_then(|selector| Labels::from_object(&selector).ok());
-    let requirements = selector.iter().flat_map(|labels| labels.requirements().iter().map(requirement));
-    requirements.collect::<Vec<_>>().join(",")
-}
-
-/// As upstream writes a requirement: `app=x`, `tier in (a,b)`, `!beta`.
-fn requirement(one: &Requirement) -> String {
-    let (key, values) = (&one.key, one.values.join(","));
-    match one.operator {
-        Operator::In if one.values.len() == 1 => format!("{key}={values}"),
-        Operator::In => format!("{key} in ({values})"),
-        Operator::NotIn if one.values.len() == 1 => format!("{key}!={values}"),
-        Operator::NotIn => format!("{key} notin ({values})"),
-        Operator::Exists => key.clone(),
-        Operator::DoesNotExist => format!("!{key}"),
-        Operator::Greater => format!("{key}>{values}"),
-        Operator::Less => format!("{key}<{values}"),
-    }
+    selector.map(|labels| labels.to_string()).unwrap_or_default()
 }
