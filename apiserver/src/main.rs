@@ -15,6 +15,7 @@ mod query;
 mod registry;
 mod remote;
 mod request;
+mod resource_metrics;
 mod rest;
 mod served;
 mod serving;
@@ -96,7 +97,8 @@ fn build(settings: Settings, drain: &Drain) -> anyhow::Result<Arc<State>> {
         address: serving::address(&settings),
         caches: Caches::start(store.clone(), drain),
         store,
-        served: served::Served::new(),
+        served: served::Served::new(settings.aggregation.resource_metrics),
+        resource_metrics: resource_metrics::Collector::new(drain),
         documents: rest::Documents::default(),
         admission: admission.map_err(|name| anyhow!("there is no admission plugin {name:?}"))?,
         authenticator: auth::Authenticator::new(&settings)?,

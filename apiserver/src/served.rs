@@ -9,6 +9,7 @@ use api::Resource;
 use arc_swap::ArcSwap;
 
 use crate::aggregate::Delegate;
+use crate::resource_metrics;
 use crate::versions::{self, Conversion};
 
 /// A version of a custom kind.
@@ -34,17 +35,19 @@ pub(crate) struct Served {
     custom: ArcSwap<HashMap<String, Vec<Custom>>>,
     delegates: ArcSwap<Vec<Arc<Delegate>>>,
     generation: AtomicU64,
+    resource_metrics: bool,
 }
 
 impl Served {
-    /// The built-in kinds.
-    pub(crate) fn new() -> Self {
+    /// The built-in kinds, and `metrics.k8s.io` if wanted.
+    pub(crate) fn new(resource_metrics: bool) -> Self {
         let builtin = by_plural(api::builtin().to_vec(), |resource| resource);
         Self {
             builtin,
             custom: ArcSwap::default(),
             delegates: ArcSwap::default(),
             generation: AtomicU64::new(0),
+            resource_metrics,
         }
     }
 
@@ -97,6 +100,14 @@ impl Served {
     /// Whether the group has built-in kinds.
     pub(crate) fn is_builtin(&self, group: &str) -> bool {
         api::builtin().iter().any(|own| own.group == group)
+    }
+
+    /// Whether that is the built-in `metrics.k8s.io`, which yields to an APIService or a CRD of its group.
+    pub(crate) fn is_resource_metrics(&self, group: &str, version: &str) -> bool {
+        self.resource_metrics
+            && (group, version) == (resource_metrics::GROUP, resource_metrics::VERSION)
+            && !self.delegates.load().iter().any(|one| one.group == group)
+            && !self.custom.load().values().flatten().any(|one| one.resource.group == group)
     }
 
     /// The webhook that converts the objects of a resource.

@@ -290,6 +290,9 @@ pub(crate) struct AggregationArgs {
     /// Go to an endpoint of their service rather than to its cluster address, which needs a service proxy here.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) enable_aggregator_routing: bool,
+    /// Serve metrics.k8s.io from the kubelets, as long as no APIService or CRD has that group.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) resource_metrics: bool,
 }
 
 /// What is recorded of requests, and where.

@@ -36,6 +36,8 @@ pub(crate) struct State {
     pub(crate) caches: Arc<Caches>,
     /// The kinds that are served.
     pub(crate) served: Served,
+    /// What kubelets said lately of the usage of nodes and pods.
+    pub(crate) resource_metrics: Arc<crate::resource_metrics::Collector>,
     pub(crate) documents: Documents,
     pub(crate) admission: Chain,
     pub(crate) authenticator: Authenticator,

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::resource_metrics::{self as metrics, documents};
 use crate::served::Served;
 use crate::storage::is_custom;
 
@@ -25,6 +26,9 @@ fn groups(served: &Served) -> Vec<(String, Vec<String>)> {
     let custom = custom.iter().map(|one| (one.group.as_str(), one.version.as_str(), CUSTOM_PRIORITIES));
     let delegates = delegates.iter().map(|one| (one.group.as_str(), one.version.as_str(), one.priorities));
     let mut others: Vec<_> = custom.chain(delegates).collect();
+    if served.is_resource_metrics(metrics::GROUP, metrics::VERSION) {
+        others.push((metrics::GROUP, metrics::VERSION, metrics::PRIORITIES));
+    }
     let mut priorities: HashMap<&str, i32> = HashMap::new();
     for (group, _, (priority, _)) in &others {
         let highest = priorities.entry(group).or_default();
@@ -108,6 +112,9 @@ fn group_value(name: &str, versions: &[String]) -> Value {
 
 /// `/api/v1` and `/apis/GROUP/VERSION`: the resources and their parts, sorted by name.
 pub(super) fn resources(served: &Served, group: &str, version: &str) -> Option<Value> {
+    if served.is_resource_metrics(group, version) {
+        return Some(documents::resource_list());
+    }
     let all = of_version(served, group, version);
     let first = all.first()?;
     let mut entries: Vec<Value> = Vec::new();
@@ -197,6 +204,9 @@ fn aggregated_group(served: &Served, name: &str, versions: &[String]) -> Value {
     let version_value = |version: &String| {
         if let Some(other) = delegates.iter().find(|one| one.group == name && one.version == *version) {
             return other.discovery();
+        }
+        if served.is_resource_metrics(name, version) {
+            return documents::aggregated();
         }
         let resources: Vec<_> = of_version(served, name, version).iter().map(resource_value).collect();
         json!({"version": version, "resources": resources, "freshness": "Current"})

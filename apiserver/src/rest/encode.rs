@@ -180,10 +180,25 @@ pub(super) struct Rows {
 
 /// How much of an object comes with its row.
 #[derive(Clone, Copy)]
-enum Include {
+pub(super) enum Include {
     Nothing,
     Metadata,
     Object,
+}
+
+impl Include {
+    pub(super) fn parse(query: &Query) -> Result<Self, Error> {
+        Ok(match query.text("includeObject") {
+            "" | "Metadata" => Self::Metadata,
+            "Object" => Self::Object,
+            "None" => Self::Nothing,
+            other => {
+                return Err(Error::BadRequest(format!(
+                    "Unable to convert to Table as requested: includeObject: Invalid value: {other:?}: must be 'Metadata', 'Object', 'None', or empty"
+                )));
+            }
+        })
+    }
 }
 
 impl Rows {
@@ -193,16 +208,7 @@ impl Rows {
         wanted: &Wanted,
         query: &Query,
     ) -> Result<Self, Error> {
-        let include = match query.text("includeObject") {
-            "" | "Metadata" => Include::Metadata,
-            "Object" => Include::Object,
-            "None" => Include::Nothing,
-            other => {
-                return Err(Error::BadRequest(format!(
-                    "Unable to convert to Table as requested: includeObject: Invalid value: {other:?}: must be 'Metadata', 'Object', 'None', or empty"
-                )));
-            }
-        };
+        let include = Include::parse(query)?;
         Ok(Self {
             resource: resource.clone(),
             stored: stored_version(state, resource),

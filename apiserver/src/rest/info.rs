@@ -13,6 +13,7 @@ use super::encode::value_response;
 use crate::error::Error;
 use crate::metrics;
 use crate::query::Query;
+use crate::resource_metrics::{GROUP, VERSION};
 use crate::state::State;
 
 /// Answers a path that is no resource.
@@ -69,6 +70,7 @@ pub(super) fn answer(
         }
         ["healthz" | "livez" | "readyz", ..] => return Ok(health(state, &parts, query)),
         ["metrics"] => return Ok(metrics::all(state)),
+        ["metrics", "slis"] => return Ok(process::slis(&state.health)),
         [".well-known", "openid-configuration"] => openid(state),
         ["openid", "v1", "jwks"] => {
             check_route(headers, &["application/jwk-set+json"])?;
@@ -153,6 +155,9 @@ fn paths(state: &State) -> Vec<String> {
     for other in state.served.delegates().iter().filter(|one| !one.group.is_empty()) {
         paths.push(format!("/apis/{}", other.group));
         paths.push(format!("/{}", other.place()));
+    }
+    if state.served.is_resource_metrics(GROUP, VERSION) {
+        paths.extend([format!("/apis/{GROUP}"), format!("/apis/{GROUP}/{VERSION}")]);
     }
     paths.sort();
     paths.dedup();

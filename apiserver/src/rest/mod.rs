@@ -14,6 +14,7 @@ mod lists;
 mod openapi;
 mod path;
 mod proxy;
+mod resource_metrics;
 mod socket;
 mod tunnel;
 
@@ -124,6 +125,10 @@ async fn answer(
         return info::answer(state, request.method(), &route.access.path, query, request.headers());
     }
     let access = &route.access;
+    if state.served.is_resource_metrics(&access.group, &access.version) {
+        let headers = request.into_parts().0.headers;
+        return Box::pin(resource_metrics::respond(state, route, query, &headers, &notes.warnings)).await;
+    }
     let resource = match locate(state, route, request.method())? {
         Some(resource) => resource,
         None => return Ok(info::no_page()),

@@ -178,7 +178,7 @@ impl Object {
     }
 
     /// The node that it is on, as pods are; empty for none.
-    pub(super) fn node(&self) -> &str {
+    pub(crate) fn node(&self) -> &str {
         #[derive(Default, Deserialize)]
         struct Placed {
             spec: Option<Spec>,
