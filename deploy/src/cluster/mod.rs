@@ -22,8 +22,9 @@ use crate::node::Machine;
 
 /// The namespace of all that wladm stores.
 pub(crate) const NAMESPACE: &str = "kube-system";
-/// The permissions of windlass-proxy, of hosts that join or renew their certificates, and of the local provisioner.
-const MANIFESTS: [&str; 3] = [
+/// The permissions of readers of metrics, of windlass-proxy, of hosts that join or renew their certificates, and of the local provisioner.
+const MANIFESTS: [&str; 4] = [
+    include_str!("../../manifests/metrics.yaml"),
     include_str!("../../manifests/proxy.yaml"),
     include_str!("../../manifests/join.yaml"),
     include_str!("../../manifests/local-storage.yaml"),

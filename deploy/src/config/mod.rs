@@ -101,6 +101,7 @@ pub(crate) enum BuiltIn {
     SecretsEncryption,
     Backups,
     LocalStorage,
+    Metrics,
     Ingress,
 }
 

@@ -69,7 +69,7 @@ pub(crate) fn component(host: &Host, component: Component) -> Service {
     let (flags, mut after) = match component {
         Component::Store => (store(host), Vec::new()),
         Component::Apiserver => (api_server(host), vec![local(STORE_PORT)]),
-        Component::Scheduler => client(Vec::new()),
+        Component::Scheduler => client(secure_port(host, component, 10259)),
         Component::ControllerManager => client(controller_manager(host)),
         Component::Kubelet => client(kubelet(host)),
         Component::Proxy => client(proxy(host)),
@@ -160,6 +160,9 @@ fn api_server(host: &Host) -> Flags {
     if config.has(BuiltIn::SecretsEncryption) {
         flags.push(("encryption-provider-config", pki(ENCRYPTION)));
     }
+    if config.has(BuiltIn::Metrics) {
+        flags.extend(if_supported(host, Component::Apiserver, vec![("resource-metrics", String::new())]));
+    }
     flags
 }
 
@@ -174,9 +177,26 @@ fn controller_manager(host: &Host) -> Flags {
         ("cluster-signing-duration", format!("{}s", config.lifetime().as_secs())),
     ];
     flags.extend(config.load_balancer_range.clone().map(|range| ("load-balancer-range", range)));
+    flags.extend(secure_port(host, Component::ControllerManager, 10257));
     let key = ("service-account-private-key-file", pki("sa.key"));
     flags.extend(if_supported(host, Component::ControllerManager, vec![key]));
     flags
+}
+
+/// Metrics over HTTPS at the host's address, beside plain HTTP on the same port of loopback. Not where extra flags
+/// move either address: the two could overlap.
+fn secure_port(host: &Host, component: Component, port: u16) -> Flags {
+    let flags = vec![
+        ("bind-address", host.machine.address.to_string()),
+        ("secure-port", port.to_string()),
+        ("tls-cert-file", pki("kubelet.crt")),
+        ("tls-private-key-file", pki("kubelet.key")),
+    ];
+    let mut extra = host.cluster.config.extra_flags.get(&component).into_iter().flatten();
+    let is_moved =
+        extra.any(|flag| flag.starts_with("--bind-address") || flag.starts_with("--ops-bind-address"));
+    let is_possible = !is_moved && !host.machine.address.is_loopback();
+    if is_possible && if_supported(host, component, flags.clone()) == flags { flags } else { Vec::new() }
 }
 
 fn kubelet(host: &Host) -> Flags {
@@ -260,6 +280,20 @@ mod tests {
             |prefix: &str| arguments.iter().filter(|one| one.starts_with(prefix)).collect::<Vec<_>>();
         assert_eq!(starting("--cluster-d"), ["--cluster-domain=cluster.local", "--cluster-dns=192.0.2.53"]);
         assert_eq!(starting("--max-pods"), ["--max-pods=9"]);
+    }
+
+    #[test]
+    fn metrics_are_on_unless_disabled_or_in_the_way() {
+        let mut host = Host::example(Path::new("/"));
+        let has = |host: &Host| {
+            [(Component::Apiserver, "--resource-metrics"), (Component::Scheduler, "--secure-port=10259")]
+                .map(|(one, flag)| component(host, one).arguments.iter().any(|given| given == flag))
+        };
+        assert_eq!(has(&host), [true, true]);
+        host.cluster.config.disable.insert(BuiltIn::Metrics);
+        let extra = vec!["--ops-bind-address=0.0.0.0:10259".to_owned()];
+        host.cluster.config.extra_flags.insert(Component::Scheduler, extra);
+        assert_eq!(has(&host), [false, false]);
     }
 
     #[test]
