@@ -4,6 +4,7 @@
 //! groups inside. With the systemd driver the same groups are slices.
 
 mod limits;
+mod stats;
 mod systemd;
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,9 +18,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use self::limits::Limits;
 pub(crate) use self::limits::UNLIMITED;
+pub(crate) use self::stats::Group;
 use self::systemd::Systemd;
 use crate::container::resources;
 use crate::cri::message::{HugepageLimit, LinuxContainerResources};
+use crate::metrics;
 use crate::pods::spec;
 
 const MOUNT: &str = "/sys/fs/cgroup";
@@ -142,6 +145,8 @@ impl Cgroups {
         linux: &LinuxContainerResources,
         max_pids: i64,
     ) -> io::Result<()> {
+        let operation = if self.exists(&self.group(pod)) { "update" } else { "create" };
+        let _timer = metrics::CGROUP_SECONDS.with_label_values(&[operation]).start_timer();
         // Even if the group is there: we may have been stopped before it got its limits.
         self.apply(&self.group(pod), &Limits { pids: max_pids.max(0), ..Limits::of(linux) }).await?;
         if max_pids > 0 && self.file(Some(pod), "pids.max").is_none() {
@@ -160,6 +165,7 @@ impl Cgroups {
 
     /// Removes the pod's group, which must be empty of processes.
     pub(crate) async fn remove(&self, uid: &str) -> io::Result<()> {
+        let _timer = metrics::CGROUP_SECONDS.with_label_values(&["destroy"]).start_timer();
         for group in self.classes().map(|class| format!("{class}/pod{uid}")) {
             if let Some(systemd) = &self.systemd {
                 systemd.remove(&group, self.exists(&group)).await?;

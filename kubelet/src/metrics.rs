@@ -62,4 +62,35 @@ metrics! {
     /// Probes by result.
     PROBES: IntCounterVec = register_int_counter_vec!(
         "prober_probe_total", "Probes of containers by result.", &["probe_type", "result", "container", "pod", "namespace", "pod_uid"]);
+    /// How long they took. Not registered: only `/metrics/probes` has it.
+    PROBE_SECONDS: HistogramVec = HistogramVec::new(
+        histogram_opts!("prober_probe_duration_seconds", "Duration of probes of containers."), &["probe_type", "container", "pod", "namespace"]);
+    /// From one look at all that runs to the next.
+    RELIST_INTERVAL: Histogram = register_histogram!("kubelet_pleg_relist_interval_seconds", "Time between looks at all that runs.");
+    /// Syncs of a pod: `create` for the first, `sync` or `kill`.
+    POD_WORKER_SECONDS: HistogramVec =
+        register_histogram_vec!("kubelet_pod_worker_duration_seconds", "Duration of one sync of a pod.", &["operation_type"]);
+    /// Changes of pods' cgroups.
+    CGROUP_SECONDS: HistogramVec = register_histogram_vec!(
+        "kubelet_cgroup_manager_duration_seconds", "Duration of changes of pods' cgroups.", &["operation_type"]);
+    /// Volumes set up.
+    STORAGE_SECONDS: HistogramVec = register_histogram_vec!(
+        "storage_operation_duration_seconds", "Duration of operations on volumes.", &["migrated", "operation_name", "status", "volume_plugin"],
+        vec![0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0]);
+    /// Resizes applied.
+    RESIZE_MILLISECONDS: HistogramVec = register_histogram_vec!(
+        "kubelet_pod_resize_duration_milliseconds", "Time to apply the resize of a pod.", &["success"],
+        vec![10.0, 50.0, 100.0, 500.0, 1e3, 2e3, 5e3, 1e4, 2e4, 3e4, 6e4, 12e4, 3e5, 6e5]);
+    /// Registrations of device plugins.
+    DEVICE_PLUGINS: IntCounterVec =
+        register_int_counter_vec!("kubelet_device_plugin_registration_total", "Registrations of device plugins.", &["resource_name"]);
+    /// Their `Allocate` calls.
+    DEVICE_ALLOCATION_SECONDS: HistogramVec = register_histogram_vec!(
+        "kubelet_device_plugin_alloc_duration_seconds", "Duration of Allocate calls to device plugins.", &["resource_name"]);
+    /// Only where the kubelet requests its own certificate.
+    CERTIFICATE_TTL: IntGauge =
+        register_int_gauge!("kubelet_certificate_manager_client_ttl_seconds", "Time until the client certificate expires.");
+    /// Requests for one that failed.
+    CERTIFICATE_ERRORS: IntCounter = register_int_counter!(
+        "kubelet_certificate_manager_client_expiration_renew_errors", "Failed renewals of the client certificate.");
 }

@@ -21,6 +21,7 @@ use process::Drain;
 use tracing::{info, warn};
 
 use self::store::{Identity, Store};
+use crate::metrics;
 use crate::settings::Settings;
 
 /// How often files and clock are looked at. Not one long sleep: a host may be suspended.
@@ -82,7 +83,7 @@ impl Manager {
     }
 
     async fn run(self) {
-        let mut pause = RETRY.0;
+        let (mut pause, errors) = (RETRY.0, &*metrics::CERTIFICATE_ERRORS);
         loop {
             match self.reconcile(Timestamp::now(), Client::new).await {
                 Ok(()) => {
@@ -91,6 +92,7 @@ impl Manager {
                 }
                 Err(error) => {
                     warn!(error = format!("{error:#}"), "cannot get a new client certificate");
+                    errors.inc();
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(RETRY.1);
                 }
@@ -106,6 +108,9 @@ impl Manager {
     ) -> anyhow::Result<()> {
         let state = self.state(now)?;
         self.store.publish(&state.config, state.identity.as_ref())?;
+        if let Some(identity) = &state.identity {
+            metrics::CERTIFICATE_TTL.set(identity.not_after.as_second() - now.as_second());
+        }
         let rotate_at = state.identity.as_ref().zip(self.rotate_after).map(|(own, part)| own.after(part));
         if !state.is_bootstrap && rotate_at.is_none_or(|time| now < time) {
             return Ok(());

@@ -139,6 +139,7 @@ impl Devices {
             plugin.preferred(&(&free | &reused), &reused, count).await.map_err(Denial::Never)?
         };
         let ids = choose(reused, &preferred, &free, count);
+        let _timer = crate::metrics::DEVICE_ALLOCATION_SECONDS.with_label_values(&[resource]).start_timer();
         plugin.allocate(ids, &self.0.boot_id).await.map_err(Denial::Never)
     }
 

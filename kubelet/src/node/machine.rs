@@ -11,6 +11,11 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
+/// Logical CPUs.
+pub(crate) fn cpus() -> usize {
+    read("/proc/cpuinfo").lines().filter(|line| line.starts_with("processor")).count().max(1)
+}
+
 /// Memory in KiB.
 pub(crate) fn memory() -> u64 {
     kibibytes(&read("/proc/meminfo"), "MemTotal:").unwrap_or_default()
@@ -39,10 +44,9 @@ pub(crate) fn processes() -> Option<u64> {
 
 /// Everything that pods can ask for.
 pub(crate) fn capacity(root: &Path, max_pods: u32) -> BTreeMap<String, Quantity> {
-    let cpus = read("/proc/cpuinfo").lines().filter(|line| line.starts_with("processor")).count().max(1);
     let disk = statvfs(root).map_or(0, |disk| disk.blocks().saturating_mul(disk.fragment_size()) >> 10);
     let mut capacity = BTreeMap::from([
-        ("cpu".to_owned(), Quantity(cpus.to_string())),
+        ("cpu".to_owned(), Quantity(cpus().to_string())),
         ("memory".to_owned(), Quantity(format!("{}Ki", memory()))),
         ("ephemeral-storage".to_owned(), Quantity(format!("{disk}Ki"))),
         ("pods".to_owned(), Quantity(max_pods.to_string())),

@@ -11,8 +11,8 @@ use super::machine;
 use super::storage::Disk;
 use crate::cgroups::Cgroups;
 use crate::cri::message::{
-    ContainerStats, ContainerStatsFilter, FilesystemUsage, ImageFsInfoRequest, ListContainerStatsRequest,
-    UInt64Value,
+    Container, ContainerFilter, ContainerState, ContainerStateValue, ContainerStats, ContainerStatsFilter,
+    FilesystemUsage, ImageFsInfoRequest, ListContainerStatsRequest, ListContainersRequest, UInt64Value,
 };
 use crate::cri::{Runtime, RuntimeError};
 use crate::identity::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
@@ -98,6 +98,13 @@ pub(crate) async fn list(runtime: &dyn Runtime, uid: Option<&str>) -> Result<Vec
     Ok(stats.into_iter().filter_map(used).collect())
 }
 
+/// The containers that run.
+pub(crate) async fn running(runtime: &dyn Runtime) -> Result<Vec<Container>, RuntimeError> {
+    let state = Some(ContainerStateValue { state: ContainerState::ContainerRunning.into() });
+    let filter = Some(ContainerFilter { state, ..ContainerFilter::default() });
+    Ok(runtime.list_containers(ListContainersRequest { filter }).await?.containers)
+}
+
 /// The directory of the runtime's images and what they take, if the runtime names one.
 pub(crate) async fn image_filesystem(runtime: &dyn Runtime) -> Result<Option<(PathBuf, Disk)>, RuntimeError> {
     let all = runtime.image_fs_info(ImageFsInfoRequest {}).await?.image_filesystems;
@@ -125,7 +132,8 @@ pub(crate) fn container_working_sets(cgroups: &Cgroups, pod: &Pod) -> Vec<(Strin
     found.collect()
 }
 
-fn working_set_in(cgroup: &Path) -> Option<u64> {
+/// The working set of the cgroup with this directory.
+pub(crate) fn working_set_in(cgroup: &Path) -> Option<u64> {
     let read = |name: &str| std::fs::read_to_string(cgroup.join(name)).ok();
     let v1 = read("memory.usage_in_bytes").map(|usage| (usage, "total_inactive_file "));
     let (usage, field) = v1.or_else(|| Some((read("memory.current")?, "inactive_file ")))?;
@@ -182,7 +190,8 @@ fn rate(last: &mut HashMap<String, (u64, Timestamp, u64)>, id: &str, cpu: u64, n
     rate
 }
 
-fn node_cpu() -> u64 {
+/// CPU time of the whole node in nanoseconds.
+pub(crate) fn node_cpu() -> u64 {
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let ticks = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
     // user, nice, system, idle, iowait, irq, softirq, steal: all but the idle ones.

@@ -32,7 +32,7 @@ type States = HashMap<String, (String, i32)>;
 pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
     drain.spawn_until_drain("runtime events", follow(pods.clone()));
     let mut known = States::new();
-    let mut round = 0_u32;
+    let (mut round, mut previous) = (0_u32, None);
     let mut timer = tokio::time::interval(INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -43,6 +43,9 @@ pub(crate) async fn relist(pods: Pods, bound: Cache<Pod>, drain: Drain) {
             pods.spares(uid) || pods.knows(uid) || bound.list().iter().any(|pod| pod.uid() == uid)
         };
         let began = Instant::now();
+        if let Some(previous) = previous.replace(began) {
+            metrics::RELIST_INTERVAL.observe(began.duration_since(previous).as_secs_f64());
+        }
         let found = states(&pods).await;
         metrics::RELIST_SECONDS.observe(began.elapsed().as_secs_f64());
         match found {

@@ -109,7 +109,10 @@ impl Worker {
             if plan.stop_pod { Vec::new() } else { changes(spec::of(pod), observed, &self.admission.lag) };
         let (restarts, updates): (Vec<_>, Vec<_>) =
             changes.into_iter().partition(|one| one.restart.is_some());
+        let began = Instant::now();
         let applied = self.apply_resize(pod, observed, &updates).await;
+        let took = crate::metrics::RESIZE_MILLISECONDS.with_label_values(&[applied.is_ok().to_string()]);
+        took.observe(began.elapsed().as_secs_f64() * 1e3);
         self.resize_retry = None;
         if let Err(message) = applied {
             self.admission.fail_resize(&self.shared, pod, message);

@@ -139,10 +139,14 @@ impl Worker {
         let mut pause = RUNTIME_RETRY;
         loop {
             let wish = self.wish.borrow_and_update().clone();
-            let next = match &wish {
-                Wish::Run(pod) => self.keep(pod).await,
-                Wish::Remove(pod) => self.remove(pod.as_deref()).await,
+            let (began, kind) = (Instant::now(), if self.status.is_none() { "create" } else { "sync" });
+            let (next, kind) = match &wish {
+                Wish::Run(pod) => (self.keep(pod).await, kind),
+                Wish::Remove(pod) => (self.remove(pod.as_deref()).await, "kill"),
             };
+            crate::metrics::POD_WORKER_SECONDS
+                .with_label_values(&[kind])
+                .observe(began.elapsed().as_secs_f64());
             let next = match next {
                 Ok(next) => {
                     pause = RUNTIME_RETRY;

@@ -47,6 +47,7 @@ impl Drop for Prober {
         for result in ["successful", "failed", "unknown"] {
             let _ = metrics::PROBES.remove_label_values(&self.labels(result));
         }
+        let _ = metrics::PROBE_SECONDS.remove_label_values(&self.duration_labels());
     }
 }
 
@@ -83,6 +84,9 @@ impl Prober {
         loop {
             let began = Instant::now();
             let found = self.attempt().await;
+            metrics::PROBE_SECONDS
+                .with_label_values(&self.duration_labels())
+                .observe(began.elapsed().as_secs_f64());
             let excused = is_lenient && !told;
             let quiet = excused || (told && early.is_some());
             let good = self.tell(found, quiet).filter(|good| *good || !excused);
@@ -137,6 +141,11 @@ impl Prober {
             Kind::Readiness => "Readiness",
         };
         [kind, result, &self.container.name, self.pod.name(), self.pod.namespace(), self.pod.uid()]
+    }
+
+    fn duration_labels(&self) -> [&str; 4] {
+        let [kind, _, container, pod, namespace, _] = self.labels("");
+        [kind, container, pod, namespace]
     }
 
     /// Writes an event about anything but a success, and answers the verdict if there is one.

@@ -2,9 +2,13 @@
 //! for whoever collects metrics.
 
 mod auth;
+mod cadvisor;
 mod container_logs;
+mod exposition;
+mod network;
 mod node_logs;
 mod numbers;
+mod resource;
 mod streaming;
 mod tls;
 mod volume_metrics;
@@ -104,7 +108,9 @@ fn router(context: Handlers, health: Health) -> Router {
         .route("/logs/", get(node_logs::get))
         .route("/logs/{*path}", get(node_logs::get))
         .route("/stats/summary", get(numbers::summary))
-        .route("/metrics/resource", get(numbers::resource))
+        .route("/metrics/resource", get(resource::get))
+        .route("/metrics/probes", get(resource::probes))
+        .route("/metrics/cadvisor", get(cadvisor::get))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
         .route("/exec/{namespace}/{pod}/{container}", any(streaming::exec))
         .route("/exec/{namespace}/{pod}/{uid}/{container}", any(streaming::exec))

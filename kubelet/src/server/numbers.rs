@@ -1,12 +1,10 @@
-//! `/stats/summary` and `/metrics/resource`: what metrics-server, `kubectl top` and dashboards read.
+//! `/stats/summary`: what the node and its pods use, as the Summary API has it.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::Path;
 
 use axum::Json;
 use axum::extract::{Query, State};
-use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use client::Object;
 use futures_util::future::join_all;
@@ -14,7 +12,7 @@ use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 use serde_json::{Value, json};
 
-use super::{Handlers, Refusal};
+use super::{Handlers, Refusal, network};
 use crate::node::machine;
 use crate::node::storage::{Disk, PodStorage};
 use crate::node::usage::{self, Use, node_memory};
@@ -68,15 +66,25 @@ pub(crate) async fn summary(
         if let Some(pod) = pod.filter(|_| has_storage) {
             add_storage(&mut stats, &PodStorage::measure(shared, pod, &used).await, node_disk);
             stats["process_stats"] = json!({"process_count": usage::processes(&shared.cgroups, pod)});
+            add_network(&mut stats, &network::of_pod(&shared.cgroups, pod));
         }
         stats
     });
     let pods = join_all(pods).await;
     let mut node = node(&handlers, node_disk);
+    if has_storage {
+        add_network(&mut node, &network::of_node());
+    }
     if let Some((_, used)) = images {
         node["runtime"] = json!({"imageFs": part(image_disk, used), "containerFs": part(image_disk, used)});
     }
     Ok(Json(json!({"node": node, "pods": pods})).into_response())
+}
+
+fn add_network(stats: &mut Value, interfaces: &[network::Interface]) {
+    if let Some(network) = network::summary(interfaces, &seconds(Timestamp::now())) {
+        stats["network"] = network;
+    }
 }
 
 fn add_storage(stats: &mut Value, storage: &PodStorage, node_disk: &Value) {
@@ -137,97 +145,4 @@ fn node(handlers: &Handlers, disk: &Value) -> Value {
         "fs": disk,
         "rlimit": {"time": seconds(now), "maxpid": machine::pid_limit(), "curproc": machine::processes()},
     })
-}
-
-/// `GET /metrics/resource`
-pub(crate) async fn resource(State(handlers): State<Handlers>) -> Response {
-    let found = containers(&handlers).await;
-    let failed = found.is_err();
-    let (cpu, _) = handlers.usage.node_cpu();
-    let text = metrics(&found.unwrap_or_default(), cpu, node_memory().0, failed);
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
-}
-
-/// Label sets with their values.
-type Samples = Vec<(String, f64)>;
-
-/// The numbers in Prometheus' text format, under upstream's names.
-fn metrics(all: &[Use], node_cpu: u64, node_memory: u64, failed: bool) -> String {
-    let cpu = |one: &Use| one.cpu as f64 / 1e9;
-    let memory = |one: &Use| one.memory as f64;
-    let of_containers = |value: fn(&Use) -> f64| -> Samples {
-        let labels = |one: &Use| {
-            format!("{{container={:?},namespace={:?},pod={:?}}}", one.container, one.namespace, one.pod)
-        };
-        all.iter().map(|one| (labels(one), value(one))).collect()
-    };
-    let pods = by_pod(all.to_vec());
-    let of_pods = |value: fn(&Use) -> f64| -> Samples {
-        let sum = |used: &Vec<Use>| used.iter().map(value).sum();
-        pods.iter()
-            .map(|((namespace, pod, _), used)| {
-                (format!("{{namespace={namespace:?},pod={pod:?}}}"), sum(used))
-            })
-            .collect()
-    };
-    let single = |value: f64| vec![(String::new(), value)];
-    let error = "1 if there was an error while getting container metrics, 0 otherwise";
-    let table = [
-        (
-            "container_cpu_usage_seconds_total",
-            "CPU time of the container in core-seconds",
-            of_containers(cpu),
-        ),
-        (
-            "container_memory_working_set_bytes",
-            "Working set of the container in bytes",
-            of_containers(memory),
-        ),
-        (
-            "node_cpu_usage_seconds_total",
-            "CPU time of the node in core-seconds",
-            single(node_cpu as f64 / 1e9),
-        ),
-        ("node_memory_working_set_bytes", "Working set of the node in bytes", single(node_memory as f64)),
-        ("pod_cpu_usage_seconds_total", "CPU time of the pod in core-seconds", of_pods(cpu)),
-        ("pod_memory_working_set_bytes", "Working set of the pod in bytes", of_pods(memory)),
-        ("resource_scrape_error", error, single(f64::from(u8::from(failed)))),
-    ];
-    let mut text = String::new();
-    for (name, help, samples) in table {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        for (labels, value) in samples {
-            let _ = writeln!(text, "{name}{labels} {value}");
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_add_up_by_pod() {
-        let container = |name: &str, cpu| Use {
-            pod: "p".to_owned(),
-            namespace: "n".to_owned(),
-            container: name.to_owned(),
-            cpu,
-            ..Use::default()
-        };
-        let text = metrics(&[container("a", 1_500_000_000), container("b", 500_000_000)], 0, 7, false);
-        assert!(
-            text.contains(
-                "container_cpu_usage_seconds_total{container=\"a\",namespace=\"n\",pod=\"p\"} 1.5\n"
-            ),
-            "{text}"
-        );
-        assert!(text.contains("pod_cpu_usage_seconds_total{namespace=\"n\",pod=\"p\"} 2\n"), "{text}");
-        assert!(
-            text.contains("# TYPE node_memory_working_set_bytes gauge\nnode_memory_working_set_bytes 7\n"),
-            "{text}"
-        );
-    }
 }

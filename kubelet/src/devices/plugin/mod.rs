@@ -49,6 +49,7 @@ impl Devices {
         }
         let plugin = Plugin::connect(socket).await?;
         info!(resource, socket = %plugin.socket.display(), "a device plugin has registered");
+        crate::metrics::DEVICE_PLUGINS.with_label_values(&[resource]).inc();
         self.0.inventory.lock().connect(resource, plugin.clone());
         self.save_resource_names();
         self.0
