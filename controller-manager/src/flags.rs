@@ -1,19 +1,23 @@
 //! Flags, named as upstream's where they mean the same.
 
+mod horizontal_autoscaler;
+
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::ensure;
-use clap::{ArgAction, Parser};
+use clap::{ArgAction, Parser, ValueEnum};
 use client::kubeadm::{NO_SECURE_PORT, SecurePortArgs, warn_if};
 use client::kubeconfig::{Kubeconfig, KubeconfigArgs};
 use client::leader::LeaderArgs;
+use cloud::Provider;
+use cloud::bare_metal::AddressRange;
 use ipnet::IpNet;
 use process::flags::duration;
 use process::{OpsArgs, Reloading, logging::LogArgs};
 
-use crate::controllers::loadbalancer::AddressRange;
+pub(crate) use self::horizontal_autoscaler::HorizontalAutoscalerArgs;
 use crate::controllers::token_secrets::Signer;
 
 /// Runs the controllers that bring the cluster's state to what its objects ask for: workloads,
@@ -81,7 +85,19 @@ pub(crate) struct Flags {
     /// Addresses for services of type LoadBalancer: a CIDR or FIRST-LAST. Without it they stay pending.
     /// For dual-stack Services, an IPv4 and an IPv6 range, comma-separated.
     #[arg(long, value_name = "RANGE")]
-    pub(crate) load_balancer_range: Option<AddressRange>,
+    load_balancer_range: Option<AddressRange>,
+    /// Who supplies the machines.
+    #[arg(long, value_enum, default_value = "bare-metal", value_name = "NAME")]
+    cloud_provider: ProviderName,
+    /// How to reach the provider `lab`: YAML with address, cert, key and cacert.
+    #[arg(long, value_name = "FILE", value_parser = cloud::Config::from_flag)]
+    cloud_config: Option<cloud::Config>,
+    /// Keep routes to the nodes' pod ranges in the provider's network, if it has routes.
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) configure_cloud_routes: bool,
+    /// How often those routes are checked.
+    #[arg(long, default_value = "10s", value_parser = duration)]
+    pub(crate) route_reconciliation_period: Duration,
     /// Finished pods that may exist before the oldest are deleted; 0 keeps all.
     #[arg(long, default_value_t = 12_500)]
     pub(crate) terminated_pod_gc_threshold: usize,
@@ -93,7 +109,9 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "8760h", value_parser = duration)]
     pub(crate) legacy_service_account_token_clean_up_period: Duration,
     #[command(flatten)]
-    secure_port: SecurePortArgs,
+    pub(crate) horizontal_autoscaler: HorizontalAutoscalerArgs,
+    #[command(flatten)]
+    pub(crate) secure_port: SecurePortArgs,
     /// No effect.
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<String>,
@@ -105,7 +123,28 @@ pub(crate) struct Flags {
     cluster_name: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ProviderName {
+    /// Nobody: load-balancer addresses come from --load-balancer-range.
+    #[value(alias = "")]
+    BareMetal,
+    /// The machine of a `wladm lab`.
+    Lab,
+    /// A vendor, whose cloud controller manager looks after nodes, routes and load balancers.
+    External,
+}
+
 impl Flags {
+    /// The cloud provider. A remote one needs a tokio runtime.
+    pub(crate) fn provider(&self) -> Provider {
+        let range = self.load_balancer_range.unwrap_or_default();
+        match (self.cloud_provider, &self.cloud_config) {
+            (ProviderName::External, _) => Provider::default(),
+            (ProviderName::Lab, Some(config)) => Provider::lab(config, range),
+            _ => Provider::bare_metal(range),
+        }
+    }
+
     /// The PEM bundle by which pods verify the API server.
     pub(crate) fn root_ca(&self) -> Option<Reloading<String>> {
         // The client was built from the kubeconfig, and reported any error in it.
@@ -136,6 +175,18 @@ impl Flags {
             is_empty(&self.cluster_signing_cert_file) == is_empty(&self.cluster_signing_key_file),
             "--cluster-signing-cert-file and --cluster-signing-key-file must both name a file, or neither"
         );
+        ensure!(
+            (self.cloud_provider == ProviderName::Lab) == self.cloud_config.is_some(),
+            "--cloud-provider=lab and --cloud-config go together"
+        );
+        ensure!(
+            self.cloud_provider != ProviderName::External || self.load_balancer_range.is_none(),
+            "--load-balancer-range has no effect with --cloud-provider=external, which assigns those addresses"
+        );
+        ensure!(
+            !self.route_reconciliation_period.is_zero(),
+            "--route-reconciliation-period must be more than 0"
+        );
         Ok(())
     }
 
@@ -158,13 +209,14 @@ impl Flags {
             tracing::warn!("{problem}: no node will get a pod range");
         }
         self.secure_port.warn();
+        self.cloud_config.iter().for_each(cloud::Config::warn);
         warn_if(self.client_ca_file.is_some(), "--client-ca-file", NO_SECURE_PORT);
         warn_if(
             self.requestheader_client_ca_file.is_some(),
             "--requestheader-client-ca-file",
             NO_SECURE_PORT,
         );
-        warn_if(self.cluster_name.is_some(), "--cluster-name", "only cloud providers use it");
+        warn_if(self.cluster_name.is_some(), "--cluster-name", "no built-in cloud provider uses it");
     }
 }
 
@@ -240,6 +292,17 @@ mod tests {
             "--node-cidr-mask-size=33",
         ] {
             assert!(parse(flags).check().is_ok() && parse(flags).range_problem().is_some(), "{flags}");
+        }
+    }
+
+    #[test]
+    fn an_external_provider_takes_over_the_load_balancers() {
+        for (flags, is_ours) in [("--cloud-provider=", true), ("--cloud-provider=external", false)] {
+            assert!(parse(flags).check().is_ok());
+            assert_eq!(parse(flags).provider().load_balancers.is_some(), is_ours);
+        }
+        for flags in ["--cloud-provider=lab", "--cloud-provider=external --load-balancer-range=10.0.0.0/24"] {
+            assert!(parse(flags).check().is_err(), "{flags}");
         }
     }
 

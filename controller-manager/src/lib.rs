@@ -63,6 +63,11 @@ impl ControllerManager {
         (&self.flags.api, &self.flags.ops, &self.flags.log)
     }
 
+    /// The flags of the HTTPS port for health and metrics.
+    pub fn secure_port(&self) -> &client::kubeadm::SecurePortArgs {
+        &self.flags.secure_port
+    }
+
     /// Runs the controllers, once elected, until the drain begins.
     /// A standby keeps no caches: it costs the API server one lease read every two or three seconds.
     pub fn start(self, client: Client, health: Health, drain: &Drain) -> Election {

@@ -16,5 +16,6 @@ async fn main() -> anyhow::Result<()> {
     let client = api.client("windlass-controller-manager")?;
     let (drain, health) = (Drain::new(), Health::new());
     ops.serve(OPS_ADDRESS, health.clone(), &drain).await?;
+    manager.secure_port().serve(&client, &health, &drain).await?;
     Ok(manager.start(client, health, &drain).until_signal(DRAIN_LIMIT).await?)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use client::{Cache, Client, Error, Index, Informer, ListOptions, Next, Object, Recorder, Target, WorkQueue};
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -94,6 +95,7 @@ shared! {
         disruption_budgets: PodDisruptionBudget;
         endpoint_slices: EndpointSlice;
         endpoints: Endpoints;
+        horizontal_autoscalers: HorizontalPodAutoscaler;
         jobs: Job;
         namespaces: Namespace;
         node_leases: Lease, in_namespace("kube-node-lease");
@@ -175,6 +177,7 @@ pub(crate) struct Setup {
     /// Acts as the kubeconfig's user, who may list and watch everything.
     pub(crate) shared_client: Client,
     pub(crate) flags: Arc<Flags>,
+    pub(crate) cloud: cloud::Provider,
     pub(crate) drain: Drain,
     pub(crate) informers: Informers,
     pub(crate) caches: Arc<Caches>,
@@ -186,7 +189,8 @@ impl Setup {
         let informers = Informers::new(&client);
         let caches = Arc::new(informers.caches());
         let shared_client = client.clone();
-        Self { client, shared_client, flags: Arc::new(flags), drain, informers, caches, starts: Vec::new() }
+        let (cloud, flags) = (flags.provider(), Arc::new(flags));
+        Self { client, shared_client, flags, cloud, drain, informers, caches, starts: Vec::new() }
     }
 
     /// Writes events in the name of a controller.

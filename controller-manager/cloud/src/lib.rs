@@ -1,1 +1,21 @@
-//! The cloud-provider seam.
+//! The cloud-provider seam: what Windlass asks of whoever supplies its machines. See docs/cloud-providers.md.
+
+pub mod bare_metal;
+pub mod instances;
+pub mod load_balancers;
+pub mod node_groups;
+pub mod routes;
+
+mod config;
+mod error;
+mod provider;
+mod remote;
+mod server;
+mod wire;
+
+pub use config::{Config, ConfigError};
+pub use error::{Error, Result};
+pub use provider::Provider;
+pub use server::{ServerTls, serve};
+/// For implementations of this crate's traits.
+pub use tonic::async_trait;

@@ -2,11 +2,11 @@
 //! that acts.
 
 pub(crate) mod live;
-pub(crate) mod loadbalancer;
 pub(crate) mod token_secrets;
 
 mod bootstrap_signer;
 mod certificates;
+mod cloud;
 mod cronjob;
 mod daemonset;
 mod deployment;
@@ -17,8 +17,10 @@ mod endpoints;
 mod endpointslice;
 mod ephemeral_volumes;
 mod garbage;
+mod horizontal_autoscaler;
 mod job;
 mod legacy_tokens;
+mod loadbalancer;
 mod namespace;
 mod namespace_defaults;
 mod node_ipam;
@@ -74,6 +76,8 @@ const ALL: &[Controller] = &[
         "certificate-controller",
         certificates::add_signer,
     ),
+    controller("cloud-node-controller", "node-controller", cloud::node::add),
+    controller("cloud-node-lifecycle-controller", "node-controller", cloud::lifecycle::add),
     controller(
         "clusterrole-aggregation-controller",
         "clusterrole-aggregation-controller",
@@ -93,6 +97,11 @@ const ALL: &[Controller] = &[
     ),
     controller("ephemeral-volume-controller", "ephemeral-volume-controller", ephemeral_volumes::add),
     controller("garbage-collector-controller", "generic-garbage-collector", garbage::add),
+    controller(
+        "horizontal-pod-autoscaler-controller",
+        "horizontal-pod-autoscaler",
+        horizontal_autoscaler::add,
+    ),
     controller("job-controller", "job-controller", job::add),
     controller(
         "legacy-serviceaccount-token-cleaner-controller",
@@ -103,6 +112,7 @@ const ALL: &[Controller] = &[
     controller("namespace-controller", "namespace-controller", namespace::add),
     controller("node-ipam-controller", "node-controller", node_ipam::add),
     controller("node-lifecycle-controller", "node-controller", node_lifecycle::add),
+    controller("node-route-controller", "route-controller", cloud::routes::add),
     controller("persistentvolume-attach-detach-controller", "attachdetach-controller", volumes::attach::add),
     controller("persistentvolume-binder-controller", "persistent-volume-binder", volumes::add_binder),
     controller("persistentvolume-expander-controller", "expand-controller", volumes::expand::add),
@@ -164,8 +174,11 @@ const ALL: &[Controller] = &[
 const OPT_IN: [&str; 2] = ["bootstrap-signer-controller", "service-ca-certificate-publisher-controller"];
 
 /// The older names that kubeadm uses.
-const ALIASES: [(&str, &str); 2] =
-    [("bootstrapsigner", "bootstrap-signer-controller"), ("tokencleaner", "token-cleaner-controller")];
+const ALIASES: [(&str, &str); 3] = [
+    ("horizontalpodautoscaling", "horizontal-pod-autoscaler-controller"),
+    ("bootstrapsigner", "bootstrap-signer-controller"),
+    ("tokencleaner", "token-cleaner-controller"),
+];
 
 /// The controllers that `--controllers` asks for.
 pub(crate) fn select(wanted: &[String]) -> anyhow::Result<Vec<&'static Controller>> {

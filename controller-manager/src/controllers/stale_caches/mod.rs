@@ -1,5 +1,7 @@
 //! Each destructive step happens when the cache is right, and does not when the live state has moved on.
 
+mod autoscaler;
+mod provider;
 mod server;
 mod storage;
 

@@ -30,9 +30,24 @@ pub(super) async fn writes_with(
     cached: &[Value],
     live: &[Value],
 ) -> String {
+    writes_on(None, controller, flags, seconds, cached, live).await
+}
+
+/// As [`writes_with`], with a cloud provider in the place of that of the flags.
+pub(super) async fn writes_on(
+    provider: Option<cloud::Provider>,
+    controller: &str,
+    flags: &[&str],
+    seconds: u64,
+    cached: &[Value],
+    live: &[Value],
+) -> String {
     let server = Arc::new(Server { objects: Mutex::new(cached.to_vec()), ..Server::default() });
     let (drain, flags) = (Drain::new(), Flags::parse_from([&["test", "--kubeconfig=none"], flags].concat()));
     let mut setup = Setup::new(Client::over(server.clone()).unwrap(), flags, drain.clone());
+    if let Some(provider) = provider {
+        setup.cloud = provider;
+    }
     let (changing, live) = (server.clone(), live.to_vec());
     setup.when_synced(move || *changing.objects.lock() = live);
     (crate::controllers::select(&[format!("{controller}-controller")]).unwrap()[0].add)(&mut setup);
@@ -109,7 +124,11 @@ impl Server {
 
 impl Transport for Server {
     fn get(&self, target: &Target) -> Response<Raw> {
-        Box::pin(ready(self.find(target).map(raw)))
+        let scale = |object| crate::fixtures::with(&object, "kind", json!("Scale"));
+        let found = self
+            .find(target)
+            .map(|object| if target.subresource == "scale" { scale(object) } else { object });
+        Box::pin(ready(found.map(raw)))
     }
 
     fn list(&self, target: &Target, _: &ListOptions) -> Response<Page> {
@@ -131,8 +150,10 @@ impl Transport for Server {
     /// Serves pods, and a stale group if there is an APIService.
     fn document(&self, path: &str, _: &str) -> Response<Raw> {
         let pods = json!({"resource": "pods", "scope": "Namespaced", "verbs": ["list", "watch", "delete"]});
+        let scalable = json!({"resource": "replicationcontrollers", "scope": "Namespaced",
+            "responseKind": {"kind": "ReplicationController"}});
         let versions = match path {
-            "/api" => json!([{"version": "v1", "resources": [pods]}]),
+            "/api" => json!([{"version": "v1", "resources": [pods, scalable]}]),
             _ if self.all("apiservices").is_empty() => json!([]),
             _ => json!([{"version": "v1", "freshness": "Stale"}]),
         };

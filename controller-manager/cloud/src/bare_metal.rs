@@ -1,0 +1,255 @@
+//! Load balancers without a cloud: addresses from the range that `--load-balancer-range` names. The proxies make
+//! them reachable.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Service;
+
+use crate::load_balancers::{LoadBalancers, Plan, addresses, is_our_class, wants_address};
+
+const FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
+
+/// The addresses that Services may get: at most one pool for each IP family.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AddressRange([Option<Pool>; 2]);
+
+impl FromStr for AddressRange {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut range = Self::default();
+        for part in text.split(',') {
+            let pool: Pool = part.trim().parse()?;
+            if range.0[usize::from(pool.first.is_ipv6())].replace(pool).is_some() {
+                return Err(format!("more than one {} range", family(pool.first)));
+            }
+        }
+        Ok(range)
+    }
+}
+
+impl AddressRange {
+    fn pool(self, of: &str) -> Option<Pool> {
+        self.0.into_iter().flatten().find(|pool| family(pool.first) == of)
+    }
+
+    fn contains(self, address: IpAddr) -> bool {
+        self.pool(family(address)).is_some_and(|pool| pool.contains(address))
+    }
+}
+
+fn family(address: IpAddr) -> &'static str {
+    FAMILIES[usize::from(address.is_ipv6())]
+}
+
+/// Addresses from the first to the last, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Pool {
+    first: IpAddr,
+    last: IpAddr,
+}
+
+impl FromStr for Pool {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let address =
+            |part: &str| part.trim().parse::<IpAddr>().map_err(|error| format!("{part:?}: {error}"));
+        let (first, last) = match text.split_once('-') {
+            Some((first, last)) => (address(first)?, address(last)?),
+            None => {
+                let net: IpNet =
+                    text.parse().map_err(|_| "write it as 10.0.0.0/24 or 10.0.0.10-10.0.0.50".to_owned())?;
+                // The first and last address of a network are its own and the broadcast address.
+                let mut hosts = net.hosts();
+                let first = hosts.next().unwrap_or_else(|| net.addr());
+                (first, if first.is_ipv4() { hosts.next_back().unwrap_or(first) } else { net.broadcast() })
+            }
+        };
+        if first.is_ipv4() != last.is_ipv4() || first > last {
+            return Err(format!("{first} is not before {last}"));
+        }
+        Ok(Self { first, last })
+    }
+}
+
+impl Pool {
+    fn contains(self, address: IpAddr) -> bool {
+        address.is_ipv4() == self.first.is_ipv4() && (self.first..=self.last).contains(&address)
+    }
+
+    /// The lowest address that is not taken.
+    fn free(self, taken: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+        let mut next = self.first;
+        for address in taken.range(self.first..=self.last) {
+            if *address != next {
+                break;
+            }
+            next = after(next)?;
+        }
+        (next <= self.last).then_some(next)
+    }
+}
+
+fn after(address: IpAddr) -> Option<IpAddr> {
+    match address {
+        IpAddr::V4(v4) => u32::from(v4).checked_add(1).map(|next| IpAddr::V4(next.into())),
+        IpAddr::V6(v6) => u128::from(v6).checked_add(1).map(|next| IpAddr::V6(next.into())),
+    }
+}
+
+impl LoadBalancers for AddressRange {
+    fn plan(&self, service: &Service, others: &[Arc<Service>]) -> Plan {
+        plan(service, *self, others)
+    }
+}
+
+fn plan(service: &Service, range: AddressRange, others: &[Arc<Service>]) -> Plan {
+    let (current, mut plan) = (addresses(service), Plan::default());
+    let Some(spec) = service.spec.as_ref().filter(|_| is_our_class(service)) else { return plan };
+    let has_ours = current.iter().any(|address| range.contains(*address));
+    if !wants_address(service) {
+        plan.addresses = has_ours.then(Vec::new);
+        return plan;
+    }
+    if range == AddressRange::default() {
+        // Another controller may serve it.
+        let ingress =
+            service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        if ingress.is_none_or(Vec::is_empty) {
+            plan.failures.push("the controller manager has no --load-balancer-range".to_owned());
+        }
+        return plan;
+    }
+    let families = spec.ip_families.as_deref().unwrap_or_default();
+    let text = spec.load_balancer_ip.as_deref().unwrap_or_default();
+    let asked = text.parse().ok().filter(|address| families.iter().any(|one| one == family(*address)));
+    if asked.is_none() && !text.is_empty() {
+        plan.failures.push(format!("loadBalancerIP {text:?} is no {} address", families.join(" or ")));
+        return plan;
+    }
+    let mut wanted = Vec::new();
+    for name in families {
+        let pool = range.pool(name).ok_or_else(|| format!("--load-balancer-range has no {name} range"));
+        match pool.and_then(|pool| choose(service, pool, asked.filter(|one| family(*one) == name), others)) {
+            Ok(address) => wanted.push(address),
+            Err(why) => {
+                // A failed request does not take away the address that clients use.
+                wanted.extend(current.iter().filter(|one| family(**one) == name));
+                plan.failures.push(why);
+            }
+        }
+    }
+    plan.addresses = (wanted != current).then_some(wanted);
+    plan
+}
+
+fn choose(
+    service: &Service,
+    pool: Pool,
+    asked: Option<IpAddr>,
+    others: &[Arc<Service>],
+) -> Result<IpAddr, String> {
+    let taken: BTreeSet<_> = others.iter().flat_map(|other| addresses(other)).collect();
+    // Of two that have one address the older keeps it.
+    let age = |service: &Service| (service.metadata.creation_timestamp.clone(), service.metadata.uid.clone());
+    let kept = addresses(service).into_iter().find(|address| {
+        let mut older = others.iter().filter(|other| age(other) < age(service));
+        pool.contains(*address) && !older.any(|other| addresses(other).contains(address))
+    });
+    match asked {
+        Some(asked) if !pool.contains(asked) => Err(format!("{asked} is not in the load-balancer range")),
+        Some(asked) if kept != Some(asked) && taken.contains(&asked) => {
+            Err(format!("{asked} is in use by another service"))
+        }
+        Some(asked) => Ok(asked),
+        None => {
+            kept.or_else(|| pool.free(&taken)).ok_or_else(|| "no load-balancer address is free".to_owned())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    const V4: &str = "10.0.0.1-10.0.0.3";
+    const DUAL: &str = "10.0.0.0/29, fd00::1-fd00::9";
+
+    fn service(name: &str, change: Value, has: &str) -> Arc<Service> {
+        let ingress: Vec<_> = has.split_whitespace().map(|ip| json!({"ip": ip})).collect();
+        let mut service = json!({
+            "metadata": {"name": name, "uid": name},
+            "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"]},
+            "status": {"loadBalancer": {"ingress": ingress}},
+        });
+        service["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        serde_json::from_value(service).unwrap()
+    }
+
+    /// The new addresses or "same", and the number of failures. `taken` belong to an older service.
+    fn outcome(range: &str, change: Value, has: &str, taken: &str) -> String {
+        let range = if range.is_empty() { AddressRange::default() } else { range.parse().unwrap() };
+        let plan = plan(&service("b", change, has), range, &[service("a", json!({}), taken)]);
+        format!(
+            "{} {}",
+            plan.addresses.map_or("same".to_owned(), |all| format!("{all:?}")),
+            plan.failures.len()
+        )
+    }
+
+    #[test]
+    fn every_service_gets_one_address_and_keeps_it() {
+        for (has, taken, expected) in [
+            ("", "10.0.0.1 10.0.0.3", "[10.0.0.2] 0"),
+            ("10.0.0.3", "10.0.0.1", "same 0"),
+            ("10.0.0.1", "10.0.0.1", "[10.0.0.2] 0"),
+            ("10.9.0.1", "", "[10.0.0.1] 0"),
+            ("", "10.0.0.1 10.0.0.2 10.0.0.3", "same 1"),
+        ] {
+            assert_eq!(outcome(V4, json!({}), has, taken), expected, "{has:?} beside {taken:?}");
+        }
+        let [older, younger] = ["a", "b"].map(|name| service(name, json!({}), "10.0.0.1"));
+        assert_eq!(plan(&older, V4.parse().unwrap(), &[younger]).addresses, None);
+        assert_eq!(outcome(V4, json!({"type": "ClusterIP"}), "10.0.0.1", ""), "[] 0");
+        assert_eq!(outcome(V4, json!({"type": "ClusterIP"}), "", ""), "same 0");
+    }
+
+    #[test]
+    fn a_service_may_ask_for_an_address_that_is_free() {
+        let asks = |address, has| outcome(DUAL, json!({"loadBalancerIP": address}), has, "10.0.0.4");
+        assert_eq!(asks("10.0.0.6", ""), "[10.0.0.6] 0");
+        for rejected in ["10.0.0.4", "10.0.0.7", "10.0.1.1", "fd00::1", "me"] {
+            assert_eq!([asks(rejected, ""), asks(rejected, "10.0.0.2")], ["same 1"; 2], "{rejected}");
+        }
+        for invalid in ["10.0.0.9-10.0.0.1", "10.0.0.0/24,10.0.1.0/24", "10.0.0.0/24,"] {
+            assert!(invalid.parse::<AddressRange>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn addresses_follow_the_ip_families() {
+        for (range, families, has, expected) in [
+            (DUAL, &["IPv6", "IPv4"][..], "", "[fd00::1, 10.0.0.1] 0"),
+            (DUAL, &["IPv4", "IPv6"], "10.0.0.5", "[10.0.0.5, fd00::1] 0"),
+            (DUAL, &["IPv4"], "10.0.0.5 fd00::1", "[10.0.0.5] 0"),
+            (V4, &["IPv4", "IPv6"], "", "[10.0.0.1] 1"),
+            (V4, &["IPv6"], "", "same 1"),
+            (V4, &["IPv6"], "10.0.0.1", "[] 1"),
+        ] {
+            assert_eq!(outcome(range, json!({"ipFamilies": families}), has, ""), expected, "{families:?}");
+        }
+    }
+
+    #[test]
+    fn the_addresses_of_other_controllers_are_left_alone() {
+        assert_eq!(outcome(V4, json!({"loadBalancerClass": "example.com/lb"}), "10.0.0.1", ""), "same 0");
+        assert_eq!(outcome("", json!({}), "192.0.2.1", ""), "same 0");
+        assert_eq!(outcome("", json!({}), "", ""), "same 1");
+    }
+}

@@ -1,0 +1,46 @@
+//! Addresses for Services of type LoadBalancer.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
+
+const CLASS: &str = "windlass.dev/load-balancer";
+
+/// A provider's load balancers.
+pub trait LoadBalancers: Send + Sync {
+    /// `others` are all other Services that have an address, whatever their class.
+    fn plan(&self, service: &Service, others: &[Arc<Service>]) -> Plan;
+}
+
+/// What to do for one Service.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// Its new addresses, if they change.
+    pub addresses: Option<Vec<IpAddr>>,
+    /// What it asks for and cannot have.
+    pub failures: Vec<String>,
+}
+
+/// Whether the Service names no class, or ours.
+pub fn is_our_class(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.load_balancer_class.as_deref())
+        .is_none_or(|class| class == CLASS)
+}
+
+/// Whether the Service needs a load balancer of ours.
+pub fn wants_address(service: &Service) -> bool {
+    service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
+        && is_our_class(service)
+        && service.metadata.deletion_timestamp.is_none()
+}
+
+/// The addresses in the Service's status.
+pub fn addresses(service: &Service) -> Vec<IpAddr> {
+    let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    let ingress = status.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
+    ingress.iter().filter_map(|one: &LoadBalancerIngress| one.ip.as_ref()?.parse().ok()).collect()
+}

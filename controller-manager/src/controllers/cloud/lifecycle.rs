@@ -1,0 +1,96 @@
+//! Deletes a Node whose machine is gone, and taints one whose machine is powered off.
+//!
+//! Reads nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Api, Cache, Error, EventType, Key, Next, Object, PatchKind, Recorder, WorkQueue, reference};
+use cloud::instances::{Instances, Lookup, provider_id};
+use k8s_openapi::api::core::v1::{Node, Taint};
+use serde_json::json;
+use tracing::warn;
+
+use crate::controllers::live;
+use crate::setup::Setup;
+use crate::{nodes, taints};
+
+const NAME: &str = "cloud-node-lifecycle-controller";
+const SHUTDOWN: &str = "node.cloudprovider.kubernetes.io/shutdown";
+
+/// Adds the controller.
+pub(crate) fn add(setup: &mut Setup) {
+    let Some(instances) = setup.cloud.instances.clone() else { return };
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.nodes.tell(move |change| {
+        if change.new.as_deref().is_some_and(needs_look) {
+            changed.add(change.object().key());
+        }
+    });
+    let controller = Arc::new(Controller {
+        api: setup.client.api(),
+        nodes: setup.caches.nodes.clone(),
+        recorder: setup.recorder(NAME),
+        period: setup.flags.node_monitor_period,
+        instances,
+    });
+    setup.run(NAME, 2, &queue, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync(&key).await }
+    });
+}
+
+fn is_tainted(node: &Node) -> bool {
+    taints::of(node).iter().any(|taint| taint.key == SHUTDOWN)
+}
+
+fn needs_look(node: &Node) -> bool {
+    !nodes::is_ready(node) || is_tainted(node)
+}
+
+struct Controller {
+    api: Api<Node>,
+    nodes: Cache<Node>,
+    recorder: Recorder,
+    period: Duration,
+    instances: Arc<dyn Instances>,
+}
+
+impl Controller {
+    async fn sync(&self, key: &Key) -> Result<Next, Error> {
+        let Some(node) = self.nodes.get(key).filter(|node| needs_look(node)) else { return Ok(Next::Wait) };
+        if nodes::is_ready(&node) {
+            return self.set_taint(&node, false).await.map(|()| Next::Wait);
+        }
+        match self.instances.get(node.name(), provider_id(&node)).await {
+            Ok(Lookup::Gone) => {
+                // The precondition fails if the Node has been recreated, or its kubelet has reported since.
+                self.api.delete_with(key, live::if_unchanged(&*node)).await?;
+                self.nodes.observe_removal(key, node.uid());
+                let message =
+                    format!("Deleting node {} because it does not exist in the cloud provider", node.name());
+                self.recorder.event(reference(&*node), EventType::Normal, "DeletingNode", message);
+                return Ok(Next::Wait);
+            }
+            Ok(Lookup::Foreign) => return Ok(Next::Wait),
+            Ok(Lookup::Found(instance)) => self.set_taint(&node, instance.is_shut_down).await?,
+            Err(error) => warn!(node = node.name(), %error, "cannot tell whether the machine exists"),
+        }
+        Ok(Next::After(self.period))
+    }
+
+    async fn set_taint(&self, node: &Node, is_set: bool) -> Result<(), Error> {
+        if is_tainted(node) == is_set {
+            return Ok(());
+        }
+        let shutdown =
+            Taint { key: SHUTDOWN.to_owned(), effect: taints::NO_SCHEDULE.to_owned(), ..Taint::default() };
+        let others = taints::of(node).iter().filter(|taint| taint.key != SHUTDOWN);
+        let all: Vec<_> = others.chain(is_set.then_some(&shutdown)).collect();
+        let metadata = json!({"uid": node.uid(), "resourceVersion": node.metadata.resource_version});
+        let patch = json!({"metadata": metadata, "spec": {"taints": all}});
+        self.nodes.observe(&self.api.patch(&node.key(), PatchKind::Merge, &patch).await?);
+        Ok(())
+    }
+}

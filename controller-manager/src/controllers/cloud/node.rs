@@ -1,0 +1,121 @@
+//! Gives a new Node its provider ID, zone and addresses, and then lets pods onto it.
+//!
+//! Reads nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Api, Cache, Error, EventType, Key, Next, Object, PatchKind, Recorder, WorkQueue, reference};
+use cloud::instances::{Instance, Instances, Lookup, UNINITIALIZED_TAINT, provider_id};
+use k8s_openapi::api::core::v1::{Node, NodeAddress};
+use serde_json::{Value, json};
+use tracing::{debug, warn};
+
+use crate::setup::Setup;
+use crate::{annotations, taints};
+
+const NAME: &str = "cloud-node-controller";
+/// The kubelet's `--node-ip`.
+const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
+/// Between two questions about a machine that the provider cannot describe yet.
+const RETRY: Duration = Duration::from_secs(1);
+/// Likewise for a machine that it does not have, or whose addresses do not suit.
+const SLOW_RETRY: Duration = Duration::from_secs(60);
+
+/// Adds the controller.
+pub(crate) fn add(setup: &mut Setup) {
+    let Some(instances) = setup.cloud.instances.clone() else { return };
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.nodes.tell(move |change| {
+        if change.new.as_deref().is_some_and(is_new) {
+            changed.add(change.object().key());
+        }
+    });
+    let controller = Arc::new(Controller {
+        api: setup.client.api(),
+        nodes: setup.caches.nodes.clone(),
+        recorder: setup.recorder(NAME),
+        instances,
+    });
+    setup.run(NAME, 2, &queue, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync(&key).await }
+    });
+}
+
+/// Whether its kubelet has `--cloud-provider=external`, and so leaves the addresses to us.
+fn is_waiting(node: &Node) -> bool {
+    taints::of(node).iter().any(|taint| taint.key == UNINITIALIZED_TAINT)
+}
+
+fn is_new(node: &Node) -> bool {
+    is_waiting(node) || provider_id(node).is_empty()
+}
+
+/// The machine's addresses, those of `--node-ip` first and in the place of others of their types.
+pub(super) fn addresses(node: &Node, instance: &Instance) -> Result<Vec<NodeAddress>, String> {
+    let mut chosen = Vec::new();
+    for ip in annotations::get(node, PROVIDED_IP).into_iter().flat_map(|list| list.split(',')) {
+        let found = instance.addresses.iter().find(|one| one.address == ip);
+        chosen.push(found.cloned().ok_or_else(|| format!("the provided node IP {ip} is not the machine's"))?);
+    }
+    let others = instance.addresses.iter().filter(|one| chosen.iter().all(|own| own.type_ != one.type_));
+    Ok(chosen.iter().chain(others).cloned().collect())
+}
+
+/// The merge patch that completes the Node if it is unchanged.
+fn initialization(node: &Node, instance: &Instance) -> Value {
+    let labels: serde_json::Map<_, _> =
+        instance.labels().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+    let kept: Vec<_> = taints::of(node).iter().filter(|taint| taint.key != UNINITIALIZED_TAINT).collect();
+    json!({
+        "metadata": {"uid": node.uid(), "resourceVersion": node.metadata.resource_version, "labels": labels},
+        "spec": {"providerID": instance.provider_id, "taints": kept},
+    })
+}
+
+struct Controller {
+    api: Api<Node>,
+    nodes: Cache<Node>,
+    recorder: Recorder,
+    instances: Arc<dyn Instances>,
+}
+
+impl Controller {
+    async fn sync(&self, key: &Key) -> Result<Next, Error> {
+        let Some(node) = self.nodes.get(key).filter(|node| is_new(node)) else { return Ok(Next::Wait) };
+        let instance = match self.instances.get(node.name(), provider_id(&node)).await {
+            Ok(Lookup::Found(instance)) => instance,
+            Ok(Lookup::Gone | Lookup::Foreign) if !is_waiting(&node) => return Ok(Next::Wait),
+            Ok(Lookup::Gone | Lookup::Foreign) => {
+                return Ok(self.fail(&node, "the provider has no such machine"));
+            }
+            Err(error) => {
+                debug!(node = node.name(), %error, "the provider cannot describe the machine");
+                if is_waiting(&node) {
+                    self.recorder.event(reference(&*node), EventType::Normal, "Waiting", error.to_string());
+                }
+                return Ok(Next::After(RETRY));
+            }
+        };
+        let mut node = Node::clone(&node);
+        if is_waiting(&node) {
+            let addresses = match addresses(&node, &instance) {
+                Ok(addresses) => addresses,
+                Err(why) => return Ok(self.fail(&node, &why)),
+            };
+            let patch = json!({"metadata": {"uid": node.uid()}, "status": {"addresses": addresses}});
+            node = self.api.patch_status(key, PatchKind::Merge, &patch).await?;
+        }
+        self.nodes.observe(&self.api.patch(key, PatchKind::Merge, &initialization(&node, &instance)).await?);
+        self.recorder.event(reference(&node), EventType::Normal, "Synced", "Node synced successfully");
+        Ok(Next::Wait)
+    }
+
+    fn fail(&self, node: &Node, why: &str) -> Next {
+        warn!(node = node.name(), why, "cannot initialize the node");
+        self.recorder.event(reference(node), EventType::Warning, "InitializationFailed", why);
+        Next::After(SLOW_RETRY)
+    }
+}

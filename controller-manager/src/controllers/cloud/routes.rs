@@ -1,0 +1,140 @@
+//! Keeps a route to each node's pod range in the provider's network.
+//!
+//! Reads nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{
+    Cache, Client, Error, EventType, Key, Next, Object, PatchKind, Recorder, Target, WorkQueue, reference,
+};
+use cloud::routes::{Route, Routes};
+use ipnet::IpNet;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+use tracing::warn;
+
+use crate::controllers::live;
+use crate::setup::Setup;
+
+const NAME: &str = "node-route-controller";
+const CONDITION: &str = "NetworkUnavailable";
+
+/// Adds the controller.
+pub(crate) fn add(setup: &mut Setup) {
+    let is_on = setup.flags.allocate_node_cidrs && setup.flags.configure_cloud_routes;
+    let Some(routes) = setup.cloud.routes.clone().filter(|_| is_on) else { return };
+    let queue = WorkQueue::new();
+    let changed = queue.clone();
+    setup.informers.nodes.tell(move |change| {
+        if change.old.as_deref().map(wanted) != change.new.as_deref().map(wanted) {
+            changed.add(NAME);
+        }
+    });
+    queue.add(NAME);
+    let controller = Arc::new(Controller {
+        client: setup.client.clone(),
+        nodes: setup.caches.nodes.clone(),
+        recorder: setup.recorder("route_controller"),
+        cluster: setup.flags.cluster_cidr.clone(),
+        period: setup.flags.route_reconciliation_period,
+        routes,
+    });
+    setup.run(NAME, 1, &queue, move |_| {
+        let controller = controller.clone();
+        async move { controller.sync().await.map(|()| Next::After(controller.period)) }
+    });
+}
+
+fn wanted(node: &Node) -> Vec<Route> {
+    let ranges = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_deref()).unwrap_or_default();
+    let route =
+        |range: &String| Some(Route { node_name: node.name().to_owned(), destination: range.parse().ok()? });
+    ranges.iter().filter_map(route).collect()
+}
+
+/// The routes within the cluster's pod ranges that no node needs. Others are not ours.
+pub(super) fn surplus<'a>(
+    present: &'a [Route],
+    wanted: &BTreeSet<Route>,
+    cluster: &[IpNet],
+) -> Vec<&'a Route> {
+    let is_ours = |route: &Route| cluster.iter().any(|range| range.contains(&route.destination));
+    present.iter().filter(|route| is_ours(route) && !wanted.contains(route)).collect()
+}
+
+struct Controller {
+    client: Client,
+    nodes: Cache<Node>,
+    recorder: Recorder,
+    cluster: Vec<IpNet>,
+    period: Duration,
+    routes: Arc<dyn Routes>,
+}
+
+impl Controller {
+    async fn sync(&self) -> Result<(), Error> {
+        let listed = self.routes.list().await.inspect_err(|error| warn!(%error, "cannot list the routes"));
+        let Ok(present) = listed else { return Ok(()) };
+        let nodes = self.nodes.list();
+        if !surplus(&present, &nodes.iter().flat_map(|node| wanted(node)).collect(), &self.cluster).is_empty()
+        {
+            let mut needed = BTreeSet::new();
+            live::scan(&self.client, &Target::of::<Node>(), "", |node: Node| needed.extend(wanted(&node)))
+                .await?;
+            for route in surplus(&present, &needed, &self.cluster) {
+                if let Err(error) = self.routes.delete(route).await {
+                    warn!(destination = %route.destination, %error, "cannot delete the route");
+                }
+            }
+        }
+        for node in nodes.iter().filter(|node| !wanted(node).is_empty()) {
+            let mut is_routed = true;
+            for route in wanted(node).iter().filter(|route| !present.contains(route)) {
+                if let Err(error) = self.routes.create(route).await {
+                    let message = format!(
+                        "Could not create route {} for node {}: {error}",
+                        route.destination,
+                        node.name()
+                    );
+                    self.recorder.event(
+                        reference(&**node),
+                        EventType::Warning,
+                        "FailedToCreateRoute",
+                        message,
+                    );
+                    is_routed = false;
+                }
+            }
+            self.report(node, is_routed).await?;
+        }
+        Ok(())
+    }
+
+    async fn report(&self, node: &Node, is_routed: bool) -> Result<(), Error> {
+        let (status, reason, message) = if is_routed {
+            ("False", "RouteCreated", "RouteController created a route")
+        } else {
+            ("True", "NoRouteCreated", "RouteController failed to create a route")
+        };
+        let conditions =
+            node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        if conditions.iter().any(|one| one.type_ == CONDITION && one.status == status) {
+            return Ok(());
+        }
+        let now = Time(Timestamp::now());
+        let condition = json!({
+            "type": CONDITION, "status": status, "reason": reason, "message": message,
+            "lastTransitionTime": now, "lastHeartbeatTime": now,
+        });
+        let patch = json!({"metadata": {"uid": node.uid()}, "status": {"conditions": [condition]}});
+        let key = Key::new("", node.name());
+        match self.client.api::<Node>().patch_status(&key, PatchKind::Strategic, &patch).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            patched => patched.map(|node| self.nodes.observe(&node)),
+        }
+    }
+}
