@@ -110,7 +110,7 @@ async fn shared(
     Ok(Arc::new(Shared {
         events: Events::new(Recorder::new(client, "kubelet", &node.name, drain)),
         images: images.with_providers(&settings.images, client.clone())?,
-        volumes: Volumes::new(cluster.clone(), root),
+        volumes: Arc::new(Volumes::new(cluster.clone(), root)),
         devices: Devices::start(
             &settings.devices,
             root,
@@ -207,7 +207,7 @@ async fn facts(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<Fac
         capacity,
         memory: i64::try_from(machine::memory() << 10).unwrap_or(i64::MAX),
         runtime: version.runtime_name,
-        runtime_version: version.runtime_version,
+        runtime_version: Arc::new(version.runtime_version.into()),
         ..Facts::default()
     };
     // Pods are admitted by it, and may come before the first health check.

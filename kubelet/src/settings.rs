@@ -62,6 +62,8 @@ pub(crate) struct Settings {
     /// Addresses of this node, the preferred one first; found out if not given.
     #[arg(long, value_name = "IP,...", value_delimiter = ',')]
     pub(crate) node_ip: Vec<IpAddr>,
+    #[command(flatten)]
+    pub(crate) cloud: crate::node::cloud::Args,
     /// Folder for volumes and other files of pods.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/kubelet")]
     pub(crate) root_dir: PathBuf,

@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod allocatable;
+pub(crate) mod cloud;
 pub(crate) mod machine;
 pub(crate) mod storage;
 pub(crate) mod usage;
@@ -38,8 +39,8 @@ pub(crate) struct Facts {
     pub(crate) memory: i64,
     /// The runtime's name, the scheme of container ids.
     pub(crate) runtime: String,
-    /// The runtime's version.
-    pub(crate) runtime_version: String,
+    /// The version that the runtime last reported. It can be upgraded under a running kubelet.
+    pub(crate) runtime_version: Arc<RwLock<String>>,
     /// How runtime and network are at the moment.
     pub(crate) health: Arc<RwLock<RuntimeHealth>>,
     /// Whether it is shutting down.

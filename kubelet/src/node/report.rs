@@ -8,7 +8,7 @@ use client::{Client, Error, Key, Object, PatchKind};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeDaemonEndpoints, NodeFeatures, NodeRuntimeHandler,
-    NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus,
+    NodeRuntimeHandlerFeatures, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
@@ -16,10 +16,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::cloud::PROVIDED_IP;
 use super::conditions;
 use super::{Facts, RuntimeHealth, machine};
 use crate::cri::Runtime;
-use crate::cri::message::{ListImagesRequest, RuntimeCondition, RuntimeHandler, StatusRequest};
+use crate::cri::message::{
+    ListImagesRequest, RuntimeCondition, RuntimeHandler, StatusRequest, VersionRequest,
+};
 use crate::pods::Shared;
 use crate::status::merge;
 
@@ -50,7 +53,8 @@ pub(crate) async fn watch_runtime(
     loop {
         let found = match runtime.status(StatusRequest { verbose: false }).await {
             Ok(response) => {
-                if facts.note_support(&response) {
+                let has_new_version = refresh_version(runtime.as_ref(), &facts).await;
+                if facts.note_support(&response) || has_new_version {
                     changed();
                 }
                 health(&response.status.unwrap_or_default().conditions)
@@ -68,6 +72,17 @@ pub(crate) async fn watch_runtime(
         }
         tokio::time::sleep(if well { interval } else { SOON }).await;
     }
+}
+
+/// True if the runtime's version has changed. Without a response the last known one stays.
+async fn refresh_version(runtime: &dyn Runtime, facts: &Facts) -> bool {
+    let Ok(response) = runtime.version(VersionRequest::default()).await else { return false };
+    let version = response.runtime_version;
+    let has_changed = std::mem::replace(&mut *facts.runtime_version.write(), version.clone()) != version;
+    if has_changed {
+        info!(version, "the runtime's version has changed");
+    }
+    has_changed
 }
 
 fn health(conditions: &[RuntimeCondition]) -> RuntimeHealth {
@@ -182,29 +197,32 @@ impl Reporter {
         let nodes = self.client.api::<Node>();
         let key = Key::new("", self.shared.node.name.as_str());
         let labels = self.labels();
+        let settings = &self.shared.settings;
+        let provided = settings.cloud.provided_ip(&settings.node_ip);
         if let Some(node) = nodes.get(&key).await? {
             let missing = labels.iter().any(|(name, value)| {
                 node.metadata.labels.as_ref().and_then(|own| own.get(name)) != Some(value)
             });
-            let is_attachable =
-                node.metadata.annotations.as_ref().is_some_and(|own| own.contains_key(ATTACH));
-            return if missing || !is_attachable {
-                let patch = json!({"metadata": {"labels": labels, "annotations": {ATTACH: "true"}}});
+            let annotation = |name: &str| node.metadata.annotations.as_ref()?.get(name);
+            return if missing || annotation(ATTACH).is_none() || annotation(PROVIDED_IP) != provided.as_ref()
+            {
+                let annotations = json!({ATTACH: "true", PROVIDED_IP: provided});
+                let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
                 nodes.patch(&key, PatchKind::Merge, &patch).await
             } else {
                 Ok(node)
             };
         }
-        let attach = (ATTACH.to_owned(), "true".to_owned());
-        let taints = self.shared.settings.register_with_taints.clone();
+        let mut annotations = BTreeMap::from([(ATTACH.to_owned(), "true".to_owned())]);
+        annotations.extend(provided.map(|addresses| (PROVIDED_IP.to_owned(), addresses)));
         let mut node = Node {
             metadata: ObjectMeta {
                 name: Some(self.shared.node.name.clone()),
                 labels: Some(labels),
-                annotations: Some(BTreeMap::from([attach])),
+                annotations: Some(annotations),
                 ..ObjectMeta::default()
             },
-            spec: Some(NodeSpec { taints: (!taints.is_empty()).then_some(taints), ..NodeSpec::default() }),
+            spec: Some(settings.cloud.spec(&settings.register_with_taints)),
             status: None,
         };
         node.status = Some(self.status(&node).await);
@@ -237,7 +255,7 @@ impl Reporter {
         let addresses = addresses.chain([("Hostname", &self.shared.node.name)]);
         let addresses =
             addresses.map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address: address.clone() });
-        let images = self.images().await;
+        let (settings, images) = (&self.shared.settings, self.images().await);
         let (pressure, support) = (self.shared.node.pressure.get(), self.shared.node.support.read().clone());
         let before = old.conditions.clone().unwrap_or_default();
         let health = self.shared.node.health.read().clone();
@@ -254,7 +272,7 @@ impl Reporter {
         // Local storage may have been turned off since.
         capacity.remove("ephemeral-storage");
         let mut status = NodeStatus {
-            addresses: Some(addresses.collect()),
+            addresses: settings.cloud.addresses(&old, &settings.node_ip, addresses.collect()),
             conditions: Some(theirs.chain(ours.clone()).collect()),
             capacity: Some(merged(capacity.clone(), &self.shared.node.capacity)),
             // Extended resources are advertised in the capacity, and none of them is reserved.
@@ -263,7 +281,10 @@ impl Reporter {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.shared.settings.port) }),
             }),
             images: images.or(old.images.clone()),
-            node_info: Some(machine::info(&self.shared.node.runtime, &self.shared.node.runtime_version)),
+            node_info: Some(machine::info(
+                &self.shared.node.runtime,
+                &self.shared.node.runtime_version.read(),
+            )),
             runtime_handlers: (!handlers.is_empty()).then_some(handlers),
             features: support.features.map(|features| NodeFeatures {
                 supplemental_groups_policy: Some(features.supplemental_groups_policy),
@@ -317,6 +338,35 @@ fn has_news(old: &NodeStatus, new: &NodeStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cri::Answer;
+    use crate::cri::message::{StatusResponse, VersionResponse};
+
+    struct Upgraded;
+
+    impl Runtime for Upgraded {
+        fn version(&self, _: VersionRequest) -> Answer<'_, VersionResponse> {
+            Box::pin(async { Ok(VersionResponse { runtime_version: "2.1.9".into(), ..Default::default() }) })
+        }
+
+        fn status(&self, _: StatusRequest) -> Answer<'_, StatusResponse> {
+            Box::pin(async { Ok(StatusResponse::default()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_runtime_upgrade_is_noticed_without_a_restart() {
+        let facts = Facts::well("n1", "10.0.0.9");
+        *facts.runtime_version.write() = "1.6.20".to_owned();
+        let news = Notify::new();
+        tokio::select! {
+            () = watch_runtime(Arc::new(Upgraded), facts.clone(), REPORT, || news.notify_one()) => {}
+            () = news.notified() => {}
+        }
+        assert_eq!(*facts.runtime_version.read(), "2.1.9");
+        assert!(!refresh_version(&Upgraded, &facts).await, "the same version is no news");
+        assert!(!refresh_version(&crate::cri::fake::Fake::default(), &facts).await);
+        assert_eq!(*facts.runtime_version.read(), "2.1.9", "a failed call keeps the version");
+    }
 
     #[test]
     fn the_networks_problem_reads_as_upstreams() {

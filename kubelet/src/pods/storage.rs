@@ -6,6 +6,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::Notify;
+use tokio::sync::oneshot::error::TryRecvError;
 
 use super::start::Home;
 use super::{Shared, spec};
@@ -15,7 +16,7 @@ use crate::cri::message::StatusRequest;
 use crate::events::OfContainer;
 use crate::status::Failure;
 use crate::volumes::watches::{Followed, Listener};
-use crate::volumes::{self, Fault, Mounted, image};
+use crate::volumes::{self, Fault, Mounted, Refresh, image};
 
 /// After a volume could not be made; doubles with each failure.
 const RETRY: SignedDuration = SignedDuration::from_millis(500);
@@ -41,12 +42,15 @@ pub(super) struct Storage {
     external_failed: bool,
     /// The pod at that look.
     external_for: Option<Arc<Pod>>,
+    /// The look that is under way, and the pod at its start.
+    external: Option<(Refresh, Arc<Pod>)>,
+    wake: Arc<Notify>,
 }
 
 impl Storage {
     /// No volumes yet. `wake` is rung when contents must be brought up to date.
     pub(super) fn new(wake: Arc<Notify>) -> Self {
-        let (listener, unblocked) = (Arc::new(Listener::new(wake.clone())), Arc::new(Listener::new(wake)));
+        let [listener, unblocked] = [(); 2].map(|()| Arc::new(Listener::new(wake.clone())));
         Self {
             mounted: None,
             retry: None,
@@ -57,6 +61,8 @@ impl Storage {
             external_at: Some(Timestamp::MIN),
             external_failed: false,
             external_for: None,
+            external: None,
+            wake,
         }
     }
 
@@ -92,6 +98,7 @@ impl Storage {
         }
         match mount(shared, pod, around).await {
             Ok(mounted) => {
+                self.external = None;
                 self.note_external(pod, Some(&mounted));
                 self.mounted = Some(mounted);
                 self.retry = None;
@@ -119,6 +126,21 @@ impl Storage {
         if !volumes::has_external(pod) {
             return files_at;
         }
+        if let Some((mut refresh, began_with)) = self.external.take() {
+            match refresh.try_recv() {
+                Ok(refreshed) => {
+                    // After a restart, the first look may come before the drivers have registered again.
+                    let is_first = self.external_for.is_none();
+                    self.note_external(&began_with, refreshed.as_ref().ok());
+                    report(shared, pod, refreshed.err().filter(|_| !is_first).unwrap_or_default());
+                }
+                Err(TryRecvError::Empty) => {
+                    self.external = Some((refresh, began_with));
+                    return files_at;
+                }
+                Err(TryRecvError::Closed) => {}
+            }
+        }
         // As with upstream's kubelet, a new annotation makes it look at once.
         let is_annotated = self
             .external_for
@@ -127,11 +149,9 @@ impl Storage {
         let is_unblocked = self.unblocked.take() && self.external_failed;
         if self.external_at.is_some_and(|at| at <= Timestamp::now() || is_annotated || is_unblocked) {
             shared.volumes.waiting.add(&self.unblocked);
-            let refreshed = shared.volumes.refresh_external(pod, around).await;
-            // After a restart, the first look may come before the drivers have registered again.
-            let is_first = self.external_for.is_none();
-            self.note_external(pod, refreshed.as_ref().ok());
-            report(shared, pod, refreshed.err().filter(|_| !is_first).unwrap_or_default());
+            let refresh = shared.volumes.begin_refresh(pod.clone(), around.clone(), self.wake.clone());
+            self.external = Some((refresh, pod.clone()));
+            return files_at;
         }
         files_at.into_iter().chain(self.external_at).min()
     }
@@ -220,7 +240,8 @@ async fn mount(shared: &Shared, pod: &Pod, around: &Surroundings) -> Result<Moun
             shared.events.warning(pod, "UnsupportedField", format!("volume {name:?}: {ignored}"));
         }
         if volume.image.is_some() {
-            image::check_runtime(&shared.node.runtime, &shared.node.runtime_version, has_sub_path(pod, name))
+            let version = shared.node.runtime_version.read().clone();
+            image::check_runtime(&shared.node.runtime, &version, has_sub_path(pod, name))
                 .map_err(|message| vec![Fault { volume: name.clone(), message }])?;
         }
         if wants_recursive_read_only(pod, name) {
