@@ -232,10 +232,14 @@ impl ClusterState {
 
     /// The cluster as `pod` must see it: with the room kept for others at least as important.
     pub(crate) fn snapshot(&self, pod: &PodInfo) -> Snapshot {
+        self.snapshot_keeping(|other| other.priority >= pod.priority && other.key != pod.key)
+    }
+
+    /// The cluster with the room kept for those nominated pods that count.
+    pub(crate) fn snapshot_keeping(&self, counts: impl Fn(&PodInfo) -> bool) -> Snapshot {
         let mut nodes = self.nodes.clone();
         for placed in self.nominated.values() {
-            let counts = placed.info.priority >= pod.priority && placed.info.key != pod.key;
-            if let Some(place) = self.places.get(&placed.node).filter(|_| counts) {
+            if let Some(place) = self.places.get(&placed.node).filter(|_| counts(&placed.info)) {
                 Arc::make_mut(&mut Arc::make_mut(&mut nodes)[*place]).add(placed.info.clone());
             }
         }

@@ -255,6 +255,26 @@ pub(crate) fn objection(
     })
 }
 
+/// The first node from index `first` on that the pod fits, or why it does not fit the last one.
+pub(crate) fn first_fit(
+    plugins: &[Box<dyn Plugin>],
+    pod: &PodInfo,
+    snapshot: &Snapshot,
+    first: usize,
+) -> Result<usize, String> {
+    let cycles = plugins.iter().map(|plugin| Ok((plugin.as_ref(), plugin.begin(pod, snapshot)?)));
+    let cycles = cycles.collect::<Result<Vec<_>, String>>()?;
+    let mut reasons = Vec::new();
+    for (index, node) in snapshot.nodes.iter().enumerate().skip(first) {
+        match judge(&cycles, node) {
+            None | Some((_, Verdict::Fits)) => return Ok(index),
+            Some((_, Verdict::Broken(why))) => return Err(why),
+            Some((_, Verdict::Unfit { reasons: last, .. })) => reasons = last,
+        }
+    }
+    Err(reasons.join(", "))
+}
+
 fn best<'a>(cycles: &[(&dyn Plugin, Cycle<'_>)], nodes: &[&'a NodeInfo], tie: u64) -> &'a NodeInfo {
     if let [only] = nodes {
         return only;

@@ -1,5 +1,6 @@
 //! `windlass-scheduler` gives every pod a node.
 
+mod autoscaler;
 mod cache;
 mod devices;
 mod framework;
@@ -19,6 +20,8 @@ use client::Client;
 use client::leader::{self, Election, LeaseOptions};
 use process::{Drain, Health};
 
+pub use crate::autoscaler::AutoscalerArgs;
+
 /// The Lease that schedulers compete for, unless flags name another.
 pub const LEASE: &str = "kube-scheduler";
 
@@ -32,11 +35,19 @@ pub fn start(client: Client, leader_elect: bool, health: Health, drain: &Drain) 
 
 /// As [`start`], with any Lease and timings.
 pub fn start_with(client: Client, lease: Option<LeaseOptions>, health: Health, drain: &Drain) -> Election {
+    start_with_autoscaler(client, lease, AutoscalerArgs::default(), health, drain)
+}
+
+/// As [`start_with`], and runs the node autoscaler under the same Lease if its flags name a provider.
+pub fn start_with_autoscaler(
+    client: Client,
+    lease: Option<LeaseOptions>,
+    autoscaler: AutoscalerArgs,
+    health: Health,
+    drain: &Drain,
+) -> Election {
     let scheduling = drain.clone();
-    leader::start_with(
-        client,
-        lease,
-        drain,
-        |client| async move { run::run(client, &health, &scheduling).await },
-    )
+    leader::start_with(client, lease, drain, |client| async move {
+        run::run(client, autoscaler, &health, &scheduling).await
+    })
 }

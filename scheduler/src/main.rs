@@ -22,6 +22,8 @@ struct Args {
     log: LogArgs,
     #[command(flatten)]
     secure_port: SecurePortArgs,
+    #[command(flatten)]
+    autoscaler: windlass_scheduler::AutoscalerArgs,
 }
 
 #[tokio::main]
@@ -33,7 +35,8 @@ async fn main() -> anyhow::Result<()> {
     let (drain, health) = (Drain::new(), Health::new());
     args.ops.serve(([127, 0, 0, 1], 10259).into(), health.clone(), &drain).await?;
     let client = args.api.client("windlass-scheduler")?;
-    let election = windlass_scheduler::start_with(client, lease, health, &drain);
+    args.secure_port.serve(&client, &health, &drain).await?;
+    let election = windlass_scheduler::start_with_autoscaler(client, lease, args.autoscaler, health, &drain);
     election.until_signal(windlass_scheduler::DRAIN_LIMIT).await?;
     Ok(())
 }

@@ -41,7 +41,7 @@ impl Resources {
         resources
     }
 
-    fn change(&mut self, by: &Self, sign: i64) {
+    pub(crate) fn change(&mut self, by: &Self, sign: i64) {
         self.cpu += sign * by.cpu;
         self.memory += sign * by.memory;
         self.storage += sign * by.storage;

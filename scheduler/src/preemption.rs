@@ -146,7 +146,7 @@ fn victims(
 }
 
 /// Pods whose removal would break a disruption budget, and the others.
-fn split_by_budget(
+pub(crate) fn split_by_budget(
     pods: Vec<Arc<PodInfo>>,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {

@@ -30,6 +30,7 @@ struct Waiting {
     refusals: u32,
     /// Not before this moment; `None` when nothing has been tried yet.
     not_before: Option<Instant>,
+    first_taken: Option<Instant>,
     state: State,
 }
 
@@ -56,6 +57,8 @@ pub(crate) struct Queue {
     ready: BTreeSet<Place>,
     /// When pods that back off or were refused become ready.
     timers: BTreeSet<(Instant, Key)>,
+    /// How many of those are refused.
+    refused: usize,
     /// What wakes the pods that a plugin refused.
     wakes: Wakes,
     /// The refused pods by the events that wake them, so that an event visits no other.
@@ -85,7 +88,8 @@ impl Queue {
             before.as_ref().map_or((self.arrivals, 0), |before| (before.order, before.refusals));
         let taken = matches!(&before, Some(Waiting { state: State::Taken { .. }, .. }));
         let state = if taken { State::Taken { woken: true, events: self.events } } else { State::Ready };
-        self.insert(Waiting { info, order, refusals, not_before: None, state });
+        let first_taken = before.and_then(|before| before.first_taken);
+        self.insert(Waiting { info, order, refusals, not_before: None, first_taken, state });
     }
 
     /// Takes in a new status of a waiting pod, which is no reason to try it again.
@@ -109,6 +113,7 @@ impl Queue {
         let Some((_, _, key)) = self.ready.pop_first() else { return Err(next.map(|next| next - now)) };
         let waiting = self.waiting.get_mut(&key).expect("what is ready is waiting");
         waiting.state = State::Taken { woken: false, events: self.events };
+        waiting.first_taken.get_or_insert(now);
         Ok(waiting.info.clone())
     }
 
@@ -149,9 +154,14 @@ impl Queue {
         }
     }
 
-    /// Pods that wait, in whatever state.
-    pub(crate) fn len(&self) -> usize {
-        self.waiting.len()
+    /// Which attempt this is for a pod that was taken, and when its first began.
+    pub(crate) fn attempts(&self, key: &Key) -> Option<(u32, Instant)> {
+        self.waiting.get(key).and_then(|waiting| Some((waiting.refusals + 1, waiting.first_taken?)))
+    }
+
+    /// How many pods are ready, back off, and are refused.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        [self.ready.len(), self.timers.len() - self.refused, self.refused]
     }
 
     fn change_state(&mut self, key: &Key, state: State) {
@@ -165,6 +175,7 @@ impl Queue {
             self.ready.insert(place(&waiting));
         }
         if let State::Refused { by, .. } = &waiting.state {
+            self.refused += 1;
             for event in helpful(&self.wakes, by) {
                 self.sleepers.entry(event).or_default().insert(waiting.info.key.clone());
             }
@@ -177,6 +188,7 @@ impl Queue {
         let waiting = self.waiting.remove(key)?;
         self.ready.remove(&place(&waiting));
         if matches!(waiting.state, State::Refused { .. }) {
+            self.refused -= 1;
             for sleepers in self.sleepers.values_mut() {
                 sleepers.remove(key);
             }

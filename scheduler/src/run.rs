@@ -28,6 +28,7 @@ use tracing::info;
 
 use self::bind_devices::ClaimLocks;
 use self::shared::Shared;
+use crate::autoscaler::{self, AutoscalerArgs, View};
 use crate::cache::{ClusterState, Snapshot, Volumes};
 use crate::devices::Devices;
 use crate::framework::{Decision, Event, Plugin, decide};
@@ -56,7 +57,7 @@ struct Scheduler {
 }
 
 /// Follows the cluster and places pods until the drain begins.
-pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
+pub(crate) async fn run(client: Client, autoscaling: AutoscalerArgs, health: &Health, drain: &Drain) {
     let synced = health.check("informers");
     let plugins = default_profile();
     let (claims, disks, classes) = (Informer::new(&client), Informer::new(&client), Informer::new(&client));
@@ -103,7 +104,9 @@ pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
     // Nodes before pods: the first pods must not be told that there are no nodes.
     nodes.await;
     namespaces.await;
-    let pods = follow(Informer::<Pod>::new(&client), &weak, drain, Shared::pod_changed);
+    let pods = Informer::<Pod>::new(&client);
+    let known_pods = pods.cache();
+    let pods = follow(pods, &weak, drain, Shared::pod_changed);
     for list in lists {
         list.await;
     }
@@ -112,6 +115,14 @@ pub(crate) async fn run(client: Client, health: &Health, drain: &Drain) {
     device_lists.await;
     synced.pass();
     info!(nodes = known_nodes.list().len(), "scheduling");
+    let viewed = shared.clone();
+    let snapshot = Box::new(move || viewed.cluster.lock().snapshot_keeping(|_| true));
+    autoscaler::start(
+        autoscaling,
+        &client,
+        View { snapshot, pods: known_pods, budgets: budgets.clone() },
+        drain,
+    );
     let scheduler = Scheduler {
         pods: client.api(),
         recorder: Recorder::new(&client, NAME, "", drain),
@@ -157,6 +168,7 @@ impl Scheduler {
         };
         // While somebody holds the snapshot, a change copies the whole cluster.
         drop(snapshot);
+        let attempts = self.shared.queue.lock().attempts(&pod.key);
         let assume = |cluster: &mut ClusterState| cluster.assume(&node, &pod, &volumes);
         let Some(frees_room) = self.shared.while_taken(&pod, assume) else { return };
         for reservation in &devices.claims {
@@ -168,17 +180,19 @@ impl Scheduler {
             self.shared.wake(Event::PodGone);
         }
         let scheduler = self.clone();
-        self.drain.spawn("bind", async move { scheduler.bind(&pod, &node, &volumes, &devices).await });
+        self.drain
+            .spawn("bind", async move { scheduler.bind(&pod, &node, &volumes, &devices, attempts).await });
     }
 
     async fn place_pods(self: Arc<Self>, drain: &Drain) {
         let (mut start, mut ticket) = (0, 0_u64);
         loop {
             let next = self.shared.queue.lock().take(Instant::now());
+            let counts = self.shared.queue.lock().counts();
+            metrics::pending(counts);
             let pod = match next {
                 Ok(pod) => pod,
                 Err(wait) => {
-                    metrics::PENDING.set(i64::try_from(self.shared.queue.lock().len()).unwrap_or(i64::MAX));
                     tokio::select! {
                         biased;
                         () = drain.begun() => return,
@@ -200,6 +214,7 @@ impl Scheduler {
                 Decision::Unfit(diagnosis) if diagnosis.error.is_some() => "error",
                 Decision::Unfit(_) => "unschedulable",
             };
+            metrics::ALGORITHM.observe(begun.elapsed().as_secs_f64());
             metrics::ATTEMPTS.with_label_values(&[result, NAME]).inc();
             metrics::DURATION.with_label_values(&[result, NAME]).observe(begun.elapsed().as_secs_f64());
             // The API server is told in the background: a slow answer about one pod holds up no other.

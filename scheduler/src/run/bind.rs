@@ -39,6 +39,7 @@ impl Scheduler {
         node: &str,
         volumes: &[Reservation],
         devices: &Plan,
+        attempts: Option<(u32, tokio::time::Instant)>,
     ) {
         // Boxed, so that the task of a pod without claims stays small.
         let has_claims = !volumes.is_empty() || !devices.claims.is_empty();
@@ -53,6 +54,7 @@ impl Scheduler {
                         self.shared.cluster.lock().move_assumed(pod, &actual);
                         self.shared.wake(Event::PodGone);
                     } else if !std::mem::replace(&mut is_announced, true) {
+                        attempts.into_iter().for_each(metrics::bound);
                         let message = format!("Successfully assigned {} to {node}", pod.key);
                         self.recorder.event(reference(&*pod.pod), EventType::Normal, "Scheduled", message);
                     }

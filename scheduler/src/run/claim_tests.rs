@@ -120,7 +120,11 @@ async fn writes(pods: &[&str], fault: Fault, seconds: u64) -> Vec<String> {
 async fn writes_with(objects: Vec<Value>, fault: Fault, seconds: u64) -> Vec<String> {
     let server = Arc::new(Server { objects: Mutex::new(objects), fault, writes: Mutex::default() });
     let (client, drain) = (Client::over(server.clone()).expect("a client"), Drain::new());
-    let ended = tokio::time::timeout(Duration::from_secs(seconds), run(client, &Health::new(), &drain)).await;
+    let ended = tokio::time::timeout(
+        Duration::from_secs(seconds),
+        run(client, AutoscalerArgs::default(), &Health::new(), &drain),
+    )
+    .await;
     assert!(ended.is_err());
     drain.begin();
     server.writes.lock().clone()

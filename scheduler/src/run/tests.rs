@@ -75,7 +75,11 @@ async fn writes(
     objects.push(("nodes", json!({"metadata": {"name": "n"}, "status": {"allocatable": {"pods": room}}})));
     let server = Arc::new(Server { objects, outcome, writes: Mutex::default() });
     let (client, drain) = (Client::over(server.clone()).expect("a client"), Drain::new());
-    let ended = tokio::time::timeout(Duration::from_secs(40), run(client, &Health::new(), &drain)).await;
+    let ended = tokio::time::timeout(
+        Duration::from_secs(40),
+        run(client, AutoscalerArgs::default(), &Health::new(), &drain),
+    )
+    .await;
     assert!(ended.is_err());
     drain.begin();
     server.writes.lock().clone()

@@ -1,0 +1,49 @@
+//! The node autoscaler: adds nodes for pods that fit nowhere, and removes nodes whose pods fit elsewhere. It lives
+//! here to decide with the scheduler's own filters and view. See docs/node-autoscaling.md.
+
+mod args;
+mod groups;
+mod grow;
+mod pods;
+mod scale_down;
+mod scale_up;
+mod scan;
+mod shrink;
+mod simulation;
+mod state;
+mod taints;
+mod template;
+#[cfg(test)]
+mod tests;
+
+use std::time::Instant;
+
+use client::Client;
+use process::Drain;
+
+pub use self::args::AutoscalerArgs;
+use self::state::Autoscaler;
+pub(crate) use self::state::View;
+
+/// Scans until the drain begins, if the flags name a provider.
+pub(crate) fn start(args: AutoscalerArgs, client: &Client, view: View, drain: &Drain) {
+    let Some(config) = &args.cloud_config else { return };
+    config.warn();
+    let Some(provider) = cloud::Provider::external_grpc(config).node_groups else { return };
+    let interval = args.scan_interval;
+    let (mut autoscaler, ending) =
+        (Autoscaler::new(args, client.clone(), provider, view, drain), drain.clone());
+    drain.spawn("autoscaler", async move {
+        let scans = async {
+            loop {
+                autoscaler.scan(Instant::now()).await;
+                tokio::time::sleep(interval).await;
+            }
+        };
+        tokio::select! {
+            () = ending.begun() => {}
+            _ = scans => {}
+        }
+        autoscaler.stop().await;
+    });
+}

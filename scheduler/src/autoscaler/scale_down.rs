@@ -1,0 +1,114 @@
+//! Which nodes the cluster can do without. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use client::Object;
+use cloud::node_groups::Options;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+
+use super::args::AutoscalerArgs;
+use super::simulation::Simulation;
+use super::{pods, template};
+use crate::node::{NodeInfo, PodInfo};
+
+const DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
+
+/// What can hold a node.
+#[derive(Clone, Copy)]
+pub(super) struct Rules<'a> {
+    pub(super) args: &'a AutoscalerArgs,
+    pub(super) budgets: &'a [Arc<PodDisruptionBudget>],
+    pub(super) volumes: &'a [Arc<PersistentVolume>],
+}
+
+/// A node of a group.
+pub(super) struct Candidate {
+    pub(super) node: Arc<NodeInfo>,
+    pub(super) group: String,
+    pub(super) options: Options,
+    /// Its drain has begun, so utilization and budgets no longer count: evictions wait for the latter.
+    pub(super) is_draining: bool,
+}
+
+/// For each candidate in turn, `Ok` if it can go together with those before it, else why it stays. `spare` is how
+/// many nodes each group has above its minimum.
+pub(super) fn plan(
+    mut simulation: Simulation<'_>,
+    candidates: &[Candidate],
+    mut spare: BTreeMap<String, usize>,
+    rules: Rules<'_>,
+) -> Vec<Result<(), String>> {
+    let judge = |Candidate { node, group, options, is_draining }: &Candidate| {
+        let spare =
+            spare.get_mut(group).filter(|spare| **spare > 0).ok_or("its group is at its minimum size")?;
+        if !is_draining && !is_under_used(node, options) {
+            return Err("it is not under-used".to_owned());
+        }
+        hold(node, rules).map_or(Ok(()), Err)?;
+        if let Some(pod) = to_evict(node).find(|pod| !is_draining && pods::is_protected(pod, rules.budgets)) {
+            return Err(format!("a disruption budget protects pod {}", pod.key));
+        }
+        let mut without = simulation.clone();
+        // With the pods that earlier candidates have passed on to it.
+        let simulated = without.remove(node.name()).ok_or("it is gone")?;
+        for pod in to_evict(&simulated).filter(|pod| !pods::is_expendable(&pod.pod, rules.args)) {
+            without
+                .place(&pods::replacement(pod), 0)
+                .map_err(|_| format!("pod {} fits nowhere else", pod.key))?;
+        }
+        simulation = without;
+        *spare -= 1;
+        Ok(())
+    };
+    candidates.iter().map(judge).collect()
+}
+
+/// The pods that a drain still has to evict.
+pub(super) fn to_evict(node: &NodeInfo) -> impl Iterator<Item = &Arc<PodInfo>> {
+    node.pods.iter().filter(|pod| pods::must_leave(&pod.pod) && !pod.pod.is_terminating())
+}
+
+/// Why the node must not be removed, however much room there is elsewhere.
+pub(super) fn hold(node: &NodeInfo, rules: Rules<'_>) -> Option<String> {
+    if pods::annotation(&*node.node, DISABLED) == Some("true") {
+        return Some("it is annotated with scale-down-disabled".to_owned());
+    }
+    if node.label("node-role.kubernetes.io/control-plane").is_some() {
+        return Some("it is a control plane".to_owned());
+    }
+    let sibling = template::sibling(&node.node, "another node");
+    let is_on_node = |volume: &&Arc<PersistentVolume>| {
+        let Some(spec) = volume.spec.as_ref().filter(|spec| spec.node_affinity.is_some()) else {
+            return false;
+        };
+        let is_local = spec.local.is_some() || spec.host_path.is_some();
+        api::volume::is_reached(volume, &node.node)
+            && (is_local || !api::volume::is_reached(volume, &sibling))
+    };
+    if let Some(volume) = rules.volumes.iter().find(is_on_node) {
+        return Some(format!("it has the PersistentVolume {}", volume.name()));
+    }
+    to_evict(node).find_map(|pod| pods::hold(pod, rules.budgets, rules.args))
+}
+
+#[allow(clippy::cast_precision_loss)]
+pub(super) fn is_under_used(node: &NodeInfo, options: &Options) -> bool {
+    let (mut used, mut offered) = (node.requested.clone(), node.allocatable.clone());
+    for pod in node.pods.iter().filter(|pod| options.ignores_daemon_sets && pods::is_daemon(&pod.pod)) {
+        used.change(&pod.requests, -1);
+        offered.change(&pod.requests, -1);
+    }
+    let is_below = |used: i64, offered: i64, share: f64| used == 0 || (used as f64) < offered as f64 * share;
+    let mut extended = used.extended.iter().filter(|(name, _)| name.contains('/'));
+    is_below(used.cpu, offered.cpu, options.utilization_threshold)
+        && is_below(used.memory, offered.memory, options.utilization_threshold)
+        && extended.all(|(name, used)| {
+            is_below(
+                *used,
+                offered.extended.get(name).copied().unwrap_or(0),
+                options.gpu_utilization_threshold,
+            )
+        })
+}

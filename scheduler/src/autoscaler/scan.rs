@@ -1,0 +1,184 @@
+//! One round of the autoscaler: read the groups and the cluster, grow, shrink, and set the taints.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use client::{EventType, Object};
+use k8s_openapi::api::core::v1::Node;
+use tracing::warn;
+
+use super::groups::{Observed, by_provider_id};
+use super::pods;
+use super::simulation::Simulation;
+use super::state::{Autoscaler, Surveyed, compute};
+use super::taints::{self, Mark};
+use crate::cache::Snapshot;
+use crate::node::{NodeInfo, PodInfo};
+
+/// Pending pods that one scan simulates, the newest first, so that hopeless old ones crowd nobody out.
+const PENDING_PODS: usize = 1000;
+/// Nodes whose taints one scan changes.
+const TAINT_CHANGES: usize = 30;
+/// With more unready nodes than both of these, the fault is hardly theirs, and nothing is added or removed.
+const UNREADY_NODES: usize = 3;
+const UNREADY_PERCENT: usize = 45;
+
+impl Autoscaler {
+    pub(super) async fn scan(&mut self, now: Instant) {
+        let observed = self.observe().await;
+        // Before the snapshot: a pod that is bound between the two is then found in both, and counted once.
+        let mut pending = self.view.pods.list();
+        let snapshot = (self.view.snapshot)();
+        pending.retain(|pod| pods::is_pending(pod, &self.args));
+        if !pending.is_empty() {
+            let placed = snapshot.nodes.iter().flat_map(|node| &node.pods);
+            let placed: HashSet<_> = placed.map(|pod| pod.pod.uid()).collect();
+            pending.retain(|pod| !placed.contains(pod.uid()));
+        }
+        pending.sort_by(|one, other| other.metadata.creation_timestamp.cmp(&one.metadata.creation_timestamp));
+        let pending = pending.into_iter().take(PENDING_PODS).map(|pod| Arc::new(PodInfo::new(pod))).collect();
+
+        let nodes = snapshot.nodes.clone();
+        self.settle_removals(&nodes, &observed, now).await;
+        let groups = self.survey(observed, &nodes, now);
+        let starting: BTreeSet<_> = groups.iter().flat_map(|group| group.census.starting.clone()).collect();
+        let is_down = |node: &&Arc<NodeInfo>| {
+            !taints::is_usable(&node.node)
+                && !starting.contains(node.name())
+                && !self.removals.contains_key(node.name())
+        };
+        // A starting node that has no provider ID yet is known only by number.
+        let unmatched =
+            groups.iter().map(|group| group.census.upcoming.saturating_sub(group.census.starting.len()));
+        let unready = nodes.iter().filter(is_down).count().saturating_sub(unmatched.sum());
+        if unready > UNREADY_NODES && unready * 100 > nodes.len() * UNREADY_PERCENT {
+            self.announce(EventType::Warning, "ClusterUnhealthy", format!("{unready} nodes are not ready"));
+            self.stop_removing();
+        } else if groups.is_empty() {
+            self.stop_removing();
+        } else {
+            self.resize(snapshot, pending, starting, &groups, now).await;
+        }
+        self.set_taints(&nodes).await;
+    }
+
+    /// The groups that the provider can tell of. Another is left alone in this scan.
+    async fn observe(&mut self) -> Vec<Observed> {
+        let groups = match self.provider.list().await {
+            Ok(groups) => groups,
+            Err(error) => {
+                self.announce(
+                    EventType::Warning,
+                    "CloudProviderError",
+                    format!("Cannot list node groups: {error}"),
+                );
+                return Vec::new();
+            }
+        };
+        self.histories.retain(|id, _| groups.iter().any(|group| group.id == *id));
+        let mut observed = Vec::new();
+        for group in groups {
+            let id = group.id.clone();
+            match Observed::read(&*self.provider, group, self.args.defaults()).await {
+                Ok(group) => observed.push(group),
+                Err(error) => {
+                    self.announce(
+                        EventType::Warning,
+                        "CloudProviderError",
+                        format!("Cannot read group {id}: {error}"),
+                    );
+                }
+            }
+        }
+        observed
+    }
+
+    fn survey(&mut self, observed: Vec<Observed>, nodes: &[Arc<NodeInfo>], now: Instant) -> Vec<Surveyed> {
+        let nodes = by_provider_id(nodes);
+        let is_deleted = |id: &str| self.removals.values().any(|one| one.is_deleted && one.provider_id == id);
+        let survey = |observed: Observed| {
+            let history = self.histories.entry(observed.group.id.clone()).or_default();
+            Surveyed { census: history.census(&observed, &nodes, is_deleted, now), observed }
+        };
+        observed.into_iter().map(survey).collect()
+    }
+
+    async fn resize(
+        &mut self,
+        snapshot: Snapshot,
+        mut pending: Vec<Arc<PodInfo>>,
+        starting: BTreeSet<String>,
+        groups: &[Surveyed],
+        now: Instant,
+    ) {
+        for group in groups {
+            if let Err(error) = self.give_up(group, now).await {
+                let message =
+                    format!("Cannot give up machines of group {}: {error:#}", group.observed.group.id);
+                self.announce(EventType::Warning, "DeleteUnregisteredFailed", message);
+            }
+        }
+        // Templates stand in for the nodes that are starting.
+        let deleted =
+            self.removals.iter().filter(|(_, removal)| removal.is_deleted).map(|(name, _)| name.clone());
+        let (absent, plugins): (Vec<_>, _) = (deleted.chain(starting).collect(), self.plugins.clone());
+        let (snapshot, pending) = compute(move || {
+            let mut simulation = Simulation::new(&plugins, snapshot);
+            for name in &absent {
+                simulation.remove(name);
+            }
+            pending.retain(|pod| simulation.place(pod, 0).is_err());
+            (simulation.snapshot, pending)
+        })
+        .await;
+        if let Err(error) = self.grow(snapshot.clone(), pending, groups, now).await {
+            warn!(%error, "cannot plan a scale-up");
+        }
+        if self.args.scale_down_enabled {
+            self.shrink(snapshot, groups, now).await;
+        }
+    }
+
+    fn stop_removing(&mut self) {
+        self.unneeded.clear();
+        self.removals.retain(|_, removal| removal.is_deleted);
+    }
+
+    /// Ends the drains and takes their taints back.
+    pub(super) async fn stop(&mut self) {
+        let nodes = (self.view.snapshot)().nodes;
+        let draining: Vec<_> = self.removals.extract_if(.., |_, removal| !removal.is_deleted).collect();
+        self.stop_removing();
+        // The snapshot may not show their taints yet.
+        for (name, removal) in draining {
+            self.set_taint(&name, &removal.uid, Mark::None).await;
+        }
+        self.set_taints(&nodes).await;
+    }
+
+    async fn set_taints(&self, nodes: &[Arc<NodeInfo>]) {
+        let wanted = |node: &Node| {
+            if self.removals.get(node.name()).is_some_and(|removal| removal.uid == node.uid()) {
+                Mark::ToBeDeleted
+            } else if self.unneeded.contains_key(node.uid()) {
+                Mark::Candidate
+            } else {
+                Mark::None
+            }
+        };
+        let mut changes: Vec<_> = nodes.iter().map(|node| (&*node.node, wanted(&node.node))).collect();
+        changes.retain(|(node, wanted)| taints::mark(node) != *wanted);
+        changes.sort_by_key(|(node, wanted)| ![taints::mark(node), *wanted].contains(&Mark::ToBeDeleted));
+        changes.truncate(TAINT_CHANGES);
+        for (node, wanted) in changes {
+            self.set_taint(node.name(), node.uid(), wanted).await;
+        }
+    }
+
+    async fn set_taint(&self, name: &str, uid: &str, wanted: Mark) {
+        if let Err(error) = taints::set(&self.client.api(), name, uid, wanted).await {
+            warn!(node = name, %error, "cannot change the node's taints; the next scan tries again");
+        }
+    }
+}

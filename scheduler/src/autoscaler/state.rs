@@ -1,0 +1,117 @@
+//! What the autoscaler works with and remembers. Nothing of it needs to survive a restart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use client::{Cache, Client, EventType, Recorder};
+use cloud::node_groups::NodeGroups;
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use process::Drain;
+
+use super::args::AutoscalerArgs;
+use super::groups::{Census, History, Observed};
+use crate::cache::Snapshot;
+use crate::framework::Plugin;
+use crate::plugins::default_profile;
+
+/// The scheduler's view of the cluster.
+pub(crate) struct View {
+    pub(crate) snapshot: Box<dyn Fn() -> Snapshot + Send + Sync>,
+    pub(crate) pods: Cache<Pod>,
+    pub(crate) budgets: Cache<PodDisruptionBudget>,
+}
+
+/// A group in one scan.
+pub(super) struct Surveyed {
+    pub(super) observed: Observed,
+    pub(super) census: Census,
+}
+
+/// A node on its way out.
+#[derive(Clone, Debug)]
+pub(super) struct Removal {
+    pub(super) uid: String,
+    pub(super) provider_id: String,
+    pub(super) group: String,
+    /// Whether it had no pod to evict.
+    pub(super) is_empty: bool,
+    /// Whether the provider has been told to delete the machine.
+    pub(super) is_deleted: bool,
+    /// When the drain began, or the deletion.
+    pub(super) since: Instant,
+}
+
+pub(super) struct Autoscaler {
+    pub(super) args: Arc<AutoscalerArgs>,
+    pub(super) client: Client,
+    pub(super) provider: Arc<dyn NodeGroups>,
+    pub(super) view: View,
+    pub(super) recorder: Recorder,
+    pub(super) plugins: Arc<[Box<dyn Plugin>]>,
+    pub(super) histories: BTreeMap<String, History>,
+    /// By UID, since when each node is unneeded.
+    pub(super) unneeded: BTreeMap<String, Instant>,
+    /// By node name.
+    pub(super) removals: BTreeMap<String, Removal>,
+    /// By UID, what each pod that triggers no scale-up was last told.
+    pub(super) told: BTreeMap<String, String>,
+    /// By UID, why each under-used node was last said to stay.
+    pub(super) blocked: BTreeMap<String, String>,
+    pub(super) last_scale_up: Option<Instant>,
+    pub(super) last_failed_removal: Option<Instant>,
+}
+
+impl Autoscaler {
+    pub(super) fn new(
+        args: AutoscalerArgs,
+        client: Client,
+        provider: Arc<dyn NodeGroups>,
+        view: View,
+        drain: &Drain,
+    ) -> Self {
+        Self {
+            args: Arc::new(args),
+            recorder: Recorder::new(&client, "cluster-autoscaler", "", drain),
+            client,
+            provider,
+            view,
+            plugins: default_profile().into(),
+            histories: BTreeMap::new(),
+            unneeded: BTreeMap::new(),
+            removals: BTreeMap::new(),
+            told: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            last_scale_up: None,
+            last_failed_removal: None,
+        }
+    }
+
+    /// Logs and records what happened to a group, on the object that cluster-autoscaler's events are about.
+    pub(super) fn announce(&self, kind: EventType, reason: &str, message: String) {
+        match kind {
+            EventType::Normal => tracing::info!(reason, "{message}"),
+            EventType::Warning => tracing::warn!(reason, "{message}"),
+        }
+        let text = |text: &str| Some(text.to_owned());
+        let status = ObjectReference {
+            api_version: text("v1"),
+            kind: text("ConfigMap"),
+            namespace: text("kube-system"),
+            name: text("cluster-autoscaler-status"),
+            ..ObjectReference::default()
+        };
+        self.recorder.event(status, kind, reason, message);
+    }
+}
+
+/// Runs a simulation, which may take seconds, off the threads that schedule pods.
+pub(super) async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => std::future::pending().await,
+    }
+}

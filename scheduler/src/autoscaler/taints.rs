@@ -1,0 +1,83 @@
+//! The autoscaler's two taints. Each scan makes them what its state says, so none outlives its reason or a restart.
+
+use client::{Api, Error, Key, Object, PatchKind};
+use cloud::instances::UNINITIALIZED_TAINT;
+use cloud::node_groups::TO_BE_DELETED_TAINT;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Taint};
+use serde_json::json;
+
+const CANDIDATE: &str = "DeletionCandidateOfClusterAutoscaler";
+
+/// What a node's taints say of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mark {
+    None,
+    /// It is unneeded: pods prefer other nodes.
+    Candidate,
+    /// It is being removed.
+    ToBeDeleted,
+}
+
+fn of(node: &Node) -> &[Taint] {
+    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
+}
+
+pub(super) fn mark(node: &Node) -> Mark {
+    let has = |key: &str| of(node).iter().any(|taint| taint.key == key);
+    match (has(TO_BE_DELETED_TAINT), has(CANDIDATE)) {
+        (true, _) => Mark::ToBeDeleted,
+        (false, true) => Mark::Candidate,
+        (false, false) => Mark::None,
+    }
+}
+
+fn is_ours(taint: &Taint) -> bool {
+    taint.key == TO_BE_DELETED_TAINT || taint.key == CANDIDATE
+}
+
+fn is_for_startup(taint: &Taint) -> bool {
+    let prefixes =
+        ["startup-taint.cluster-autoscaler.kubernetes.io/", "ignore-taint.cluster-autoscaler.kubernetes.io/"];
+    [UNINITIALIZED_TAINT, "node.kubernetes.io/not-ready", "node.kubernetes.io/network-unavailable"]
+        .contains(&&*taint.key)
+        || prefixes.iter().any(|prefix| taint.key.starts_with(prefix))
+}
+
+/// Whether the taint tells of one node's state, and so says nothing of the next node of its group.
+pub(super) fn is_temporary(taint: &Taint) -> bool {
+    let prefixes = [
+        "node.kubernetes.io/",
+        "node.cloudprovider.kubernetes.io/",
+        "status-taint.cluster-autoscaler.kubernetes.io/",
+    ];
+    is_ours(taint) || is_for_startup(taint) || prefixes.iter().any(|prefix| taint.key.starts_with(prefix))
+}
+
+/// Whether the node is Ready and has lost the taints that a node starts with.
+pub(super) fn is_usable(node: &Node) -> bool {
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    conditions.iter().any(|one| one.type_ == "Ready" && one.status == "True")
+        && !of(node).iter().any(is_for_startup)
+}
+
+/// Gives the node of this name and UID the mark, unless it is gone.
+pub(super) async fn set(nodes: &Api<Node>, name: &str, uid: &str, wanted: Mark) -> Result<(), Error> {
+    let key = Key::new("", name);
+    let node = nodes.get(&key).await?;
+    let Some(node) = node.filter(|node| node.uid() == uid && mark(node) != wanted) else { return Ok(()) };
+    let ours = match wanted {
+        Mark::None => None,
+        Mark::Candidate => Some((CANDIDATE, "PreferNoSchedule")),
+        Mark::ToBeDeleted => Some((TO_BE_DELETED_TAINT, "NoSchedule")),
+    };
+    let value = Timestamp::now().as_second().to_string();
+    let ours = ours.map(|(key, effect)| json!({"key": key, "value": value, "effect": effect}));
+    let all: Vec<_> =
+        of(&node).iter().filter(|taint| !is_ours(taint)).map(|taint| json!(taint)).chain(ours).collect();
+    let metadata = json!({"uid": uid, "resourceVersion": node.metadata.resource_version});
+    nodes
+        .patch(&key, PatchKind::Merge, &json!({"metadata": metadata, "spec": {"taints": all}}))
+        .await
+        .map(drop)
+}
