@@ -17,7 +17,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::config::{BuiltIn, Config};
+use crate::config::{BuiltIn, Component, Config};
 use crate::node::Machine;
 
 /// The namespace of all that wladm stores.
@@ -29,12 +29,14 @@ const MANIFESTS: [&str; 4] = [
     include_str!("../../manifests/join.yaml"),
     include_str!("../../manifests/local-storage.yaml"),
 ];
+const NODE_AUTOSCALER: &str = include_str!("../../manifests/node-autoscaler.yaml");
 const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 /// Applies the objects that every Windlass cluster has. Doing it again changes nothing.
 pub(crate) async fn furnish(client: &Client, config: &Config) -> Result<()> {
-    for manifest in MANIFESTS {
+    let autoscaler = config.extra_flag(Component::Scheduler, "cloud-provider").map(|_| NODE_AUTOSCALER);
+    for manifest in MANIFESTS.into_iter().chain(autoscaler) {
         for object in api::yaml::documents(manifest)? {
             apply(client, &object).await?;
         }

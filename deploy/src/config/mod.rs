@@ -33,6 +33,9 @@ pub(crate) struct Config {
     pub cluster_domain: String,
     /// As the controller manager's `--load-balancer-range`.
     pub load_balancer_range: Option<String>,
+    /// Left out when unset, as a wladm that does not know the field rejects it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cloud_provider: Option<CloudProvider>,
     /// An address that one healthy control plane holds.
     #[serde(rename = "virtualIP")]
     pub virtual_ip: Option<Ipv4Addr>,
@@ -51,6 +54,14 @@ pub(crate) struct Config {
     /// Of leaf certificates.
     pub certificate_lifetime: Text<SignedDuration>,
     pub backup: Backup,
+}
+
+/// Who looks after nodes' addresses, routes and load balancers, if not Windlass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum CloudProvider {
+    /// A vendor's cloud controller manager.
+    External,
 }
 
 /// How to reach an image registry.
@@ -147,6 +158,13 @@ impl Config {
         self.load_balancer_range.is_some() || extra.any(|flag| flag.starts_with("--load-balancer-range"))
     }
 
+    /// The value of a component's extra flag `--name`; empty if it is given without one.
+    pub(crate) fn extra_flag(&self, component: Component, name: &str) -> Option<&str> {
+        let flags =
+            self.extra_flags.get(&component)?.iter().map(|flag| flag.split_once('=').unwrap_or((flag, "")));
+        flags.rev().find(|(given, _)| given.strip_prefix("--") == Some(name)).map(|(_, value)| value)
+    }
+
     /// The pod and Service ranges.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = IpNet> {
         self.pod_ranges.iter().chain(&self.service_ranges).map(|range| range.0)
@@ -186,6 +204,7 @@ impl Default for Config {
             service_ranges: range([10, 96, 0, 0]),
             cluster_domain: "cluster.local".to_owned(),
             load_balancer_range: None,
+            cloud_provider: None,
             virtual_ip: None,
             extra_sans: Vec::new(),
             taint_control_planes: false,

@@ -51,6 +51,8 @@ fn a_mistake_is_named() {
         ("registries: {a.b: {username: u}}", "go together"),
         ("registries: {a.b: {ca: text}}", "no certificate"),
         ("certificateLifetime: 5s", "between 1m"),
+        ("cloudProvider: aws", "expected `external`"),
+        ("cloudProvider: external\nloadBalancerRange: 10.0.0.0/24", "no effect"),
         ("backup: {keep: 0}", "backup.keep"),
     ] {
         let error = format!("{:#}", parse(fields).unwrap_err());

@@ -16,6 +16,10 @@ impl Config {
         ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
         ensure!(is_dns_name(&self.cluster_domain), "clusterDomain is not a lower-case DNS name");
         self.validate_ranges()?;
+        ensure!(
+            self.cloud_provider.is_none() || self.load_balancer_range.is_none(),
+            "loadBalancerRange has no effect with cloudProvider, which assigns those addresses"
+        );
         for name in &self.extra_sans {
             let is_valid = name.parse::<IpAddr>().is_ok() || is_dns_name(name.trim_start_matches("*."));
             ensure!(is_valid, "extraSANs: {name:?} is neither an IP address nor a lower-case DNS name");
@@ -129,6 +133,7 @@ fn is_reserved(component: Component, name: &str) -> bool {
         Component::Apiserver => {
             matches!(name, "etcd-servers" | "etcd-prefix" | "secure-port" | "advertise-address")
         }
+        Component::Ingress if name == "run-as-user" => true,
         _ => matches!(name, "kubeconfig" | "hostname-override" | "node-ip"),
     }
 }

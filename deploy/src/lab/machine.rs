@@ -22,7 +22,7 @@ use super::init::Plan;
 use super::mounts::{self, View};
 use super::state::Lab;
 use super::status::{reports, survey};
-use super::{balancer, network, setup};
+use super::{balancer, network, provider, setup};
 use crate::command::run_words;
 use crate::files::write_json;
 use crate::node::Machine;
@@ -30,6 +30,9 @@ use crate::node::supervisor::lab::{LOGS, REPORT};
 
 /// The pseudo-node that holds what the lab needs on this machine: the balancer.
 pub(crate) const GATEWAY: &str = "gateway";
+/// The pseudo-node of the lab's cloud provider. It has no namespace of its own, since the machines that it starts
+/// would be inside it.
+pub(crate) const PROVIDER: &str = "provider";
 const PATIENCE: Duration = Duration::from_secs(20);
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("pid", CloneFlags::CLONE_NEWPID),
@@ -72,6 +75,11 @@ impl Process {
         }
         Ok(())
     }
+}
+
+/// Whether the name is that of processes on this machine rather than of a node.
+pub(crate) fn is_pseudo(name: &str) -> bool {
+    name == GATEWAY || name == PROVIDER
 }
 
 fn record(lab: &Lab, name: &str) -> PathBuf {
@@ -160,11 +168,15 @@ pub(crate) fn boot(lab: &Lab, name: &str) -> Result<()> {
     raise_file_limit()?;
     let group = Group::of(&lab.name, Some(name))?;
     group.enter_new()?;
-    let plan = if name == GATEWAY {
+    let plan = if is_pseudo(name) {
         group.enter_daemons()?;
-        unshare(CloneFlags::CLONE_NEWPID)?;
-        let folder = lab.machine_folder(name);
-        let services = vec![balancer::service(lab)?];
+        let services = if name == GATEWAY {
+            unshare(CloneFlags::CLONE_NEWPID)?;
+            vec![balancer::service(lab)?]
+        } else {
+            vec![provider::service(lab)?]
+        };
+        let folder = std::path::absolute(lab.machine_folder(name))?;
         Plan { services, logs: folder.join("log"), report: folder.join("report.json"), is_node: false }
     } else {
         let machine = lab.machine(name)?;

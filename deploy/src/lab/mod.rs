@@ -8,20 +8,23 @@ mod balancer;
 mod cgroups;
 mod firewall;
 mod identity;
+mod images;
 mod init;
 mod machine;
 mod mounts;
 mod network;
+mod node_group;
 mod preflight;
+mod provider;
 mod setup;
 mod state;
 mod status;
 mod up;
 mod upgrade;
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -30,7 +33,6 @@ use self::cgroups::Group;
 use self::state::Lab;
 use crate::block_on;
 use crate::command::explain;
-use crate::node::runtime::Containerd;
 
 /// Flags of every `wladm lab` command.
 #[derive(Args, Debug)]
@@ -89,6 +91,9 @@ enum LabCommand {
     /// Pass connections on to the API servers.
     #[command(hide = true)]
     Balance(balancer::BalanceArgs),
+    /// Be the lab's cloud provider.
+    #[command(hide = true)]
+    Provide,
 }
 
 #[derive(Debug, Subcommand)]
@@ -146,10 +151,7 @@ pub(crate) fn run(args: LabArgs) -> Result<()> {
     match args.command {
         LabCommand::Init => return block_on(init::run()),
         LabCommand::Balance(balance) => {
-            process::logging::init(&process::logging::LogArgs {
-                verbosity: 2,
-                logging_format: process::logging::Format::Text,
-            });
+            start_logging();
             return block_on(balancer::run(balance));
         }
         _ => ensure!(
@@ -171,11 +173,22 @@ pub(crate) fn run(args: LabArgs) -> Result<()> {
         LabCommand::Node(command) => on_node(&Lab::open(&folder)?, command),
         LabCommand::Exec { node, command } => exec(&Lab::open(&folder)?, &node, &command),
         LabCommand::Image(ImageCommand::Load { file, nodes }) => {
-            load_image(&Lab::open(&folder)?, &file, nodes)
+            images::run(&Lab::open(&folder)?, &file, &nodes)
         }
         LabCommand::Boot { machine } => machine::boot(&Lab::open(&folder)?, &machine),
+        LabCommand::Provide => {
+            start_logging();
+            block_on(provider::run(Lab::open(&folder)?))
+        }
         LabCommand::Init | LabCommand::Balance(_) => Ok(()),
     }
+}
+
+fn start_logging() {
+    process::logging::init(&process::logging::LogArgs {
+        verbosity: 2,
+        logging_format: process::logging::Format::Text,
+    });
 }
 
 fn down(folder: &Path) -> Result<()> {
@@ -183,6 +196,9 @@ fn down(folder: &Path) -> Result<()> {
         println!("There is no lab in {}.", folder.display());
         return Ok(());
     };
+    // First, and the lab is read again: the provider may be adding a machine.
+    machine::stop(&lab, machine::PROVIDER)?;
+    let lab = Lab::open(folder)?;
     for machine in &lab.machines {
         machine::stop(&lab, &machine.name)?;
     }
@@ -223,30 +239,4 @@ fn exec(lab: &Lab, node: &str, command: &[String]) -> Result<()> {
     let (program, arguments) = command.split_first().context("no command")?;
     let status = Command::new(program).args(arguments).status().map_err(|error| explain(program, error))?;
     std::process::exit(status.code().unwrap_or(1));
-}
-
-fn load_image(lab: &Lab, file: &Path, nodes: Vec<String>) -> Result<()> {
-    let nodes =
-        if nodes.is_empty() { lab.machines.iter().map(|one| one.name.clone()).collect() } else { nodes };
-    let mut loads = Vec::new();
-    for node in nodes {
-        lab.machine(&node)?;
-        let archive = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let load = machine::lab_command(lab)?
-            .args(["exec", &node, "--", "ctr"])
-            .args(Containerd::LAB.import("-"))
-            .stdin(archive)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()?;
-        loads.push((node, load));
-    }
-    for (node, load) in loads {
-        let output = load.wait_with_output()?;
-        if !output.status.success() {
-            bail!("{node} does not take the image: {}", String::from_utf8_lossy(&output.stderr).trim());
-        }
-        println!("{node} has {}", file.display());
-    }
-    Ok(())
 }

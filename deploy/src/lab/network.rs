@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use ipnet::Ipv4Net;
 
 use super::firewall;
+use super::provider::routes as pod_routes;
 use super::state::{Lab, host};
 use crate::command::{run, run_words};
 use crate::node::Machine;
@@ -38,6 +39,9 @@ pub(crate) fn raise(lab: &Lab) -> Result<()> {
         fs::write(format!("/proc/sys/net/ipv4/conf/{bridge}/forwarding"), "1")
             .context("cannot route between the lab's subnets")?;
     }
+    if lab.autoscaling.is_some() {
+        pod_routes::attach(lab)?;
+    }
     firewall::open(lab)
 }
 
@@ -46,6 +50,9 @@ pub(crate) fn remove(lab: &Lab) -> Result<()> {
     let table = table(lab);
     run("nft", &[format!("add table {table}; delete table {table}")])?;
     firewall::close(lab)?;
+    if lab.autoscaling.is_some() {
+        pod_routes::detach(lab)?;
+    }
     if exists(&lab.bridge()) {
         run_words(&format!("ip link delete {}", lab.bridge()))?;
     }

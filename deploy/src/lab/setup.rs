@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use super::state::{Lab, Setup};
-use super::{identity, machine};
+use super::{identity, machine, provider};
 use crate::cluster::record::Cluster;
 use crate::config::BuiltIn;
 use crate::files;
@@ -18,7 +18,7 @@ use crate::pki::keys::Keys;
 use crate::progress::Progress;
 
 /// Where `wladm init` finds the lab's configuration on the first node.
-const CONFIG: &str = "/var/lib/windlass/lab-config.yaml";
+pub(crate) const CONFIG: &str = "/var/lib/windlass/lab-config.yaml";
 /// Marks, in a machine's directory, that `init` or `join` has finished.
 const DONE: &str = "joined";
 
@@ -31,6 +31,7 @@ pub(crate) fn prepare_disk(lab: &Lab, machine: &Machine) -> Result<()> {
         identity::write(&fresh.join("etc"), lab, machine)?;
         fs::rename(&fresh, &root)?;
     }
+    provider::setup::write_client_files(lab, machine)?;
     let is_done = lab.machine_folder(&machine.name).join(DONE).exists();
     let mut host = match Host::find(&root)? {
         Some(host) if is_done || lab.setup == Setup::Direct => host,
@@ -99,7 +100,8 @@ pub(crate) fn create_nodes(lab: &Lab, progress: &mut Progress, timeout: u64) -> 
         spawn(lab, machine, command.split_whitespace().chain(flags.iter().map(String::as_str)))
     };
     let members = &lab.cluster.members;
-    let source = members.iter().find(|one| done(one).exists()).unwrap_or(&members[0]);
+    let joined = members.iter().filter(|one| done(one).exists());
+    let source = joined.min_by_key(|one| machine::init_of(lab, &one.name).is_none()).unwrap_or(&members[0]);
     if !done(source).exists() {
         progress.show(&format!("Creating the cluster on {}", source.name));
         files::write_secret(&lab.root(&source.name).join(&CONFIG[1..]), lab.cluster_config().to_yaml()?)?;

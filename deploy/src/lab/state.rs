@@ -7,6 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
+use super::node_group::{NodeGroup, Stage};
+use super::provider::setup::Autoscaling;
 use crate::config::{Component, Config};
 use crate::files;
 use crate::format::Format;
@@ -21,8 +23,9 @@ const FIRST_CONTROL_PLANE: u8 = 11;
 const FIRST_WORKER: u8 = 21;
 const BALANCED: (u8, u8) = (200, 250);
 /// The format of `lab.json` and of the directory around it. Version 2 added [`Setup`], `worker_subnet`, `config`
-/// and each node's host state.
-const FORMAT: Format = Format { name: "lab state", version: 2 };
+/// and each node's host state. Version 3 added `autoscaling`; a lab without it is still written as version 2, so that
+/// the release before can take it back.
+const FORMAT: Format = Format { name: "lab state", version: 3 };
 
 /// A lab as `lab up` was asked for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,7 +37,7 @@ pub(crate) struct Lab {
     pub subnet: Ipv4Net,
     /// What the nodes agree on.
     pub cluster: Cluster,
-    /// All nodes.
+    /// All nodes. The file lacks those of `group`.
     pub machines: Vec<Machine>,
     /// What they run.
     pub programs: Programs,
@@ -53,6 +56,12 @@ pub(crate) struct Lab {
     pub worker_subnet: Option<Text<Ipv4Net>>,
     /// What `--config` gave.
     pub config: Option<Config>,
+    /// What `--max-workers` and `--scale-down-after` gave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<Autoscaling>,
+    /// The workers that the autoscaler has added, from their own file.
+    #[serde(skip)]
+    pub group: NodeGroup,
     /// Where all this is kept; not part of the file.
     #[serde(skip)]
     pub folder: PathBuf,
@@ -166,6 +175,8 @@ impl Lab {
             setup: wishes.setup,
             worker_subnet: worker_subnet.map(Text),
             config: wishes.config,
+            autoscaling: None,
+            group: NodeGroup::default(),
             folder,
         })
     }
@@ -176,6 +187,8 @@ impl Lab {
         let Some(text) = files::read_optional(&path)? else { return Ok(None) };
         let mut lab: Self = FORMAT.decode(text.as_bytes(), &path.to_string_lossy())?;
         folder.clone_into(&mut lab.folder);
+        lab.group = NodeGroup::open(folder)?;
+        lab.machines.extend(lab.group.members.iter().map(|member| member.machine.clone()));
         Ok(Some(lab))
     }
 
@@ -189,7 +202,25 @@ impl Lab {
 
     /// Keeps it. The file appears whole or not at all.
     pub(crate) fn save(&self) -> Result<()> {
-        files::write_secret(&self.folder.join("lab.json"), FORMAT.encode(self)?).map(drop)
+        let format = if self.autoscaling.is_some() { FORMAT } else { Format { version: 2, ..FORMAT } };
+        files::write_secret(&self.folder.join("lab.json"), format.encode(&self.clone().fixed())?).map(drop)
+    }
+
+    /// Without the machines that the autoscaler has added.
+    pub(crate) fn fixed(mut self) -> Self {
+        self.machines.retain(|one| self.group.stage(&one.name).is_none());
+        self
+    }
+
+    /// Without those of them that are on their way in or out.
+    pub(crate) fn settled(mut self) -> Self {
+        self.machines.retain(|one| self.group.stage(&one.name).is_none_or(|stage| *stage == Stage::Running));
+        self
+    }
+
+    /// How many workers `--workers` gave.
+    pub(crate) fn fixed_workers(&self) -> usize {
+        self.machines.iter().filter(|one| !one.control_plane && self.group.stage(&one.name).is_none()).count()
     }
 
     /// The configuration that its cluster starts with: the user's, and what being a lab adds.
@@ -203,7 +234,12 @@ impl Lab {
         });
         config.name.clone_from(&cluster.name);
         config.extra_sans.push(cluster.endpoint.ip().to_string());
-        config.load_balancer_range.get_or_insert_with(|| cluster.load_balancer_range.clone());
+        if config.cloud_provider.is_none() {
+            config.load_balancer_range.get_or_insert_with(|| cluster.load_balancer_range.clone());
+        }
+        if let Some(autoscaling) = self.autoscaling {
+            autoscaling.configure(&mut config, self.config.as_ref());
+        }
         let flags = config.extra_flags.entry(Component::ControllerManager).or_default();
         if !flags.iter().any(|flag| flag.starts_with("--node-monitor-grace-period=")) {
             flags.push(format!("--node-monitor-grace-period={}s", cluster.node_grace_seconds));
@@ -289,12 +325,26 @@ mod tests {
         assert_eq!(expected, serde_json::from_slice::<serde_json::Value>(&fs::read(&path).unwrap()).unwrap());
 
         for (text, why) in
-            [(r#"{"version": 3, "hosts": []}"#, "lab state version 3 is newer"), ("{", "is damaged")]
+            [(r#"{"version": 4, "hosts": []}"#, "lab state version 4 is newer"), ("{", "is damaged")]
         {
             fs::write(&path, text).unwrap();
             let error = Lab::open(directory.path()).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
+    }
+
+    #[test]
+    fn a_save_neither_stores_nor_loses_the_machines_of_the_node_group() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut lab = Lab { folder: directory.path().to_owned(), ..plan(1, 1).unwrap() };
+        lab.autoscaling = Some(Autoscaling { max_workers: 3, scale_down_seconds: 1 });
+        lab.save().unwrap();
+        lab.group.add(lab.subnet).unwrap();
+        lab.group.save(&lab.folder).unwrap();
+        Lab::open(&lab.folder).unwrap().save().unwrap();
+        let opened = Lab::open(&lab.folder).unwrap();
+        assert_eq!(Vec::from_iter(opened.machines.iter().map(|one| &one.name)), ["cp1", "worker1", "auto1"]);
+        assert_eq!((opened.autoscaling, opened.fixed_workers()), (lab.autoscaling, 1));
     }
 
     #[test]

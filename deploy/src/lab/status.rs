@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use serde::Serialize;
 
+use super::node_group::{self, Stage};
 use super::state::Lab;
 use super::{machine, network};
 use crate::node::supervisor::lab::{REPORT, Report, State};
@@ -62,20 +63,21 @@ pub(crate) fn run(lab: &Lab, args: &StatusArgs) -> Result<()> {
     let all = survey(lab);
     match args.output {
         Form::Json => println!("{}", serde_json::to_string_pretty(&all)?),
-        Form::Text => print(&all),
+        Form::Text => {
+            print(&all);
+            print_group(lab);
+        }
     }
     Ok(())
 }
 
 /// All machines of the lab as they are now.
 pub(crate) fn survey(lab: &Lab) -> Vec<MachineStatus> {
-    let own = (machine::GATEWAY.to_owned(), lab.gateway().to_string(), true);
+    let own = [machine::GATEWAY].into_iter().chain(lab.autoscaling.map(|_| machine::PROVIDER));
+    let own = own.map(|name| (name.to_owned(), lab.gateway().to_string(), true));
     let nodes =
         lab.machines.iter().map(|one| (one.name.clone(), one.address.to_string(), network::is_plugged(one)));
-    std::iter::once(own)
-        .chain(nodes)
-        .map(|(name, address, plugged)| of(lab, name, address, plugged))
-        .collect()
+    own.chain(nodes).map(|(name, address, plugged)| of(lab, name, address, plugged)).collect()
 }
 
 fn of(lab: &Lab, name: String, address: String, plugged: bool) -> MachineStatus {
@@ -90,7 +92,7 @@ fn of(lab: &Lab, name: String, address: String, plugged: bool) -> MachineStatus 
 
 /// What the init of a running machine reports; `None` until it has started.
 pub(crate) fn reports(lab: &Lab, name: &str, init: i32) -> Option<Vec<Report>> {
-    let path = if name == machine::GATEWAY {
+    let path = if machine::is_pseudo(name) {
         lab.machine_folder(name).join("report.json")
     } else {
         format!("/proc/{init}/root{REPORT}").into()
@@ -125,6 +127,21 @@ fn children(init: i32) -> Vec<(i32, i32)> {
         Some((outside.parse().ok()?, own))
     };
     list.split_whitespace().filter_map(numbers).collect()
+}
+
+fn print_group(lab: &Lab) {
+    let Some(autoscaling) = lab.autoscaling else { return };
+    let room = usize::from(autoscaling.max_workers).saturating_sub(lab.fixed_workers());
+    println!("node group {}: {} of at most {room} added workers", node_group::NAME, lab.group.target_size());
+    for member in &lab.group.members {
+        let stage = match &member.stage {
+            Stage::Creating => "creating".to_owned(),
+            Stage::Failed(why) => format!("failed: {why}"),
+            Stage::Running => "joined".to_owned(),
+            Stage::Deleting => "deleting".to_owned(),
+        };
+        println!("  {:<20}{stage}", member.machine.name);
+    }
 }
 
 fn print(machines: &[MachineStatus]) {

@@ -11,9 +11,10 @@ use client::Client;
 use client::kubeconfig::Kubeconfig;
 use ipnet::Ipv4Net;
 
+use super::provider::setup::Autoscaling;
 use super::state::{Lab, Setup, Wishes};
-use super::{machine, network, preflight, setup, status};
-use crate::config::Config;
+use super::{machine, network, node_group, preflight, provider, setup, status};
+use crate::config::{Component, Config};
 use crate::node::{Host, Programs, release};
 use crate::pki::Subject;
 use crate::progress::{Progress, Timeout};
@@ -21,6 +22,8 @@ use crate::{cluster, commands, files};
 
 /// Of the certificate in a lab's kubeconfig, which each `lab up` renews.
 const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+const DEFAULT_SCALE_DOWN_SECONDS: u64 = 60;
 
 /// What a real node has in the default directory of labs.
 const HOST_DIRECTORIES: [&str; 5] = ["backups", "containerd", "images", "releases", "store"];
@@ -34,6 +37,12 @@ pub(crate) struct UpArgs {
     /// Nodes that only run pods; 2 if not given.
     #[arg(long, value_name = "N")]
     workers: Option<u8>,
+    /// Let the node autoscaler add workers for pending pods, up to so many in all, and remove those it added.
+    #[arg(long, value_name = "N", conflicts_with_all = ["empty", "partial"])]
+    max_workers: Option<u8>,
+    /// How long an added worker must be unneeded before it is removed; 1m if not given.
+    #[arg(long, value_name = "DURATION", value_parser = process::flags::duration)]
+    scale_down_after: Option<Duration>,
     /// Addresses of the nodes: this machine gets .1, load balancers .200 to .250.
     #[arg(long, default_value = "10.211.0.0/24", value_name = "A.B.C.0/24")]
     subnet: Ipv4Net,
@@ -73,7 +82,7 @@ pub(crate) struct UpArgs {
 pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
     let mut progress = Progress::new(Timeout { timeout: args.timeout });
     let mut lab = match Lab::find(folder)? {
-        Some(lab) => enlarge(lab, args)?,
+        Some(lab) => enlarge(lab.fixed(), args)?,
         None => {
             ensure!(
                 !HOST_DIRECTORIES
@@ -87,6 +96,7 @@ pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
             Lab { forwarded_before: network::forwards(), ..lab }
         }
     };
+    lab.autoscaling = autoscaling(&lab, args)?;
     preflight::check(&lab)?;
     if let Some(path) = args.kubeconfig.as_ref().filter(|path| path.exists()) {
         ensure!(is_ours(path, &lab), "{} is another cluster's: it is left as it is", path.display());
@@ -98,10 +108,7 @@ pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
         ensure_port_is_free(lab.cluster.endpoint)?;
     }
     machine::renew(&lab)?;
-    for name in [machine::GATEWAY].into_iter().chain(lab.machines.iter().map(|one| one.name.as_str())) {
-        progress.show(&format!("Starting {name}"));
-        machine::start(&lab, name)?;
-    }
+    start_machines(&lab, &mut progress)?;
     if lab.setup == Setup::Empty {
         drop(progress);
         println!("The lab {:?} has these empty hosts:", lab.name);
@@ -117,6 +124,7 @@ pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
         setup::create_nodes(&lab, &mut progress, args.timeout)?;
         let kubeconfig = write_kubeconfig(&mut lab, args.kubeconfig.as_deref())?;
         if !lab.partial {
+            provider::setup::apply(&lab, &mut progress)?;
             crate::block_on(until_ready(&lab, &mut progress))?;
         }
         anyhow::Ok(kubeconfig)
@@ -126,6 +134,51 @@ pub(crate) fn run(folder: &Path, name: &str, args: &UpArgs) -> Result<()> {
         finish().map_err(|error| anyhow!("{error:#}{}\nLogs: {}", failing(&lab), logs.display()))?;
     drop(progress);
     summarize(&lab, &kubeconfig);
+    Ok(())
+}
+
+/// The lab's setting, with what the flags change.
+fn autoscaling(lab: &Lab, args: &UpArgs) -> Result<Option<Autoscaling>> {
+    let Some(max_workers) = args.max_workers.or(lab.autoscaling.map(|known| known.max_workers)) else {
+        ensure!(args.scale_down_after.is_none(), "--scale-down-after needs --max-workers");
+        return Ok(None);
+    };
+    let (least, most) = (lab.fixed_workers(), lab.fixed_workers() + usize::from(node_group::MACHINES));
+    ensure!(
+        (least..=most).contains(&max_workers.into()),
+        "with {least} fixed workers, --max-workers goes from {least} to {most}"
+    );
+    ensure!(
+        lab.setup != Setup::Empty && !lab.partial,
+        "a lab made with --empty or --partial has no autoscaler"
+    );
+    let names_provider = |config: &Config| {
+        config.cloud_provider.is_some()
+            || Component::ALL.into_iter().any(|one| config.extra_flag(one, "cloud-provider").is_some())
+    };
+    ensure!(
+        !lab.config.as_ref().is_some_and(names_provider),
+        "with --max-workers the lab is the cloud provider, but its --config names another"
+    );
+    let seconds =
+        args.scale_down_after.map(|time| time.as_secs()).or(lab.autoscaling.map(|it| it.scale_down_seconds));
+    Ok(Some(Autoscaling { max_workers, scale_down_seconds: seconds.unwrap_or(DEFAULT_SCALE_DOWN_SECONDS) }))
+}
+
+fn start_machines(lab: &Lab, progress: &mut Progress) -> Result<()> {
+    let mut names = vec![machine::GATEWAY];
+    if lab.autoscaling.is_some() {
+        if machine::init_of(lab, machine::PROVIDER).is_none() {
+            ensure_port_is_free(provider::address(lab))?;
+        }
+        provider::setup::create_certificates(lab)?;
+        names.push(machine::PROVIDER);
+    }
+    let all = Lab::open(&lab.folder)?.settled();
+    for name in names.into_iter().chain(all.machines.iter().map(|one| one.name.as_str())) {
+        progress.show(&format!("Starting {name}"));
+        machine::start(&all, name)?;
+    }
     Ok(())
 }
 
@@ -270,6 +323,9 @@ fn list_machines(lab: &Lab) {
 fn summarize(lab: &Lab, kubeconfig: &Path) {
     println!("The lab {:?} runs: its API server is https://{}.", lab.name, lab.cluster.endpoint);
     list_machines(lab);
+    if let Some(autoscaling) = lab.autoscaling {
+        println!("Pending pods add workers, up to {} in all.", autoscaling.max_workers);
+    }
     let is_default = std::env::home_dir().is_some_and(|home| home.join(".kube/config") == kubeconfig);
     if is_default {
         println!("Try: kubectl get nodes");

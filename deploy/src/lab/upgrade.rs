@@ -32,11 +32,20 @@ pub(crate) fn run(lab: Lab, args: &UpgradeArgs) -> Result<()> {
     ensure!(lock.try_lock().is_ok(), "another `wladm lab upgrade` is changing this lab; wait for it");
     let programs = Programs { folder, ..lab.programs.clone() };
     preflight::check(&Lab { programs: programs.clone(), ..lab.clone() })?;
-    ensure_all_run(&lab, &programs)?;
+    if lab.autoscaling.is_none() {
+        return upgrade_all(&lab, programs, args.options);
+    }
+    // Meanwhile no machine comes or goes. Afterwards the provider is this wladm.
+    machine::stop(&lab, machine::PROVIDER)?;
+    let upgraded = Lab::open(&lab.folder).and_then(|lab| upgrade_all(&lab.settled(), programs, args.options));
+    upgraded.and(machine::start(&lab, machine::PROVIDER))
+}
 
+fn upgrade_all(lab: &Lab, programs: Programs, options: Options) -> Result<()> {
+    ensure_all_run(lab, &programs)?;
     for (index, machine) in lab.machines.iter().enumerate() {
         eprintln!("== {}", machine.name);
-        if let Err(error) = upgrade_node(&lab, machine, &programs, args.options) {
+        if let Err(error) = upgrade_node(lab, machine, &programs, options) {
             ensure!(index > 0, error);
             bail!(
                 "{error:#}\nThe nodes before {} are upgraded. Run the command again to go on, or with `--programs {}` \
@@ -53,7 +62,7 @@ pub(crate) fn run(lab: Lab, args: &UpgradeArgs) -> Result<()> {
 }
 
 fn ensure_all_run(lab: &Lab, new: &Programs) -> Result<()> {
-    for machine in status::survey(lab).iter().filter(|one| one.name != machine::GATEWAY) {
+    for machine in status::survey(lab).iter().filter(|one| !machine::is_pseudo(&one.name)) {
         let remedy = if machine.state == "stopped" { "start" } else { "heal" };
         let (name, state) = (&machine.name, machine.state);
         ensure!(state == "running", "{name} is {state}: run `wladm lab node {remedy} {name}` first");

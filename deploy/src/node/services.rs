@@ -176,6 +176,7 @@ fn controller_manager(host: &Host) -> Flags {
         ("cluster-signing-key-file", pki("ca.key")),
         ("cluster-signing-duration", format!("{}s", config.lifetime().as_secs())),
     ];
+    flags.extend(config.cloud_provider.map(|_| ("cloud-provider", "external".to_owned())));
     flags.extend(config.load_balancer_range.clone().map(|range| ("load-balancer-range", range)));
     flags.extend(secure_port(host, Component::ControllerManager, 10257));
     let key = ("service-account-private-key-file", pki("sa.key"));
@@ -211,6 +212,7 @@ fn kubelet(host: &Host) -> Flags {
         ("tls-private-key-file", pki("kubelet.key")),
         ("client-ca-file", pki("ca.crt")),
     ];
+    flags.extend(config.cloud_provider.map(|_| ("cloud-provider", "external".to_owned())));
     if host.machine.control_plane && config.taint_control_planes {
         flags.push(("register-with-taints", CONTROL_PLANE_TAINT.to_owned()));
     }

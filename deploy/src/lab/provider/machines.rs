@@ -1,0 +1,138 @@
+//! Creates and destroys the node group's machines. The file says what is wanted before anything is done.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Result, ensure};
+use tracing::{info, warn};
+
+use crate::lab::node_group::{NodeGroup, Stage};
+use crate::lab::state::Lab;
+use crate::lab::{images, machine, setup};
+use crate::node::runtime::Containerd;
+use crate::progress::{Progress, Timeout};
+
+/// Seconds for each step of a machine's creation.
+const STEP_TIMEOUT: u64 = 180;
+
+pub(super) struct Machines {
+    folder: PathBuf,
+    /// The machines that a thread is working on. Its lock also guards the group's file.
+    busy: Mutex<BTreeSet<String>>,
+}
+
+impl Machines {
+    pub(super) fn new(folder: PathBuf) -> Self {
+        Self { folder, busy: Mutex::default() }
+    }
+
+    /// The lab as it is now: other commands change it.
+    pub(super) fn lab(&self) -> Result<Lab> {
+        Lab::open(&self.folder)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stores a change of the group, whole or not at all, and begins the work that it asks for.
+    pub(super) fn change(
+        self: &Arc<Self>,
+        change: impl FnOnce(&Lab, &mut NodeGroup) -> Result<()>,
+    ) -> Result<()> {
+        self.store(change)?;
+        self.resume()
+    }
+
+    fn store(&self, change: impl FnOnce(&Lab, &mut NodeGroup) -> Result<()>) -> Result<()> {
+        let _file = self.lock();
+        let lab = self.lab()?;
+        let mut group = lab.group.clone();
+        change(&lab, &mut group)?;
+        group.save(&self.folder)
+    }
+
+    /// Starts a thread for each machine that needs work and has none; the group's size bounds them.
+    pub(super) fn resume(self: &Arc<Self>) -> Result<()> {
+        let mut busy = self.lock();
+        for member in NodeGroup::open(&self.folder)?.members {
+            let (name, stage) = (member.machine.name, member.stage);
+            if matches!(stage, Stage::Creating | Stage::Deleting) && busy.insert(name.clone()) {
+                let machines = self.clone();
+                std::thread::spawn(move || {
+                    let done = if stage == Stage::Creating {
+                        machines.create(&name)
+                    } else {
+                        machines.destroy(&name)
+                    };
+                    if let Err(error) = done {
+                        warn!(name, error = format!("{error:#}"), "failed; trying again at the next scan");
+                    }
+                    machines.lock().remove(&name);
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn create(&self, name: &str) -> Result<()> {
+        if !std::env::current_exe()?.exists() {
+            info!("wladm has been replaced: ending, so that the new one creates {name}");
+            std::process::exit(0);
+        }
+        info!(name, "creating");
+        let lab = self.lab()?;
+        let stage = match boot_and_join(lab.clone(), name) {
+            Ok(()) => Stage::Running,
+            Err(error) => {
+                machine::stop(&lab, name)?;
+                Stage::Failed(format!("{error:#}"))
+            }
+        };
+        info!(name, ?stage, "created");
+        self.store(|_, group| {
+            let own =
+                group.members.iter_mut().find(|one| one.machine.name == name && one.stage == Stage::Creating);
+            if let Some(member) = own {
+                member.stage = stage;
+            }
+            Ok(())
+        })
+    }
+
+    fn destroy(&self, name: &str) -> Result<()> {
+        info!(name, "destroying");
+        let lab = self.lab()?;
+        machine::stop(&lab, name)?;
+        process::remove_tree(&lab.machine_folder(name))?;
+        self.store(|_, group| {
+            group.members.retain(|one| one.machine.name != name);
+            Ok(())
+        })
+    }
+}
+
+/// Each step can be repeated.
+fn boot_and_join(mut lab: Lab, name: &str) -> Result<()> {
+    machine::start(&lab, name)?;
+    lab.machines.retain(|one| one.name == name);
+    let mut progress = Progress::new(Timeout { timeout: STEP_TIMEOUT });
+    setup::create_nodes(&lab, &mut progress, STEP_TIMEOUT)?;
+    let responds = async || {
+        let mut command = machine::lab_command(&lab)?;
+        command.args(["exec", name, "--", "ctr", "--address", Containerd::LAB.socket, "version"]);
+        ensure!(command.stdout(Stdio::null()).status()?.success(), "containerd does not respond");
+        Ok(())
+    };
+    if !images::kept(&lab).is_empty() {
+        crate::block_on(progress.until("Waiting for containerd", responds))?;
+    }
+    let mut loaded = BTreeSet::new();
+    while let Some(archive) = images::kept(&lab).into_iter().find(|archive| !loaded.contains(archive)) {
+        images::load(&lab, &archive, &[name.to_owned()])?;
+        loaded.insert(archive);
+    }
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! The lab as a cloud provider. `wladm lab provide` serves it on this machine, where machines can be made, to the
+//! control planes, over mutual TLS.
+
+mod describe;
+mod machines;
+pub(super) mod routes;
+mod service;
+pub(super) mod setup;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use tokio::net::TcpListener;
+
+use self::machines::Machines;
+use self::service::LabProvider;
+use super::state::Lab;
+use crate::node::Service;
+
+const PORT: u16 = 8086;
+
+/// Where the provider listens.
+pub(crate) fn address(lab: &Lab) -> SocketAddr {
+    SocketAddr::new(lab.gateway().into(), PORT)
+}
+
+/// The provider of a lab, as a service.
+pub(crate) fn service(lab: &Lab) -> Result<Service> {
+    let folder = std::path::absolute(&lab.folder)?;
+    let labs = folder.parent().context("the lab's directory has a parent")?.to_string_lossy();
+    let arguments = ["lab", "--name", &lab.name, "--state-dir", &labs, "provide"].map(str::to_owned).into();
+    let program = std::env::current_exe()?;
+    Ok(Service { name: "cloud-provider".to_owned(), program, arguments, once: false, after: Vec::new() })
+}
+
+/// Serves until the process is killed. The next one finishes what this one began.
+pub(crate) async fn run(lab: Lab) -> Result<()> {
+    let listener = TcpListener::bind(address(&lab))
+        .await
+        .with_context(|| format!("cannot listen on {}", address(&lab)))?;
+    let machines = Arc::new(Machines::new(lab.folder.clone()));
+    machines.resume()?;
+    let parts = Arc::new(LabProvider(machines));
+    let provider = cloud::Provider {
+        instances: Some(parts.clone()),
+        routes: Some(parts.clone()),
+        node_groups: Some(parts),
+        load_balancers: None,
+    };
+    Ok(cloud::serve(provider, listener, Some(setup::server_tls(&lab)?)).await?)
+}
