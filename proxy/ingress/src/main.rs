@@ -1,3 +1,79 @@
-//! The `windlass-ingress` binary.
+//! `windlass-ingress`: serves Ingresses and Gateway API routes.
 
-fn main() {}
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Parser;
+use client::kubeconfig::KubeconfigArgs;
+use client::leader::LeaderArgs;
+use process::logging::{self, LogArgs};
+use process::{Drain, Health, OpsArgs};
+use tracing::info;
+use windlass_ingress::{routes, serve, startup};
+
+const OPS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
+/// For the controller to hand over to other replicas.
+const DRAIN: Duration = Duration::from_secs(5);
+
+/// Serves Ingresses and Gateway API routes.
+#[derive(Debug, Parser)]
+#[command(version)]
+#[command(mut_arg("leader_elect_resource_namespace", |flag| flag.default_value(routes::LEASE)))]
+#[command(mut_arg("leader_elect_resource_name", |flag| flag.help("Name of the Lease; by default windlass-ingress")))]
+struct Flags {
+    #[command(flatten)]
+    api: KubeconfigArgs,
+    /// Do nothing until the kubeconfig exists.
+    #[arg(long)]
+    wait_for_kubeconfig: bool,
+    /// Started as root, become this user and group and keep only the capability to bind low ports.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..i64::from(u32::MAX)))]
+    run_as_user: Option<u32>,
+    #[command(flatten)]
+    routes: routes::Options,
+    #[command(flatten)]
+    serve: serve::Options,
+    #[command(flatten)]
+    leader: LeaderArgs,
+    #[command(flatten)]
+    ops: OpsArgs,
+    #[command(flatten)]
+    log: LogArgs,
+}
+
+fn main() -> anyhow::Result<()> {
+    let flags = Flags::parse();
+    logging::init(&flags.log);
+    let awaited = Some(&flags.api.kubeconfig).filter(|path| flags.wait_for_kubeconfig && !path.exists());
+    if let Some(directory) =
+        awaited.and_then(|path| path.parent()).filter(|path| *path != Path::new("") && !path.exists())
+    {
+        std::fs::create_dir_all(directory)
+            .and_then(|()| std::fs::set_permissions(directory, PermissionsExt::from_mode(0o755)))
+            .with_context(|| format!("cannot create {}", directory.display()))?;
+    }
+    if let Some(id) = flags.run_as_user {
+        startup::drop_privileges(id).context("--run-as-user needs root")?;
+    }
+    if let Some(path) = awaited {
+        info!(path = %path.display(), "idle until the kubeconfig exists");
+        startup::wait_for(path).with_context(|| format!("cannot wait for {}", path.display()))?;
+    }
+    run(flags)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn run(flags: Flags) -> anyhow::Result<()> {
+    let (drain, serving, health) = (Drain::new(), Drain::new(), Health::new());
+    let (synced, limit) = (health.check("routes"), flags.serve.drain_timeout + Duration::from_secs(1));
+    flags.ops.serve(OPS, health, &drain).await?;
+    let (client, lease) = (flags.api.client("windlass-ingress")?, flags.leader.options(routes::LEASE)?);
+    let server = serve::Server::start(flags.serve, &serving)?;
+    routes::start(flags.routes, &client, lease, &server, synced, &drain)?;
+    drain.until_signal(DRAIN).await?;
+    serving.begin();
+    Ok(serving.until_signal(limit).await?)
+}

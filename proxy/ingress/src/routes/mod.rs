@@ -1,0 +1,208 @@
+//! The controller: watches Kubernetes objects, hands the server its routing table, and publishes status.
+//!
+//! Without an API server the last table stays in force.
+
+mod cluster;
+mod leader;
+mod objects;
+mod plan;
+mod publish;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{ArgAction, Args};
+use client::Client;
+use client::leader::LeaseOptions;
+use process::Drain;
+use process::health::Check;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use self::leader::Leader;
+use self::plan::Ports;
+use self::publish::exposure::{self, Replica};
+use self::state::{Shared, State};
+use crate::serve::{PortStatus, Server};
+
+/// The name of the Lease, and its namespace.
+pub const LEASE: &str = exposure::NAME;
+/// After a failed write, and between looks at caches that are incomplete.
+const RETRY: Duration = Duration::from_secs(1);
+/// For a stopping replica to say so, and then for the proxies to hear of it.
+const HANDOVER: Duration = Duration::from_secs(2);
+
+/// Flags of the controller.
+#[derive(Args, Clone, Debug)]
+#[group(id = "routes")]
+pub struct Options {
+    /// The port of Ingresses for HTTP.
+    #[arg(long, default_value_t = 80, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    http_port: u16,
+    /// The port of Ingresses for HTTPS.
+    #[arg(long, default_value_t = 443, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    https_port: u16,
+    /// More ports that Gateway listeners may bind on this host.
+    #[arg(long, default_value = "8000-8999", value_name = "PORT[-PORT],...", value_delimiter = ',', value_parser = port_range)]
+    gateway_ports: Vec<RangeInclusive<u16>>,
+    /// This host's node name; its host name if not given.
+    #[arg(long, value_name = "NAME")]
+    hostname_override: Option<String>,
+    /// Where clients reach this host, at most one address of each IP family. Without it none is published.
+    #[arg(long, value_name = "IP[,IP]", value_delimiter = ',')]
+    node_ip: Vec<IpAddr>,
+    /// Publish the address of a Service of type LoadBalancer in place of the hosts' addresses.
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
+    load_balancer: bool,
+}
+
+/// Why the controller cannot start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// One port cannot serve both.
+    #[error("--http-port and --https-port must differ")]
+    SamePort,
+    /// A replica has one EndpointSlice for each family.
+    #[error("--node-ip takes at most one address of each IP family")]
+    NodeAddresses,
+    /// There is no `--hostname-override` either.
+    #[error("cannot read the host name")]
+    Hostname(#[source] nix::Error),
+}
+
+/// Starts the controller's tasks. `synced` passes once `server` has a table.
+///
+/// At the drain the replica withdraws its address, so `server` should run until these tasks have ended.
+pub fn start(
+    options: Options,
+    client: &Client,
+    lease: Option<LeaseOptions>,
+    server: &Server,
+    synced: Check,
+    drain: &Drain,
+) -> Result<(), Error> {
+    if options.http_port == options.https_port {
+        return Err(Error::SamePort);
+    }
+    if [true, false].iter().any(|v4| options.node_ip.iter().filter(|one| one.is_ipv4() == *v4).count() > 1) {
+        return Err(Error::NodeAddresses);
+    }
+    let node = match options.hostname_override {
+        Some(name) => name,
+        None => nix::unistd::gethostname().map_err(Error::Hostname)?.to_string_lossy().to_lowercase(),
+    };
+    let ports = Ports { http: options.http_port, https: options.https_port, gateway: options.gateway_ports };
+    let controller = Controller {
+        shared: Arc::default(),
+        client: client.clone(),
+        server: server.clone(),
+        drain: drain.clone(),
+    };
+    let leader = Leader {
+        shared: controller.shared.clone(),
+        ports: ports.clone(),
+        has_load_balancer: options.load_balancer,
+    };
+    drain.spawn_until_drain("election", leader.compete(client.clone(), lease, drain.clone()));
+    let replica = Replica { node, addresses: options.node_ip, ..Replica::default() };
+    drain.spawn("replica", controller.clone().announce(replica));
+    drain.spawn_until_drain("table", controller.build(ports, synced));
+    Ok(())
+}
+
+#[derive(Clone)]
+struct Controller {
+    shared: Arc<Shared>,
+    client: Client,
+    server: Server,
+    drain: Drain,
+}
+
+impl Controller {
+    async fn build(self, ports: Ports, synced: Check) {
+        loop {
+            let begun = Instant::now();
+            if self.try_build(&ports) {
+                synced.pass();
+                self.shared.changed.send_replace(());
+                // A stream of changes takes at most half of the thread.
+                sleep(begun.elapsed()).await;
+                self.shared.stale.notified().await;
+            } else {
+                let _ = timeout(RETRY, self.shared.stale.notified()).await;
+            }
+        }
+    }
+
+    fn try_build(&self, ports: &Ports) -> bool {
+        let (begun, mut state) = (Instant::now(), self.shared.state.lock());
+        state.report = None;
+        if !self.shared.watch(&mut state, &self.client, &self.drain) {
+            return false;
+        }
+        let State { cluster, reused, report, .. } = &mut *state;
+        let (table, new) = plan::build(cluster, ports, reused);
+        self.server.replace(table);
+        debug!(ports = ?new.ports, took = ?begun.elapsed(), "replaced the routing table");
+        *report = Some(new);
+        true
+    }
+
+    /// Keeps this replica's EndpointSlices current, and marks them as not ready at the drain.
+    async fn announce(self, mut replica: Replica) {
+        let (mut ports, mut changed) = (self.server.ports(), self.shared.changed.subscribe());
+        let follow = async {
+            loop {
+                (replica.bound, replica.errors) = Default::default();
+                for (port, status) in ports.borrow_and_update().iter() {
+                    match status {
+                        PortStatus::Listening(_) => replica.bound.push(*port),
+                        PortStatus::Failed(why) => drop(replica.errors.insert(*port, why.clone())),
+                    }
+                }
+                if self.publish(&replica).await {
+                    tokio::select! {
+                        Ok(()) = ports.changed() => {}
+                        _ = changed.changed() => {}
+                    }
+                } else {
+                    sleep(RETRY).await;
+                }
+            }
+        };
+        tokio::select! {
+            () = self.drain.begun() => {}
+            _ = follow => {}
+        }
+        // The only replica stays listed: it has nobody to hand over to, and is back sooner.
+        replica.is_stopping = exposure::has_other_replica(&self.shared.state.lock().cluster, &replica.node);
+        if replica.is_stopping && timeout(HANDOVER, self.publish(&replica)).await == Ok(true) {
+            sleep(HANDOVER).await;
+        }
+    }
+
+    async fn publish(&self, replica: &Replica) -> bool {
+        let writes = {
+            let state = self.shared.state.lock();
+            // Ports of the table that the server has yet to try are not withdrawn.
+            let is_tried = |port: &u16| replica.bound.contains(port) || replica.errors.contains_key(port);
+            let is_settled = state.report.as_ref().is_some_and(|report| report.ports.iter().all(is_tried));
+            if is_settled { exposure::own_slices(&state.cluster, replica) } else { Vec::new() }
+        };
+        publish::send(&self.client, writes).await
+    }
+}
+
+fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
+        _ => Err("write a port or a range of ports, as 8080 or 8000-8999".to_owned()),
+    }
+}

@@ -1,0 +1,240 @@
+//! Services, EndpointSlices, Secrets, Nodes, Namespaces and CRDs.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::OnceLock;
+
+use k8s_openapi::ByteString;
+use serde::Deserialize;
+
+use super::{Observed, Text, holds};
+use crate::table::Certificate;
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Service {
+    pub external_name: Option<Text>,
+    pub ports: Box<[Port]>,
+}
+
+/// Of a Service or an EndpointSlice.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Port {
+    pub name: Text,
+    pub port: u16,
+    pub protocol: Option<Text>,
+    pub app_protocol: Option<Text>,
+}
+
+impl Port {
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
+    }
+}
+
+/// The load balancer's addresses in the status of a Service or an Ingress.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Balanced {
+    status: BalancedStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct BalancedStatus {
+    pub load_balancer: LoadBalancer,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct LoadBalancer {
+    pub ingress: Box<[Address]>,
+}
+
+/// Where clients connect.
+#[derive(Clone, Debug, Default, Deserialize, serde::Serialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Address {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ip: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<Text>,
+}
+
+impl Balanced {
+    pub(crate) fn addresses(&self) -> &[Address] {
+        &self.status.load_balancer.ingress
+    }
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Slice {
+    pub metadata: SliceMetadata,
+    ports: Option<Box<[Port]>>,
+    endpoints: Option<Box<[Endpoint]>>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct SliceMetadata {
+    pub labels: SliceLabels,
+    pub annotations: SliceAnnotations,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct SliceLabels {
+    #[serde(rename = "kubernetes.io/service-name")]
+    pub service: Text,
+}
+
+/// Set on the slices of our own replicas.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct SliceAnnotations {
+    /// JSON: the error by port.
+    #[serde(rename = "windlass.dev/bind-errors")]
+    pub bind_errors: Text,
+    #[serde(rename = "windlass.dev/node-uid")]
+    pub node_uid: Text,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Endpoint {
+    addresses: Box<[Text]>,
+    conditions: EndpointConditions,
+    pub node_name: Text,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct EndpointConditions {
+    ready: Option<bool>,
+    serving: Option<bool>,
+    terminating: Option<bool>,
+}
+
+impl Slice {
+    pub(crate) fn ports(&self) -> &[Port] {
+        self.ports.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn endpoints(&self) -> &[Endpoint] {
+        self.endpoints.as_deref().unwrap_or_default()
+    }
+}
+
+impl Endpoint {
+    /// `None` in a slice of DNS names. Further addresses are of the same pod.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.addresses.first()?.parse().ok()
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.conditions.ready.unwrap_or(true)
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.conditions.serving.unwrap_or(true) && self.conditions.terminating.unwrap_or(false)
+    }
+}
+
+/// Of type `kubernetes.io/tls`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Secret {
+    data: KeyPair,
+    #[serde(skip)]
+    parsed: OnceLock<Result<Certificate, String>>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct KeyPair {
+    #[serde(rename = "tls.crt")]
+    chain: ByteString,
+    #[serde(rename = "tls.key")]
+    key: ByteString,
+}
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        self.data == other.data
+    }
+}
+
+impl Secret {
+    /// Parsed at the first call.
+    pub(crate) fn certificate(&self) -> &Result<Certificate, String> {
+        self.parsed.get_or_init(|| {
+            let parsed = Certificate::from_pem(&self.data.chain.0, &self.data.key.0);
+            parsed.map_err(|error| format!("{:#}", anyhow::Error::from(error)))
+        })
+    }
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct Conditions {
+    conditions: Option<Box<[Observed]>>,
+}
+
+impl Conditions {
+    fn hold(&self, kind: &str) -> bool {
+        holds(self.conditions.as_deref().unwrap_or_default(), kind)
+    }
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Node {
+    status: Conditions,
+}
+
+impl Node {
+    pub(crate) fn is_ready(&self) -> bool {
+        self.status.hold("Ready")
+    }
+}
+
+#[derive(Deserialize, PartialEq)]
+pub(crate) struct Namespace {
+    pub metadata: Labelled,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Labelled {
+    pub labels: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Crd {
+    spec: CrdSpec,
+    status: Conditions,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct CrdSpec {
+    versions: Box<[CrdVersion]>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct CrdVersion {
+    name: Text,
+    served: bool,
+}
+
+impl Crd {
+    /// The version of Gateway API to read, once one is served.
+    pub(crate) fn version(&self) -> Option<&'static str> {
+        let is_served = |name: &&str| self.spec.versions.iter().any(|one| one.served && *one.name == **name);
+        ["v1", "v1beta1"].into_iter().find(is_served).filter(|_| self.status.hold("Established"))
+    }
+}

@@ -1,0 +1,214 @@
+//! The kinds of Gateway API. An `IgnoredAny` is a field that is not supported and must be reported.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::Text;
+
+pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
+
+/// A status as it is stored.
+#[derive(Deserialize)]
+pub(crate) struct Status {
+    status: Option<Box<RawValue>>,
+}
+
+impl Status {
+    pub(crate) fn value(&self) -> Value {
+        self.status.as_ref().and_then(|raw| serde_json::from_str(raw.get()).ok()).unwrap_or_default()
+    }
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Class {
+    pub controller_name: Text,
+    pub parameters_ref: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Gateway {
+    pub gateway_class_name: Text,
+    pub listeners: Box<[Listener]>,
+    pub addresses: Box<[Typed]>,
+    pub infrastructure: Infrastructure,
+    pub tls: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Infrastructure {
+    pub parameters_ref: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Listener {
+    pub name: Text,
+    pub hostname: Text,
+    pub port: u16,
+    pub protocol: Text,
+    pub tls: ListenerTls,
+    pub allowed_routes: AllowedRoutes,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct ListenerTls {
+    pub mode: Option<Text>,
+    pub certificate_refs: Box<[Reference]>,
+    pub options: std::collections::BTreeMap<Text, IgnoredAny>,
+    pub frontend_validation: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct AllowedRoutes {
+    pub namespaces: RouteNamespaces,
+    pub kinds: Box<[Reference]>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct RouteNamespaces {
+    pub from: Option<Text>,
+    pub selector: Option<LabelSelector>,
+}
+
+/// Any of the references to another object or kind. A parent reference is written back as it was read.
+#[derive(Clone, Default, Deserialize, Serialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Reference {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<Text>,
+    pub name: Text,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub section_name: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+}
+
+impl Reference {
+    /// Whether it is to this group and kind, which are also the defaults.
+    pub(crate) fn is(&self, group: &str, kind: &str) -> bool {
+        self.group.as_deref().is_none_or(|own| own == group)
+            && self.kind.as_deref().is_none_or(|own| own == kind)
+    }
+
+    /// The object that it names, seen from `namespace`.
+    pub(crate) fn key(&self, namespace: &str) -> client::Key {
+        client::Key::new(self.namespace.as_deref().unwrap_or(namespace), &*self.name)
+    }
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Grant {
+    pub from: Box<[Reference]>,
+    pub to: Box<[Reference]>,
+}
+
+/// An HTTPRoute or a GRPCRoute.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Route {
+    pub parent_refs: Box<[Reference]>,
+    pub hostnames: Box<[Text]>,
+    pub rules: Box<[Rule]>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Rule {
+    pub matches: Box<[Match]>,
+    pub filters: Box<[Filter]>,
+    pub backend_refs: Box<[BackendRef]>,
+    pub timeouts: Timeouts,
+    pub retry: Option<IgnoredAny>,
+    pub session_persistence: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Timeouts {
+    pub request: Option<Text>,
+    pub backend_request: Option<Text>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Match {
+    pub path: Option<Typed>,
+    pub method: Option<Method>,
+    pub headers: Box<[Typed]>,
+    pub query_params: Box<[Typed]>,
+}
+
+#[derive(Deserialize, PartialEq)]
+#[serde(untagged)]
+pub(crate) enum Method {
+    Http(Text),
+    Grpc { r#type: Option<Text>, service: Option<Text>, method: Option<Text> },
+}
+
+/// An address, a header, or a match of a path, header or query parameter.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Typed {
+    pub r#type: Option<Text>,
+    pub name: Text,
+    pub value: Text,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct BackendRef {
+    #[serde(flatten)]
+    pub to: Reference,
+    pub weight: Option<u32>,
+    pub filters: Box<[Filter]>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Filter {
+    pub r#type: Text,
+    #[serde(alias = "responseHeaderModifier")]
+    pub request_header_modifier: HeaderModifier,
+    #[serde(alias = "urlRewrite")]
+    pub request_redirect: NewUrl,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct HeaderModifier {
+    pub set: Box<[Typed]>,
+    pub add: Box<[Typed]>,
+    pub remove: Box<[Text]>,
+}
+
+/// Of a redirect or a rewrite.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct NewUrl {
+    pub scheme: Option<Text>,
+    pub hostname: Option<Text>,
+    pub port: Option<u16>,
+    pub path: Option<NewPath>,
+    pub status_code: Option<u16>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct NewPath {
+    pub replace_full_path: Option<String>,
+    pub replace_prefix_match: Option<String>,
+}

@@ -1,0 +1,171 @@
+//! Ingresses and IngressClasses.
+
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::Text;
+use super::core::{Address, BalancedStatus};
+
+/// The field manager of our writes.
+pub(crate) const MANAGER: &str = "windlass-ingress";
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Class {
+    pub metadata: Annotated,
+    pub spec: ClassSpec,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct ClassSpec {
+    pub controller: Text,
+    pub parameters: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Annotated {
+    /// Only those that are addressed to an ingress controller.
+    #[serde(deserialize_with = "for_controllers")]
+    pub annotations: Box<[(Text, Text)]>,
+}
+
+impl Annotated {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.annotations.iter().find(|(key, _)| **key == *name).map(|(_, value)| &**value)
+    }
+}
+
+fn for_controllers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[(Text, Text)]>, D::Error> {
+    const MARKS: [&str; 11] = [
+        "ingress",
+        "nginx.",
+        "traefik.",
+        "haproxy",
+        "konghq.com/",
+        "projectcontour.io/",
+        "apisix.",
+        "pomerium.",
+        "zalando.org/",
+        "higress.io/",
+        "windlass.dev/",
+    ];
+    let all = BTreeMap::<Text, Text>::deserialize(deserializer)?;
+    Ok(all.into_iter().filter(|(key, _)| MARKS.iter().any(|mark| key.contains(mark))).collect())
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Ingress {
+    pub metadata: Annotated,
+    pub spec: IngressSpec,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct IngressSpec {
+    pub ingress_class_name: Option<Text>,
+    pub default_backend: Option<Box<Backend>>,
+    pub tls: Box<[Tls]>,
+    pub rules: Box<[Rule]>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Tls {
+    pub hosts: Box<[Text]>,
+    pub secret_name: Text,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Rule {
+    pub host: Text,
+    pub http: Http,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Http {
+    pub paths: Box<[HttpPath]>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct HttpPath {
+    pub path: Text,
+    pub path_type: PathType,
+    pub backend: Backend,
+}
+
+#[derive(Clone, Copy, Default, Deserialize, PartialEq)]
+pub(crate) enum PathType {
+    Exact,
+    Prefix,
+    #[default]
+    ImplementationSpecific,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct Backend {
+    /// Absent in a resource backend.
+    pub service: Option<ServiceBackend>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct ServiceBackend {
+    pub name: Text,
+    pub port: BackendPort,
+}
+
+/// By name, or if that is empty by number.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct BackendPort {
+    pub name: Text,
+    pub number: u16,
+}
+
+/// The addresses in an Ingress's status.
+#[derive(Deserialize)]
+#[serde(from = "WrittenStatus")]
+pub(crate) struct IngressStatus {
+    pub addresses: Box<[Address]>,
+    /// Whether we wrote them.
+    pub is_ours: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WrittenStatus {
+    metadata: Managed,
+    status: BalancedStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Managed {
+    managed_fields: Vec<ManagedFields>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ManagedFields {
+    manager: String,
+    fields_v1: Option<Box<RawValue>>,
+}
+
+impl From<WrittenStatus> for IngressStatus {
+    fn from(written: WrittenStatus) -> Self {
+        let ours = written.metadata.managed_fields.iter().filter(|entry| entry.manager == MANAGER);
+        let is_ours =
+            ours.flat_map(|entry| &entry.fields_v1).any(|fields| fields.get().contains("\"f:ingress\""));
+        Self { addresses: written.status.load_balancer.ingress, is_ours }
+    }
+}

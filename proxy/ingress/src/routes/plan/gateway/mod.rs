@@ -1,0 +1,186 @@
+//! Gateway API: accepts Gateways and their listeners, attaches routes, and gives the verdict on each.
+//!
+//! All Gateways share the same addresses and ports, so their listeners must be distinct.
+
+mod attach;
+mod listeners;
+mod rules;
+
+use std::collections::BTreeMap;
+
+use client::Key;
+
+use self::listeners::Accepted;
+use super::{CONTROLLER, Draft, Ports, Reused};
+use crate::routes::cluster::{Cluster, Custom};
+use crate::routes::objects::Text;
+use crate::routes::objects::gateway::{GROUP, Gateway, Reference};
+use crate::table::Host;
+
+/// The verdicts, each with the generation that it is about.
+#[derive(Default)]
+pub(crate) struct Report {
+    pub classes: BTreeMap<Key, (i64, Condition)>,
+    pub gateways: BTreeMap<Key, (i64, Condition, Vec<ListenerReport>)>,
+    pub routes: BTreeMap<(Custom, Key), (i64, Vec<Parent>)>,
+}
+
+/// A route's conditions for one of its parents.
+pub(crate) type Parent = (Reference, Vec<Condition>);
+
+pub(crate) struct ListenerReport {
+    pub name: Text,
+    pub port: u16,
+    pub kinds: Vec<Custom>,
+    pub attached_routes: usize,
+    /// All but `Programmed`, which depends on the replicas.
+    pub conditions: [Condition; 3],
+    /// Whether it is in the table.
+    pub is_served: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Condition {
+    pub kind: &'static str,
+    pub holds: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// The reason and the message of a condition that reports a problem.
+pub(crate) type Problem = (&'static str, String);
+
+impl Condition {
+    /// True, with its type as the reason, unless there is a problem.
+    pub(crate) fn unless(kind: &'static str, problem: Option<Problem>) -> Self {
+        let holds = problem.is_none();
+        let (reason, message) = problem.unwrap_or((kind, String::new()));
+        Self { kind, holds, reason, message }
+    }
+}
+
+/// The Gateways of our classes while a table is built.
+pub(super) struct Gateways<'a> {
+    cluster: &'a Cluster,
+    listeners: Vec<Accepted<'a>>,
+    report: Report,
+}
+
+impl<'a> Gateways<'a> {
+    pub(super) fn accept(cluster: &'a Cluster, ports: &Ports) -> Self {
+        let mut all = Self { cluster, listeners: Vec::new(), report: Report::default() };
+        for (key, class) in cluster.gateway_classes.iter() {
+            if &*class.body.spec.controller_name == CONTROLLER {
+                let problem = class.body.spec.parameters_ref.map(|_| no_parameters());
+                all.report
+                    .classes
+                    .insert(key.clone(), (class.generation, Condition::unless("Accepted", problem)));
+            }
+        }
+        for (key, object) in cluster.gateways.by_age() {
+            let gateway = &object.body.spec;
+            let Some((_, class)) = all.report.classes.get(&Key::new("", &*gateway.gateway_class_name)) else {
+                continue;
+            };
+            let (problem, first) = (unsupported(gateway, class), all.listeners.len());
+            for listener in &gateway.listeners {
+                let mut accepted =
+                    Accepted::new(cluster, ports, (key, gateway), listener, &all.listeners[..first]);
+                accepted.holds_port &= problem.is_none();
+                accepted.report.is_served &= problem.is_none();
+                all.listeners.push(accepted);
+            }
+            let own = &all.listeners[first..];
+            let invalid: Vec<_> =
+                own.iter().filter(|one| !one.report.is_served).map(|one| &*one.spec.name).collect();
+            let listeners = (!invalid.is_empty()).then(|| {
+                ("ListenersNotValid", format!("these listeners are not served: {}", invalid.join(", ")))
+            });
+            let mut accepted = Condition::unless("Accepted", problem.or(listeners));
+            accepted.holds = own.iter().any(|one| one.holds_port);
+            all.report.gateways.insert(key.clone(), (object.generation, accepted, Vec::new()));
+        }
+        all
+    }
+
+    pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
+        self.listeners.iter().filter(|one| one.report.is_served).map(|one| one.spec.port)
+    }
+
+    /// Adds the listeners, and the routes that attach to them.
+    pub(super) fn add_to(&mut self, drafts: &mut BTreeMap<u16, Draft>, reused: &mut Reused) {
+        for listener in self.listeners.iter().filter(|one| one.report.is_served) {
+            let (draft, host) =
+                (drafts.entry(listener.spec.port).or_default(), Host::gateway(&listener.spec.hostname));
+            for certificate in &listener.certificates {
+                draft.tls.get_or_insert_default().add(&host, certificate.clone());
+            }
+            if host != Host::Any {
+                draft.routes.isolate(&host);
+            }
+        }
+        let mut routes = Vec::new();
+        for (kind, store) in self.cluster.routes() {
+            routes.extend(store.iter().map(|(key, route)| (kind, key, route)));
+        }
+        routes.sort_by(|one, other| (&one.2.created, one.1).cmp(&(&other.2.created, other.1)));
+        for (kind, key, route) in routes {
+            let parents = self.attach(kind, key, &route.body.spec, drafts, reused);
+            if !parents.is_empty() {
+                self.report.routes.insert((kind, key.clone()), (route.generation, parents));
+            }
+        }
+    }
+
+    pub(super) fn report(mut self) -> Report {
+        for listener in self.listeners {
+            if let Some((.., listeners)) = self.report.gateways.get_mut(listener.gateway) {
+                listeners.push(listener.report);
+            }
+        }
+        self.report
+    }
+}
+
+fn no_parameters() -> Problem {
+    ("InvalidParameters", "parametersRef is not supported".to_owned())
+}
+
+/// A Gateway that asks for one of these is not served: it might be exposed in a way that its owner excluded.
+fn unsupported(gateway: &Gateway, class: &Condition) -> Option<Problem> {
+    let mut addresses = gateway.addresses.iter();
+    if !class.holds {
+        Some(("Invalid", "its GatewayClass is not accepted".to_owned()))
+    } else if gateway.infrastructure.parameters_ref.is_some() {
+        Some(no_parameters())
+    } else if gateway.tls.is_some() {
+        Some(("Invalid", "spec.tls is not supported".to_owned()))
+    } else if addresses
+        .any(|one| !one.value.is_empty() || one.r#type.as_deref().is_some_and(|kind| kind != "IPAddress"))
+    {
+        Some((
+            "UnsupportedAddress",
+            "all Gateways share the same addresses; none can be requested".to_owned(),
+        ))
+    } else {
+        None
+    }
+}
+
+/// Fails unless an object of `kind` in `namespace` may refer to `to`, which is of the core group.
+fn permit(cluster: &Cluster, kind: Custom, namespace: &str, to_kind: &str, to: &Key) -> Result<(), Problem> {
+    let is_from = |from: &Reference| {
+        (from.group.as_deref(), from.kind.as_deref(), from.namespace.as_deref())
+            == (Some(GROUP), Some(kind.name()), Some(namespace))
+    };
+    let is_to = |one: &Reference| {
+        one.is("", to_kind) && one.kind.is_some() && (one.name.is_empty() || *one.name == *to.name)
+    };
+    let mut grants = cluster.grants.in_namespace(&to.namespace).map(|(_, grant)| &grant.body.spec);
+    if to.namespace == namespace
+        || grants.any(|grant| grant.from.iter().any(is_from) && grant.to.iter().any(is_to))
+    {
+        return Ok(());
+    }
+    Err(("RefNotPermitted", format!("no ReferenceGrant permits the reference to the {to_kind} {to}")))
+}

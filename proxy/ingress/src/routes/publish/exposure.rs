@@ -1,0 +1,164 @@
+//! Where clients reach the replicas.
+//!
+//! Each replica lists its bound ports in an EndpointSlice. The leader marks those of lost hosts as not ready, and
+//! keeps a Service of type LoadBalancer in front of them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use client::{Key, PatchKind};
+use serde_json::{Value, json};
+
+use super::Write;
+use crate::routes::cluster::{Cluster, Kind};
+use crate::routes::objects::Object;
+use crate::routes::objects::core::{Address, Endpoint, Slice};
+
+/// The name of the Service, of the Lease, and of their namespace.
+pub(crate) const NAME: &str = "windlass-ingress";
+
+/// What a replica has made of the table's ports.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replica {
+    pub node: String,
+    pub addresses: Vec<IpAddr>,
+    pub bound: Vec<u16>,
+    pub errors: BTreeMap<u16, String>,
+    pub is_stopping: bool,
+}
+
+/// The writes that bring a replica's own slices up to date: none while it has never had a port.
+pub(crate) fn own_slices(cluster: &Cluster, replica: &Replica) -> Vec<Write> {
+    let is_ready = !replica.is_stopping && !replica.bound.is_empty() && is_available(cluster, &replica.node);
+    let errors = if replica.errors.is_empty() { String::new() } else { json!(replica.errors).to_string() };
+    let node_uid = cluster.nodes.get(&Key::new("", &*replica.node)).map_or("", |node| &node.uid);
+    let write = |address: &IpAddr| {
+        let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+        let key = Key::new(NAME, format!("{}-{}", replica.node, family.to_lowercase()));
+        let is_current = |slice: &Object<Slice>| {
+            let (slice, notes) = (&slice.body, &slice.body.metadata.annotations);
+            slice.ports().iter().map(|one| one.port).eq(replica.bound.iter().copied())
+                && slice
+                    .endpoints()
+                    .iter()
+                    .map(|one| (one.address(), one.is_ready()))
+                    .eq([(Some(*address), is_ready)])
+                && (&*notes.bind_errors, &*notes.node_uid) == (&*errors, node_uid)
+        };
+        if cluster.slices.get(&key).map_or(replica.bound.is_empty() && errors.is_empty(), is_current) {
+            return None;
+        }
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": replica.node, "uid": node_uid});
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "metadata": {
+                "namespace": NAME, "name": key.name,
+                "labels": {"kubernetes.io/service-name": NAME, "endpointslice.kubernetes.io/managed-by": NAME},
+                "annotations": {"windlass.dev/bind-errors": errors, "windlass.dev/node-uid": node_uid},
+                "ownerReferences": Vec::from_iter((!node_uid.is_empty()).then_some(owner)),
+            },
+            "addressType": family,
+            "ports": ports(&replica.bound),
+            "endpoints": [endpoint(*address, &replica.node, is_ready)],
+        });
+        Write::new(cluster, Kind::EndpointSlice, &key, PatchKind::Apply, &slice)
+    };
+    replica.addresses.iter().filter_map(write).collect()
+}
+
+/// The leader's writes for replicas whose hosts are lost.
+pub(crate) fn lost_replicas(cluster: &Cluster) -> Vec<Write> {
+    let write = |(key, slice): (&Key, &Object<Slice>)| {
+        let lost = slice
+            .body
+            .endpoints()
+            .iter()
+            .find(|one| one.is_ready() && !is_available(cluster, &one.node_name))?;
+        let endpoints = [endpoint(lost.address()?, &lost.node_name, false)];
+        let patch = json!({"metadata": {"resourceVersion": slice.version}, "endpoints": endpoints});
+        Write::new(cluster, Kind::EndpointSlice, key, PatchKind::Merge, &patch)
+    };
+    replicas(cluster).filter_map(write).collect()
+}
+
+/// The leader's write for the Service. It outlives the last route, so that the address in DNS stays right.
+pub(crate) fn service(cluster: &Cluster, wanted: &[u16]) -> Option<Write> {
+    let key = Key::new(NAME, NAME);
+    let present = cluster.services.get(&key).map_or(&[][..], |service| &service.body.spec.ports);
+    let mut present: Vec<_> = present.iter().map(|one| one.port).collect();
+    present.sort_unstable();
+    if wanted.is_empty() || present == wanted {
+        return None;
+    }
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"namespace": NAME, "name": NAME},
+        "spec": {
+            "type": "LoadBalancer",
+            // The address is held by a host with a replica, which then sees the client's address.
+            "externalTrafficPolicy": "Local",
+            "allocateLoadBalancerNodePorts": false,
+            "ipFamilyPolicy": "PreferDualStack",
+            "ports": ports(wanted),
+        },
+    });
+    Write::new(cluster, Kind::Service, &key, PatchKind::Apply, &service)
+}
+
+/// The addresses at which one of `ports` is served.
+pub(crate) fn addresses(cluster: &Cluster, has_load_balancer: bool, ports: &[u16]) -> Vec<Address> {
+    let slices = replicas(cluster).map(|(_, slice)| &slice.body);
+    let serving = slices.filter(|slice| slice.ports().iter().any(|one| ports.contains(&one.port)));
+    let mut endpoints: Vec<&Endpoint> = serving.flat_map(Slice::endpoints).collect();
+    if has_load_balancer {
+        let service = cluster.services.get(&Key::new(NAME, NAME)).filter(|_| !endpoints.is_empty());
+        return service.map_or_else(Vec::new, |service| service.status.addresses().to_vec());
+    }
+    // A restart of the only replica does not take its address out of DNS.
+    if endpoints.iter().any(|one| one.is_ready()) {
+        endpoints.retain(|one| one.is_ready());
+    }
+    let addresses = endpoints.into_iter().filter_map(Endpoint::address);
+    addresses.map(|address| Address { ip: Some(address.to_string().into()), hostname: None }).collect()
+}
+
+/// Why some replica cannot bind `port`.
+pub(crate) fn bind_error(cluster: &Cluster, port: u16) -> Option<String> {
+    replicas(cluster).find_map(|(_, slice)| {
+        let errors: BTreeMap<u16, String> =
+            serde_json::from_str(&slice.body.metadata.annotations.bind_errors).ok()?;
+        Some(format!(
+            "cannot bind port {port} on {}: {}",
+            slice.body.endpoints().first()?.node_name,
+            errors.get(&port)?
+        ))
+    })
+}
+
+/// Whether a replica on another node than `node` takes requests.
+pub(crate) fn has_other_replica(cluster: &Cluster, node: &str) -> bool {
+    replicas(cluster)
+        .flat_map(|(_, slice)| slice.body.endpoints())
+        .any(|one| one.is_ready() && *one.node_name != *node)
+}
+
+fn replicas(cluster: &Cluster) -> impl Iterator<Item = (&Key, &Object<Slice>)> {
+    cluster.slices.in_namespace(NAME).filter(|(_, slice)| &*slice.body.metadata.labels.service == NAME)
+}
+
+/// While no control plane's Node is Ready all count as available: it may be only their kubelets that are down.
+fn is_available(cluster: &Cluster, node: &str) -> bool {
+    let mut ready = cluster.nodes.iter().filter(|(_, node)| node.body.is_ready()).peekable();
+    ready.peek().is_none() || ready.any(|(key, _)| key.name == node)
+}
+
+fn ports(numbers: &[u16]) -> Vec<Value> {
+    numbers
+        .iter()
+        .map(|port| json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP"}))
+        .collect()
+}
+
+fn endpoint(address: IpAddr, node: &str, is_ready: bool) -> Value {
+    json!({"addresses": [address], "nodeName": node, "conditions": {"ready": is_ready, "serving": is_ready}})
+}
