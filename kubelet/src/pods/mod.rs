@@ -77,7 +77,7 @@ pub(crate) struct Shared {
     /// Images.
     pub(crate) images: Images,
     /// Volumes.
-    pub(crate) volumes: Volumes,
+    pub(crate) volumes: Arc<Volumes>,
     /// Changes of the objects that volumes show.
     pub(crate) watches: Watches,
     /// Cgroups.

@@ -135,7 +135,7 @@ impl Node {
                 events.lock().push(format!("{reason} {}", object.field_path.unwrap_or_default()));
             }),
             images: Images::new(self.runtime.clone(), cluster.clone()),
-            volumes: Volumes::new(cluster, self.folder.path()),
+            volumes: Arc::new(Volumes::new(cluster, self.folder.path())),
             watches: Watches::new(None, &Drain::new()),
             cgroups: Cgroups::in_directory(&self.folder.path().join("cgroups")),
             services,

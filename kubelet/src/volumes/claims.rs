@@ -70,12 +70,23 @@ impl Volumes {
         purpose: Purpose,
     ) -> Result<Ready, String> {
         let started = self.started.get().ok_or("CSI volumes are not available yet")?;
-        let published = started.csi.set_up(pod, &source).await?;
+        // The markers are in memory: after a reboot an inline volume is a new one, and no other is published.
+        let markers = folders::secrets(&self.root).join(pod.uid());
+        let marker = markers.join(format!(".published-{name}"));
+        let path = started.csi.target(&source.record, pod.uid());
+        let published = match still_published(&marker, path).filter(|_| purpose == Purpose::Start) {
+            Some(published) => published,
+            None => {
+                let published = started.csi.set_up(pod, &source).await?;
+                // Without the marker, the next start only asks the driver again.
+                _ = std::fs::create_dir_all(&markers)
+                    .and_then(|()| std::fs::write(&marker, published.needs_ownership.to_string()));
+                published
+            }
+        };
         let (path, read_only, block) = (published.path, source.read_only, source.record.block);
         if published.needs_ownership && purpose == Purpose::Start {
-            // In memory: after a reboot an inline volume is a new one.
-            let marker = folders::secrets(&self.root).join(pod.uid()).join(format!(".owned-{name}"));
-            ownership::apply_once(&path, pod, &marker).await?;
+            ownership::apply_once(&path, pod, &markers.join(format!(".owned-{name}"))).await?;
         }
         self.meters.add(pod.uid(), name, Method::Csi(source.record));
         let relabel = !read_only && !block && unmount::has_labels(&path).unwrap_or_default();
@@ -119,6 +130,13 @@ impl Volumes {
             required.node_selector_terms.iter().any(|term| api::node::selects(term, node.name(), &labels));
         if fits { Ok(()) } else { Err(failed("no matching NodeSelectorTerms")) }
     }
+}
+
+/// A CSI volume that its driver has confirmed since the boot and that is still mounted. A container starts on it
+/// without a call: the driver may hang, or may not have registered since the kubelet's restart.
+fn still_published(marker: &Path, path: PathBuf) -> Option<csi::Published> {
+    let needs_ownership = std::fs::read_to_string(marker).ok()?.parse().ok()?;
+    unmount::is_mounted(&path).ok()?.then_some(csi::Published { path, needs_ownership })
 }
 
 /// The claim and its volume, read live.

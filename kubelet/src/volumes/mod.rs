@@ -9,6 +9,7 @@ pub(crate) mod tokens;
 pub(crate) mod watches;
 
 mod atomic;
+mod background;
 mod claims;
 mod csi;
 mod folders;
@@ -47,6 +48,7 @@ use needs::{group, is_external, mounted_names, shows_what_changes};
 use source::{Projected, VolumeSource};
 use watches::Waiting;
 
+pub(crate) use background::Refresh;
 pub(crate) use needs::{are_all_in, has_external, needs_refresh, sources};
 pub(crate) use start::{Flags, Start};
 pub(crate) use stats::{ClaimRef, Usage, VolumeStats};
@@ -122,6 +124,7 @@ pub(crate) struct Volumes {
     tokens: tokens::Tokens,
     users: Arc<users::Users>,
     meters: stats::Meters,
+    refreshes: background::Refreshes,
     started: OnceLock<start::Started>,
     /// The pods that wait for a volume.
     pub(crate) waiting: Arc<Waiting>,
@@ -144,6 +147,7 @@ impl Volumes {
             root: root.to_owned(),
             users: Arc::new(users::Users::new(root)),
             meters: stats::Meters::default(),
+            refreshes: background::Refreshes::default(),
             started: OnceLock::new(),
             waiting: Arc::default(),
         }
@@ -151,6 +155,7 @@ impl Volumes {
 
     /// Makes the volumes that the pod's containers mount.
     pub(crate) async fn mount(&self, pod: &Pod, around: &Surroundings) -> Result<Mounted, Vec<Fault>> {
+        self.refreshes.stop(pod.uid()).await;
         self.make_all(pod, around, |_| true, Purpose::Start).await
     }
 
@@ -160,11 +165,7 @@ impl Volumes {
     }
 
     /// Takes over the claims, NFS and CSI volumes of a running pod, and republishes and expands CSI volumes.
-    pub(crate) async fn refresh_external(
-        &self,
-        pod: &Pod,
-        around: &Surroundings,
-    ) -> Result<Mounted, Vec<Fault>> {
+    async fn refresh_external(&self, pod: &Pod, around: &Surroundings) -> Result<Mounted, Vec<Fault>> {
         self.make_all(pod, around, is_external, Purpose::Refresh).await
     }
 
@@ -180,10 +181,10 @@ impl Volumes {
         let volumes = volumes.filter(|volume| wanted.contains(&volume.name) && are_meant(volume));
         let results = join_all(volumes.map(|volume| async move {
             let fault = |message| Fault { volume: volume.name.clone(), message };
-            self.make(pod, volume, around, purpose)
-                .await
-                .map(|ready| (volume.name.clone(), ready))
-                .map_err(fault)
+            let began = std::time::Instant::now();
+            let made = self.make(pod, volume, around, purpose).await;
+            source::observe_mount(volume, made.as_ref().ok(), began.elapsed());
+            made.map(|ready| (volume.name.clone(), ready)).map_err(fault)
         }))
         .await;
         let (mut mounted, mut faults) = (Mounted::new(), Vec::new());
@@ -259,6 +260,7 @@ impl Volumes {
 
     async fn release_within(&self, uid: &str, wait: Duration) -> io::Result<()> {
         let directory = self.pod_directory(uid);
+        self.refreshes.stop(uid).await;
         self.meters.forget(uid);
         self.tokens.forget(uid);
         // First, because a subPath mount keeps its volume busy.

@@ -38,6 +38,22 @@ pub(super) struct Projected {
     pub(super) projections: Vec<VolumeProjection>,
 }
 
+/// Records an attempt to set a volume up, under the name of upstream's plugin for it.
+pub(super) fn observe_mount(volume: &Volume, ready: Option<&super::Ready>, took: std::time::Duration) {
+    let plugin = match of("", volume) {
+        Ok(VolumeSource::HostPath(_)) => "host-path",
+        Ok(VolumeSource::EmptyDir(_)) => "empty-dir",
+        Ok(VolumeSource::Claim(_)) if !ready.is_some_and(|ready| ready.is_csi) => "persistent-volume",
+        Ok(VolumeSource::Claim(_) | VolumeSource::Csi(_)) => "csi",
+        Ok(VolumeSource::Nfs(_)) => "nfs",
+        Ok(VolumeSource::Projected(source)) => source.plugin,
+        Ok(VolumeSource::Image(_)) | Err(_) => return,
+    };
+    let status = if ready.is_some() { "success" } else { "fail-unknown" };
+    let labels = ["false", "volume_mount", status, &format!("kubernetes.io/{plugin}")];
+    crate::metrics::STORAGE_SECONDS.with_label_values(&labels).observe(took.as_secs_f64());
+}
+
 /// The source of a volume of the named pod. The error names an unsupported one.
 pub(super) fn of<'a>(pod: &str, volume: &'a Volume) -> Result<VolumeSource<'a>, String> {
     #[rustfmt::skip]

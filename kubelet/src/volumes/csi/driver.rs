@@ -2,8 +2,10 @@
 
 use std::error::Error as _;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
+use prometheus::HistogramVec;
 use proto::csi::NodeGetCapabilitiesRequest;
 use proto::csi::node_client::NodeClient;
 use proto::csi::node_service_capability::{Type, rpc};
@@ -14,6 +16,15 @@ use tonic::{Code, Request, Response, Status};
 use crate::plugins;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+static SECONDS: LazyLock<HistogramVec> = LazyLock::new(|| {
+    process::series::histograms(
+        "csi_operations_seconds",
+        "Duration of calls to CSI drivers.",
+        &["driver_name", "method_name", "grpc_status_code", "migrated"],
+        &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0],
+    )
+});
 
 /// A call that failed.
 #[derive(Clone, Debug, Error)]
@@ -38,20 +49,23 @@ pub(super) struct Capabilities {
 
 /// A connection to a driver. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Driver(Channel);
+pub(super) struct Driver {
+    name: String,
+    channel: Channel,
+}
 
 impl Driver {
-    pub(super) fn new(endpoint: &Path) -> Self {
-        Self(plugins::connect(endpoint))
+    pub(super) fn new(name: &str, endpoint: &Path) -> Self {
+        Self { name: name.to_owned(), channel: plugins::connect(endpoint) }
     }
 
     pub(super) fn client(&self) -> NodeClient<Channel> {
-        NodeClient::new(self.0.clone())
+        NodeClient::new(self.channel.clone())
     }
 
     pub(super) async fn capabilities(&self) -> Result<Capabilities, CallError> {
         let request = request(NodeGetCapabilitiesRequest {});
-        let response = call("NodeGetCapabilities", self.client().node_get_capabilities(request)).await?;
+        let response = self.call("NodeGetCapabilities", self.client().node_get_capabilities(request)).await?;
         let has = |wanted: rpc::Type| {
             let mut types = response.capabilities.iter().filter_map(|capability| capability.r#type);
             types.any(|Type::Rpc(rpc)| rpc.r#type() == wanted)
@@ -64,6 +78,38 @@ impl Driver {
             mount_group: has(rpc::Type::VolumeMountGroup),
         })
     }
+
+    /// Waits for the response, within the time limit.
+    pub(super) async fn call<T>(
+        &self,
+        name: &'static str,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CallError> {
+        let late = |_| Err(Status::deadline_exceeded(format!("no response within {} s", TIMEOUT.as_secs())));
+        let began = Instant::now();
+        let response = tokio::time::timeout(TIMEOUT, call).await.unwrap_or_else(late);
+        let code = match response.as_ref().map_err(Status::code) {
+            Ok(_) => "OK".to_owned(),
+            Err(Code::Cancelled) => "Canceled".to_owned(),
+            Err(code) => format!("{code:?}"),
+        };
+        let labels = [self.name.as_str(), &format!("/csi.v1.Node/{name}"), &code, "false"];
+        SECONDS.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
+        response.map(Response::into_inner).map_err(|status| {
+            let code = status.code();
+            let is_transient = matches!(
+                code,
+                Code::Cancelled
+                    | Code::DeadlineExceeded
+                    | Code::Unavailable
+                    | Code::ResourceExhausted
+                    | Code::Aborted
+            );
+            // A status with a source comes from the connection, not from the driver.
+            let is_final = !is_transient && status.source().is_none();
+            CallError { call: name, code, message: status.message().to_owned(), is_final }
+        })
+    }
 }
 
 /// A request that tells the driver its deadline.
@@ -71,27 +117,4 @@ pub(super) fn request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(TIMEOUT);
     request
-}
-
-/// Waits for the response, within the time limit.
-pub(super) async fn call<T>(
-    name: &'static str,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, CallError> {
-    let late = |_| Err(Status::deadline_exceeded(format!("no response within {} s", TIMEOUT.as_secs())));
-    let response = tokio::time::timeout(TIMEOUT, call).await.unwrap_or_else(late);
-    response.map(Response::into_inner).map_err(|status| {
-        let code = status.code();
-        let is_transient = matches!(
-            code,
-            Code::Cancelled
-                | Code::DeadlineExceeded
-                | Code::Unavailable
-                | Code::ResourceExhausted
-                | Code::Aborted
-        );
-        // A status with a source comes from the connection, not from the driver.
-        let is_final = !is_transient && status.source().is_none();
-        CallError { call: name, code, message: status.message().to_owned(), is_final }
-    })
 }

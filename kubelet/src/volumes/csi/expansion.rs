@@ -11,7 +11,7 @@ use proto::csi::{CapacityRange, NodeExpandVolumeRequest};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::driver::{CallError, Capabilities, call, request};
+use super::driver::{CallError, Capabilities, request};
 use super::{Csi, Source, text};
 
 const STORAGE: &str = "storage";
@@ -95,7 +95,7 @@ impl Csi {
             secrets: self.secrets(source.expand_secret.as_ref()).await?,
         });
         let work = async move {
-            call("NodeExpandVolume", driver.client().node_expand_volume(expand)).await.map(drop)
+            driver.call("NodeExpandVolume", driver.client().node_expand_volume(expand)).await.map(drop)
         };
         self.locked(record, work).await
     }

@@ -18,7 +18,7 @@ mod test_node;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{Client, Key};
@@ -35,11 +35,12 @@ use super::watches::Waiting;
 use crate::events::Events;
 use crate::plugins::Handler;
 
-use driver::{Capabilities, call, request};
+use driver::{Capabilities, request};
 use record::Layout;
 use registry::Registry;
 
 pub(super) use record::{Record, check_released};
+pub(super) use set_up::Published;
 pub(super) use source::Source;
 
 /// A pod's UID, and the volume's name in its directory.
@@ -157,6 +158,11 @@ impl Csi {
         in_use.into_iter().collect()
     }
 
+    /// Where a volume is published for a pod.
+    pub(super) fn target(&self, record: &Record, uid: &str) -> PathBuf {
+        self.layout.target(record, uid)
+    }
+
     /// What the driver says of the usage of a published volume.
     pub(super) async fn usage(&self, record: &Record, uid: &str) -> Result<Usage, String> {
         let driver = self.registry.get(&record.driver)?;
@@ -169,7 +175,7 @@ impl Csi {
             volume_path: text(&self.layout.target(record, uid)),
             staging_target_path: self.staging_path(record, capabilities),
         });
-        let response = call("NodeGetVolumeStats", driver.client().node_get_volume_stats(stats)).await;
+        let response = driver.call("NodeGetVolumeStats", driver.client().node_get_volume_stats(stats)).await;
         response.map(usage).map_err(|error| error.to_string())
     }
 

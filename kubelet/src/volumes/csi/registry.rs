@@ -18,7 +18,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::driver::{CallError, Driver, call, request};
+use super::driver::{CallError, Driver, request};
 use crate::events::Events;
 use crate::plugins::{Handler, Plugin};
 use crate::volumes::watches::Waiting;
@@ -91,7 +91,7 @@ impl Registry {
         if !versions.iter().any(|version| version.trim_start_matches('v').split('.').next() == Some("1")) {
             return Err(Error::Invalid(format!("it supports CSI {versions:?}, and this kubelet needs 1.x")));
         }
-        let driver = Driver::new(endpoint);
+        let driver = Driver::new(name, endpoint);
         let info = info(&driver).await?;
         let _guard = self.publisher.lock.lock().await;
         self.publisher.publish(name, Some(&info)).await?;
@@ -198,7 +198,8 @@ impl Publisher {
 }
 
 async fn info(driver: &Driver) -> Result<NodeGetInfoResponse, Error> {
-    let info = call("NodeGetInfo", driver.client().node_get_info(request(NodeGetInfoRequest {}))).await?;
+    let info =
+        driver.call("NodeGetInfo", driver.client().node_get_info(request(NodeGetInfoRequest {}))).await?;
     if info.node_id.is_empty() {
         return Err(Error::Invalid("NodeGetInfo returned no node ID".to_owned()));
     }

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use proto::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest};
 use serde_json::json;
 
-use super::driver::{Capabilities, Driver, call, request};
+use super::driver::{Capabilities, Driver, request};
 use super::{Csi, Record, Source, User, Volume, text};
 use crate::volumes::group;
 
@@ -186,7 +186,7 @@ impl Csi {
             let is_first = !self.layout.is_staged(&record);
             self.on_disk(&record, |layout, record| layout.begin_stage(record)).await?;
             if let Err(error) =
-                call("NodeStageVolume", driver.client().node_stage_volume(request(stage))).await
+                driver.call("NodeStageVolume", driver.client().node_stage_volume(request(stage))).await
             {
                 if error.is_final && is_first {
                     // If this fails the record stays, and the teardown undoes the call.
@@ -203,7 +203,7 @@ impl Csi {
         let (is_first, pod) = (!self.layout.is_published(&record, &uid), uid.clone());
         self.on_disk(&record, move |layout, record| layout.begin_publish(record, &pod)).await?;
         if let Err(error) =
-            call("NodePublishVolume", driver.client().node_publish_volume(request(publish))).await
+            driver.call("NodePublishVolume", driver.client().node_publish_volume(request(publish))).await
         {
             if error.is_final && is_first {
                 _ = self.on_disk(&record, move |layout, record| layout.end_publish(record, &uid)).await;

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
-use super::driver::{call, request};
+use super::driver::request;
 use super::{Csi, Layout, Record, Volume, text};
 
 const RETRY: Duration = Duration::from_millis(500);
@@ -131,7 +131,7 @@ impl Csi {
                 target_path: text(&self.layout.target(record, uid)),
             });
             let response =
-                call("NodeUnpublishVolume", driver.client().node_unpublish_volume(unpublish)).await;
+                driver.call("NodeUnpublishVolume", driver.client().node_unpublish_volume(unpublish)).await;
             response.map_err(|error| error.to_string())?;
         }
         let uid = uid.to_owned();
@@ -169,7 +169,8 @@ impl Csi {
                     volume_id: record.handle.clone(),
                     staging_target_path: text(&self.layout.staging(record)),
                 });
-                let response = call("NodeUnstageVolume", driver.client().node_unstage_volume(unstage)).await;
+                let response =
+                    driver.call("NodeUnstageVolume", driver.client().node_unstage_volume(unstage)).await;
                 response.map_err(|error| error.to_string())?;
             }
         }

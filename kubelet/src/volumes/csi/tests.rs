@@ -1,6 +1,7 @@
 //! CSI volumes from registration to teardown, against a driver on a socket.
 
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 
 use proto::csi::node_service_capability::rpc;
 use proto::csi::volume_capability::AccessType;
@@ -177,6 +178,44 @@ async fn a_teardown_waits_for_the_call_of_a_cancelled_mount() {
     drop(gate);
     node.release("a").await;
     assert_eq!(node.settled().await, WHOLE_LIFE);
+}
+
+#[tokio::test]
+async fn a_hung_driver_delays_no_start_on_a_mounted_volume() {
+    let mut node = TestNode::with_driver().await;
+    node.change_driver(json!({"requiresRepublish": true}));
+    let pod = Arc::new(pod("a", json!({})));
+    let ready = node.mount(&pod).await.unwrap();
+    let gate = node.driver.gate.clone().lock_owned().await;
+    let refresh = node.volumes.begin_refresh(pod.clone(), Surroundings::default(), Arc::default());
+    eventually("the republish", || node.calls() == ["Stage", "Publish", "Publish"]).await;
+    assert_eq!(node.mount(&pod).await.unwrap(), ready);
+    refresh.await.unwrap_err();
+
+    node.restart(|node| node.unplug("driver.sock")).await;
+    assert_eq!(node.mount(&pod).await.unwrap(), ready);
+    assert_eq!(node.calls(), ["Stage", "Publish", "Publish"]);
+    // The empty mount point is not the volume.
+    nix::mount::umount(&ready.path).unwrap();
+    assert!(node.mount(&pod).await.unwrap_err().contains("not found in the list of registered"));
+    drop(gate);
+}
+
+#[tokio::test]
+async fn a_refresh_does_not_outlast_the_release() {
+    let node = TestNode::with_driver().await;
+    let pod = Arc::new(pod("a", json!({})));
+    node.mount(&pod).await.unwrap();
+    let begin = || node.volumes.begin_refresh(pod.clone(), Surroundings::default(), Arc::default());
+    assert!(begin().await.unwrap().unwrap()["v"].is_csi);
+    let refresh = begin();
+    node.release("a").await;
+    refresh.await.unwrap_err();
+    assert_eq!(node.settled().await, WHOLE_LIFE);
+    let metrics = prometheus::TextEncoder.encode_to_string(&prometheus::gather()).unwrap();
+    let labels =
+        r#"driver_name="test.csi",grpc_status_code="OK",method_name="/csi.v1.Node/NodeUnstageVolume""#;
+    assert!(metrics.contains(&format!("csi_operations_seconds_count{{{labels}")), "{metrics}");
 }
 
 #[tokio::test]
