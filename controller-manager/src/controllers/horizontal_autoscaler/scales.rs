@@ -1,0 +1,134 @@
+//! Reads and writes the scale subresource of any kind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, Error, Target, WriteOptions};
+use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::discovery::{self, ApiResource};
+
+/// How long discovery is trusted about a kind that it has, and about one that it lacks.
+const KNOWN_FOR: Duration = Duration::from_secs(60);
+const UNKNOWN_FOR: Duration = Duration::from_secs(1);
+/// Further tries of an update that conflicts with a change to something other than the replicas.
+const CONFLICT_RETRIES: usize = 4;
+
+/// Finds the resource of a kind. It asks the server only when it is used. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Mapper {
+    client: Client,
+    known: Arc<Mutex<Option<(Instant, Vec<ApiResource>)>>>,
+}
+
+impl Mapper {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, known: Arc::default() }
+    }
+
+    pub(super) async fn resource(&self, object: &CrossVersionObjectReference) -> Result<ApiResource, Error> {
+        let (group, kind) = (group_version(object).0, &object.kind);
+        let find = |all: &[ApiResource]| {
+            all.iter().find(|one| one.target.group == group && one.kind == *kind).cloned()
+        };
+        let mut known = self.known.lock().await;
+        let fresh = known.as_ref().map(|(since, all)| (since.elapsed(), find(all)));
+        let found = match fresh {
+            Some((age, found)) if age < if found.is_some() { KNOWN_FOR } else { UNKNOWN_FOR } => found,
+            _ => {
+                let all = discovery::resources(&self.client).await?;
+                find(&known.insert((Instant::now(), all)).1)
+            }
+        };
+        found.ok_or_else(|| Error::Config(format!("no matches for kind {kind:?} in group {group:?}")))
+    }
+}
+
+/// An `autoscaling/v1` Scale as it was read.
+pub(super) struct Scale {
+    target: Target,
+    object: Value,
+}
+
+impl Scale {
+    /// Reads the scale of an object in the namespace.
+    pub(super) async fn get(
+        client: &Client,
+        mapper: &Mapper,
+        namespace: &str,
+        object: &CrossVersionObjectReference,
+    ) -> Result<Self, Error> {
+        let resource = mapper.resource(object).await?;
+        if !resource.namespaced {
+            return Err(Error::Config(format!("{} is cluster-scoped, and cannot be a target", object.kind)));
+        }
+        let preferred = resource.target.in_namespace(namespace).named(&object.name).sub("scale");
+        let named = Target { version: group_version(object).1.to_owned(), ..preferred.clone() };
+        let has_alternative = named != preferred && !named.version.is_empty();
+        match Self::read(client, preferred).await {
+            // A CRD may have the subresource in some of its versions only.
+            Err(error) if (error.is_not_found() || is_unserved(&error)) && has_alternative => {
+                Self::read(client, named).await.map_err(|_| error)
+            }
+            result => result,
+        }
+    }
+
+    async fn read(client: &Client, target: Target) -> Result<Self, Error> {
+        let object = serde_json::from_slice(&client.get(&target).await?);
+        let object: Value = object.map_err(|error| Error::Protocol(error.to_string()))?;
+        if object["kind"] != "Scale" {
+            return Err(Error::Protocol(format!("{} is no Scale", target.path())));
+        }
+        Ok(Self { target, object })
+    }
+
+    pub(super) fn spec_replicas(&self) -> i32 {
+        self.replicas("spec")
+    }
+
+    pub(super) fn status_replicas(&self) -> i32 {
+        self.replicas("status")
+    }
+
+    fn replicas(&self, part: &str) -> i32 {
+        self.object[part]["replicas"].as_u64().map_or(0, |count| i32::try_from(count).unwrap_or(i32::MAX))
+    }
+
+    pub(super) fn selector(&self) -> &str {
+        self.object["status"]["selector"].as_str().unwrap_or_default()
+    }
+
+    /// Sets the replicas. Fails with a conflict if the object was recreated or scaled since it was read.
+    pub(super) async fn update(&self, client: &Client, replicas: i32) -> Result<(), Error> {
+        let (mut object, mut retries) = (self.object.clone(), CONFLICT_RETRIES);
+        loop {
+            object["spec"] = serde_json::json!({"replicas": replicas});
+            let options = WriteOptions::default();
+            let error = match client.update(&self.target, object.to_string().into(), &options).await {
+                Err(error) if error.is_conflict() && retries > 0 => error,
+                result => return result.map(drop),
+            };
+            let newer = Self::read(client, self.target.clone()).await?;
+            let is_same = newer.object["metadata"]["uid"] == self.object["metadata"]["uid"];
+            if !is_same || newer.spec_replicas() != self.spec_replicas() {
+                return Err(error);
+            }
+            (object, retries) = (newer.object, retries - 1);
+        }
+    }
+}
+
+/// Whether the API server has nothing at the path, for which it sends no `Status`.
+pub(super) fn is_unserved(error: &Error) -> bool {
+    matches!(error, Error::Protocol(page) if page.starts_with("404 "))
+}
+
+/// The two parts of the `apiVersion`.
+pub(super) fn group_version(object: &CrossVersionObjectReference) -> (&str, &str) {
+    let text = object.api_version.as_deref().unwrap_or_default();
+    text.split_once('/').unwrap_or(("", text))
+}
