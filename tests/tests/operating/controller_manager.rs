@@ -46,7 +46,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn start_with(more: &str, prepare: impl FnOnce(&ApiServer) -> Result<()>) -> Result<Self> {
+    pub(crate) fn start_with(more: &str, prepare: impl FnOnce(&ApiServer) -> Result<()>) -> Result<Self> {
         let around = Surroundings::new()?;
         let server =
             ApiServer::start_with(Store::Windlass, &[&around.flag("token-auth-file", USERS)?, SERVICES])?;

@@ -1,6 +1,7 @@
 //! API servers as operators set them up: with certificates, webhooks, keys, audit and limits, and several at once.
 
 mod audit;
+mod autoscaling;
 mod cluster_controllers;
 mod controller_manager;
 mod definitions;
