@@ -65,6 +65,10 @@ impl<T: Default> Hosts<T> {
         self.exact.is_empty() && self.one_label.is_empty() && self.suffix.is_empty() && self.any.is_none()
     }
 
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        [&self.exact, &self.one_label, &self.suffix].into_iter().flat_map(HashMap::values).chain(&self.any)
+    }
+
     /// The values of all hosts that match `name`, the most specific first.
     pub(super) fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
         fn parent(name: &str) -> Option<&str> {

@@ -29,6 +29,8 @@ pub(crate) struct Found<'a> {
     pub(crate) rule: &'a Arc<Rule>,
     /// Bytes of the path that were matched.
     pub(crate) matched: usize,
+    /// Whether the rule names those bytes itself.
+    pub(crate) is_literal: bool,
 }
 
 #[derive(Debug, Default)]
@@ -108,7 +110,15 @@ impl Routes {
                 return found;
             }
         }
-        self.default.as_ref().map(|rule| Found { rule, matched: 0 })
+        self.default.as_ref().map(|rule| Found { rule, matched: 0, is_literal: true })
+    }
+
+    /// Every rule, some more than once.
+    pub(crate) fn rules(&self) -> impl Iterator<Item = &Arc<Rule>> {
+        let entries = self.hosts.values().flat_map(|paths| {
+            paths.literal.values().flatten().chain(paths.patterns.iter().map(|(_, entry)| entry))
+        });
+        entries.map(|entry| &entry.rule).chain(&self.default)
     }
 
     /// Whether `host` belongs to a Gateway listener other than that of the TLS server name.
@@ -124,12 +134,12 @@ impl Paths {
         let literal = |kind: Kind, key: &str, matched: usize| {
             let entries = if key.len() <= self.longest { self.literal.get(key)? } else { return None };
             let entry = entries.iter().find(|entry| entry.kind == kind && entry.accepts(request))?;
-            Some(Found { rule: &entry.rule, matched })
+            Some(Found { rule: &entry.rule, matched, is_literal: kind != Kind::GrpcMethod })
         };
         let pattern = || {
             let mut matching = self.patterns.iter().filter(|(pattern, _)| pattern.matches(path.as_bytes()));
             let (_, entry) = matching.find(|(_, entry)| entry.accepts(request))?;
-            Some(Found { rule: &entry.rule, matched: path.len() })
+            Some(Found { rule: &entry.rule, matched: path.len(), is_literal: false })
         };
         let prefix = || {
             let ends = std::iter::once(path.len()).chain(path.rmatch_indices('/').map(|(at, _)| at));

@@ -70,3 +70,19 @@ impl Upstream {
         Some(*endpoint)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eligible_endpoints_get_equal_shares() {
+        let upstream = Upstream::new("web", Protocol::Http1);
+        upstream.set_endpoints((1..=3).map(|port| ([10, 0, 0, 1], port).into()).collect());
+        let picked = [(); 4].map(|()| upstream.pick(|endpoint| endpoint.port() != 2).unwrap().port());
+        assert_eq!(picked, [1, 3, 1, 3]);
+        assert_eq!(upstream.pick(|_| false), None);
+        upstream.set_endpoints(Vec::new());
+        assert_eq!(upstream.pick(|_| true), None);
+    }
+}

@@ -1,0 +1,235 @@
+//! One client connection: TLS, the choice of protocol, its timeouts, its graceful end and its upgrade.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+
+use arc_swap::ArcSwap;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::activity::{Activity, ClientSocket, Phase};
+use super::alarm::{Alarm, Stall};
+use super::exchange::Client;
+use super::forwarded::Origin;
+use super::options::{MAX_BUFFER, Options};
+use super::request::respond;
+use super::streams::Streams;
+use super::workers::Worker;
+use crate::table::Listener;
+
+/// How far an HTTP/2 client may be ahead of the backend that reads one request's body, and those of all.
+const STREAM_WINDOW: u32 = 512 << 10;
+const CONNECTION_WINDOW: u32 = 1 << 20;
+
+/// What the connections of one port have in common.
+pub(super) struct Port {
+    /// As bound.
+    pub(super) address: SocketAddr,
+    pub(super) listener: Arc<ArcSwap<Listener>>,
+    pub(super) tls: Option<TlsAcceptor>,
+    /// Cancelled when the port closes or changes its protocol.
+    pub(super) closing: CancellationToken,
+}
+
+/// One type for TLS and plain connections, so that hyper's code is instantiated once.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+struct Opened {
+    stream: Box<dyn Stream>,
+    is_http2: bool,
+    server_name: Option<String>,
+}
+
+/// Serves a connection to its end.
+pub(super) async fn serve(stream: TcpStream, peer: SocketAddr, port: Arc<Port>, worker: Arc<Worker>) {
+    // A token of its own, as polling the port's would take a lock that all threads share.
+    let closing = port.closing.child_token();
+    let (shared, activity) = (worker.shared.clone(), Arc::new(Activity::new()));
+    let opened = match &port.tls {
+        None => open_plain(stream, &activity, &shared.options).await,
+        Some(acceptor) => {
+            let opened = Box::pin(open_tls(stream, acceptor, &activity, &shared.options)).await;
+            opened.inspect_err(|_| shared.metrics.handshake_errors.inc())
+        }
+    };
+    let Opened { stream, is_http2, server_name } = match opened {
+        Ok(opened) => opened,
+        Err(error) => return debug!(%peer, %error, "connection ended before its first request"),
+    };
+    let origin = Origin::new(peer.ip(), port.address.port(), port.tls.is_some());
+    let (listener, tunnel) = (port.listener.clone(), Mutex::default());
+    let client = Arc::new(Client { worker, listener, origin, server_name, activity, tunnel });
+    let served = match is_http2 {
+        true => Box::pin(serve_http2(stream, &client, &closing)).await,
+        false => Box::pin(serve_http1(stream, &client, &closing)).await,
+    };
+    if let Err(error) = served {
+        debug!(%peer, ?error, "connection failed");
+    }
+}
+
+async fn open_plain(stream: TcpStream, activity: &Arc<Activity>, options: &Options) -> io::Result<Opened> {
+    // The method that begins HTTP/2's preface, and no HTTP/1.1 request.
+    let mut start = [0; 4];
+    timeout(options.header_timeout, stream.peek(&mut start)).await??;
+    let stream = Box::new(ClientSocket::new(stream, activity.clone(), options.send_timeout));
+    Ok(Opened { stream, is_http2: &start == b"PRI ", server_name: None })
+}
+
+async fn open_tls(
+    stream: TcpStream,
+    acceptor: &TlsAcceptor,
+    activity: &Arc<Activity>,
+    options: &Options,
+) -> io::Result<Opened> {
+    let socket = ClientSocket::new(stream, activity.clone(), options.send_timeout);
+    let stream = timeout(options.handshake_timeout, acceptor.accept(socket)).await??;
+    activity.restart();
+    let (_, session) = stream.get_ref();
+    let is_http2 = session.alpn_protocol() == Some(b"h2");
+    let server_name = session.server_name().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+    Ok(Opened { stream: Box::new(stream), is_http2, server_name })
+}
+
+async fn serve_http1(
+    stream: Box<dyn Stream>,
+    client: &Arc<Client>,
+    closing: &CancellationToken,
+) -> io::Result<()> {
+    let options = &client.worker.shared.options;
+    let mut builder = http1::Builder::new();
+    builder.header_read_timeout(None).max_buf_size(MAX_BUFFER);
+    builder.max_headers(options.max_headers.into()).max_header_size(options.max_header_bytes as usize);
+    let own = client.clone();
+    let service = service_fn(move |request: Request<Incoming>| respond(own.clone(), request));
+    let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+    drive(Pin::new(&mut connection), |connection| connection.graceful_shutdown(), false, client, closing)
+        .await?;
+    drop(connection);
+    let sides = client.tunnel.lock().take();
+    match sides {
+        Some((near, far)) => Box::pin(tunnel(near, far, client, closing)).await,
+        None => Ok(()),
+    }
+}
+
+async fn serve_http2(
+    stream: Box<dyn Stream>,
+    client: &Arc<Client>,
+    closing: &CancellationToken,
+) -> io::Result<()> {
+    let options = &client.worker.shared.options;
+    let mut builder = http2::Builder::new(Streams { send_timeout: options.send_timeout });
+    builder.max_concurrent_streams(options.max_streams).max_header_list_size(options.max_header_bytes);
+    builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+    builder.max_send_buf_size(MAX_BUFFER);
+    let own = client.clone();
+    let service = service_fn(move |request: Request<Incoming>| respond(own.clone(), request));
+    let connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    drive(connection, |connection| connection.graceful_shutdown(), true, client, closing).await
+}
+
+/// Polls a connection, asks it to finish when it is idle for too long or its port closes, and gives it up
+/// when it does not, or when a request's headers take too long.
+async fn drive<C: Future<Output = hyper::Result<()>>>(
+    mut connection: Pin<&mut C>,
+    finish: impl Fn(Pin<&mut C>),
+    is_http2: bool,
+    client: &Client,
+    closing: &CancellationToken,
+) -> io::Result<()> {
+    let options = &client.worker.shared.options;
+    let (mut closing, mut alarm) = (pin!(closing.cancelled()), Alarm::default());
+    let (mut cut_off, mut asked, mut idle_since) = (None, None, Instant::now());
+    poll_fn(|context| {
+        loop {
+            if let Poll::Ready(result) = connection.as_mut().poll(context) {
+                return Poll::Ready(result.map_err(io::Error::other));
+            }
+            if cut_off.is_none() && closing.as_mut().poll(context).is_ready() {
+                cut_off = Some(Instant::now() + options.drain_timeout);
+            }
+            let phase = client.activity.phase();
+            // HTTP/2 also sends frames between requests, and its GOAWAY loses no request that has begun.
+            let head_since = match phase {
+                Phase::Waiting { input_since, .. } if !is_http2 => input_since,
+                _ => None,
+            };
+            let may_ask = asked.is_none() && head_since.is_none();
+            if let Phase::Waiting { since, .. } = phase {
+                idle_since = since;
+            }
+            let deadline = match (head_since, asked) {
+                (Some(since), _) => since + options.header_timeout,
+                (None, Some(asked)) => idle_since.max(asked) + options.send_timeout,
+                (None, None) => idle_since + options.idle_timeout,
+            };
+            if !(may_ask && cut_off.is_some()) {
+                std::task::ready!(
+                    alarm.poll(context, cut_off.map_or(deadline, |at: Instant| at.min(deadline)))
+                );
+                if phase == Phase::Busy && cut_off.is_none_or(|at| Instant::now() < at) {
+                    // A stream can end without waking this task, so the alarm stays set while there are any.
+                    idle_since = Instant::now();
+                    continue;
+                }
+                if !may_ask {
+                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                }
+            }
+            finish(connection.as_mut());
+            asked = Some(Instant::now());
+        }
+    })
+    .await
+}
+
+/// Copies bytes both ways after an upgrade.
+async fn tunnel(
+    near: OnUpgrade,
+    far: OnUpgrade,
+    client: &Client,
+    closing: &CancellationToken,
+) -> io::Result<()> {
+    let options = &client.worker.shared.options;
+    client.activity.become_tunnel();
+    let mut copy = pin!(async {
+        let (near, far) = tokio::try_join!(near, far).map_err(io::Error::other)?;
+        copy_bidirectional(&mut TokioIo::new(near), &mut TokioIo::new(far)).await.map(drop)
+    });
+    let mut stall = Stall::default();
+    let watched = poll_fn(|context| {
+        if let Poll::Ready(result) = copy.as_mut().poll(context) {
+            return Poll::Ready(result);
+        }
+        if client.activity.take_traffic() {
+            stall.reset();
+        }
+        stall.poll(context, options.upgrade_idle_timeout).map(|()| Err(io::ErrorKind::TimedOut.into()))
+    });
+    let cut_off = async {
+        closing.cancelled().await;
+        sleep(options.drain_timeout).await;
+    };
+    tokio::select! {
+        result = watched => result,
+        () = cut_off => Err(io::ErrorKind::TimedOut.into()),
+    }
+}

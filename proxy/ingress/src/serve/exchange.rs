@@ -1,0 +1,119 @@
+//! A client's connection as its requests see it, and the record of one request until its response has ended.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use http::StatusCode;
+use http::header::{HOST, USER_AGENT};
+use http::request::Parts;
+use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::access_log::{Line, field};
+use super::activity::Activity;
+use super::backend::Attempts;
+use super::failure::Failure;
+use super::forwarded::Origin;
+use super::pool::Lease;
+use super::route::Route;
+use super::workers::Worker;
+use crate::table::{Listener, Target};
+
+/// nginx's status for a client that left before its response began.
+const CLIENT_CLOSED: u16 = 499;
+
+/// One connection.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) worker: Arc<Worker>,
+    pub(super) listener: Arc<ArcSwap<Listener>>,
+    pub(super) origin: Origin,
+    /// From SNI, in lower case.
+    pub(super) server_name: Option<String>,
+    pub(super) activity: Arc<Activity>,
+    /// The client's side and the backend's, once a response has switched protocols.
+    pub(super) tunnel: Mutex<Option<(OnUpgrade, OnUpgrade)>>,
+}
+
+/// One request. Dropping it, however the request ended, frees its backend connection, counts and logs it.
+#[derive(Debug)]
+pub(super) struct Exchange {
+    pub(super) client: Arc<Client>,
+    pub(super) started: Instant,
+    pub(super) route: Option<Route>,
+    pub(super) attempts: Attempts,
+    pub(super) lease: Option<Lease>,
+    pub(super) status: Option<StatusCode>,
+    pub(super) failure: Option<Failure>,
+    /// Of the response's body.
+    pub(super) bytes: u64,
+    pub(super) line: Option<Box<Line>>,
+}
+
+impl Exchange {
+    pub(super) fn begin(client: Arc<Client>, request: &Parts) -> Box<Self> {
+        client.activity.begin_request();
+        let line = client.worker.shared.log.as_ref().map(|_| Box::new(describe(request, &client.origin)));
+        Box::new(Self {
+            client,
+            started: Instant::now(),
+            route: None,
+            attempts: Attempts::default(),
+            lease: None,
+            status: None,
+            failure: None,
+            bytes: 0,
+            line,
+        })
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        let (now, worker) = (Instant::now(), &self.client.worker);
+        self.client.activity.end_request(now);
+        if let Some(lease) = self.lease.take() {
+            worker.pool.release(lease, now);
+        }
+        let status = self.status.or_else(|| StatusCode::from_u16(CLIENT_CLOSED).ok()).unwrap_or_default();
+        let (metrics, source) = (&worker.shared.metrics, self.route.as_ref().map(|route| &route.rule.source));
+        metrics.observe(source, status, now - self.started);
+        if self.attempts.count > 1 {
+            metrics.retries.inc_by(u64::from(self.attempts.count - 1));
+        }
+        if let Some(failure) = self.failure {
+            metrics.errors.with_label_values(&[failure.reason()]).inc();
+        }
+        let (Some(log), Some(mut line)) = (&worker.shared.log, self.line.take()) else { return };
+        line.duration_ms = (now - self.started).as_micros() as f64 / 1e3;
+        (line.status, line.bytes, line.error) =
+            (status.as_u16(), self.bytes, self.failure.map(Failure::reason));
+        (line.endpoint, line.attempts) = (self.attempts.endpoint, self.attempts.count);
+        line.route = source.map(|source| format!("{}/{}/{}", source.kind, source.namespace, source.name));
+        if let Some(Target::Upstream(upstream)) =
+            self.route.as_ref().and_then(Route::backend).map(|to| &to.target)
+        {
+            line.upstream = Some(upstream.name().to_owned());
+        }
+        log.push(line);
+    }
+}
+
+fn describe(request: &Parts, origin: &Origin) -> Line {
+    let header = |name| request.headers.get(name).map(|value| field(value.as_bytes())).unwrap_or_default();
+    Line {
+        time: Some(jiff::Timestamp::now()),
+        client: Some(origin.address),
+        method: field(request.method.as_str().as_bytes()),
+        scheme: origin.scheme,
+        host: request
+            .uri
+            .authority()
+            .map_or_else(|| header(HOST), |authority| field(authority.as_str().as_bytes())),
+        path: field(request.uri.path().as_bytes()),
+        protocol: format!("{:?}", request.version),
+        user_agent: header(USER_AGENT),
+        ..Line::default()
+    }
+}

@@ -1,0 +1,79 @@
+//! Why the proxy responds itself instead of a backend.
+
+use http::StatusCode;
+
+/// A response of the proxy's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    InvalidHost,
+    InvalidPath,
+    AmbiguousPath,
+    TooManyHeaders,
+    UnsupportedMethod,
+    UnsupportedEncoding,
+    Misdirected,
+    NoRoute,
+    InvalidFilter,
+    InvalidBackend(StatusCode),
+    NoEndpoints,
+    Unreachable,
+    BackendFailed,
+    BackendTimeout,
+    BodyTimeout,
+    BodyBroken,
+}
+
+impl Failure {
+    pub(super) fn status(self) -> StatusCode {
+        match self {
+            Self::InvalidHost | Self::InvalidPath | Self::AmbiguousPath | Self::BodyBroken => {
+                StatusCode::BAD_REQUEST
+            }
+            Self::TooManyHeaders => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Self::UnsupportedMethod | Self::UnsupportedEncoding => StatusCode::NOT_IMPLEMENTED,
+            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
+            Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::InvalidFilter => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::InvalidBackend(status) => status,
+            Self::NoEndpoints => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unreachable | Self::BackendFailed => StatusCode::BAD_GATEWAY,
+            Self::BackendTimeout => StatusCode::GATEWAY_TIMEOUT,
+            Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
+        }
+    }
+
+    /// The response's body, the access log's `error` and a metric's label. It reveals nothing of the cluster.
+    pub(super) fn reason(self) -> &'static str {
+        match self {
+            Self::InvalidHost => "invalid host",
+            Self::InvalidPath => "invalid path",
+            Self::AmbiguousPath => "ambiguous path",
+            Self::TooManyHeaders => "too many headers",
+            Self::UnsupportedMethod => "unsupported method",
+            Self::UnsupportedEncoding => "unsupported transfer encoding",
+            Self::Misdirected => "misdirected request",
+            Self::NoRoute => "no route",
+            Self::InvalidFilter => "invalid filter",
+            Self::InvalidBackend(_) => "invalid backend",
+            Self::NoEndpoints => "no endpoints",
+            Self::Unreachable => "backend unreachable",
+            Self::BackendFailed => "backend failed",
+            Self::BackendTimeout => "backend timeout",
+            Self::BodyTimeout => "request body timeout",
+            Self::BodyBroken => "invalid request body",
+        }
+    }
+
+    /// The `grpc-status` that stands for it.
+    pub(super) fn grpc_status(self) -> &'static str {
+        const UNIMPLEMENTED: &str = "12";
+        const INTERNAL: &str = "13";
+        const UNAVAILABLE: &str = "14";
+        match self {
+            Self::NoRoute => UNIMPLEMENTED,
+            Self::Misdirected => UNAVAILABLE,
+            _ if self.status().is_server_error() => UNAVAILABLE,
+            _ => INTERNAL,
+        }
+    }
+}

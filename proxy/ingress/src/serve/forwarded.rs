@@ -1,0 +1,157 @@
+//! Tells backends who the client is, in headers that only trusted proxies can influence.
+
+use std::net::{IpAddr, SocketAddr};
+
+use bytes::Bytes;
+use http::header::FORWARDED;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use ipnet::IpNet;
+
+use super::headers::tokens;
+
+static FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+static PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+static PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// The other end of a connection, with header values that are formatted once for all its requests.
+#[derive(Debug)]
+pub(super) struct Origin {
+    pub(super) address: IpAddr,
+    /// Ours, to which it connected.
+    pub(super) port: u16,
+    pub(super) scheme: &'static str,
+    address_value: HeaderValue,
+    port_value: HeaderValue,
+    scheme_value: HeaderValue,
+    /// Of `Forwarded`, without the host.
+    element: String,
+}
+
+impl Origin {
+    pub(super) fn new(address: IpAddr, port: u16, is_tls: bool) -> Self {
+        let (address, scheme) = (address.to_canonical(), if is_tls { "https" } else { "http" });
+        let element = match address {
+            IpAddr::V4(_) => format!("for={address};proto={scheme}"),
+            IpAddr::V6(_) => format!("for=\"[{address}]\";proto={scheme}"),
+        };
+        let (port_value, scheme_value) = (port.into(), HeaderValue::from_static(scheme));
+        Self { address, port, scheme, address_value: value(address), port_value, scheme_value, element }
+    }
+
+    /// Sets the forwarding headers and returns the client's address. `host` must have been validated.
+    pub(super) fn stamp(
+        &self,
+        headers: &mut HeaderMap,
+        host: Option<&HeaderValue>,
+        trusted: &[IpNet],
+    ) -> IpAddr {
+        let is_trusted = |address: &IpAddr| trusted.iter().any(|network| network.contains(address));
+        let mut client = self.address;
+        if is_trusted(&client) {
+            // Everything to the left of the first untrusted hop is that hop's own claim.
+            for hop in tokens(headers, &FOR).rev().map_while(parse_hop) {
+                client = hop;
+                if !is_trusted(&client) {
+                    break;
+                }
+            }
+            remove(headers, |name| name.as_str().contains('_') && is_forwarding(name));
+        } else {
+            remove(headers, is_forwarding);
+        }
+        let element = match host {
+            Some(host) => [self.element.as_bytes(), b";host=\"", host.as_bytes(), b"\""].concat(),
+            None => self.element.clone().into(),
+        };
+        if let Ok(element) = HeaderValue::from_maybe_shared(Bytes::from(element)) {
+            extend(headers, &FORWARDED, element);
+        }
+        extend(headers, &FOR, self.address_value.clone());
+        headers.insert(
+            &REAL_IP,
+            if client == self.address { self.address_value.clone() } else { value(client) },
+        );
+        for (name, value) in
+            [(&PROTO, Some(&self.scheme_value)), (&PORT, Some(&self.port_value)), (&HOST, host)]
+        {
+            if let Some(value) = value {
+                headers.entry(name).or_insert_with(|| value.clone());
+            }
+        }
+        client
+    }
+}
+
+/// Removes forwarding headers from a request's trailers, which some backends merge into its headers.
+pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
+    remove(trailers, is_forwarding);
+}
+
+/// Underscores count as hyphens, since CGI-style backends cannot tell them apart.
+fn is_forwarding(name: &HeaderName) -> bool {
+    let spelled = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+    name == FORWARDED || spelled().take(12).eq(*b"x-forwarded-") || spelled().eq(*b"x-real-ip")
+}
+
+fn remove(headers: &mut HeaderMap, is_doomed: impl Fn(&HeaderName) -> bool) {
+    let doomed: Vec<_> = headers.keys().filter(|name| is_doomed(name)).cloned().collect();
+    for name in doomed {
+        headers.remove(name);
+    }
+}
+
+/// Appends to a list and leaves it on one line, as many backends read only the first.
+fn extend(headers: &mut HeaderMap, name: &HeaderName, last: HeaderValue) {
+    if headers.append(name, last) {
+        let items: Vec<_> = headers.get_all(name).into_iter().map(HeaderValue::as_bytes).collect();
+        if let Ok(joined) = HeaderValue::from_bytes(&items.join(&b", "[..])) {
+            headers.insert(name, joined);
+        }
+    }
+}
+
+fn parse_hop(hop: &[u8]) -> Option<IpAddr> {
+    let text = std::str::from_utf8(hop).ok()?;
+    let address = text.parse().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
+    address.ok().map(|address: IpAddr| address.to_canonical())
+}
+
+fn value(address: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(address.to_string()).expect("an address is printable")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_is_the_nearest_untrusted_hop() {
+        let trusted = ["10.0.0.0/8".parse().unwrap()];
+        for (peer, claimed, client, chain) in [
+            ("192.0.2.1", "198.51.100.1", "192.0.2.1", "192.0.2.1"),
+            ("::ffff:10.0.0.1", "192.0.2.1:5", "192.0.2.1", "192.0.2.1:5, 10.0.0.1"),
+            (
+                "10.0.0.1",
+                "10.9.9.9, 192.0.2.1, 10.0.0.2",
+                "192.0.2.1",
+                "10.9.9.9, 192.0.2.1, 10.0.0.2, 10.0.0.1",
+            ),
+            ("10.0.0.1", "192.0.2.1, unknown", "10.0.0.1", "192.0.2.1, unknown, 10.0.0.1"),
+        ] {
+            let mut headers = HeaderMap::from_iter([(FOR.clone(), HeaderValue::from_static(claimed))]);
+            let found = Origin::new(peer.parse().unwrap(), 80, false).stamp(&mut headers, None, &trusted);
+            assert_eq!(found.to_string(), client);
+            assert_eq!(headers[&REAL_IP], client);
+            assert_eq!(headers[&FOR], chain);
+        }
+    }
+
+    #[test]
+    fn an_ipv6_client_is_quoted() {
+        let (mut headers, host) = (HeaderMap::new(), HeaderValue::from_static("a.example:8443"));
+        Origin::new("2001:db8::1".parse().unwrap(), 8443, true).stamp(&mut headers, Some(&host), &[]);
+        assert_eq!(headers[FORWARDED], r#"for="[2001:db8::1]";proto=https;host="a.example:8443""#);
+    }
+}

@@ -1,0 +1,146 @@
+//! Prometheus metrics. Their labels come from the configuration, never from a request.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use http::StatusCode;
+use parking_lot::RwLock;
+use prometheus::core::Collector;
+use prometheus::{
+    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+};
+
+use crate::table::{Source, Table};
+
+/// Objects with series of their own: the first that get a request. The others are counted together.
+const MAX_SOURCES: usize = 1000;
+const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const SECONDS: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
+
+/// A series is created when it is first counted.
+type ByClass = [OnceLock<IntCounter>; CLASSES.len()];
+
+#[derive(Debug)]
+pub(super) struct Metrics {
+    pub(super) errors: IntCounterVec,
+    pub(super) retries: IntCounter,
+    pub(super) connections: IntGauge,
+    pub(super) handshake_errors: IntCounter,
+    pub(super) listening: IntGaugeVec,
+    pub(super) dropped_lines: IntCounter,
+    duration: Histogram,
+    requests: IntCounterVec,
+    by_source: RwLock<HashMap<Arc<Source>, ByClass>>,
+    other: ByClass,
+    unrouted: ByClass,
+}
+
+impl Metrics {
+    pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
+        fn add<C: Collector + Clone + 'static>(
+            to: &Registry,
+            new: prometheus::Result<C>,
+        ) -> prometheus::Result<C> {
+            new.and_then(|collector| to.register(Box::new(collector.clone())).map(|()| collector))
+        }
+        let opts = |name: &str, help: &str| Opts::new(name, help).namespace("windlass_ingress");
+        let counter = |name, help| add(registry, IntCounter::with_opts(opts(name, help)));
+        let counters =
+            |name, help, labels: &[&str]| add(registry, IntCounterVec::new(opts(name, help), labels));
+        let duration =
+            opts("request_duration_seconds", "Time from a request's headers to the end of its response.");
+        let listening = opts("port_listening", "Whether a port that routes need is bound.");
+        let by_object = ["kind", "namespace", "name", "code"];
+        Ok(Self {
+            errors: counters(
+                "errors_total",
+                "Requests that the proxy itself failed or rejected.",
+                &["reason"],
+            )?,
+            retries: counter("retries_total", "Attempts at a backend after a request's first.")?,
+            connections: add(registry, IntGauge::with_opts(opts("connections", "Open client connections.")))?,
+            handshake_errors: counter(
+                "tls_handshake_errors_total",
+                "TLS handshakes that failed or timed out.",
+            )?,
+            listening: add(registry, IntGaugeVec::new(listening, &["port"]))?,
+            dropped_lines: counter(
+                "access_log_dropped_total",
+                "Access log lines that could not be written.",
+            )?,
+            duration: add(
+                registry,
+                Histogram::with_opts(HistogramOpts::from(duration).buckets(SECONDS.into())),
+            )?,
+            requests: counters("requests_total", "Requests by routing object and status class.", &by_object)?,
+            by_source: RwLock::default(),
+            other: ByClass::default(),
+            unrouted: ByClass::default(),
+        })
+    }
+
+    /// Counts a finished request.
+    pub(super) fn observe(&self, source: Option<&Arc<Source>>, status: StatusCode, duration: Duration) {
+        self.duration.observe(duration.as_secs_f64());
+        let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
+        let count = |series: &ByClass, [kind, namespace, name]: [&str; 3]| {
+            let create = || self.requests.with_label_values(&[kind, namespace, name, CLASSES[class]]);
+            series[class].get_or_init(create).inc();
+        };
+        let Some(source) = source else { return count(&self.unrouted, ["none", "", ""]) };
+        let known = self.by_source.read();
+        if let Some(series) = known.get(source) {
+            return count(series, labels(source));
+        }
+        if known.len() < MAX_SOURCES {
+            drop(known);
+            let mut known = self.by_source.write();
+            if known.len() < MAX_SOURCES {
+                return count(known.entry(source.clone()).or_default(), labels(source));
+            }
+        }
+        count(&self.other, ["other", "", ""]);
+    }
+
+    /// Removes the series of objects that are not in `table`.
+    pub(super) fn retain(&self, table: &Table) {
+        let mut gone: HashSet<Arc<Source>> = self.by_source.read().keys().cloned().collect();
+        let mut rules = table.listeners.values().flat_map(|listener| listener.routes.rules());
+        while let (false, Some(rule)) = (gone.is_empty(), rules.next()) {
+            gone.remove(&rule.source);
+        }
+        let mut known = self.by_source.write();
+        for source in gone {
+            known.remove(&source);
+            let [kind, namespace, name] = labels(&source);
+            for class in CLASSES {
+                // Fails for a class that was never counted.
+                let _ = self.requests.remove_label_values(&[kind, namespace, name, class]);
+            }
+        }
+    }
+}
+
+fn labels(source: &Source) -> [&str; 3] {
+    [source.kind, &source.namespace, &source.name]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_are_bounded_and_go_with_their_objects() {
+        let metrics = Metrics::register(&Registry::new()).unwrap();
+        for number in 0..MAX_SOURCES + 5 {
+            let source = Arc::new(Source { name: number.to_string(), ..Source::default() });
+            metrics.observe(Some(&source), StatusCode::OK, Duration::ZERO);
+        }
+        let series = || metrics.requests.collect()[0].get_metric().len();
+        assert_eq!(series(), MAX_SOURCES + 1);
+        assert_eq!(metrics.requests.with_label_values(&["other", "", "", "2xx"]).get(), 5);
+        metrics.retain(&Table::default());
+        assert_eq!(series(), 1);
+    }
+}

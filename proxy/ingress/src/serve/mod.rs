@@ -1,0 +1,211 @@
+//! Serves a routing table, and takes replacements of it without failing a request.
+//!
+//! A connection goes from `accept` to one of the `workers` and stays on that thread, as do the backend
+//! connections of its `pool`. `connection` speaks TLS and HTTP; `request` takes each request through
+//! `headers`, `forwarded` and `route` to its `backend`; its `exchange` ends with the `response`.
+
+mod accept;
+mod access_log;
+mod activity;
+mod alarm;
+mod backend;
+mod connection;
+mod exchange;
+mod failure;
+mod forwarded;
+mod headers;
+mod metrics;
+mod options;
+mod pool;
+mod request;
+mod response;
+mod route;
+mod socket;
+mod streams;
+mod tls;
+mod upload;
+mod workers;
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use process::Drain;
+use prometheus::Registry;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
+use tracing::{info, warn};
+
+use self::accept::{Bound, Dispatcher};
+use self::access_log::AccessLog;
+use self::metrics::Metrics;
+pub use self::options::Options;
+use self::workers::{Shared, Workers};
+use crate::table::{Listener, Table};
+
+/// Between attempts to bind a port.
+const BIND_RETRY: Duration = Duration::from_secs(1);
+
+/// What became of a port of the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PortStatus {
+    /// It is bound to this address.
+    Listening(SocketAddr),
+    /// It cannot be bound, for this reason, and is tried again every second.
+    Failed(String),
+}
+
+/// The data plane. It has no thread until a table has a port.
+#[derive(Clone)]
+pub struct Server(Arc<Inner>);
+
+struct Inner {
+    shared: Arc<Shared>,
+    room: Arc<Semaphore>,
+    connections: TaskTracker,
+    status: watch::Sender<BTreeMap<u16, PortStatus>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    table: Table,
+    bound: BTreeMap<u16, Bound>,
+    workers: Option<Workers>,
+    is_draining: bool,
+}
+
+impl Server {
+    /// Serves an empty table until `drain` begins, then lets requests finish within `--drain-timeout`.
+    /// Metrics go to the process's registry, so this succeeds once; the access log goes to standard output.
+    pub fn start(options: Options, drain: &Drain) -> io::Result<Self> {
+        Self::start_with(options, prometheus::default_registry(), Box::new(io::stdout()), drain)
+    }
+
+    /// The same with another registry and access log.
+    pub fn start_with(
+        options: Options,
+        registry: &Registry,
+        access_log: Box<dyn Write + Send>,
+        drain: &Drain,
+    ) -> io::Result<Self> {
+        let metrics = Metrics::register(registry).map_err(io::Error::other)?;
+        let log = options.access_log.then(|| AccessLog::start(access_log, metrics.dropped_lines.clone()));
+        let server = Self(Arc::new(Inner {
+            room: Arc::new(Semaphore::new(options.max_connections as usize)),
+            shared: Arc::new(Shared { options, metrics, log: log.transpose()? }),
+            connections: TaskTracker::new(),
+            status: watch::Sender::default(),
+            state: Mutex::default(),
+        }));
+        drain.spawn("serve", server.clone().run(drain.clone()));
+        Ok(server)
+    }
+
+    /// Serves `table` from now on; requests in flight finish on the old one.
+    /// When this returns, ports are bound or closed and [`Server::ports`] says so.
+    pub fn replace(&self, table: Table) {
+        let mut state = self.0.state.lock();
+        if !state.is_draining {
+            self.0.shared.metrics.retain(&table);
+            state.table = table;
+            self.0.reconcile(&mut state);
+        }
+    }
+
+    /// The status of each port of the table.
+    pub fn ports(&self) -> watch::Receiver<BTreeMap<u16, PortStatus>> {
+        self.0.status.subscribe()
+    }
+
+    async fn run(self, drain: Drain) {
+        tokio::select! {
+            () = self.retry_ports() => {}
+            () = drain.begun() => {}
+        }
+        let Inner { shared, connections, state, .. } = &*self.0;
+        {
+            let mut state = state.lock();
+            state.is_draining = true;
+            state.bound.clear();
+        }
+        connections.close();
+        if timeout(shared.options.drain_timeout, connections.wait()).await.is_err() {
+            warn!(connections = connections.len(), "--drain-timeout has passed: closing connections");
+        }
+        state.lock().workers = None;
+        if let Some(log) = &shared.log {
+            log.flush().await;
+        }
+    }
+
+    async fn retry_ports(&self) {
+        let mut ports = self.ports();
+        let is_failed = |status: &PortStatus| matches!(status, PortStatus::Failed(_));
+        while ports.wait_for(|ports| ports.values().any(is_failed)).await.is_ok() {
+            sleep(BIND_RETRY).await;
+            self.0.reconcile(&mut self.0.state.lock());
+        }
+    }
+}
+
+impl Inner {
+    /// Makes the bound ports those of the table.
+    fn reconcile(&self, state: &mut State) {
+        let State { table, bound, workers, .. } = state;
+        bound.retain(|port, _| table.listeners.contains_key(port));
+        let mut statuses = BTreeMap::new();
+        for (&port, listener) in &table.listeners {
+            let address = match bound.get(&port) {
+                Some(open) => {
+                    open.update(listener.clone());
+                    Ok(open.address())
+                }
+                None => {
+                    self.bind(port, listener, workers).map(|open| bound.entry(port).or_insert(open).address())
+                }
+            };
+            let failed = |error| PortStatus::Failed(format!("cannot listen on port {port}: {error}"));
+            statuses.insert(port, address.map_or_else(failed, PortStatus::Listening));
+        }
+        self.status.send_if_modified(|old| {
+            let is_changed = *old != statuses;
+            if is_changed {
+                self.report(old, &statuses);
+                *old = statuses;
+            }
+            is_changed
+        });
+    }
+
+    fn bind(&self, port: u16, listener: &Listener, workers: &mut Option<Workers>) -> io::Result<Bound> {
+        let workers = match workers {
+            Some(workers) => workers.all.clone(),
+            None => workers.insert(Workers::start(&self.shared)?).all.clone(),
+        };
+        let dispatcher =
+            Dispatcher { workers, room: self.room.clone(), connections: self.connections.clone() };
+        Bound::open(port, listener.clone(), dispatcher)
+    }
+
+    fn report(&self, old: &BTreeMap<u16, PortStatus>, new: &BTreeMap<u16, PortStatus>) {
+        let listening = &self.shared.metrics.listening;
+        for port in old.keys().filter(|port| !new.contains_key(port)) {
+            info!(port, "no route needs the port any more");
+            let _ = listening.remove_label_values(&[port.to_string()]);
+        }
+        for (port, status) in new.iter().filter(|(port, status)| old.get(port) != Some(status)) {
+            match status {
+                PortStatus::Listening(address) => info!(%address, "listening"),
+                PortStatus::Failed(reason) => warn!("{reason}; trying again every second"),
+            }
+            listening
+                .with_label_values(&[port.to_string()])
+                .set(matches!(status, PortStatus::Listening(_)).into());
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! One thread's connections to backends, and the endpoints that it failed to reach.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use nix::errno::Errno;
+use nix::sys::socket::{MsgFlags, recv};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, OnceCell};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::options::{MAX_BUFFER, Options};
+use super::socket;
+use super::upload::RequestBody;
+use crate::table::Upstream;
+
+/// Unused HTTP/1.1 connections to one endpoint.
+const MAX_IDLE_PER_ENDPOINT: usize = 128;
+/// The same to all endpoints together.
+const MAX_IDLE: usize = 1024;
+/// Requests on one HTTP/2 connection before another is opened; RFC 9113 recommends that servers allow 100.
+const MAX_STREAMS: u32 = 100;
+/// How far an HTTP/2 backend may be ahead of the client that reads its response.
+const STREAM_WINDOW: u32 = 256 << 10;
+const MAX_RESPONSE_HEADER_BYTES: u32 = 64 << 10;
+/// How long an endpoint that could not be reached is tried only after all others.
+const AVOID: Duration = Duration::from_secs(5);
+/// Sweeps for each idle timeout: a connection may outlive it by this fraction.
+const SWEEPS: u32 = 8;
+
+/// Only its own thread uses a pool, so that a request and its backend connection never cross threads.
+#[derive(Debug)]
+pub(super) struct Pool {
+    state: Mutex<State>,
+    filled: Notify,
+    connect_timeout: Duration,
+    idle_timeout: Duration,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The most recently used last.
+    idle: HashMap<SocketAddr, Vec<(Instant, Exclusive)>>,
+    idle_count: usize,
+    /// With the time they were last seen in use.
+    multiplexed: HashMap<SocketAddr, Vec<(Instant, Multiplexed)>>,
+    avoided_until: HashMap<SocketAddr, Instant>,
+    is_swept: bool,
+}
+
+/// An HTTP/1.1 connection.
+#[derive(Debug)]
+pub(super) struct Exclusive {
+    pub(super) sender: http1::SendRequest<RequestBody>,
+    endpoint: SocketAddr,
+    /// Open as long as the sender is ready.
+    socket: RawFd,
+}
+
+/// An HTTP/2 connection, perhaps still being opened. Each request holds a clone.
+type Multiplexed = Arc<OnceCell<Result<http2::SendRequest<RequestBody>, io::ErrorKind>>>;
+
+/// What a request holds until its response has ended.
+#[derive(Debug)]
+pub(super) enum Lease {
+    Http1(Exclusive),
+    Http2 { sender: http2::SendRequest<RequestBody>, _stream: Multiplexed },
+}
+
+impl Pool {
+    pub(super) fn new(options: &Options) -> Self {
+        let (connect_timeout, idle_timeout) = (options.connect_timeout, options.backend_idle_timeout);
+        Self { state: Mutex::default(), filled: Notify::new(), connect_timeout, idle_timeout }
+    }
+
+    /// The next endpoint that is not `excluded`; one that recently failed only if there is no other.
+    pub(super) fn pick(&self, upstream: &Upstream, excluded: &[SocketAddr]) -> Option<SocketAddr> {
+        let state = self.state.lock();
+        let is_avoided = |endpoint: &SocketAddr| {
+            state.avoided_until.get(endpoint).is_some_and(|until| *until > Instant::now())
+        };
+        let healthy = upstream.pick(|endpoint| !excluded.contains(endpoint) && !is_avoided(endpoint));
+        healthy.or_else(|| upstream.pick(|endpoint| !excluded.contains(endpoint)))
+    }
+
+    /// An unused HTTP/1.1 connection. `verify` spends a system call to notice a close that just arrived.
+    pub(super) fn reuse(&self, endpoint: SocketAddr, verify: bool) -> Option<Lease> {
+        let state = &mut *self.state.lock();
+        let idle = state.idle.get_mut(&endpoint)?;
+        let is_quiet = |socket| {
+            recv(socket, &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) == Err(Errno::EAGAIN)
+        };
+        loop {
+            let (_, connection) = idle.pop()?;
+            state.idle_count -= 1;
+            if connection.sender.is_ready() && (!verify || is_quiet(connection.socket)) {
+                return Some(Lease::Http1(connection));
+            }
+        }
+    }
+
+    /// A new HTTP/1.1 connection.
+    pub(super) async fn open(&self, endpoint: SocketAddr) -> io::Result<Lease> {
+        let stream = self.connect(endpoint).await?;
+        let socket = stream.as_raw_fd();
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(MAX_BUFFER).max_header_size(MAX_RESPONSE_HEADER_BYTES as usize);
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        // Ends with its sender or its socket.
+        tokio::spawn(connection.with_upgrades());
+        Ok(Lease::Http1(Exclusive { sender, endpoint, socket }))
+    }
+
+    /// A stream of an HTTP/2 connection, and whether that was open before.
+    pub(super) async fn multiplex(&self, endpoint: SocketAddr) -> io::Result<(Lease, bool)> {
+        let stream = self.with_room(endpoint);
+        let was_open = stream.initialized();
+        let open = || async { Box::pin(self.open_http2(endpoint)).await.map_err(|error| error.kind()) };
+        let sender = stream.get_or_init(open).await.clone()?;
+        Ok((Lease::Http2 { sender, _stream: stream }, was_open))
+    }
+
+    /// Keeps the connection for another request, if it is fit for one.
+    pub(super) fn release(&self, lease: Lease, now: Instant) {
+        let Lease::Http1(connection) = lease else { return };
+        let state = &mut *self.state.lock();
+        if connection.sender.is_ready() && state.idle_count < MAX_IDLE {
+            let idle = state.idle.entry(connection.endpoint).or_default();
+            if idle.len() < MAX_IDLE_PER_ENDPOINT {
+                idle.push((now, connection));
+                state.idle_count += 1;
+            }
+            self.start_sweeping(state);
+        }
+    }
+
+    /// Closes connections that are unused for too long. It sets no timer while the pool is empty.
+    pub(super) async fn sweep(&self) {
+        loop {
+            self.filled.notified().await;
+            loop {
+                sleep(self.idle_timeout / SWEEPS).await;
+                if !self.state.lock().sweep(Instant::now(), self.idle_timeout) {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn start_sweeping(&self, state: &mut State) {
+        if !std::mem::replace(&mut state.is_swept, true) {
+            self.filled.notify_one();
+        }
+    }
+
+    fn with_room(&self, endpoint: SocketAddr) -> Multiplexed {
+        let state = &mut *self.state.lock();
+        self.start_sweeping(state);
+        let connections = state.multiplexed.entry(endpoint).or_default();
+        connections.retain(|(_, connection)| is_usable(connection));
+        let has_room = |connection: &Multiplexed| Arc::strong_count(connection) <= MAX_STREAMS as usize;
+        if let Some((used, connection)) = connections.iter_mut().find(|(_, connection)| has_room(connection))
+        {
+            *used = Instant::now();
+            return connection.clone();
+        }
+        let connection = Multiplexed::default();
+        connections.push((Instant::now(), connection.clone()));
+        connection
+    }
+
+    async fn open_http2(&self, endpoint: SocketAddr) -> io::Result<http2::SendRequest<RequestBody>> {
+        let stream = TokioIo::new(self.connect(endpoint).await?);
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        // Room for every stream's window, or one slow client would hold up the others.
+        builder
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS);
+        builder.max_header_list_size(MAX_RESPONSE_HEADER_BYTES).max_send_buf_size(MAX_BUFFER);
+        let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
+        // Ends with its last sender and stream, or its socket.
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    async fn connect(&self, endpoint: SocketAddr) -> io::Result<TcpStream> {
+        let connected = timeout(self.connect_timeout, TcpStream::connect(endpoint)).await;
+        let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let state = &mut *self.state.lock();
+        if connected.is_ok() {
+            state.avoided_until.remove(&endpoint);
+        } else {
+            state.avoided_until.insert(endpoint, Instant::now() + AVOID);
+            self.start_sweeping(state);
+        }
+        connected.and_then(|stream| socket::tune(&stream).map(|()| stream))
+    }
+}
+
+impl State {
+    /// Returns whether anything is left.
+    fn sweep(&mut self, now: Instant, idle_timeout: Duration) -> bool {
+        self.idle.retain(|_, idle| {
+            idle.retain(|(since, connection)| now < *since + idle_timeout && connection.sender.is_ready());
+            !idle.is_empty()
+        });
+        self.idle_count = self.idle.values().map(Vec::len).sum();
+        self.multiplexed.retain(|_, connections| {
+            connections.retain_mut(|(used, connection)| {
+                if Arc::strong_count(connection) > 1 {
+                    *used = now;
+                }
+                now < *used + idle_timeout && is_usable(connection)
+            });
+            !connections.is_empty()
+        });
+        self.avoided_until.retain(|_, until| now < *until);
+        self.is_swept =
+            !(self.idle.is_empty() && self.multiplexed.is_empty() && self.avoided_until.is_empty());
+        self.is_swept
+    }
+}
+
+fn is_usable(connection: &Multiplexed) -> bool {
+    connection.get().is_none_or(|opened| opened.as_ref().is_ok_and(|sender| !sender.is_closed()))
+}

@@ -1,0 +1,95 @@
+//! A response's body on its way to the client.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::time::Instant;
+
+use super::alarm::Alarm;
+use super::exchange::Exchange;
+use super::failure::Failure;
+use super::streams;
+
+/// Where a body comes from.
+#[derive(Debug)]
+pub(super) enum Content {
+    /// The proxy; empty once sent.
+    Text(Bytes),
+    /// A backend, which must finish by the deadline.
+    Backend(Incoming, Option<Instant>),
+}
+
+/// Why a response was cut short. The client sees a closed connection or a reset stream.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("the backend broke off")]
+    Backend(#[source] hyper::Error),
+    #[error("the route's timeout passed")]
+    Timeout,
+}
+
+/// The body, whose end is the end of its exchange.
+#[derive(Debug)]
+pub(super) struct ResponseBody {
+    content: Content,
+    alarm: Alarm,
+    exchange: Box<Exchange>,
+}
+
+impl ResponseBody {
+    pub(super) fn new(content: Content, exchange: Box<Exchange>) -> Self {
+        Self { content, alarm: Alarm::default(), exchange }
+    }
+
+    fn next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        match &mut self.content {
+            Content::Text(text) => {
+                Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
+            }
+            Content::Backend(incoming, deadline) => {
+                if deadline.is_some_and(|deadline| self.alarm.poll(context, deadline).is_ready()) {
+                    return Poll::Ready(Some(Err(Error::Timeout)));
+                }
+                Pin::new(incoming).poll_frame(context).map_err(Error::Backend)
+            }
+        }
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let polled = self.next(context);
+        streams::body_polled(polled.is_ready());
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => {
+                self.exchange.bytes += frame.data_ref().map_or(0, Bytes::len) as u64
+            }
+            Poll::Ready(Some(Err(Error::Backend(_)))) => self.exchange.failure = Some(Failure::BackendFailed),
+            Poll::Ready(Some(Err(Error::Timeout))) => self.exchange.failure = Some(Failure::BackendTimeout),
+            Poll::Ready(None) | Poll::Pending => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.content {
+            Content::Text(text) => text.is_empty(),
+            Content::Backend(incoming, _) => incoming.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Text(text) => SizeHint::with_exact(text.len() as u64),
+            Content::Backend(incoming, _) => incoming.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Runs HTTP/2 streams, and resets one whose client keeps its flow-control window shut.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use super::alarm::Stall;
+
+tokio::task_local! {
+    static SENDING: Cell<Sending>;
+}
+
+/// hyper asks a body for more only once the last frame is sent, so the body can tell whose turn it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sending {
+    Nothing,
+    NewFrame,
+    SameFrame,
+}
+
+/// Records whether a response body just handed over a frame, or waits for its backend.
+pub(super) fn body_polled(has_frame: bool) {
+    // HTTP/1.1 has no task for each request, and there the socket itself stalls.
+    let _ =
+        SENDING.try_with(|sending| sending.set(if has_frame { Sending::NewFrame } else { Sending::Nothing }));
+}
+
+/// Spawns each stream on the connection's thread.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Streams {
+    pub(super) send_timeout: Duration,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams {
+    fn execute(&self, stream: F) {
+        let limit = self.send_timeout;
+        tokio::spawn(SENDING.scope(Cell::new(Sending::Nothing), async move {
+            let (mut stream, mut stall) = (pin!(stream), Stall::default());
+            poll_fn(|context| match (stream.as_mut().poll(context), SENDING.with(Cell::get)) {
+                (Poll::Pending, Sending::NewFrame) => {
+                    SENDING.with(|sending| sending.set(Sending::SameFrame));
+                    stall.reset();
+                    stall.poll(context, limit)
+                }
+                (Poll::Pending, Sending::SameFrame) => stall.poll(context, limit),
+                (other, _) => other,
+            })
+            .await;
+        }));
+    }
+}

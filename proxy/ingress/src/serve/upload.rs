@@ -1,0 +1,166 @@
+//! A request's body on its way to a backend, which a later attempt can take over.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::alarm::Stall;
+use super::failure::Failure;
+use super::forwarded;
+
+/// Bytes of a body that are kept until the response begins, in case an HTTP/2 backend refuses the stream.
+const MAX_REPLAY_BYTES: usize = 64 << 10;
+/// The same in chunks, each of which holds on to a larger buffer.
+const MAX_REPLAY_CHUNKS: usize = 16;
+
+/// The body of a client's request, if it has one.
+#[derive(Clone, Debug)]
+pub(super) struct Upload(Option<Arc<Mutex<State>>>);
+
+/// The body of one attempt.
+#[derive(Debug)]
+pub(super) struct RequestBody {
+    upload: Upload,
+    attempt: usize,
+    replay: VecDeque<Bytes>,
+}
+
+/// The request's body cannot be delivered in full.
+#[derive(Debug, thiserror::Error)]
+#[error("the request body was cut short")]
+pub(super) struct Aborted;
+
+#[derive(Debug)]
+struct State {
+    incoming: Incoming,
+    attempt: usize,
+    /// All that was read so far; `None` once some of it is gone.
+    kept: Option<Vec<Bytes>>,
+    room: usize,
+    timeout: Option<Duration>,
+    stall: Stall,
+    /// When the backend last got something; `None` while it waits for the client.
+    delivered: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+impl Upload {
+    /// `timeout` limits each wait for the client. Without `keep`, only an unread body can be sent again.
+    pub(super) fn new(incoming: Incoming, timeout: Option<Duration>, keep: bool) -> Self {
+        Self((!incoming.is_end_stream()).then(|| {
+            Arc::new(Mutex::new(State {
+                incoming,
+                attempt: 0,
+                kept: Some(Vec::new()),
+                room: if keep { MAX_REPLAY_BYTES } else { 0 },
+                timeout,
+                stall: Stall::default(),
+                delivered: Some(Instant::now()),
+                failure: None,
+            }))
+        }))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// The whole body for a new attempt, if it is still there. Earlier attempts get no more of it.
+    pub(super) fn attempt(&self) -> Option<RequestBody> {
+        let mut body = RequestBody { upload: self.clone(), attempt: 0, replay: VecDeque::new() };
+        if let Some(mut state) = self.0.as_ref().map(|state| state.lock()) {
+            body.replay = state.kept.clone()?.into();
+            state.attempt += 1;
+            state.delivered = Some(Instant::now());
+            body.attempt = state.attempt;
+        }
+        Some(body)
+    }
+
+    /// Frees what was kept: there will be no further attempt.
+    pub(super) fn commit(&self) {
+        if let Some(state) = &self.0 {
+            state.lock().kept = None;
+        }
+    }
+
+    /// Since when progress has been up to the backend; `None` without a body.
+    pub(super) fn backend_due_since(&self) -> Option<Instant> {
+        self.0.as_ref().map(|state| state.lock().delivered.unwrap_or_else(Instant::now))
+    }
+
+    /// What the client did wrong, if it did.
+    pub(super) fn failure(&self) -> Option<Failure> {
+        self.0.as_ref()?.lock().failure
+    }
+}
+
+impl State {
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Failure>> {
+        let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) else {
+            self.delivered = None;
+            let Some(timeout) = self.timeout else { return Poll::Pending };
+            return self.stall.poll(context, timeout).map(|()| Err(Failure::BodyTimeout));
+        };
+        self.stall.reset();
+        self.delivered = Some(Instant::now());
+        let mut frame = frame.transpose().map_err(|_| Failure::BodyBroken)?;
+        if let Some(frame) = &mut frame {
+            match (frame.data_ref(), &mut self.kept) {
+                (Some(data), Some(kept)) if data.len() <= self.room && kept.len() < MAX_REPLAY_CHUNKS => {
+                    self.room -= data.len();
+                    kept.push(data.clone());
+                }
+                _ => self.kept = None,
+            }
+            if let Some(trailers) = frame.trailers_mut() {
+                forwarded::clean_trailers(trailers);
+            }
+        }
+        Poll::Ready(Ok(frame))
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Aborted;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Aborted>>> {
+        if let Some(data) = self.replay.pop_front() {
+            return Poll::Ready(Some(Ok(Frame::data(data))));
+        }
+        let Some(mut state) = self.upload.0.as_ref().map(|state| state.lock()) else {
+            return Poll::Ready(None);
+        };
+        if state.attempt != self.attempt || state.failure.is_some() {
+            return Poll::Ready(Some(Err(Aborted)));
+        }
+        let frame = ready!(state.poll_frame(context));
+        state.failure = frame.as_ref().err().copied();
+        Poll::Ready(frame.map_err(|_| Aborted).transpose())
+    }
+
+    fn is_end_stream(&self) -> bool {
+        let is_over = |state: &State| {
+            state.attempt == self.attempt && state.failure.is_none() && state.incoming.is_end_stream()
+        };
+        self.replay.is_empty() && self.upload.0.as_ref().is_none_or(|state| is_over(&state.lock()))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let unread =
+            self.upload.0.as_ref().map_or(Some(0), |state| state.lock().incoming.size_hint().exact());
+        let kept = self.replay.iter().map(|data| data.len() as u64).sum::<u64>();
+        unread.map_or_else(SizeHint::default, |unread| SizeHint::with_exact(unread + kept))
+    }
+}
