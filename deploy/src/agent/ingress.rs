@@ -3,9 +3,10 @@
 use anyhow::Result;
 use client::{Client, ListOptions, RawKind, Target};
 use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use tracing::info;
+use tracing::debug;
 
 use super::Current;
 use crate::cluster;
@@ -21,9 +22,10 @@ pub(super) async fn run(client: Client, mut current: Current) -> Result<()> {
     }
     let host = current.borrow().clone();
     let activation = async {
+        let crds = Target::of::<CustomResourceDefinition>();
         let is_needed = tokio::select! {
-            found = exists(&client, Target::of::<Ingress>(), "") => found?,
-            found = exists(&client, Target::of::<CustomResourceDefinition>(), GATEWAY_CLASSES) => found?,
+            found = sees(&client, Target::of::<Ingress>(), "", RawKind::Added) => found?,
+            found = sees(&client, crds, GATEWAY_CLASSES, RawKind::Added) => found?,
         };
         if !is_needed {
             return Ok(());
@@ -31,8 +33,10 @@ pub(super) async fn run(client: Client, mut current: Current) -> Result<()> {
         cluster::ingress::grant(&client).await?;
         // The balancer shares this thread, and must not wait for the disk.
         tokio::task::spawn_blocking(move || ingress::activate(&host)).await??;
-        info!("activated the ingress");
-        std::future::pending().await
+        debug!("activated the ingress");
+        // Its permissions go with its namespace; the next run applies them again.
+        let own = format!("metadata.name={}", cluster::ingress::NAMESPACE);
+        sees(&client, Target::of::<Namespace>(), &own, RawKind::Deleted).await.map(drop)
     };
     let disabled = async { current.wait_for(|host| !ingress::is_wanted(host)).await.map(drop) };
     tokio::select! {
@@ -41,13 +45,13 @@ pub(super) async fn run(client: Client, mut current: Current) -> Result<()> {
     }
 }
 
-/// True once the collection has an object that `fields` selects; false if the watch ends before.
-async fn exists(client: &Client, target: Target, fields: &str) -> Result<bool> {
+/// True at the first event of that `kind` about an object that `fields` selects; false if the watch ends before.
+async fn sees(client: &Client, target: Target, fields: &str, kind: RawKind) -> Result<bool> {
     let options = ListOptions { fields: fields.to_owned(), ..ListOptions::default() };
     // Without a resourceVersion a watch begins with the present state.
     let mut events = client.watch(&target, &options).await?;
     while let Some(event) = events.next().await.transpose()? {
-        if event.kind != RawKind::Bookmark {
+        if event.kind == kind {
             return Ok(true);
         }
     }

@@ -11,7 +11,7 @@ use crate::config::{BuiltIn, Config};
 
 const CLASS: &str = "windlass";
 /// Holds its Service, EndpointSlices and Lease, so that it may write no others.
-const NAMESPACE: &str = "windlass-ingress";
+pub(crate) const NAMESPACE: &str = "windlass-ingress";
 const MANIFEST: &str = include_str!("../../manifests/ingress.yaml");
 
 /// Creates the class; one that exists is not changed. If the ingress is disabled, deletes class and namespace.
