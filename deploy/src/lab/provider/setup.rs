@@ -9,6 +9,7 @@ use crate::config::{Component, Config};
 use crate::files;
 use crate::lab::setup::{CONFIG, output, spawn};
 use crate::lab::state::Lab;
+use crate::node::supervisor::lab::SERVICES;
 use crate::node::{Host, Machine};
 use crate::pki::{Ca, Subject};
 use crate::progress::Progress;
@@ -109,7 +110,12 @@ pub(crate) fn apply(lab: &Lab, progress: &mut Progress) -> Result<()> {
         let mut config = host.cluster.config.clone();
         ensure!(config.cloud_provider.is_none(), "--max-workers needs a cluster without cloudProvider");
         autoscaling.configure(&mut config, lab.config.as_ref());
-        stale.extend((config != host.cluster.config).then_some(config));
+        // Not the host's copy of the configuration: its agent updates that without restarting anything.
+        let services = files::read(&host.path(SERVICES))?;
+        let mut flags = config.extra_flags[&Component::Scheduler].iter();
+        let is_current =
+            flags.all(|flag| services.contains(&serde_json::Value::from(flag.as_str()).to_string()));
+        stale.extend((!is_current).then_some(config));
     }
     let Some(config) = stale.first() else { return Ok(()) };
     for machine in &lab.cluster.members {
