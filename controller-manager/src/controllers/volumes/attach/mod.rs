@@ -5,6 +5,7 @@
 
 mod desired;
 mod plan;
+mod stats;
 #[cfg(test)]
 mod tests;
 
@@ -101,6 +102,7 @@ fn watch_volumes(setup: &mut Setup, queue: &WorkQueue<String>) {
     });
     let (changed, caches) = (queue.clone(), setup.caches.clone());
     setup.informers.attachments.tell(move |change| {
+        stats::observe(change.old.as_deref(), change.new.as_deref());
         let spec = &change.object().spec;
         changed.add(spec.node_name.clone());
         let freed = spec.source.persistent_volume_name.as_deref().filter(|_| change.new.is_none());
@@ -184,6 +186,9 @@ impl Controller {
                 );
             }
             live::delete(&self.client, &self.caches.attachments, &**attachment).await?;
+            if let Some((_, reason)) = plan.forced.iter().find(|(name, _)| name == attachment.name()) {
+                stats::FORCED_DETACHES.with_label_values(&[*reason]).inc();
+            }
         }
         let mut warnings = Warnings::new();
         for (volume, failure) in &plan.pending {

@@ -34,6 +34,8 @@ pub(super) struct Plan<'a> {
     /// Volumes without an attachment here. Another node may still hold them.
     pub(super) attach: Vec<&'a Volume>,
     pub(super) detach: Vec<Arc<VolumeAttachment>>,
+    /// Those of `detach` that may still be mounted, by name, with the reason.
+    pub(super) forced: Vec<(String, &'static str)>,
     /// Attachments that no pod needs and that may still be mounted.
     pub(super) mounted: Vec<String>,
     /// The node's `volumesAttached`.
@@ -83,12 +85,15 @@ pub(super) fn plan<'a>(observed: &Observed<'_>, desired: &'a Desired) -> Plan<'a
         }
         // Deleting a Node stops nothing on its machine.
         let may_be_mounted = observed.node.is_none() || used.contains(name);
-        let is_forced = observed.node.is_some_and(nodes::has_out_of_service_taint)
+        let is_out_of_service = observed.node.is_some_and(nodes::has_out_of_service_taint);
+        let is_forced = is_out_of_service
             || observed.overdue.contains(name) && !observed.node.is_some_and(nodes::is_ready);
         if may_be_mounted && !is_forced {
             plan.mounted.push(name.to_owned());
         } else {
             plan.detach.push(attachment.clone());
+            let reason = if is_out_of_service { "out-of-service" } else { "timeout" };
+            plan.forced.extend(may_be_mounted.then(|| (name.to_owned(), reason)));
         }
     }
     if observed.node.is_none() {

@@ -93,6 +93,7 @@ fn decide(node: &Value, attachment: &Value, desired: &Desired, second: i64) -> S
     words.extend(plan.attach.iter().map(|_| "attach".to_owned()));
     words.extend(plan.attached.iter().map(|_| "new".to_owned()));
     words.extend(plan.detach.iter().map(|_| "detach".to_owned()));
+    words.extend(plan.forced.iter().map(|(_, reason)| (*reason).to_owned()));
     words.extend(plan.mounted.iter().map(|_| "mounted".to_owned()));
     words.extend(plan.pending.into_iter().map(|(_, failure)| failure.unwrap_or("pending".to_owned())));
     words.join(" ")
@@ -130,10 +131,10 @@ fn a_mounted_volume_is_detached_only_from_a_node_that_is_out_of_service_or_long_
         (&node("True", &[], &[UNIQUE]), 0, "detach"),
         (&healthy, 360, "reported mounted"),
         (&silent, 0, "reported mounted"),
-        (&silent, 360, "detach"),
-        (&off, 0, "detach"),
+        (&silent, 360, "detach timeout"),
+        (&off, 0, "detach out-of-service"),
         (&Value::Null, 0, "mounted"),
-        (&Value::Null, 360, "detach"),
+        (&Value::Null, 360, "detach timeout"),
     ] {
         assert_eq!(decide(node, &attached, &Desired::default(), second), expected, "{node} {second}");
     }
