@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use process::health::Check;
+use process::server::Server;
 use process::{Drain, Health, logging};
 use tokio::time::sleep;
 use tracing::{debug, error, warn};
@@ -36,6 +37,10 @@ async fn main() -> anyhow::Result<()> {
         .map_err(|cause| anyhow!("invalid --dns-stub-domain: {cause}"))?;
     let (drain, health) = (Drain::new(), Health::new());
     flags.ops.serve(OPS, health.clone(), &drain).await?;
+    if let Some(address) = flags.metrics_bind_address {
+        let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+        drain.spawn("metrics", server.public().run(process::ops_routes(health.clone()), drain.clone()));
+    }
     let client = flags.api.client("windlass-proxy")?;
     let node = match flags.hostname_override {
         Some(name) => name,

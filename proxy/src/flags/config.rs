@@ -100,6 +100,9 @@ impl File<'_> {
         self.set("healthzBindAddress", "ops_bind_address", &mut flags.ops.ops_bind_address, |text| {
             address(text, OPS_PORT).map(Some)
         })?;
+        self.set("metricsBindAddress", "metrics_bind_address", &mut flags.metrics_bind_address, |text| {
+            address(text, super::METRICS_PORT).map(Some)
+        })?;
         // kubeadm writes 0 where nothing was chosen.
         self.settings.retain(|name, value| name != "logging.verbosity" || *value != 0);
         self.set("logging.verbosity", "verbosity", &mut flags.log.verbosity, str::parse)?;
@@ -204,17 +207,22 @@ mod tests {
     }
 
     #[test]
+    fn the_metrics_address_has_kube_proxys_port() {
+        let (flags, warnings) = load("metricsBindAddress: 0.0.0.0", &[OPS]).unwrap();
+        assert_eq!((flags.metrics_bind_address, warnings), ("0.0.0.0:10249".parse().ok(), Vec::new()));
+        assert_eq!(load("metricsBindAddress: ''", &[OPS]).unwrap().0.metrics_bind_address, None);
+    }
+
+    #[test]
     fn each_setting_without_effect_is_named() {
         for (settings, name) in [
             ("mode: ipvs", "mode"),
             ("nftables: {masqueradeAll: true}", "nftables.masqueradeAll"),
             ("nftables: {masqueradeBit: 0}", "nftables.masqueradeBit"),
             ("nodePortAddresses: [primary]", "nodePortAddresses"),
-            ("metricsBindAddress: 0.0.0.0:10249", "metricsBindAddress"),
             ("featureGates: {Some: false}", "featureGates.Some"),
             ("clusterCidr: ''", "clusterCidr"),
             ("conntrack: {maxPerCpu: 0}", "conntrack.maxPerCpu"),
-            ("metricsBindAddress: 127.0.0.1:10249", "metricsBindAddress"),
             ("iptables: {localhostNodePorts: true}", "iptables.localhostNodePorts"),
             ("mode: nftables", "primary"),
             ("mode: ''\nmode: iptables", "\"mode\" already set"),

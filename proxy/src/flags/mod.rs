@@ -22,6 +22,8 @@ use crate::pods::PodNetwork;
 
 /// The port of `/healthz`, as kube-proxy's.
 pub const OPS_PORT: u16 = 10256;
+/// That of `--metrics-bind-address`, unless it names one.
+const METRICS_PORT: u16 = 10249;
 
 /// The network of one node: services and host ports through nftables, pod addresses and routes,
 /// load-balancer addresses, and cluster DNS. It works on the network namespace it is started in, and
@@ -84,6 +86,9 @@ pub struct Flags {
     /// Health and metrics.
     #[command(flatten)]
     pub ops: OpsArgs,
+    /// Also serves health and metrics here, over plain HTTP and to anybody, as kube-proxy does on port 10249.
+    #[arg(long, value_name = "IP[:PORT]", value_parser = |text: &str| address(text, METRICS_PORT))]
+    pub metrics_bind_address: Option<SocketAddr>,
     /// Logging.
     #[command(flatten)]
     pub log: LogArgs,

@@ -56,7 +56,6 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("logging.options.text.infoBufferSize", &[]),
     ("logging.options.text.splitStream", &[]),
     ("logging.vmodule", &[]),
-    ("metricsBindAddress", &[]),
     ("mode", &["iptables", "nftables"]),
     ("nftables.masqueradeAll", &[]),
     ("nftables.masqueradeBit", &["14"]),
