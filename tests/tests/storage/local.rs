@@ -6,19 +6,25 @@ use windlass_tests::lab::{Lab, eventually, expect};
 use crate::claim;
 use crate::namespace::Namespace;
 
-/// Creates a claim without a class and a pod of the same name that writes to it. Returns the name of the
-/// PersistentVolume and its directory on worker1.
-fn provision(ns: &mut Namespace, name: &str) -> Result<(String, String)> {
+pub(crate) const DIRECTORY: &str = "/var/lib/windlass/volumes";
+
+/// Creates a claim without a class and a pod of the same name on worker1.
+pub(crate) fn request(ns: &mut Namespace, name: &str) -> Result<()> {
     ns.placement = "nodeSelector: {kubernetes.io/hostname: worker1}";
     let spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}";
     let manifest =
         format!("{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}");
     ns.lab.apply(&ns.name, &manifest)?;
-    ns.mounting(name, "", &claim(name))?;
+    ns.mounting(name, "", &claim(name)).map(drop)
+}
+
+/// The same, and writes to the volume. Returns the name of the PersistentVolume and its directory.
+pub(crate) fn provision(ns: &mut Namespace, name: &str) -> Result<(String, String)> {
+    request(ns, name)?;
     ns.shell(name, "echo kept >/v/file")?;
     let volume = ns.kubectl(&format!("get pvc {name} -o jsonpath={{.spec.volumeName}}"))?;
     let path = ns.kubectl(&format!("get pv {volume} -o jsonpath={{.spec.local.path}}"))?;
-    expect(&path, &format!("/var/lib/windlass/volumes/{volume}"))?;
+    expect(&path, &format!("{DIRECTORY}/{volume}"))?;
     Ok((volume, path))
 }
 

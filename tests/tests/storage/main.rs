@@ -4,6 +4,7 @@ mod disruptive;
 mod driver;
 mod local;
 mod namespace;
+mod redis;
 
 use anyhow::{Context, Result};
 use serde_json::Value;

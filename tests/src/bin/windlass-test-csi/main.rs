@@ -1,8 +1,9 @@
 //! A CSI node plugin for tests, run on a lab node: `windlass-test-csi DRIVER NODE DIRECTORY`.
 //!
 //! A volume is the entry of DIRECTORY named by its handle: a directory, or a device node for a block volume.
-//! Nodes that see the same DIRECTORY share their volumes. Calls are logged to `DIRECTORY/calls`. The driver
-//! ends when its standard input closes, and leaves its mounts.
+//! Nodes that see the same DIRECTORY share their volumes. Calls are logged to `DIRECTORY/calls`. Staging
+//! hangs while `DIRECTORY/HANDLE.hang` exists, and writes `hanging` to it. The driver ends
+//! when its standard input closes, and leaves its mounts.
 
 mod node;
 

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use nix::mount::{MsFlags, mount, umount};
 use proto::csi::node_server::Node;
@@ -72,6 +73,11 @@ impl Node for Driver {
         }
         if request.secrets.get("password").is_none_or(|password| password != "open") {
             return Err(Status::permission_denied("wrong password"));
+        }
+        let hang = self.directory.join(format!("{}.hang", request.volume_id));
+        while let Ok(mut file) = File::options().write(true).open(&hang) {
+            file.write_all(b"hanging")?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let volume = self.directory.join(&request.volume_id);
         if volume.metadata()?.is_dir() {
