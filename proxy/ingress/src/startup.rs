@@ -54,8 +54,23 @@ pub fn wait_for(path: &Path) -> io::Result<()> {
         // SAFETY: the path is NUL-terminated and outlives the call.
         Errno::result(unsafe { libc::inotify_add_watch(events.as_raw_fd(), directory.as_ptr(), mask) })?;
         if !path.try_exists()? {
+            unmap_code();
             let _events = events.read(&mut [0; 4096])?;
         }
     }
     Ok(())
+}
+
+/// Takes the code that has run so far out of the resident set, for a wait that may never end. Failing costs only memory.
+fn unmap_code() {
+    let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
+    let code =
+        maps.lines().filter(|line| line.contains(" r-xp ") && line.contains(" /")).filter_map(|line| {
+            let (start, end) = line.split(' ').next()?.split_once('-')?;
+            Some((usize::from_str_radix(start, 16).ok()?, usize::from_str_radix(end, 16).ok()?))
+        });
+    for (start, end) in code.collect::<Vec<_>>() {
+        // SAFETY: the range maps a file and is never written, so its pages come back unchanged when they are needed.
+        unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
+    }
 }

@@ -9,6 +9,7 @@ use client::{Client, EventType, Recorder};
 use k8s_openapi::api::core::v1::ObjectReference;
 use process::Drain;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 
 use super::objects::Text;
 use super::objects::ingress::MANAGER;
@@ -41,6 +42,7 @@ impl Leader {
                 leader::start_with(client.clone(), lease.clone(), &term, |client| own.lead(client, recorder));
             term.begun().await;
             sleep(RETRY).await;
+            warn!("lost the lease; competing for it again");
         }
     }
 

@@ -141,7 +141,8 @@ fn certificates_go_to_the_oldest_valid_claim() {
         build(&mut fixture, &[first, secured("same", 2022, "good"), secured("late", 2023, "other")]);
     assert_eq!(warnings[2..], ["late CertificateConflict"]);
     let tls = table.listeners[&443].tls.as_ref().unwrap();
-    let has = |name| tls.select(name, &[rustls::SignatureScheme::ECDSA_NISTP256_SHA256]).is_some();
+    let schemes = process::tls::provider().signature_verification_algorithms.supported_schemes();
+    let has = |name| tls.select(name, &schemes).is_some();
     assert_eq!([has("a.test"), has("b.test")], [true, false]);
     assert_eq!([80, 443].map(|port| get(&table, port, "a.test/first")), ["308", "app/a:80"]);
     assert_eq!(get(&table, 80, "a.test/late"), "app/a:80");
