@@ -17,11 +17,14 @@ const UNKNOWN_FOR: Duration = Duration::from_secs(1);
 /// Further tries of an update that conflicts with a change to something other than the replicas.
 const CONFLICT_RETRIES: usize = 4;
 
+/// The server's resources, and when they were read.
+type Discovered = (Instant, Vec<ApiResource>);
+
 /// Finds the resource of a kind. It asks the server only when it is used. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Mapper {
     client: Client,
-    known: Arc<Mutex<Option<(Instant, Vec<ApiResource>)>>>,
+    known: Arc<Mutex<Option<Discovered>>>,
 }
 
 impl Mapper {
