@@ -6,6 +6,7 @@ mod fuzz;
 #[cfg(feature = "proto")]
 mod proto;
 mod tidy;
+mod tutorial;
 mod vm;
 
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ enum Task {
     Dist(dist::DistArgs),
     /// Install the .deb on two QEMU guests, join them, run the example, reboot and reset. Needs root.
     VmTest(vm::VmTestArgs),
+    /// Run the commands of docs/tutorial.md on a lab. Needs root, Helm and kubectl.
+    Tutorial(tutorial::TutorialArgs),
 }
 
 fn main() -> Result<()> {
@@ -57,6 +60,7 @@ fn main() -> Result<()> {
         Task::Tidy => tidy::check(root),
         Task::Dist(args) => dist::run(root, &args).map(drop),
         Task::VmTest(args) => vm::run(root, &args),
+        Task::Tutorial(args) => tutorial::run(root, &args),
         Task::Fuzz { seconds } => fuzz::run(root, seconds),
         Task::Simulate { flags } => cargo(
             root,
