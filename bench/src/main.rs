@@ -3,6 +3,7 @@
 mod api;
 mod cost;
 mod idle;
+mod ingress;
 mod lab;
 mod node;
 mod store;
@@ -23,6 +24,8 @@ enum Subject {
     Api(api::Flags),
     /// An empty cluster: time to Ready, memory and processor time.
     Idle(lab::Flags),
+    /// The ingress data plane, Traefik and nginx.
+    Ingress(ingress::Flags),
     /// The kubelet: starting and deleting pods, and a full node at rest.
     Node(lab::Flags),
     /// The key-value store and etcd.
@@ -34,6 +37,7 @@ async fn main() -> anyhow::Result<()> {
     match Flags::parse().subject {
         Subject::Api(flags) => api::run(flags).await,
         Subject::Idle(flags) => idle::run(&flags).await,
+        Subject::Ingress(flags) => ingress::run(&flags).await,
         Subject::Node(flags) => node::run(&flags).await,
         Subject::Store(flags) => store::run(flags).await,
     }

@@ -17,12 +17,12 @@ use tokio_rustls::client::TlsStream;
 
 use super::servers::Servers;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
 }
 
 impl Connection {
-    pub(super) async fn open(servers: &Servers) -> anyhow::Result<Self> {
+    pub(crate) async fn open(servers: &Servers) -> anyhow::Result<Self> {
         let (sender, connection) = handshake(TokioIo::new(connect(servers, "http/1.1").await?)).await?;
         // Ends with its last request.
         tokio::spawn(connection);
@@ -30,7 +30,7 @@ impl Connection {
     }
 
     /// Sends a request and answers the beginning of a good response.
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &mut self,
         method: Method,
         path: &str,
@@ -84,7 +84,8 @@ fn request(method: Method, url: &str, media: &str, body: Bytes) -> http::Result<
         .body(Full::new(body))
 }
 
-async fn good(path: &str, response: Response<Incoming>) -> anyhow::Result<Incoming> {
+/// The body of a 200 or 201 response; any other is an error.
+pub(crate) async fn good(path: &str, response: Response<Incoming>) -> anyhow::Result<Incoming> {
     let status = response.status();
     if matches!(status, StatusCode::OK | StatusCode::CREATED) {
         return Ok(response.into_body());
@@ -94,7 +95,7 @@ async fn good(path: &str, response: Response<Incoming>) -> anyhow::Result<Incomi
 }
 
 /// Reads a body to its end and answers its length.
-pub(super) async fn drain(mut body: Incoming) -> anyhow::Result<usize> {
+pub(crate) async fn drain(mut body: Incoming) -> anyhow::Result<usize> {
     let mut length = 0;
     while let Some(frame) = body.frame().await {
         length += frame.context("the answer broke off")?.data_ref().map_or(0, Bytes::len);

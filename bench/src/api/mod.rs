@@ -1,8 +1,8 @@
 //! The API server beside upstream's, each on the store it comes with: writes, reads, lists, watches, memory, start.
 
-mod connection;
+pub(crate) mod connection;
 mod load;
-mod servers;
+pub(crate) mod servers;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -20,14 +20,14 @@ const START: Duration = Duration::from_secs(60);
 
 /// An API server with upstream's flags, and a store with etcd's.
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
-    pub(super) name: &'static str,
-    pub(super) server: PathBuf,
-    pub(super) store: PathBuf,
+pub(crate) struct Peer {
+    pub(crate) name: &'static str,
+    pub(crate) server: PathBuf,
+    pub(crate) store: PathBuf,
 }
 
 /// Running processes. Dropping them ends them and removes their data.
-pub(super) struct Servers {
+pub(crate) struct Servers {
     store: Child,
     server: Child,
     pub(super) port: u16,
@@ -38,7 +38,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    pub(super) async fn start(peer: &Peer, directory: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start(peer: &Peer, directory: &Path) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("api-").tempdir_in(directory)?;
         let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
         let ports: Vec<u16> =
@@ -67,6 +67,19 @@ impl Servers {
         }
         servers.start = began.elapsed();
         Ok(servers)
+    }
+
+    /// A kubeconfig of the administrator.
+    pub(crate) fn kubeconfig(&self) -> String {
+        let (server, ca) =
+            (format!("https://127.0.0.1:{}", self.port), self._directory.path().join("tls.crt"));
+        let kubeconfig = serde_json::json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "bench",
+            "clusters": [{"name": "bench", "cluster": {"server": server, "certificate-authority": ca}}],
+            "users": [{"name": "bench", "user": {"token": "token"}}],
+            "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
+        });
+        kubeconfig.to_string()
     }
 
     async fn answers(&self, path: &str) -> anyhow::Result<()> {
@@ -105,7 +118,8 @@ impl Drop for Servers {
     }
 }
 
-fn spawn(mut command: Command, directory: &Path, name: &str) -> anyhow::Result<Child> {
+/// Starts a process whose output goes to `NAME.log` in `directory`.
+pub(crate) fn spawn(mut command: Command, directory: &Path, name: &str) -> anyhow::Result<Child> {
     let log = fs::File::create(directory.join(format!("{name}.log")))?;
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     command.spawn().with_context(|| format!("cannot start {}", command.get_program().display()))

@@ -1,0 +1,115 @@
+//! The ingress data plane beside Traefik and nginx: requests for each CPU-second of the proxy, and its memory.
+
+mod load;
+mod objects;
+mod proxies;
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+
+use crate::api::servers::{Peer, Servers};
+use crate::cost;
+use crate::table::Table;
+use load::{Load, Protocol};
+use proxies::{Kind, Proxy, Setup};
+
+/// Before each measurement, so that connections are open and caches warm.
+const WARM_UP: Duration = Duration::from_millis(500);
+
+/// What to compare, and how thoroughly.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Flags {
+    /// Directory of windlass-ingress, windlass-apiserver and windlass-store.
+    #[arg(long, default_value = "target/production")]
+    ours: PathBuf,
+    /// Traefik 3.
+    #[arg(long, default_value = "traefik")]
+    traefik: PathBuf,
+    /// nginx with its SSL and HTTP/2 modules.
+    #[arg(long, default_value = "nginx")]
+    nginx: PathBuf,
+    /// Numbers of routes, each for a host of its own.
+    #[arg(long, value_delimiter = ',', default_value = "1,5000")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    routes: Vec<u16>,
+    /// What clients speak.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "http,tls,h2")]
+    protocols: Vec<Protocol>,
+    /// Rounds, of which the median counts.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// Seconds of each measurement.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Set by the benchmark when it has entered its network namespace.
+    #[arg(long, hide = true)]
+    in_namespace: bool,
+}
+
+/// Measures all, the proxies in turns, and prints a table.
+pub(crate) async fn run(flags: &Flags) -> Result<()> {
+    isolate(flags)?;
+    let directory = tempfile::Builder::new().prefix("ingress-").tempdir()?;
+    let (server, store) = (flags.ours.join("windlass-apiserver"), flags.ours.join("windlass-store"));
+    let cluster = Peer { name: "windlass", server, store };
+    let proxies = [
+        (Kind::Windlass, flags.ours.join("windlass-ingress")),
+        (Kind::Traefik, flags.traefik.clone()),
+        (Kind::Nginx, flags.nginx.clone()),
+    ];
+    let _backend = load::backend().await?;
+    let mut table = Table::default();
+    for &routes in &flags.routes {
+        let servers = Servers::start(&cluster, directory.path()).await?;
+        let setup = Setup::new(directory.path(), routes, &servers.kubeconfig())?;
+        objects::create(&servers, &setup).await?;
+        for &protocol in &flags.protocols {
+            let name = format!("{routes} route{}, {}", if routes == 1 { "" } else { "s" }, protocol.name());
+            for round in 0..flags.rounds {
+                for turn in 0..proxies.len() {
+                    let place = (turn + round) % proxies.len();
+                    let (kind, binary) = &proxies[place];
+                    let mut proxy = Proxy::start(*kind, binary, &setup, protocol)?;
+                    let load = Load::new(protocol, routes, &setup.certificate)?;
+                    let measured = measure(&mut proxy, &load, flags.seconds).await;
+                    for (unit, figure) in measured.with_context(|| format!("{}: {name}", kind.name()))? {
+                        eprintln!("{name}, {unit}: {} {figure:.2}", kind.name());
+                        table.add(&format!("{name}, {unit}"), place, figure);
+                    }
+                }
+            }
+        }
+    }
+    table.print(&proxies.map(|(kind, _)| kind.name()));
+    Ok(())
+}
+
+/// Goes on in a network namespace without a way out: an EndpointSlice cannot name a loopback address.
+fn isolate(flags: &Flags) -> Result<()> {
+    if !flags.in_namespace {
+        let mut again = Command::new("unshare");
+        again.args(["--net", "--map-root-user"]).arg(std::env::current_exe()?);
+        again.args(std::env::args_os().skip(1)).arg("--in-namespace");
+        return Err(again.exec()).context("cannot run unshare");
+    }
+    for words in ["link set lo up".to_owned(), format!("address add {}/32 dev lo", load::BACKEND.ip())] {
+        let status = Command::new("ip").args(words.split(' ')).status().context("cannot run ip")?;
+        ensure!(status.success(), "ip {words} failed");
+    }
+    Ok(())
+}
+
+async fn measure(proxy: &mut Proxy, load: &Load, seconds: u64) -> Result<[(&'static str, f64); 2]> {
+    proxy.ready(load).await?;
+    let mut clients = load.connect().await?;
+    clients.run(WARM_UP).await?;
+    let before = cost::cpu_seconds(proxy.pid())?;
+    let requests = clients.run(Duration::from_secs(seconds)).await?;
+    let cpu = cost::cpu_seconds(proxy.pid())? - before;
+    Ok([("requests per CPU-second", requests as f64 / cpu), ("resident MiB", cost::memory(proxy.pid())?)])
+}
