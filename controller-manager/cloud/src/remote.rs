@@ -35,9 +35,17 @@ impl Remote {
 /// `None` if the provider lacks the method.
 fn optional<T>(result: std::result::Result<Response<T>, Status>) -> Result<Option<T>> {
     match result {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) if status.code() == Code::Unimplemented || is_older_unimplemented(&status) => Ok(None),
         result => Ok(Some(result?.into_inner())),
     }
+}
+
+/// The older protocol has no code for it, so its servers return a plain error. Other errors stay errors: the
+/// default options could remove a node sooner than its group's own.
+fn is_older_unimplemented(status: &Status) -> bool {
+    let message = status.message().to_lowercase();
+    status.code() == Code::Unknown
+        && (message.contains("not implemented") || message.contains("unimplemented"))
 }
 
 #[tonic::async_trait]
@@ -124,5 +132,23 @@ impl Routes for Remote {
     async fn delete(&self, route: &Route) -> Result<()> {
         self.infrastructure().delete_route(wire::write_route(route)).await?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_provider_of_either_form_may_lack_an_optional_method() {
+        for (status, is_lacking) in [
+            (Status::unimplemented(""), true),
+            (Status::unknown("Not implemented"), true),
+            (Status::unknown("GetOptions not implemented"), true),
+            (Status::unknown("rate limit exceeded"), false),
+            (Status::unavailable(""), false),
+        ] {
+            assert_eq!(optional::<()>(Err(status.clone())).is_ok(), is_lacking, "{status}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! A node group as one scan sees it, and what is remembered of it between scans.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -69,6 +69,10 @@ pub(super) struct History {
     short_since: Option<Instant>,
     /// The time of the last failure, and the back-off that followed.
     backoff: Option<(Instant, Duration)>,
+    /// The lost machines that have been reported.
+    lost: BTreeSet<String>,
+    /// Whether the unfulfilled part of the target size has been.
+    is_unfulfilled: bool,
     /// The pods for which it last grew.
     pub(super) waiting: Vec<ObjectReference>,
     /// The last node seen at work, which is the model while the group is empty and its provider has no template.
@@ -96,8 +100,8 @@ impl History {
                 known.unwrap_or_else(|| (!node.is_some_and(|node| is_old(node, limit))).then_some(now));
             let is_overdue = since.is_some_and(|since| now - since > limit);
             match (node, state) {
-                (Some(node), _) if since.is_none() || is_overdue || taints::is_usable(&node.node) => {
-                    census.has_timed_out |= is_overdue && !taints::is_usable(&node.node);
+                (Some(node), _) if since.is_none() || is_overdue || self.has_started(node) => {
+                    census.has_timed_out |= is_overdue && !self.has_started(node);
                     census.nodes.push(Arc::clone(node));
                     since = None;
                 }
@@ -127,6 +131,24 @@ impl History {
             self.model = Some(node.clone());
         }
         census
+    }
+
+    /// Device plugins register after a node is ready. Until they have, its pods would ask for another node.
+    fn has_started(&self, node: &NodeInfo) -> bool {
+        let mut expected = self.model.iter().flat_map(|model| &model.allocatable.extended);
+        let offers = |name: &str| node.allocatable.extended.get(name).is_some_and(|amount| *amount > 0);
+        taints::is_usable(&node.node)
+            && expected.all(|(name, amount)| !name.contains('/') || *amount == 0 || offers(name))
+    }
+
+    /// A lost machine that has not been reported, and whether a scale-up has timed out otherwise. Each counts once,
+    /// or one that cannot be given up would keep the group in back-off for ever.
+    pub(super) fn new_failures<'a>(&mut self, census: &'a Census) -> (Option<&'a (String, String)>, bool) {
+        let before =
+            std::mem::replace(&mut self.lost, census.lost.iter().map(|(id, _)| id.clone()).collect());
+        let was_unfulfilled = std::mem::replace(&mut self.is_unfulfilled, census.unfulfilled > 0);
+        let lost = census.lost.iter().find(|(id, _)| !before.contains(id));
+        (lost, census.has_timed_out || self.is_unfulfilled && !was_unfulfilled)
     }
 
     /// Notes a request for more machines, which get their full time.

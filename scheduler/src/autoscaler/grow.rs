@@ -11,9 +11,11 @@ use k8s_openapi::api::core::v1::Node;
 use tracing::warn;
 
 use super::groups::Observed;
+use super::scale_down::CONTROL_PLANE;
 use super::scale_up::{self, Candidate, Increase};
 use super::simulation::Simulation;
 use super::state::{Autoscaler, Surveyed, compute};
+use super::taints;
 use super::template::DaemonSet;
 use crate::cache::Snapshot;
 use crate::node::{NodeInfo, PodInfo};
@@ -143,12 +145,12 @@ impl Autoscaler {
         now: Instant,
     ) -> anyhow::Result<()> {
         let id = &observed.group.id;
-        let is_new = !self.histories[id].is_backing_off(now);
+        let (newly_lost, has_timed_out) = self.histories.entry(id.clone()).or_default().new_failures(census);
         let failed = observed.members.iter().any(|one| matches!(one.state, State::Failed(_)));
-        if let Some((machine, why)) = census.lost.first().filter(|_| is_new) {
+        if let Some((machine, why)) = newly_lost {
             let reason = if failed { "ScaleUpFailed" } else { "ScaleUpTimedOut" };
             self.fail(id, reason, &format!("Failed adding {machine} to group {id}: {why}"), now);
-        } else if census.has_timed_out || census.unfulfilled > 0 && is_new {
+        } else if has_timed_out {
             let time = observed.options.provision_time;
             self.fail(
                 id,
@@ -166,7 +168,8 @@ impl Autoscaler {
         if lost.is_empty() {
             return Ok(());
         }
-        self.ensure_unregistered(observed, &lost).await?;
+        let has_nodes = self.histories[id].model.is_some() || !census.nodes.is_empty();
+        self.ensure_unregistered(observed, &lost, has_nodes).await?;
         let machine =
             |id: &String| NodeRef { provider_id: id.clone(), name: id.clone(), ..NodeRef::default() };
         self.provider.delete(id, &lost.iter().map(|(id, _)| machine(id)).collect::<Vec<_>>()).await?;
@@ -181,15 +184,27 @@ impl Autoscaler {
     }
 
     /// Fails if one of these machines may be a node after all: the cache may lag, or its Node lack a provider ID.
+    /// `has_nodes` says that some machine of the group has been matched with a Node.
     async fn ensure_unregistered(
         &self,
         observed: &Observed,
         lost: &[&(String, String)],
+        has_nodes: bool,
     ) -> anyhow::Result<()> {
+        let has_failed =
+            |id: &str| observed.member(id).is_some_and(|one| matches!(one.state, State::Failed(_)));
+        let may_lack_ids = !has_nodes && !lost.iter().all(|(id, _)| has_failed(id));
         for node in self.client.api::<Node>().list("", &ListOptions::default()).await? {
             let (name, id) = (node.name(), provider_id(&node));
             anyhow::ensure!(lost.iter().all(|(lost, _)| lost != id), "{name} has registered after all");
-            if observed.member(id).is_none() && super::taints::is_usable(&node) {
+            if observed.member(id).is_none() && !taints::is_uninitialized(&node) {
+                // Most providers know a node by its provider ID alone, and so cannot tell that it is theirs.
+                let is_worker =
+                    node.metadata.labels.as_ref().is_none_or(|all| !all.contains_key(CONTROL_PLANE));
+                anyhow::ensure!(
+                    !(may_lack_ids && id.is_empty() && is_worker),
+                    "no machine is deleted, since {name} has no providerID and may be one of them"
+                );
                 let group = self.provider.group_of(&NodeRef::from(&node)).await?;
                 anyhow::ensure!(
                     group.is_none_or(|group| group.id != observed.group.id),

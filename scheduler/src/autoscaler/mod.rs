@@ -8,6 +8,7 @@ mod pods;
 mod scale_down;
 mod scale_up;
 mod scan;
+mod settle;
 mod shrink;
 mod simulation;
 mod state;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use client::Object;
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use client::{Key, Object};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, Volume};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::args::AutoscalerArgs;
@@ -85,6 +85,16 @@ pub(super) fn hold(
     };
     let local = pod.volumes().iter().find(is_local).filter(|_| args.skip_nodes_with_local_storage);
     local.map(|volume| format!("pod {key} has the local volume {}", volume.name))
+}
+
+/// Whether the pod mounts this claim of a `hostPath` PersistentVolume, which counts as a `hostPath` of its own.
+pub(super) fn has_local_claim(pod: &PodInfo, claim: &ObjectReference, args: &AutoscalerArgs) -> bool {
+    let is_named = |key: &Key| {
+        claim.namespace.as_deref() == Some(&*key.namespace) && claim.name.as_deref() == Some(&*key.name)
+    };
+    args.skip_nodes_with_local_storage
+        && annotation(&*pod.pod, SAFE_TO_EVICT) != Some("true")
+        && pod.claims.iter().any(is_named)
 }
 
 /// Whether a disruption budget allows no eviction of the pod at the moment.

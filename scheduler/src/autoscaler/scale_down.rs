@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::Object;
+use cloud::instances::provider_id;
 use cloud::node_groups::Options;
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::args::AutoscalerArgs;
@@ -13,6 +14,7 @@ use super::simulation::Simulation;
 use super::{pods, template};
 use crate::node::{NodeInfo, PodInfo};
 
+pub(super) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
 
 /// What can hold a node.
@@ -46,7 +48,7 @@ pub(super) fn plan(
         if !is_draining && !is_under_used(node, options) {
             return Err("it is not under-used".to_owned());
         }
-        hold(node, rules).map_or(Ok(()), Err)?;
+        hold(node, simulation.snapshot.nodes.iter().map(|node| &*node.node), rules).map_or(Ok(()), Err)?;
         if let Some(pod) = to_evict(node).find(|pod| !is_draining && pods::is_protected(pod, rules.budgets)) {
             return Err(format!("a disruption budget protects pod {}", pod.key));
         }
@@ -70,22 +72,41 @@ pub(super) fn to_evict(node: &NodeInfo) -> impl Iterator<Item = &Arc<PodInfo>> {
     node.pods.iter().filter(|pod| pods::must_leave(&pod.pod) && !pod.pod.is_terminating())
 }
 
-/// Why the node must not be removed, however much room there is elsewhere.
-pub(super) fn hold(node: &NodeInfo, rules: Rules<'_>) -> Option<String> {
+/// Why the node must not be removed, however much room there is on the rest of `nodes`.
+pub(super) fn hold<'a>(
+    node: &NodeInfo,
+    nodes: impl Iterator<Item = &'a Node> + Clone,
+    rules: Rules<'_>,
+) -> Option<String> {
     if pods::annotation(&*node.node, DISABLED) == Some("true") {
         return Some("it is annotated with scale-down-disabled".to_owned());
     }
-    if node.label("node-role.kubernetes.io/control-plane").is_some() {
+    if node.label(CONTROL_PLANE).is_some() {
         return Some("it is a control plane".to_owned());
     }
+    let others = nodes.filter(|other| other.name() != node.name());
+    if let Some(twin) = others.clone().find(|other| provider_id(other) == provider_id(&node.node)) {
+        return Some(format!("node {} has the same providerID", twin.name()));
+    }
     let sibling = template::sibling(&node.node, "another node");
+    // A driver's own topology label may hold any ID of the node, so only zones and regions are known to be shared.
+    let mut zone = sibling.clone();
+    zone.metadata
+        .labels
+        .get_or_insert_default()
+        .retain(|key, _| key.ends_with("zone") || key.ends_with("region"));
     let is_on_node = |volume: &&Arc<PersistentVolume>| {
-        let Some(spec) = volume.spec.as_ref().filter(|spec| spec.node_affinity.is_some()) else {
-            return false;
-        };
+        let Some(spec) = &volume.spec else { return false };
+        if spec.node_affinity.is_none() {
+            let claim = spec.claim_ref.as_ref().filter(|_| spec.host_path.is_some());
+            return claim.is_some_and(|claim| {
+                to_evict(node).any(|pod| pods::has_local_claim(pod, claim, rules.args))
+            });
+        }
+        let reaches = |node: &Node| api::volume::is_reached(volume, node);
         let is_local = spec.local.is_some() || spec.host_path.is_some();
-        api::volume::is_reached(volume, &node.node)
-            && (is_local || !api::volume::is_reached(volume, &sibling))
+        reaches(&node.node)
+            && (is_local || !reaches(&sibling) || !reaches(&zone) && !others.clone().any(reaches))
     };
     if let Some(volume) = rules.volumes.iter().find(is_on_node) {
         return Some(format!("it has the PersistentVolume {}", volume.name()));

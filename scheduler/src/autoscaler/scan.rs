@@ -26,7 +26,7 @@ const UNREADY_PERCENT: usize = 45;
 
 impl Autoscaler {
     pub(super) async fn scan(&mut self, now: Instant) {
-        let observed = self.observe().await;
+        let (observed, is_complete) = self.observe().await;
         // Before the snapshot: a pod that is bound between the two is then found in both, and counted once.
         let mut pending = self.view.pods.list();
         let snapshot = (self.view.snapshot)();
@@ -40,7 +40,7 @@ impl Autoscaler {
         let pending = pending.into_iter().take(PENDING_PODS).map(|pod| Arc::new(PodInfo::new(pod))).collect();
 
         let nodes = snapshot.nodes.clone();
-        self.settle_removals(&nodes, &observed, now).await;
+        self.settle_removals(&nodes, &observed, is_complete, now).await;
         let groups = self.survey(observed, &nodes, now);
         let starting: BTreeSet<_> = groups.iter().flat_map(|group| group.census.starting.clone()).collect();
         let is_down = |node: &&Arc<NodeInfo>| {
@@ -63,8 +63,8 @@ impl Autoscaler {
         self.set_taints(&nodes).await;
     }
 
-    /// The groups that the provider can tell of. Another is left alone in this scan.
-    async fn observe(&mut self) -> Vec<Observed> {
+    /// The groups that the provider can tell of, and whether they are all. Another is left alone in this scan.
+    async fn observe(&mut self) -> (Vec<Observed>, bool) {
         let groups = match self.provider.list().await {
             Ok(groups) => groups,
             Err(error) => {
@@ -73,11 +73,11 @@ impl Autoscaler {
                     "CloudProviderError",
                     format!("Cannot list node groups: {error}"),
                 );
-                return Vec::new();
+                return (Vec::new(), false);
             }
         };
         self.histories.retain(|id, _| groups.iter().any(|group| group.id == *id));
-        let mut observed = Vec::new();
+        let (mut observed, count) = (Vec::new(), groups.len());
         for group in groups {
             let id = group.id.clone();
             match Observed::read(&*self.provider, group, self.args.defaults()).await {
@@ -91,7 +91,8 @@ impl Autoscaler {
                 }
             }
         }
-        observed
+        let is_complete = observed.len() == count;
+        (observed, is_complete)
     }
 
     fn survey(&mut self, observed: Vec<Observed>, nodes: &[Arc<NodeInfo>], now: Instant) -> Vec<Surveyed> {

@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use client::{EventType, Key, ListOptions, Object, Target, WriteOptions, reference};
-use cloud::instances::provider_id;
-use cloud::node_groups::{NodeRef, State};
+use cloud::node_groups::NodeRef;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::json;
 use tracing::warn;
 
-use super::groups::Observed;
 use super::pods;
 use super::scale_down::{self, Candidate, Rules};
 use super::simulation::Simulation;
@@ -113,7 +112,7 @@ impl Autoscaler {
         if !is_due {
             return;
         }
-        let (name, removal) = (node.name(), removal(&node.node, group, now));
+        let (name, removal) = (node.name(), Removal::new(&node.node, group, now));
         self.removals.insert(name.to_owned(), Removal { is_empty, ..removal });
         let (reason, kind) = if is_empty { ("ScaleDownEmpty", "empty node") } else { ("ScaleDown", "node") };
         self.announce(EventType::Normal, reason, format!("Scale-down: removing {kind} {name}"));
@@ -122,7 +121,7 @@ impl Autoscaler {
     }
 
     fn abandon(&mut self, node: &Node, why: &str, now: Instant) {
-        self.removals.remove(node.name());
+        self.removals.retain(|name, removal| name != node.name() || removal.is_deleted);
         self.last_failed_removal = Some(now);
         warn!(node = node.name(), why, "the node is not removed");
         let message = format!("failed to drain and delete node: {why}");
@@ -138,13 +137,14 @@ impl Autoscaler {
             ensure!(!is_late, "it could not be tainted");
             return Ok(());
         }
-        let node = self.read(cached.name(), &removal.uid).await?;
+        let nodes = self.client.api::<Node>().list("", &ListOptions::default()).await?;
         let volumes = self.client.api::<PersistentVolume>().list("", &ListOptions::default()).await?;
         let (volumes, budgets): (Vec<_>, _) =
             (volumes.into_iter().map(Arc::new).collect(), self.view.budgets.list());
-        if let Some(why) =
-            scale_down::hold(&node, Rules { args: &self.args, budgets: &budgets, volumes: &volumes })
-        {
+        // Last, so that a pod has the least time to land unseen.
+        let node = self.read(cached.name(), &removal.uid).await?;
+        let rules = Rules { args: &self.args, budgets: &budgets, volumes: &volumes };
+        if let Some(why) = scale_down::hold(&node, nodes.iter(), rules) {
             anyhow::bail!(why);
         }
         for pod in scale_down::to_evict(&node) {
@@ -153,23 +153,28 @@ impl Autoscaler {
                 return Ok(());
             }
         }
-        // The cache adds pods whose binding is on its way. Pods of a node that is down never finish terminating.
-        let is_up = taints::is_usable(&node.node);
-        let stays = |pod: &&Arc<PodInfo>| pods::must_leave(&pod.pod) && (is_up || !pod.pod.is_terminating());
+        // The cache adds pods whose binding is on its way. Pods of a node that is down never finish terminating, but
+        // may be running, so they get their grace period.
+        let (is_up, time) = (taints::is_usable(&node.node), Timestamp::now());
+        let has_grace = |pod: &Pod| pod.metadata.deletion_timestamp.as_ref().is_none_or(|end| end.0 > time);
+        let stays = |pod: &&Arc<PodInfo>| pods::must_leave(&pod.pod) && (is_up || has_grace(&pod.pod));
         if let Some(pod) = node.pods.iter().chain(&cached.pods).find(stays) {
             let grace = Duration::from_secs(self.args.max_graceful_termination_sec.into());
             let limit = self.args.max_pod_eviction_time + grace + TERMINATION_HEADROOM;
             ensure!(now - removal.since <= limit, "pod {} has not terminated", pod.key);
             return Ok(());
         }
+        // Before the call, which may take effect although it fails or is cancelled.
+        let removal = Removal { is_deleted: true, since: now, ..removal };
+        self.removals.insert(node.name().to_owned(), removal.clone());
         self.provider.delete(&removal.group, &[NodeRef::from(&*node.node)]).await?;
-        self.removals.insert(node.name().to_owned(), Removal { is_deleted: true, since: now, ..removal });
+        self.removals.insert(node.name().to_owned(), Removal { is_confirmed: true, ..removal });
         self.announce(EventType::Normal, "ScaleDown", format!("Scale-down: node {} removed", node.name()));
         Ok(())
     }
 
     /// The node and its pods, past the caches.
-    async fn read(&self, name: &str, uid: &str) -> anyhow::Result<NodeInfo> {
+    pub(super) async fn read(&self, name: &str, uid: &str) -> anyhow::Result<NodeInfo> {
         let node = self.client.api::<Node>().get(&Key::new("", name)).await?;
         let node = node.filter(|node| node.uid() == uid).context("it has been deleted")?;
         ensure!(taints::mark(&node) == Mark::ToBeDeleted, "somebody has removed its taint");
@@ -203,58 +208,5 @@ impl Autoscaler {
             ),
         }
         Ok(())
-    }
-
-    /// Brings the removals in line with the provider's word, and deletes the Nodes whose machines are gone.
-    pub(super) async fn settle_removals(
-        &mut self,
-        nodes: &[Arc<NodeInfo>],
-        groups: &[Observed],
-        now: Instant,
-    ) {
-        for node in nodes.iter().filter(|node| taints::mark(&node.node) == Mark::ToBeDeleted) {
-            // A deletion that an earlier process began, or whose response was lost.
-            let id = provider_id(&node.node);
-            let found =
-                groups.iter().find(|group| group.member(id).is_some_and(|one| one.state == State::Deleting));
-            if let Some(group) =
-                found.filter(|_| self.removals.get(node.name()).is_none_or(|known| !known.is_deleted))
-            {
-                let deleted = Removal { is_deleted: true, ..removal(&node.node, &group.group.id, now) };
-                self.removals.insert(node.name().to_owned(), deleted);
-            }
-        }
-        for (name, removal) in std::mem::take(&mut self.removals) {
-            let exists = nodes.iter().any(|node| node.node.uid() == removal.uid);
-            let group = groups.iter().find(|group| group.group.id == removal.group);
-            let is_listed = group.map(|group| group.member(&removal.provider_id).is_some());
-            let limit = group.map_or(self.args.defaults(), |group| group.options).provision_time;
-            let goes_on = match (removal.is_deleted, is_listed) {
-                (false, _) => is_listed == Some(true),
-                (true, Some(false)) if exists => {
-                    if let Err(error) =
-                        self.client.api::<Node>().delete(&Key::new("", &name), &removal.uid).await
-                    {
-                        warn!(node = name, %error, "cannot delete the Node of a removed machine");
-                    }
-                    true
-                }
-                (true, _) => now - removal.since < limit,
-            };
-            if exists && goes_on {
-                self.removals.insert(name, removal);
-            }
-        }
-    }
-}
-
-fn removal(node: &Node, group: &str, now: Instant) -> Removal {
-    Removal {
-        uid: node.uid().to_owned(),
-        provider_id: provider_id(node).to_owned(),
-        group: group.to_owned(),
-        is_empty: true,
-        is_deleted: false,
-        since: now,
     }
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::{Cache, Client, EventType, Recorder};
+use client::{Cache, Client, EventType, Object, Recorder};
+use cloud::instances::provider_id;
 use cloud::node_groups::NodeGroups;
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use process::Drain;
 
@@ -37,10 +38,26 @@ pub(super) struct Removal {
     pub(super) group: String,
     /// Whether it had no pod to evict.
     pub(super) is_empty: bool,
-    /// Whether the provider has been told to delete the machine.
+    /// Whether the provider has been told to delete the machine, or may have been.
     pub(super) is_deleted: bool,
+    /// Whether it has said that it does.
+    pub(super) is_confirmed: bool,
     /// When the drain began, or the deletion.
     pub(super) since: Instant,
+}
+
+impl Removal {
+    pub(super) fn new(node: &Node, group: &str, now: Instant) -> Self {
+        Self {
+            uid: node.uid().to_owned(),
+            provider_id: provider_id(node).to_owned(),
+            group: group.to_owned(),
+            is_empty: true,
+            is_deleted: false,
+            is_confirmed: false,
+            since: now,
+        }
+    }
 }
 
 pub(super) struct Autoscaler {

@@ -61,6 +61,11 @@ pub(super) fn is_usable(node: &Node) -> bool {
         && !of(node).iter().any(is_for_startup)
 }
 
+/// Whether the node still waits for a cloud controller manager, and so has had no workload.
+pub(super) fn is_uninitialized(node: &Node) -> bool {
+    of(node).iter().any(|taint| taint.key == UNINITIALIZED_TAINT)
+}
+
 /// Gives the node of this name and UID the mark, unless it is gone.
 pub(super) async fn set(nodes: &Api<Node>, name: &str, uid: &str, wanted: Mark) -> Result<(), Error> {
     let key = Key::new("", name);

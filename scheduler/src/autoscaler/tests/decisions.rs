@@ -178,16 +178,44 @@ fn some_pods_hold_their_node() {
 
 #[test]
 fn a_volume_on_the_node_holds_it_and_one_in_its_zone_does_not() {
-    let labels = json!({"metadata": {"labels": {"zone": "z", "lvm/node": "a"}}});
+    let labels = json!({"metadata": {"labels": {"zone": "z", "lvm/node": "a", "lvm/id": "7", "rack": "r"}}});
+    let fixed = with(node("fixed"), json!({"metadata": {"labels": {"rack": "r"}}}));
     for (key, value, source, expected) in [
         ("kubernetes.io/hostname", "a", "local", "it has the PersistentVolume v"),
         ("kubernetes.io/hostname", "fixed", "local", "goes"),
         ("lvm/node", "a", "csi", "it has the PersistentVolume v"),
+        ("lvm/id", "7", "csi", "it has the PersistentVolume v"),
         ("zone", "z", "csi", "goes"),
+        ("rack", "r", "csi", "goes"),
     ] {
         let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
         let spec = json!({source: {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
         let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": spec});
-        assert_eq!(shrunk(vec![with(node("a"), labels.clone()), volume], 1), expected, "{key}={value}");
+        assert_eq!(
+            shrunk(vec![with(node("a"), labels.clone()), fixed.clone(), volume], 1),
+            expected,
+            "{key}={value}"
+        );
+    }
+}
+
+#[test]
+fn a_host_path_behind_a_claim_holds_the_node_of_its_pod() {
+    let mounts = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}});
+    let claim = json!({
+        "kind": "PersistentVolumeClaim", "spec": {"volumeName": "v"}, "status": {"phase": "Bound"},
+        "metadata": {"name": "c", "namespace": "default", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+    });
+    for (source, node, expected) in [
+        ("hostPath", "a", "it has the PersistentVolume v"),
+        ("hostPath", "fixed", "goes"),
+        ("nfs", "a", "goes"),
+    ] {
+        let spec = json!({source: {}, "claimRef": {"namespace": "default", "name": "c"}});
+        let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": spec});
+        assert_eq!(
+            shrunk(vec![with(pod("p", "1", node), mounts.clone()), claim.clone(), volume], 1),
+            expected
+        );
     }
 }

@@ -104,7 +104,7 @@ impl NodeGroups for World {
     }
 
     async fn group_of(&self, node: &NodeRef) -> cloud::Result<Option<Group>> {
-        Ok((node.name != "fixed").then(group))
+        Ok((!["fixed", "unknown"].contains(&&*node.name)).then(group))
     }
 
     async fn target_size(&self, _: &str) -> cloud::Result<usize> {

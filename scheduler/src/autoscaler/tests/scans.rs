@@ -28,6 +28,10 @@ fn view(objects: &[Value]) -> View {
     View { snapshot: Box::new(move || snapshot.clone()), pods: cache(objects), budgets: cache(objects) }
 }
 
+fn down() -> Value {
+    json!({"status": {"conditions": []}})
+}
+
 fn member(name: &str, state: State) -> Member {
     Member { provider_id: format!("mock://{name}"), state }
 }
@@ -82,6 +86,12 @@ impl Rig {
         self.now += Duration::from_secs(minutes * 60);
         self.autoscaler.scan(self.now).await;
         std::mem::take(&mut *self.world.calls.lock()).join(", ")
+    }
+
+    fn change(&self, name: &str, change: Value) {
+        let mut objects = self.world.objects.lock();
+        let object = objects.iter_mut().find(|one| one["metadata"]["name"] == name).unwrap();
+        *object = with(object.take(), change);
     }
 
     /// Those of `a`, or "gone".
@@ -151,7 +161,9 @@ async fn a_machine_that_fails_or_never_registers_is_given_up() {
 
 #[tokio::test]
 async fn a_machine_that_may_be_a_node_is_not_given_up() {
-    for registered in [node("a"), with(node("a"), json!({"spec": {"providerID": ""}}))] {
+    let named = |name: &str, id: &str| with(node(name), json!({"spec": {"providerID": id}}));
+    for registered in [node("a"), named("a", ""), named("unknown", ""), with(named("a", "other://a"), down())]
+    {
         let mut rig = Rig::new(Vec::new(), vec![member("a", State::Running)]).await;
         rig.scan(0).await;
         rig.world.objects.lock().push(registered);
@@ -173,12 +185,12 @@ async fn an_unneeded_node_is_drained_and_its_node_outlives_its_machine() {
 #[tokio::test]
 async fn a_drain_that_fails_leaves_no_taint() {
     for (broken, calls) in
-        [("evict", "evict p/evict p"), ("delete", "evict p/delete mock://a"), ("list", "/")]
+        [("evict", "evict p/evict p/"), ("delete", "evict p/delete mock://a/"), ("list", "//")]
     {
         let mut rig = Rig::draining().await;
         *rig.world.broken.lock() = broken;
-        assert_eq!([rig.scan(1).await, rig.scan(2).await].join("/"), calls);
-        assert_eq!(rig.taints(), "", "{broken}");
+        assert_eq!([rig.scan(1).await, rig.scan(2).await, rig.scan(1).await].join("/"), calls);
+        assert_ne!(rig.taints(), DRAINING, "{broken}");
         rig.until_event(if broken == "list" { "CloudProviderError" } else { "ScaleDownFailed" }).await;
     }
 }
@@ -200,10 +212,79 @@ async fn what_the_caches_lack_still_holds_a_node() {
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["a"]}]});
     let spec = json!({"local": {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
     let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": spec});
-    for unseen in [volume, with(pod("bare", "0", "a"), json!({"metadata": {"ownerReferences": []}}))] {
+    let twin = with(node("twin"), json!({"spec": {"providerID": "mock://a"}}));
+    for unseen in [volume, twin, with(pod("bare", "0", "a"), json!({"metadata": {"ownerReferences": []}}))] {
         let mut rig = Rig::draining().await;
         rig.autoscaler.view = view(&rig.world.objects.lock());
         rig.world.objects.lock().push(unseen);
         assert_eq!([rig.scan_stale(0).await, rig.taints()], ["", ""]);
     }
+}
+
+#[tokio::test]
+async fn a_deletion_whose_call_fails_may_take_effect() {
+    let mut rig = Rig::draining().await;
+    *rig.world.broken.lock() = "delete";
+    assert_eq!(
+        [rig.scan(0).await, rig.scan(0).await, rig.taints()],
+        ["evict p", "delete mock://a", DRAINING]
+    );
+    rig.autoscaler.stop().await;
+    assert_eq!([rig.scan(0).await, rig.taints()], ["", DRAINING]);
+    (*rig.world.target.lock(), *rig.world.members.lock()) = (0, vec![member("a", State::Deleting)]);
+    assert_eq!([rig.scan(30).await, rig.scan(30).await, rig.taints()], ["", "", DRAINING]);
+    rig.world.members.lock().clear();
+    assert_eq!([rig.scan(0).await, rig.taints()], ["", "gone"]);
+}
+
+#[tokio::test]
+async fn a_machine_that_vanishes_during_a_failover_loses_its_node_once_that_is_drained_and_down() {
+    for (is_drained, expected) in [(true, "gone"), (false, DRAINING)] {
+        let mut rig = Rig::draining().await;
+        if is_drained {
+            assert_eq!(rig.scan(0).await, "evict p");
+        }
+        let mut rig = Rig::on(rig.world).await;
+        (*rig.world.target.lock(), *rig.world.members.lock()) = (0, Vec::new());
+        assert_eq!([rig.scan(0).await, rig.taints()], ["", DRAINING]);
+        rig.change("a", down());
+        *rig.world.broken.lock() = "list";
+        assert_eq!([rig.scan(1).await, rig.taints()], ["", DRAINING]);
+        *rig.world.broken.lock() = "";
+        assert_eq!([rig.scan(1).await, rig.taints()], ["", expected]);
+    }
+}
+
+#[tokio::test]
+async fn a_pod_on_a_node_that_is_down_gets_its_grace_period() {
+    let mut rig = Rig::draining().await;
+    rig.change("a", down());
+    for (end, calls) in [("9000-01-01T00:00:00Z", ""), ("2000-01-01T00:00:00Z", "delete mock://a")] {
+        rig.change("p", json!({"metadata": {"deletionTimestamp": end}}));
+        assert_eq!(rig.scan(0).await, calls);
+    }
+}
+
+#[tokio::test]
+async fn a_machine_that_cannot_be_given_up_causes_one_back_off() {
+    let mut rig =
+        Rig::new(vec![pod("p", "3", "")], vec![member("a", State::Failed("quota".to_owned()))]).await;
+    *rig.world.broken.lock() = "delete";
+    assert_eq!([rig.scan(0).await, rig.scan(5).await], ["delete mock://a", "delete mock://a, increase 1"]);
+}
+
+#[tokio::test]
+async fn a_new_node_is_on_its_way_until_it_offers_its_groups_devices() {
+    let gpu = json!({"example.com/gpu": "1"});
+    let asking = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": gpu}}]}});
+    let objects = vec![
+        with(node("a"), json!({"status": {"allocatable": gpu}})),
+        with(pod("p", "0", "a"), asking.clone()),
+        with(pod("q", "0", ""), asking),
+    ];
+    let mut rig = Rig::new(objects, vec![member("a", State::Running)]).await;
+    assert_eq!(rig.scan(0).await, "increase 1");
+    rig.world.members.lock().push(member("b", State::Running));
+    rig.world.objects.lock().push(node("b"));
+    assert_eq!([rig.scan(1).await, rig.scan(1).await], ["", ""]);
 }
