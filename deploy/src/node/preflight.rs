@@ -132,7 +132,7 @@ fn ports(host: &Host) -> Problems {
         Component::ControllerManager => &[10257],
         Component::Kubelet => &[10248, 10250],
         Component::Proxy => &[10256],
-        Component::Ingress => &[10254],
+        Component::Ingress => &[10244],
     };
     let ports = services::components(host).flat_map(|component| of(component).iter().copied());
     ports

@@ -49,7 +49,7 @@ fn endpoint(service: &Service) -> Option<(String, &'static str)> {
         "controller-manager" => 10257,
         "kubelet" => 10248,
         "proxy" => 10256,
-        "ingress" => 10254,
+        "ingress" => 10244,
         _ => return None,
     };
     let address = flag("--ops-bind-address=").map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned);

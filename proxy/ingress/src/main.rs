@@ -14,7 +14,8 @@ use process::{Drain, Health, OpsArgs};
 use tracing::info;
 use windlass_ingress::{routes, serve, startup};
 
-const OPS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
+/// ingress-nginx, which may run in the host's network, has 10245 to 10247 and 10254.
+const OPS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10244);
 /// For the controller to hand over to other replicas.
 const DRAIN: Duration = Duration::from_secs(5);
 
