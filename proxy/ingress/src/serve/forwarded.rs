@@ -57,7 +57,7 @@ impl Origin {
                     break;
                 }
             }
-            remove(headers, |name| name.as_str().contains('_') && is_forwarding(name));
+            remove(headers, |name| is_forwarding(name) && !spelled(name).eq(name.as_str().bytes()));
         } else {
             remove(headers, is_forwarding);
         }
@@ -89,10 +89,18 @@ pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
     remove(trailers, is_forwarding);
 }
 
-/// Underscores count as hyphens, since CGI-style backends cannot tell them apart.
+/// Whether the client used HTTPS, if only as far as a trusted proxy. `headers` must have been stamped.
+pub(super) fn is_https(headers: &HeaderMap) -> bool {
+    tokens(headers, &PROTO).next_back().is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"))
+}
+
 fn is_forwarding(name: &HeaderName) -> bool {
-    let spelled = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-    name == FORWARDED || spelled().take(12).eq(*b"x-forwarded-") || spelled().eq(*b"x-real-ip")
+    name == FORWARDED || spelled(name).take(12).eq(*b"x-forwarded-") || spelled(name).eq(*b"x-real-ip")
+}
+
+/// All punctuation counts as a hyphen, since CGI-style backends cannot tell it apart.
+fn spelled(name: &HeaderName) -> impl Iterator<Item = u8> {
+    name.as_str().bytes().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
 }
 
 fn remove(headers: &mut HeaderMap, is_doomed: impl Fn(&HeaderName) -> bool) {

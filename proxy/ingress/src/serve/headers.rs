@@ -22,7 +22,7 @@ pub(super) fn clean_request(request: &mut Parts) -> Result<Option<HeaderValue>, 
     if !headers.keys().any(|name| is_hop_by_hop(name) || name == EXPECT) {
         return Ok(None);
     }
-    if tokens(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked")) {
+    if has_unknown_coding(headers) {
         return Err(Failure::UnsupportedEncoding);
     }
     let has = |name, token: &[u8]| tokens(headers, name).any(|found| found.eq_ignore_ascii_case(token));
@@ -37,6 +37,13 @@ pub(super) fn clean_request(request: &mut Parts) -> Result<Option<HeaderValue>, 
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     Ok(upgrade)
+}
+
+/// Whether the body has a transfer coding that hyper does not undo.
+pub(super) fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    let is_known =
+        |coding: &[u8]| [&b"chunked"[..], b"identity"].iter().any(|one| coding.eq_ignore_ascii_case(one));
+    !tokens(headers, &TRANSFER_ENCODING).all(is_known)
 }
 
 /// Removes the headers of one connection, and those that `Connection` names.

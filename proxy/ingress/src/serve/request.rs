@@ -114,6 +114,10 @@ fn clean_response(
     client: &Client,
 ) -> Result<(), Failure> {
     *response.version_mut() = Version::HTTP_11;
+    // Transfer-Encoding is not forwarded, so the client would take the coded bytes for the content.
+    if headers::has_unknown_coding(response.headers()) {
+        return Err(Failure::BackendFailed);
+    }
     let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let protocol = if is_switching { response.headers().get(UPGRADE).cloned() } else { None };
     headers::remove_hop_by_hop(response.headers_mut());

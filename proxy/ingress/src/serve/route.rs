@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 
 use super::failure::Failure;
-use super::forwarded::Origin;
+use super::forwarded::{Origin, is_https};
 use crate::table::path::{self, Reading};
 use crate::table::{
     Backend, Filter, Found, HeaderModifier, PathModifier, Redirect, Routes, Rule, Target, Upstream,
@@ -77,7 +77,8 @@ impl Route {
                     }
                     rewritten = rewrite.path.as_ref().or(rewritten);
                 }
-                Filter::Redirect(redirect) => {
+                Filter::RedirectUnlessHttps(_) if is_https(&request.headers) => {}
+                Filter::Redirect(redirect) | Filter::RedirectUnlessHttps(redirect) => {
                     let location = location(redirect, &request.uri, self.matched, host, origin);
                     return Ok(Action::Redirect(redirect.status, location.ok_or(Failure::InvalidFilter)?));
                 }

@@ -76,6 +76,8 @@ pub enum Filter {
     ResponseHeaders(HeaderModifier),
     /// Responds with a redirect instead of forwarding.
     Redirect(Redirect),
+    /// The same, unless the client used HTTPS, if only as far as a trusted proxy.
+    RedirectUnlessHttps(Redirect),
     /// Changes the URL that the backend sees.
     Rewrite(Rewrite),
 }

@@ -246,3 +246,12 @@ async fn malformed_requests_reach_no_backend() {
         assert_eq!(status(&call(address, request).await), expected, "{request}");
     }
 }
+
+#[tokio::test]
+async fn a_response_in_another_transfer_coding_is_not_passed_off_as_plain() {
+    let (proxy, backend) = (Proxy::start(), Backend::new().await);
+    let mut client = Wire::open(proxy.forward(&[backend.address]), &get("/")).await;
+    let mut server = backend.asked().await;
+    server.send("HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\n\r\n1\r\nz\r\n0\r\n\r\n").await;
+    assert_eq!(status(&client.head().await), 502);
+}

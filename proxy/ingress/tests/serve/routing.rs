@@ -14,7 +14,8 @@ use crate::proxy::{Proxy, routes, rule, rule_to, upstream};
 
 const FORGED: &str = "GET / HTTP/1.1\r\nhost: a.test:8080\r\nx-forwarded-for: 198.51.100.1\r\n\
     x-forwarded-for: 192.0.2.1\r\nx_forwarded_for: 10.0.0.1\r\nx-real-ip: 10.0.0.1\r\nforwarded: for=192.0.2.1\r\n\
-    x-forwarded-proto: https\r\nx-forwarded-host: b.test\r\nx-forwarded-port: 443\r\nx-forwarded-user: root\r\n\r\n";
+    x-forwarded-proto: https\r\nx-forwarded-host: b.test\r\nx-forwarded-port: 443\r\nx-forwarded-user: root\r\n\
+    x.real.ip: 10.0.0.1\r\n\r\n";
 
 #[tokio::test]
 async fn no_spelling_of_a_path_crosses_a_rule() {
@@ -64,6 +65,7 @@ async fn a_client_cannot_forge_forwarding_headers_not_even_for_a_match() {
         ("x-forwarded-port", Some(&address.port().to_string())),
         ("forwarded", Some("for=127.0.0.1;proto=http;host=\"a.test:8080\"")),
         ("x_forwarded_for", None),
+        ("x.real.ip", None),
         ("x-forwarded-user", None),
     ] {
         assert_eq!(header(body(&response), name).as_deref(), expected, "{name}");
@@ -82,6 +84,7 @@ async fn a_trusted_proxy_is_believed() {
         ("x-forwarded-port", Some("443")),
         ("forwarded", Some("for=192.0.2.1, for=127.0.0.1;proto=http;host=\"a.test:8080\"")),
         ("x_forwarded_for", None),
+        ("x.real.ip", None),
     ] {
         assert_eq!(header(body(&response), name).as_deref(), expected, "{name}");
     }
@@ -156,4 +159,19 @@ async fn an_invalid_backend_fails_only_its_share() {
     assert_eq!(seen, [200, 500].into());
     assert_eq!(status(&call(address, &get("/empty")).await), 503);
     assert_eq!(status(&call(address, &get("/none")).await), 500);
+}
+
+#[tokio::test]
+async fn https_as_far_as_a_trusted_proxy_is_not_redirected() {
+    for (trusted, request, expected) in
+        [("127.0.0.1/32", FORGED, 200), ("127.0.0.1/32", &*get("/"), 308), ("10.0.0.0/8", FORGED, 308)]
+    {
+        let proxy = Proxy::with(|options| options.trusted_proxies = vec![trusted.parse().unwrap()]);
+        let (scheme, moved) = (Some("https".parse().unwrap()), StatusCode::PERMANENT_REDIRECT);
+        let redirect = Redirect { scheme, hostname: None, port: None, path: None, status: moved };
+        let mut secure = rule(Protocol::Http1, &[echo("web").await]);
+        secure.filters.push(Filter::RedirectUnlessHttps(redirect));
+        let response = call(proxy.listen(routes([("/", secure)]), None), request).await;
+        assert_eq!(status(&response), expected, "{trusted}: {request}");
+    }
 }

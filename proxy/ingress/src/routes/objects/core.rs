@@ -69,9 +69,10 @@ impl Balanced {
 }
 
 #[derive(Default, Deserialize, PartialEq)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub(crate) struct Slice {
     pub metadata: SliceMetadata,
+    address_type: Text,
     ports: Option<Box<[Port]>>,
     endpoints: Option<Box<[Endpoint]>>,
 }
@@ -122,13 +123,14 @@ impl Slice {
         self.ports.as_deref().unwrap_or_default()
     }
 
+    /// None in a slice of DNS names: the API server refuses `127.0.0.1` as an address, but not as a name.
     pub(crate) fn endpoints(&self) -> &[Endpoint] {
-        self.endpoints.as_deref().unwrap_or_default()
+        self.endpoints.as_deref().filter(|_| &*self.address_type != "FQDN").unwrap_or_default()
     }
 }
 
 impl Endpoint {
-    /// `None` in a slice of DNS names. Further addresses are of the same pod.
+    /// Further addresses are of the same pod.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.addresses.first()?.parse().ok()
     }

@@ -9,6 +9,7 @@ use http::uri::Scheme;
 
 use super::annotations::{self, Effect};
 use super::backends::{self, Upstreams};
+use super::gateway::Secured;
 use super::{CONTROLLER, Warning};
 use crate::routes::cluster::Cluster;
 use crate::routes::objects::ingress::{Backend, Class, HttpPath, Ingress, PathType};
@@ -59,6 +60,8 @@ pub(super) struct Ingresses<'a> {
     owners: HashMap<Place<'a>, &'a Key>,
     /// By host: the Ingress and the name of its Secret.
     secrets: HashMap<&'a str, (&'a Key, &'a str)>,
+    /// By hostname: the Gateway listeners on the port of HTTPS.
+    listeners: HashMap<&'a str, Secured<'a>>,
 }
 
 /// What two rules cannot share.
@@ -83,8 +86,12 @@ struct Current<'a> {
     is_blocked: bool,
 }
 
-pub(super) fn translate<'a>(cluster: &'a Cluster, upstreams: &mut Upstreams) -> Ingresses<'a> {
-    let (classes, mut all) = (Classes::of(cluster), Ingresses::default());
+pub(super) fn translate<'a>(
+    cluster: &'a Cluster,
+    upstreams: &mut Upstreams,
+    listeners: HashMap<&'a str, Secured<'a>>,
+) -> Ingresses<'a> {
+    let (classes, mut all) = (Classes::of(cluster), Ingresses { listeners, ..Ingresses::default() });
     for (key, object) in cluster.ingresses.by_age() {
         let Some(class) = classes.select(&object.body) else { continue };
         all.exist = true;
@@ -96,10 +103,10 @@ pub(super) fn translate<'a>(cluster: &'a Cluster, upstreams: &mut Upstreams) -> 
             );
         }
         let (current, spec) = (all.annotations(key, &object.body), &object.body.spec);
-        all.tls(cluster, key, &object.body);
+        all.tls(cluster, key, &object.body, &object.created);
         for rule in &spec.rules {
             for path in &rule.http.paths {
-                if let Some(place) = all.claim(key, &rule.host, path) {
+                if let Some(place) = all.claim(&current, &rule.host, path) {
                     let handling = all.handling(cluster, upstreams, &current, &path.backend);
                     all.paths.push((place, handling));
                 }
@@ -139,9 +146,14 @@ impl<'a> Ingresses<'a> {
             None => handling.rule.clone(),
             port => {
                 let (scheme, status) = (Some(Scheme::HTTPS), StatusCode::PERMANENT_REDIRECT);
-                let filters =
-                    vec![Filter::Redirect(Redirect { scheme, hostname: None, port, path: None, status })];
-                Arc::new(Rule { source: handling.rule.source.clone(), filters, ..Rule::default() })
+                let filters = vec![Filter::RedirectUnlessHttps(Redirect {
+                    scheme,
+                    hostname: None,
+                    port,
+                    path: None,
+                    status,
+                })];
+                Arc::new(Rule { filters, ..Rule::clone(&handling.rule) })
             }
         };
         for (place, handling) in self.paths.iter().chain(&self.fallbacks) {
@@ -183,7 +195,7 @@ impl<'a> Ingresses<'a> {
         }
     }
 
-    fn tls(&mut self, cluster: &Cluster, key: &'a Key, ingress: &'a Ingress) {
+    fn tls(&mut self, cluster: &Cluster, key: &'a Key, ingress: &'a Ingress, created: &str) {
         for tls in &ingress.spec.tls {
             if tls.secret_name.is_empty() {
                 self.warn(key, "InvalidCertificate", "an entry of spec.tls has no secretName".into());
@@ -203,6 +215,15 @@ impl<'a> Ingresses<'a> {
                 hosts.extend(hosts.is_empty().then_some(""));
             }
             for host in hosts {
+                if let Some(older) = self.listeners.get(host).filter(|listener| listener.created < created) {
+                    if !older.secrets.contains(&Key::new(&*key.namespace, &*tls.secret_name)) {
+                        let owner = older.gateway;
+                        let message =
+                            format!("host {host:?} has the certificate of the older Gateway {owner}");
+                        self.warn(key, "CertificateConflict", message);
+                    }
+                    continue;
+                }
                 let (owner, secret) = *self.secrets.entry(host).or_insert((key, &tls.secret_name));
                 // One Ingress may offer a host certificates of several key types.
                 if owner == key {
@@ -215,13 +236,21 @@ impl<'a> Ingresses<'a> {
         }
     }
 
-    fn claim(&mut self, key: &'a Key, host: &'a str, path: &'a HttpPath) -> Option<Place<'a>> {
-        let (text, is_exact) = (&*path.path, path.path_type == PathType::Exact);
+    fn claim(&mut self, current: &Current<'a>, host: &'a str, path: &'a HttpPath) -> Option<Place<'a>> {
+        let (key, mut text, is_exact) = (current.key, &*path.path, path.path_type == PathType::Exact);
         if path.path_type == PathType::ImplementationSpecific
-            && text.contains(['*', '(', '[', '^', '$', '|', '{'])
+            && let Some((literal, _)) = text.split_once(['*', '(', '[', '^', '$', '|', '{'])
         {
-            self.warn(key, "InvalidPath", format!("path {text:?} is left out: patterns are not supported"));
-            return None;
+            if !current.is_blocked {
+                self.warn(
+                    key,
+                    "InvalidPath",
+                    format!("path {text:?} is left out: patterns are not supported"),
+                );
+                return None;
+            }
+            // Left out, what it protects would be served by a shorter path of another Ingress.
+            text = literal.trim_end_matches(['.', '?']);
         }
         let place = Place { host, path: if is_exact { text } else { text.trim_end_matches('/') }, is_exact };
         if let Some(owner) = self.owners.get(&place) {

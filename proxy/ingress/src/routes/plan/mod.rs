@@ -63,8 +63,8 @@ struct Draft {
 pub(crate) fn build(cluster: &Cluster, ports: &Ports, reused: &mut Reused) -> (Table, Report) {
     reused.upstreams.prune();
     reused.patterns.retain(|_, (_, is_used)| std::mem::take(is_used));
-    let ingresses = ingress::translate(cluster, &mut reused.upstreams);
     let mut gateways = gateway::Gateways::accept(cluster, ports);
+    let ingresses = ingress::translate(cluster, &mut reused.upstreams, gateways.secured(ports.https));
     let has_gateway = gateways.ports().any(|port| port == ports.http || port == ports.https);
     let is_shared = !has_gateway && !ingresses.redirects();
 

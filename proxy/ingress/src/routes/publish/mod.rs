@@ -11,8 +11,8 @@ use tracing::warn;
 use super::cluster::{Cluster, Kind};
 use super::objects::ingress::MANAGER;
 
-/// Writes under way at a time.
-const CONCURRENCY: usize = 4;
+/// Writes under way at a time. Each waits for the store's disk, which syncs concurrent ones together.
+const CONCURRENCY: usize = 16;
 
 /// A patch of one object.
 pub(crate) struct Write {

@@ -267,3 +267,16 @@ fn matches_filters_and_grpc_methods_reach_the_table() {
             if headers.set[0].1 == "z" && url.path.is_some()));
     }
 }
+
+#[test]
+fn a_listener_without_its_secret_keeps_its_hostname() {
+    let mut fixture = with_listeners(
+        "{name: wide, port: 443, protocol: HTTPS, hostname: '*.test', tls: {certificateRefs: [{name: good}]}},
+         {name: own, port: 443, protocol: HTTPS, hostname: a.test, tls: {certificateRefs: [{name: gone}]}}",
+    );
+    fixture.secret("app", "good", true);
+    let rules = "rules: [{backendRefs: [{name: a, port: 80}]}]";
+    fixture.add(&route("r", &format!("parentRefs: [{{name: gw, sectionName: wide}}], {rules}")));
+    let (table, _) = fixture.build();
+    assert_eq!(["a.test/", "b.test/"].map(|url| get(&table, 443, url)), ["404", "app/a:80"]);
+}

@@ -190,3 +190,56 @@ fn a_status_write_builds_no_table() {
     one["metadata"]["annotations"] = json!({"windlass.dev/ssl-redirect": "true"});
     assert_eq!(fixture.change(RawKind::Modified, &one), Stale::Table);
 }
+
+#[test]
+fn a_slice_of_names_gives_no_endpoint() {
+    for (family, expected) in [("IPv4", 1), ("FQDN", 0)] {
+        let mut fixture = Fixture::new();
+        fixture.add(&format!(
+            "{{kind: EndpointSlice, metadata: {{namespace: app, name: s, labels: {{kubernetes.io/service-name: b}}}},
+              addressType: {family}, ports: [{{port: 8080}}], endpoints: [{{addresses: [192.0.2.1]}}]}}"
+        ));
+        let (table, _) = build(&mut fixture, &[ingress("one", 2020, &["a.test / Prefix b 80"])]);
+        let target = &rule(&table, 80, Request::get("http://a.test/")).unwrap().backends[0].target;
+        assert!(matches!(target, Target::Upstream(one) if one.endpoints().len() == expected), "{family}");
+    }
+}
+
+#[test]
+fn a_protected_pattern_is_not_served_by_a_shorter_path() {
+    for pattern in ["/admin(/|$)(.*)", "/admin.*", "/admin/*", "/admin/?(.*)"] {
+        let mut guarded =
+            ingress("guarded", 2021, &[&format!("a.test {pattern} ImplementationSpecific a 80")]);
+        guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+        let (table, _) =
+            build(&mut Fixture::new(), &[ingress("open", 2020, &["a.test / Prefix a 80"]), guarded]);
+        let found = ["a.test/admin", "a.test/admin/x", "a.test/x"].map(|url| get(&table, 80, url));
+        assert_eq!(found, ["403", "403", "app/a:80"], "{pattern}");
+    }
+}
+
+#[test]
+fn only_an_older_ingress_goes_before_a_gateways_certificate() {
+    let schemes = process::tls::provider().signature_verification_algorithms.supported_schemes();
+    let served = |table: &Table| {
+        table.listeners[&443].tls.as_ref().unwrap().select("a.test", &schemes).unwrap().cert.clone()
+    };
+    for (year, secret, is_replaced, expected) in [
+        (2019, "other", true, ""),
+        (2021, "other", false, "one CertificateConflict"),
+        (2021, "own", false, ""),
+    ] {
+        let mut fixture = gateway::with_listeners(
+            "{name: l, port: 443, protocol: HTTPS, hostname: a.test, tls: {certificateRefs: [{name: own}]}}",
+        );
+        ["own", "other"].into_iter().for_each(|name| fixture.secret("app", name, true));
+        let (before, mut one) = (served(&fixture.build().0), ingress("one", year, &["a.test / Prefix a 80"]));
+        one["spec"]["tls"] = json!([{"secretName": secret}]);
+        let (table, warnings) = build(&mut fixture, &[one]);
+        assert_eq!(
+            (served(&table) != before, &*warnings.concat()),
+            (is_replaced, expected),
+            "{year} {secret}"
+        );
+    }
+}

@@ -92,7 +92,7 @@ fn get(table: &Table, port: u16, url: &str) -> String {
     let Some(rule) = rule(table, port, Request::get(format!("http://{url}"))) else {
         return "404".to_owned();
     };
-    if let Some(Filter::Redirect(redirect)) = rule.filters.first() {
+    if let Some(Filter::Redirect(redirect) | Filter::RedirectUnlessHttps(redirect)) = rule.filters.first() {
         return redirect.status.as_str().to_owned();
     }
     let shares = rule.backends.iter().map(|backend| {

@@ -6,7 +6,7 @@ mod attach;
 mod listeners;
 mod rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use client::Key;
 
@@ -59,6 +59,13 @@ impl Condition {
     }
 }
 
+/// A served HTTPS listener, whose certificate a younger Ingress must not replace.
+pub(super) struct Secured<'a> {
+    pub gateway: &'a Key,
+    pub created: &'a str,
+    pub secrets: Vec<Key>,
+}
+
 /// The Gateways of our classes while a table is built.
 pub(super) struct Gateways<'a> {
     cluster: &'a Cluster,
@@ -107,12 +114,29 @@ impl<'a> Gateways<'a> {
         self.listeners.iter().filter(|one| one.report.is_served).map(|one| one.spec.port)
     }
 
+    /// The listeners on `port`, which is for HTTPS, by hostname.
+    pub(super) fn secured(&self, port: u16) -> HashMap<&'a str, Secured<'a>> {
+        let cluster = self.cluster;
+        let secured = |listener: &Accepted<'a>| {
+            let (gateway, spec) = (listener.gateway, listener.spec);
+            let secrets = spec.tls.certificate_refs.iter().map(|one| one.key(&gateway.namespace)).collect();
+            Some((
+                &*spec.hostname,
+                Secured { gateway, created: &cluster.gateways.get(gateway)?.created, secrets },
+            ))
+        };
+        let served = self.listeners.iter().filter(|one| one.report.is_served && one.spec.port == port);
+        served.filter_map(secured).collect()
+    }
+
     /// Adds the listeners, and the routes that attach to them.
     pub(super) fn add_to(&mut self, drafts: &mut BTreeMap<u16, Draft>, reused: &mut Reused) {
-        for listener in self.listeners.iter().filter(|one| one.report.is_served) {
+        // One that lacks its Secret keeps its hostname, or a wider listener would get its requests.
+        let open: BTreeSet<_> = self.ports().collect();
+        for listener in self.listeners.iter().filter(|one| one.holds_port && open.contains(&one.spec.port)) {
             let (draft, host) =
                 (drafts.entry(listener.spec.port).or_default(), Host::gateway(&listener.spec.hostname));
-            for certificate in &listener.certificates {
+            for certificate in listener.certificates.iter().filter(|_| listener.report.is_served) {
                 draft.tls.get_or_insert_default().add(&host, certificate.clone());
             }
             if host != Host::Any {
