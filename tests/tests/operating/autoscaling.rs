@@ -181,6 +181,14 @@ fn an_autoscaler_sizes_a_custom_resource_by_each_metrics_api() -> Result<()> {
     cluster.wait_for_event("h", "SuccessfulRescale", "New size: 1; reason: All metrics below target")?;
     cluster.wait_for(&fleet, "/spec/size", json!(1))?;
 
+    a_deployment_is_raised_to_its_minimum(&cluster)?;
+    cluster.create(AUTOSCALERS_V1, object("twin", spec))?;
+    wait_for_reason(&cluster, "ScalingActive", "AmbiguousSelector")?;
+    assert_eq!(cluster.denials(), "");
+    Ok(())
+}
+
+fn a_deployment_is_raised_to_its_minimum(cluster: &Cluster) -> Result<()> {
     let template =
         json!({"metadata": {"labels": {"app": "d"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     cluster.create(
@@ -192,9 +200,5 @@ fn an_autoscaler_sizes_a_custom_resource_by_each_metrics_api() -> Result<()> {
         AUTOSCALERS,
         object("d", json!({"scaleTargetRef": deployment, "minReplicas": 2, "maxReplicas": 2})),
     )?;
-    cluster.wait_for(&format!("{DEPLOYMENTS}/d"), "/spec/replicas", json!(2))?;
-    cluster.create(AUTOSCALERS_V1, object("twin", spec))?;
-    wait_for_reason(&cluster, "ScalingActive", "AmbiguousSelector")?;
-    assert_eq!(cluster.denials(), "");
-    Ok(())
+    cluster.wait_for(&format!("{DEPLOYMENTS}/d"), "/spec/replicas", json!(2))
 }
