@@ -21,13 +21,23 @@ pub mod resource;
 pub mod schedule;
 pub mod schema;
 pub mod selector;
-mod shown;
 pub mod validation;
 pub mod volume;
 pub mod yaml;
 
-pub use field::{Cause, FieldError};
-pub use resource::{Resource, builtin};
+mod app_armor;
+mod cause;
+mod columns;
+mod descriptions;
+mod descriptor;
+mod formats;
+mod qos;
+mod shown;
+
+pub use cause::Cause;
+pub use descriptor::Resource;
+pub use field::FieldError;
+pub use resource::builtin;
 pub use schema::Schema;
 
 /// How many lists and objects of a value lie inside each other.

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
+use crate::formats::quoted;
 use crate::schema::{Field, Shape, Struct, Type};
 
 /// First words of field names that Go writes in capitals.
@@ -32,30 +33,6 @@ pub(crate) fn typed(value: &Value, kind: &Type) -> String {
     let mut text = String::new();
     write(&mut text, value, kind);
     text
-}
-
-/// Text as Go's `%q` writes it.
-pub(crate) fn quoted(text: &str) -> String {
-    let mut shown = String::from('"');
-    for character in text.chars() {
-        let code = u32::from(character);
-        match character {
-            '\u{7}' => shown.push_str("\\a"),
-            '\u{8}' => shown.push_str("\\b"),
-            '\u{b}' => shown.push_str("\\v"),
-            '\u{c}' => shown.push_str("\\f"),
-            '"' | '\\' | '\n' | '\r' | '\t' => shown.extend(character.escape_default()),
-            '\'' => shown.push('\''),
-            _ if code < 0x20 || code == 0x7f => shown.push_str(&format!("\\x{code:02x}")),
-            // A letter before it keeps accents from being escaped.
-            _ if format!("a{character}").escape_debug().count() == 2 => {
-                shown.push(character);
-            }
-            _ if code > 0xffff => shown.push_str(&format!("\\U{code:08x}")),
-            _ => shown.push_str(&format!("\\u{code:04x}")),
-        }
-    }
-    shown + "\""
 }
 
 /// JSON as Go writes it, fit for a web page.
@@ -167,19 +144,6 @@ mod tests {
     use super::*;
     use crate::schema::named;
     use serde_json::json;
-
-    #[test]
-    fn texts_are_quoted_as_go_does() {
-        for (text, shown) in [
-            ("a\"b\\c'd", r#""a\"b\\c'd""#),
-            ("\n\t\u{1}\u{7f}", r#""\n\t\x01\x7f""#),
-            ("é e\u{301} 世界 😀", "\"é e\u{301} 世界 😀\""),
-            ("\u{200b}\u{a0}\u{e0001}", r#""\u200b\u00a0\U000e0001""#),
-            ("<a & b>", "\"<a & b>\""),
-        ] {
-            assert_eq!(quoted(text), shown);
-        }
-    }
 
     #[test]
     fn values_have_the_names_and_the_order_of_their_type() {

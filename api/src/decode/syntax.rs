@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 
-use crate::shown::quoted;
+use crate::formats::quoted;
 
 /// Go's parser goes no deeper.
 const MOST_DEPTH: usize = 10_000;

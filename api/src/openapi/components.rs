@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::{Dialect, descriptions};
+use super::Dialect;
 use crate::Resource;
+use crate::descriptions;
 use crate::schema::{self, Field, Shape, Struct, StructRef, Type};
 
 /// Collects types as operations and other types refer to them.

@@ -5,7 +5,6 @@
 
 mod binary;
 mod components;
-pub(crate) mod descriptions;
 mod operations;
 mod parameters;
 mod paths;

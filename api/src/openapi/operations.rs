@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::parameters::{DELETE, DELETE_COLLECTION, LIST, PATCH, PATH, Parameter, WRITE};
 use crate::Resource;
-use crate::resource::Subresource;
+use crate::descriptor::Subresource;
 use crate::schema::{self, Field, Shape, StructRef};
 
 /// Group, version and kind.

@@ -5,9 +5,8 @@ use std::sync::{Arc, LazyLock};
 use serde_json::Value;
 
 use super::kinds::GROUPS;
-use super::strategy::{Strategy, Validate};
-use super::{Resource, Subresource};
-use crate::{Schema, printing, schema};
+use super::{Resource, Strategy, Subresource, Validate};
+use crate::{Schema, columns, schema};
 
 /// All built-in kinds of v1.36 that are on by default, in the order of discovery.
 pub fn builtin() -> &'static [Arc<Resource>] {
@@ -75,7 +74,7 @@ impl Kind {
             verbs: words(self.verbs),
             subresources: self.subresources.iter().map(part).collect(),
             schema: schema(group, self.kind),
-            columns: printing::columns(self.kind).into(),
+            columns: columns::of(self.kind).into(),
             selectable_fields: self.selectable_fields.iter().map(|&path| path.to_owned()).collect(),
             strategy: &self.strategy,
         }

@@ -8,6 +8,7 @@
 //! `NAME = TYPE[: VALUE | ..]` names another type, and the texts that it may hold.
 
 mod custom;
+pub(crate) mod rules;
 mod table;
 
 use std::borrow::Cow;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::validation::custom::Rules;
+use rules::Rules;
 pub(crate) use table::package;
 pub use table::{builtin, named};
 

@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 
 use super::SelectorError;
-use crate::validation::formats::{label_value, qualified_name};
+use crate::formats::{label_value, qualified_name};
 
 /// A parsed label selector, as `app in (a,b),!beta`. The default selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

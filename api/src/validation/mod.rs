@@ -20,7 +20,6 @@ pub(crate) mod endpoints;
 mod environment;
 pub(crate) mod events;
 pub(crate) mod flow;
-pub(crate) mod formats;
 mod job_policies;
 mod job_status;
 pub(crate) mod jobs;
@@ -58,7 +57,7 @@ use serde_json::Value;
 pub use formats::{dns_label, dns_subdomain, path_segment};
 pub use services::families as service_families;
 
-use crate::{FieldError, Resource};
+use crate::{FieldError, Resource, formats};
 
 /// Why no object can have a name, in the words of upstream's clients.
 pub fn name_fault(name: &str) -> Option<String> {

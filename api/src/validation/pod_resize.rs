@@ -19,7 +19,7 @@ pub(super) fn check(pod: &At<'_, '_>, old: &Value, faults: &mut Faults) {
     let before = faults.len();
     let (spec, status, old) = (pod.field("spec"), &old["status"], &old["spec"]);
     let class = &status["qosClass"];
-    if *class != crate::resource::quality(spec.value) {
+    if *class != crate::qos::class(spec.value) {
         spec.showing(class).invalid(faults, "Pod QOS Class may not change as a result of resizing");
     }
     let mut running =

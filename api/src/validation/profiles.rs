@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::at::{At, Faults};
 use super::pods::visible;
 use super::volumes::descending_path;
-use crate::shown::quoted;
+use crate::formats::quoted;
 
 const KINDS: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
 const LOCAL: &str = "localhost/";

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::at::{At, Faults};
 use super::devices::{EFFECTS, list, pool_name, qualified_name, set};
-use super::formats::{dns_label, dns_subdomain, is_semver, label_value};
+use super::formats::{dns_label, dns_subdomain, label_value};
 use super::metadata::label_key;
 use super::placement;
 use super::volumes::driver_name;
@@ -306,4 +306,13 @@ fn steps(
             step.showing(value.value).invalid(faults, &why);
         }
     }
+}
+
+/// Whether it is a version of three numbers, perhaps with names of a stage and a build: `1.2.3-rc.1+5`.
+fn is_semver(text: &str) -> bool {
+    const NUMBER: &str = r"(0|[1-9]\d*)";
+    const STAGE: &str = r"(0|[1-9]\d*|\d*[a-zA-Z-][0-9a-zA-Z-]*)";
+    const BUILD: &str = "[0-9a-zA-Z-]+";
+    let version = format!(r"^{NUMBER}\.{NUMBER}\.{NUMBER}(-{STAGE}(\.{STAGE})*)?(\+{BUILD}(\.{BUILD})*)?$");
+    crate::cel::matches(&version, text)
 }

@@ -2,7 +2,7 @@
 
 use super::{Function, Outcome, Thing, no_overload};
 use crate::cel::value::Value;
-use crate::validation::formats;
+use crate::formats;
 
 /// Who is asked about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

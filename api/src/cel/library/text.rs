@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::pattern::with_pattern;
 use super::{Function, Outcome, Thing, format, no_overload, time, url};
 use crate::cel::value::Value;
-use crate::validation::formats as names;
+use crate::formats as names;
 
 /// A rule for texts; it lists what is wrong with one.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use super::{Function, Outcome, Thing, no_overload};
 use crate::cel::containers::Map;
 use crate::cel::value::{Entries, Key, Value};
-use crate::shown::quoted;
+use crate::formats::quoted;
 
 /// An absolute URL, or an absolute path.
 #[derive(Debug, PartialEq, Eq)]

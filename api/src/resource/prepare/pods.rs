@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Old, items, keep};
-use crate::resource::quality;
+use crate::qos;
 
 /// A new pod is pending; its status keeps what kubelets do not send.
 pub(in crate::resource) fn pod(subresource: &str, new: &mut Value, old: Old<'_>) {
@@ -12,7 +12,7 @@ pub(in crate::resource) fn pod(subresource: &str, new: &mut Value, old: Old<'_>)
     }
     match (subresource, old) {
         ("", None) => {
-            new["status"] = json!({"phase": "Pending", "qosClass": quality::class(&new["spec"])});
+            new["status"] = json!({"phase": "Pending", "qosClass": qos::class(&new["spec"])});
             if new["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
                 new["status"]["conditions"] = json!([{
                     "type": "PodScheduled",

@@ -20,7 +20,6 @@ use serde_json::Value;
 
 pub(crate) use definition::definition;
 pub(crate) use formats::unknown as unknown_formats;
-pub(crate) use rules::Rules;
 
 use super::at::{At, Faults};
 use super::formats::{dns_subdomain, qualified_name};

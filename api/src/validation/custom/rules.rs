@@ -1,8 +1,6 @@
 //! `x-kubernetes-validations`: rules in CEL about the values of custom kinds.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 
@@ -11,49 +9,12 @@ use super::embedded::is_whole;
 use super::lists::Before;
 use super::paths;
 use crate::cel::{self, BUDGET, Declared, Environment, Program, RunError, Type, Variables};
+pub(super) use crate::schema::rules::Compiled;
+use crate::schema::rules::{Node, Rule, Rules};
 use crate::{Cause, FieldError};
 
 /// The longest message that an expression may give.
 const MESSAGE_MAX: usize = 5 * 1024;
-
-/// The rules of a schema, compiled when they are first needed.
-#[derive(Clone, Default)]
-pub(crate) struct Rules(Arc<OnceLock<Option<Node>>>);
-
-impl fmt::Debug for Rules {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Rules")
-    }
-}
-
-/// The rules for a part of a schema and for what it contains; parts without any are left out.
-#[derive(Debug, Default)]
-struct Node {
-    rules: Vec<Rule>,
-    fields: BTreeMap<String, Node>,
-    /// For items of a list or values of a map.
-    inner: Option<Box<Node>>,
-}
-
-#[derive(Debug)]
-struct Rule {
-    compiled: Compiled,
-    /// The path to the field that messages name.
-    field: String,
-    /// What the rule does not hold for, in the words of its writer.
-    text: String,
-    message: String,
-    reason: Cause,
-    /// Whether it is evaluated without an old value, too.
-    is_optional: bool,
-}
-
-/// A rule's expressions, or why they are none.
-#[derive(Debug)]
-pub(super) struct Compiled {
-    pub(super) rule: Result<Program, String>,
-    pub(super) message: Option<Result<Program, String>>,
-}
 
 impl Compiled {
     pub(super) fn new(rule: &Value, declared: &Declared) -> Self {

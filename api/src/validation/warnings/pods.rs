@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::super::at::At;
 use super::super::formats::label_value;
 use super::{Warnings, claim_spec, expressions, ip, old_label, old_sources, warn, whole};
-use crate::resource::app_armor;
+use crate::app_armor;
 
 const ANNOTATIONS: &[(&str, &str)] = &[
     (

@@ -1,4 +1,4 @@
-//! Formats of texts: names, keys, labels, ports. Each function says everything that is wrong.
+//! String formats: names, keys, labels, ports. Each check returns everything that is wrong.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use std::str::FromStr;
 pub(crate) type Format = fn(&str) -> Vec<String>;
 
 /// The longest DNS name upstream takes.
-pub(super) const SUBDOMAIN_MAX: usize = 253;
+pub(crate) const SUBDOMAIN_MAX: usize = 253;
 const LABEL_MAX: usize = 63;
 
 const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
@@ -15,7 +15,7 @@ const SUBDOMAIN: &str = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-
 const KEY: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
 
 /// A message that names a regular expression and examples, in upstream's odd punctuation.
-pub(super) fn pattern(what: &str, regex: &str, examples: &[&str]) -> String {
+pub(crate) fn pattern(what: &str, regex: &str, examples: &[&str]) -> String {
     let examples: Vec<_> = examples.iter().map(|example| format!("'{example}', ")).collect();
     if examples.is_empty() {
         return format!("{what} (regex used for validation is '{regex}')");
@@ -95,7 +95,7 @@ pub(crate) fn long_name(text: &str) -> Vec<String> {
 }
 
 /// A DNS name that may have underscores, as search domains may.
-pub(super) fn dns_subdomain_with_underscore(text: &str) -> Vec<String> {
+pub(crate) fn dns_subdomain_with_underscore(text: &str) -> Vec<String> {
     let is_part = |part: &str| {
         framed(part.strip_prefix('_').unwrap_or(part), is_lower, |byte| matches!(byte, b'-' | b'_'))
     };
@@ -108,7 +108,7 @@ pub(super) fn dns_subdomain_with_underscore(text: &str) -> Vec<String> {
 }
 
 /// A DNS name whose first label is a star: `*.example.com`.
-pub(super) fn wildcard_subdomain(text: &str) -> Vec<String> {
+pub(crate) fn wildcard_subdomain(text: &str) -> Vec<String> {
     let format = (!text.strip_prefix("*.").is_some_and(is_subdomain)).then(|| {
         let what = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
         pattern(what, &format!(r"\*\.{SUBDOMAIN}"), &["*.example.com"])
@@ -160,7 +160,7 @@ pub(crate) fn label_value(text: &str) -> Vec<String> {
 }
 
 /// A key in a config map or secret.
-pub(super) fn config_key(text: &str) -> Vec<String> {
+pub(crate) fn config_key(text: &str) -> Vec<String> {
     let is_allowed =
         !text.is_empty() && text.bytes().all(|b| is_alphanumeric(b) || matches!(b, b'-' | b'_' | b'.'));
     let format = (!is_allowed).then(|| {
@@ -177,7 +177,7 @@ pub(super) fn config_key(text: &str) -> Vec<String> {
 }
 
 /// The name of an environment variable.
-pub(super) fn env_name(text: &str) -> Vec<String> {
+pub(crate) fn env_name(text: &str) -> Vec<String> {
     if text.is_empty() {
         return vec!["environment variable name must be non-empty".to_owned()];
     }
@@ -188,7 +188,7 @@ pub(super) fn env_name(text: &str) -> Vec<String> {
 }
 
 /// An identifier as the language C has them.
-pub(super) fn c_identifier(text: &str) -> Vec<String> {
+pub(crate) fn c_identifier(text: &str) -> Vec<String> {
     let is_allowed = framed(text, |byte| is_alphanumeric(byte) || byte == b'_', |_| false)
         && !text.as_bytes()[0].is_ascii_digit();
     let what = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'";
@@ -196,17 +196,8 @@ pub(super) fn c_identifier(text: &str) -> Vec<String> {
     (!is_allowed).then(why).into_iter().collect()
 }
 
-/// Whether it is a version of three numbers, perhaps with names of a stage and a build: `1.2.3-rc.1+5`.
-pub(super) fn is_semver(text: &str) -> bool {
-    const NUMBER: &str = r"(0|[1-9]\d*)";
-    const STAGE: &str = r"(0|[1-9]\d*|\d*[a-zA-Z-][0-9a-zA-Z-]*)";
-    const BUILD: &str = "[0-9a-zA-Z-]+";
-    let version = format!(r"^{NUMBER}\.{NUMBER}\.{NUMBER}(-{STAGE}(\.{STAGE})*)?(\+{BUILD}(\.{BUILD})*)?$");
-    crate::cel::matches(&version, text)
-}
-
 /// The name of a port (RFC 6335).
-pub(super) fn port_name(text: &str) -> Vec<String> {
+pub(crate) fn port_name(text: &str) -> Vec<String> {
     let is_allowed = !text.is_empty() && text.bytes().all(|byte| is_lower(byte) || byte == b'-');
     let rules = [
         (!is_allowed, "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)"),
@@ -232,7 +223,7 @@ pub fn path_segment(text: &str) -> Vec<String> {
 }
 
 /// `10%`.
-pub(super) fn percent(text: &str) -> Vec<String> {
+pub(crate) fn percent(text: &str) -> Vec<String> {
     let number = text.strip_suffix('%').unwrap_or_default();
     if !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()) {
         return Vec::new();
@@ -242,7 +233,7 @@ pub(super) fn percent(text: &str) -> Vec<String> {
 }
 
 /// The name of an HTTP header.
-pub(super) fn http_header(text: &str) -> Vec<String> {
+pub(crate) fn http_header(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|byte| is_alphanumeric(byte) || byte == b'-') {
         return Vec::new();
     }
@@ -261,7 +252,7 @@ pub(crate) fn prefix(text: &str) -> String {
 }
 
 /// An IP address; leading zeros, as some old clients write them, are tolerated if `sloppy`.
-pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
+pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
     IpAddr::from_str(text).ok().or_else(|| {
         let octets: Vec<u8> = text.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
         <[u8; 4]>::try_from(octets).ok().map(IpAddr::from)
@@ -269,7 +260,7 @@ pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
 }
 
 /// An IP address.
-pub(super) fn ip(text: &str) -> Vec<String> {
+pub(crate) fn ip(text: &str) -> Vec<String> {
     match parse_ip(text) {
         None => vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".to_owned()],
         Some(_) if IpAddr::from_str(text).is_err() => vec!["must not have leading 0s".to_owned()],
@@ -281,7 +272,7 @@ pub(super) fn ip(text: &str) -> Vec<String> {
 }
 
 /// An IP address in the one way to write it.
-pub(super) fn canonical_ip(text: &str) -> Vec<String> {
+pub(crate) fn canonical_ip(text: &str) -> Vec<String> {
     let faults = ip(text);
     let canonical = parse_ip(text).map(|address| address.to_string()).unwrap_or_default();
     if !faults.is_empty() || canonical == text {
@@ -291,7 +282,7 @@ pub(super) fn canonical_ip(text: &str) -> Vec<String> {
 }
 
 /// An address range: `10.9.8.0/24`.
-pub(super) fn cidr(text: &str) -> Vec<String> {
+pub(crate) fn cidr(text: &str) -> Vec<String> {
     let sloppy = || {
         let (address, length) = text.split_once('/')?;
         let address = parse_ip(address)?;
@@ -311,7 +302,7 @@ pub(super) fn cidr(text: &str) -> Vec<String> {
 }
 
 /// An address with the length of its network's prefix: `10.9.8.7/24`.
-pub(super) fn interface_address(text: &str) -> Vec<String> {
+pub(crate) fn interface_address(text: &str) -> Vec<String> {
     let parsed = text
         .split_once('/')
         .and_then(|(address, length)| ipnet::IpNet::new(parse_ip(address)?, length.parse::<u8>().ok()?).ok());
@@ -329,7 +320,7 @@ pub(super) fn interface_address(text: &str) -> Vec<String> {
 }
 
 /// A domain name of two labels or more, perhaps with the final dot.
-pub(super) fn domain_name(text: &str) -> Vec<String> {
+pub(crate) fn domain_name(text: &str) -> Vec<String> {
     let name = text.strip_suffix('.').unwrap_or(text);
     let faults = dns_subdomain(name);
     if !faults.is_empty() {
@@ -343,6 +334,30 @@ pub(super) fn domain_name(text: &str) -> Vec<String> {
         .find(|faults| !faults.is_empty())
         .map(|faults| vec![faults.join(",")])
         .unwrap_or_default()
+}
+
+/// Text as Go's `%q` writes it.
+pub(crate) fn quoted(text: &str) -> String {
+    let mut shown = String::from('"');
+    for character in text.chars() {
+        let code = u32::from(character);
+        match character {
+            '\u{7}' => shown.push_str("\\a"),
+            '\u{8}' => shown.push_str("\\b"),
+            '\u{b}' => shown.push_str("\\v"),
+            '\u{c}' => shown.push_str("\\f"),
+            '"' | '\\' | '\n' | '\r' | '\t' => shown.extend(character.escape_default()),
+            '\'' => shown.push('\''),
+            _ if code < 0x20 || code == 0x7f => shown.push_str(&format!("\\x{code:02x}")),
+            // A letter before it keeps accents from being escaped.
+            _ if format!("a{character}").escape_debug().count() == 2 => {
+                shown.push(character);
+            }
+            _ if code > 0xffff => shown.push_str(&format!("\\U{code:08x}")),
+            _ => shown.push_str(&format!("\\u{code:04x}")),
+        }
+    }
+    shown + "\""
 }
 
 #[cfg(test)]
@@ -365,6 +380,19 @@ mod tests {
         for (format, good, bad) in cases {
             good.iter().for_each(|text| assert_eq!(format(text), [""; 0], "{text}"));
             bad.iter().for_each(|text| assert_ne!(format(text), [""; 0], "{text}"));
+        }
+    }
+
+    #[test]
+    fn texts_are_quoted_as_go_does() {
+        for (text, shown) in [
+            ("a\"b\\c'd", r#""a\"b\\c'd""#),
+            ("\n\t\u{1}\u{7f}", r#""\n\t\x01\x7f""#),
+            ("é e\u{301} 世界 😀", "\"é e\u{301} 世界 😀\""),
+            ("\u{200b}\u{a0}\u{e0001}", r#""\u200b\u00a0\U000e0001""#),
+            ("<a & b>", "\"<a & b>\""),
+        ] {
+            assert_eq!(quoted(text), shown);
         }
     }
 }

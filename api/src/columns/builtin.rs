@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::text::Now;
 use super::{Cell, Column, cells};
-use crate::openapi::descriptions;
+use crate::descriptions;
 
 /// A function of what stands at a path.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub(crate) fn of(kind: &str) -> &'static [Column] {
 }
 
 /// For kinds without columns of their own.
-pub(super) fn plain() -> &'static [Column] {
+pub(crate) fn plain() -> &'static [Column] {
     &*PLAIN
 }
 

@@ -51,7 +51,7 @@ pub(super) fn function(name: &str) -> Option<Function> {
 }
 
 /// The condition of a table's row that says a pod is over.
-pub(super) fn completion(pod: &Value) -> Option<Value> {
+pub(crate) fn completion(pod: &Value) -> Option<Value> {
     let phase = field(&pod["status"], "phase");
     let message = match phase {
         "Succeeded" => "The pod has completed successfully.",

@@ -1,10 +1,10 @@
-//! Tables, as `kubectl get` shows them.
+//! The columns of tables, and their cells.
 //!
 //! Built-in columns are data: `columns.txt` names a source for each, a function of what stands at a
 //! path. Those functions are in [`cells`], [`pods`], [`network`], [`storage`] and [`others`].
 
+mod builtin;
 mod cells;
-mod columns;
 mod network;
 mod others;
 mod pods;
@@ -15,11 +15,11 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use crate::Resource;
 use crate::jsonpath::Template;
-use columns::Source;
-pub(crate) use columns::of as columns;
-use text::Now;
+use builtin::Source;
+pub(crate) use builtin::{of, plain};
+pub(crate) use pods::completion;
+pub(crate) use text::Now;
 pub use text::{has_marks, write_aged};
 
 /// A column of a table.
@@ -48,46 +48,6 @@ pub enum Cell {
     Computed(Source),
 }
 
-/// The columns of a kind, or of its `Scale`.
-fn shown(resource: &Resource, of_scale: bool) -> &[Column] {
-    match &resource.columns[..] {
-        _ if of_scale => columns::of("Scale"),
-        [] => columns::plain(),
-        own => own,
-    }
-}
-
-/// The `columnDefinitions` of a `meta.k8s.io/v1 Table`.
-pub fn definitions(resource: &Resource, of_scale: bool) -> Value {
-    let definition = |column: &Column| {
-        json!({
-            "name": column.name,
-            "type": column.kind,
-            "format": column.format,
-            "description": column.description,
-            "priority": column.priority,
-        })
-    };
-    let named = shown(resource, of_scale).iter().filter(|column| !column.name.is_empty());
-    named.map(definition).collect()
-}
-
-/// An object's row in it. `now` is in seconds since 1970; without it the ages are left open for [`write_aged`]. The row's
-/// `object` is null; the caller adds what was asked for.
-pub fn row(resource: &Resource, object: &Value, now: Option<i64>) -> Value {
-    let now = now.map_or(Now::Later, Now::At);
-    let columns = shown(resource, object["kind"] == "Scale");
-    let cells: Vec<_> = columns.iter().map(|column| column.cell(object, now)).collect();
-    let mut row = json!({"cells": cells, "object": null});
-    if resource.builtin_kind() == "Pod"
-        && resource.group.is_empty()
-        && let Some(condition) = pods::completion(object)
-    {
-        row["conditions"] = json!([condition]);
-    }
-    row
-}
-
 impl Column {
     /// A column of a custom kind, from an entry of `additionalPrinterColumns`.
     pub fn custom(entry: &Value) -> Option<Self> {
@@ -111,18 +71,18 @@ impl Column {
 
     /// The column with which every table starts.
     pub fn named() -> Self {
-        columns::name()
+        builtin::name()
     }
 
     /// The other column of custom kinds that define none.
     pub fn aged() -> Option<Self> {
-        let created = &columns::plain()[1].description;
+        let created = &builtin::plain()[1].description;
         Self::custom(
             &json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp", "description": created}),
         )
     }
 
-    fn cell(&self, object: &Value, now: Now) -> Value {
+    pub(crate) fn cell(&self, object: &Value, now: Now) -> Value {
         match &self.cell {
             Cell::Computed(source) => source.cell(object, now),
             Cell::Path(path) => {

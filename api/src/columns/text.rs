@@ -11,7 +11,7 @@ const ESCAPED_MARK: &str = "\\u0001";
 
 /// When ages are written: now, which is given in seconds since 1970, or later.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Now {
+pub(crate) enum Now {
     At(i64),
     Later,
 }

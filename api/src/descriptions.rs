@@ -6,7 +6,7 @@ use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
 
 /// The schemas of these packages' kinds and of all they refer to, by name as `io.k8s.api.core.v1.Pod`.
-pub(super) fn of<'a>(packages: impl Iterator<Item = &'a str>) -> Map<String, Value> {
+pub(crate) fn of<'a>(packages: impl Iterator<Item = &'a str>) -> Map<String, Value> {
     let mut generator = SchemaGenerator::default();
     packages.for_each(|package| visit(package, &mut generator));
     visit("meta.v1", &mut generator);
