@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use crate::discovery::{Kind, Kinds};
 use crate::failures::Failures;
-use crate::selection::ensure_name;
 use crate::session::Session;
 
 /// `-f` and its company.
@@ -132,4 +131,12 @@ fn place(session: &Session, kinds: &Kinds, mut object: Value, source: &str) -> R
     let namespace = if own.is_empty() { wanted.clone() } else { own };
     object["metadata"]["namespace"] = namespace.clone().into();
     Ok(Manifest { kind, namespace, object, source: source.to_owned() })
+}
+
+/// A name is the last part of a path: without one, the path means all objects of the kind.
+pub(crate) fn ensure_name(name: &str) -> Result<()> {
+    ensure!(!name.is_empty(), "resource name may not be empty");
+    let is_segment = !matches!(name, "." | "..") && !name.contains(['/', '%', '?', '#']);
+    ensure!(is_segment, "invalid resource name {name:?}");
+    Ok(())
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::discovery::{Kind, Kinds};
 use crate::failures::Failures;
-use crate::manifests::FileArgs;
+use crate::manifests::{FileArgs, ensure_name};
 use crate::session::Session;
 
 /// Words and flags that select objects.
@@ -76,14 +76,6 @@ pub(crate) fn parse(words: &[String], kinds: &Kinds, namespace: &str) -> Result<
         }
     }
     Ok(all)
-}
-
-/// A name is the last part of a path: without one, the path means all objects of the kind.
-pub(crate) fn ensure_name(name: &str) -> Result<()> {
-    ensure!(!name.is_empty(), "resource name may not be empty");
-    let is_segment = !matches!(name, "." | "..") && !name.contains(['/', '%', '?', '#']);
-    ensure!(is_segment, "invalid resource name {name:?}");
-    Ok(())
 }
 
 /// An object with what is needed to find it again.

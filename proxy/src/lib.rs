@@ -1,6 +1,7 @@
 //! `windlass-proxy`: the network of one node. Services and host ports as nftables, the pod network,
 //! load-balancer addresses, cluster DNS.
 
+mod address;
 pub mod balancer;
 pub mod cleanup;
 pub mod cluster;

@@ -12,8 +12,6 @@ use proto::etcd::{
 };
 use thiserror::Error;
 
-use crate::auth::Caller;
-
 /// What is carried out by every member. The numbers stand in the log: they never change their meaning.
 macro_rules! commands {
     ($($(#[$doc:meta])* $number:literal $name:ident($message:ty),)*) => {
@@ -222,4 +220,13 @@ fn message(bytes: &mut Bytes) -> Result<(u8, Bytes), UnknownCommand> {
 
 fn cut_short() -> UnknownCommand {
     UnknownCommand("cut short".to_owned())
+}
+
+/// Who asks, as found out by the member that was asked, at this revision of the rules. Nobody has no name.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Caller {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) revision: u64,
 }

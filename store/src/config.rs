@@ -13,7 +13,6 @@ use thiserror::Error;
 use crate::auth::TokenKind;
 use crate::compaction::CompactionMode;
 use crate::engine::EngineKind;
-use crate::tls::TlsVersion;
 
 /// Whether a member founds a cluster or joins one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -305,6 +304,17 @@ impl FromStr for NamedUrl {
         let (name, url) = text.trim().split_once('=').ok_or(UrlError::Name)?;
         Ok(Self { name: name.to_owned(), url: url.parse()? })
     }
+}
+
+/// A version of TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum TlsVersion {
+    /// RFC 5246.
+    #[value(name = "TLS1.2")]
+    V1_2,
+    /// RFC 8446.
+    #[value(name = "TLS1.3")]
+    V1_3,
 }
 
 #[cfg(test)]

@@ -20,11 +20,14 @@ use crate::command::Command;
 use crate::compaction::Compactor;
 use crate::config::{Config, texts};
 use crate::disk::REPLACE_MEMBER;
+use crate::driver::{self, Driver, DriverError};
 use crate::engine::{self, Engine};
 use crate::format;
-use crate::housekeeping::{self, Inbox, Orders};
+use crate::housekeeping;
+use crate::input::{Input, Network};
 use crate::metrics::{self, METRICS};
-use crate::raft::{self, Driver, DriverError, Input, Network, Node, Role, Settings};
+use crate::orders::{Inbox, Orders};
+use crate::raft::{Node, Role, Settings};
 use crate::rpc::{self, Api, Peers};
 use crate::shared::Shared;
 use crate::tls::{Security, check_cipher_suites};
@@ -157,7 +160,7 @@ fn spawn_driver(
     drain: Drain,
 ) -> anyhow::Result<thread::JoinHandle<Result<(), DriverError>>> {
     let run = move || {
-        let ended = raft::run(driver, &inputs);
+        let ended = driver::run(driver, &inputs);
         if let Err(error) = &ended {
             // Nothing more is acknowledged. What was acknowledged is safe, here or with the others.
             error!(%error, source = std::error::Error::source(error), "this member cannot go on");

@@ -4,13 +4,9 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, exponential_buckets,
-    register_histogram_vec, register_int_counter, register_int_counter_vec, register_int_gauge,
-    register_int_gauge_vec,
+    Histogram, HistogramVec, IntCounter, IntCounterVec, exponential_buckets, register_histogram_vec,
+    register_int_counter, register_int_counter_vec, register_int_gauge_vec,
 };
-
-use crate::raft::Role;
-use crate::shared::Shared;
 
 /// What is counted as it happens.
 pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
@@ -48,7 +44,7 @@ pub(crate) struct Metrics {
 }
 
 /// Registration fails only for a name used twice, which the first test to touch it would show.
-const UNIQUE: &str = "metric names are unique";
+pub(crate) const UNIQUE: &str = "metric names are unique";
 
 fn counter(name: &str, help: &str) -> IntCounter {
     register_int_counter!(name, help).expect(UNIQUE)
@@ -134,58 +130,6 @@ pub(crate) fn time<T>(histogram: &Histogram, work: impl FnOnce() -> T) -> T {
     let done = work();
     histogram.observe(began.elapsed().as_secs_f64());
     done
-}
-
-/// Name, help, and where the figure comes from.
-type Row = (&'static str, &'static str, fn(&Shared) -> i64);
-
-/// What is looked up when somebody asks.
-const GAUGES: [Row; 17] = [
-    ("etcd_server_has_leader", "Whether there is a leader.", |shared| {
-        (shared.standing.borrow().leader != 0).into()
-    }),
-    ("etcd_server_is_leader", "Whether this member leads.", |shared| {
-        (shared.standing.borrow().role == Role::Leader).into()
-    }),
-    ("etcd_server_is_learner", "Whether this member only listens.", |shared| {
-        shared.state.read().configuration.learners.contains(&shared.identity.member).into()
-    }),
-    ("etcd_server_proposals_committed_total", "Last entry agreed on.", |shared| {
-        shared.standing.borrow().committed as i64
-    }),
-    ("etcd_server_proposals_applied_total", "Last entry applied.", |shared| {
-        shared.state.read().applied.index as i64
-    }),
-    ("etcd_server_proposals_pending", "Commands on their way.", |shared| shared.in_flight() as i64),
-    ("etcd_server_quota_backend_bytes", "Bytes of keys and values allowed.", |shared| shared.quota as i64),
-    ("etcd_mvcc_db_total_size_in_bytes", "Bytes of keys and values.", |shared| {
-        shared.state.read().kv.size() as i64
-    }),
-    ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing unused is kept.", |shared| {
-        shared.state.read().kv.size() as i64
-    }),
-    ("etcd_debugging_mvcc_keys_total", "Keys.", |shared| shared.state.read().kv.key_count() as i64),
-    ("etcd_debugging_mvcc_current_revision", "Newest revision.", |shared| shared.state.read().kv.revision()),
-    ("etcd_debugging_mvcc_compact_revision", "Oldest revision to be read.", |shared| {
-        shared.state.read().kv.compacted()
-    }),
-    ("etcd_debugging_mvcc_watcher_total", "Watched ranges.", |shared| shared.watchers.count() as i64),
-    ("etcd_debugging_store_watchers", "Watched ranges.", |shared| shared.watchers.count() as i64),
-    ("windlass_store_leases", "Leases.", |shared| shared.state.read().kv.leases().count() as i64),
-    ("windlass_store_members", "Members of the cluster.", |shared| shared.state.read().members.len() as i64),
-    ("windlass_store_alarms", "Alarms raised.", |shared| shared.state.read().alarms.len() as i64),
-];
-
-static REGISTERED: LazyLock<Vec<IntGauge>> = LazyLock::new(|| {
-    GAUGES.iter().map(|(name, help, _)| register_int_gauge!(*name, *help).expect(UNIQUE)).collect()
-});
-
-/// Looks the gauges up, for a report that is about to be made.
-pub(crate) fn refresh(shared: &Shared) {
-    LazyLock::force(&METRICS);
-    for (gauge, (_, _, value)) in REGISTERED.iter().zip(GAUGES) {
-        gauge.set(value(shared));
-    }
 }
 
 /// Makes known who this is.

@@ -12,13 +12,14 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::auth::Tokens;
 use crate::command::{Command, Expiry, Proposal};
-use crate::housekeeping::Orders;
+use crate::input::{Input, Refused};
 use crate::leases::LeaseClock;
 use crate::metrics::METRICS;
+use crate::orders::Orders;
 use crate::planted::{Mistake, planted};
-use crate::raft::{Configuration, Input, MemberChange, MemberId, Position, Refused, Role, Standing};
+use crate::raft::{Configuration, MemberChange, MemberId, Position, Role, Standing};
 use crate::state::{Outcome, State};
-use crate::watch::Watchers;
+use crate::watchers::Watchers;
 
 /// Commands on their way at once; more wait their turn.
 const COMMANDS_IN_FLIGHT: usize = 10_000;

@@ -10,18 +10,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
-use crate::config::Config;
-
-/// A version of TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum TlsVersion {
-    /// RFC 5246.
-    #[value(name = "TLS1.2")]
-    V1_2,
-    /// RFC 8446.
-    #[value(name = "TLS1.3")]
-    V1_3,
-}
+use crate::config::{Config, TlsVersion};
 
 /// How this member calls others.
 pub(crate) type PeerTls = Reloading<Arc<ClientConfig>>;

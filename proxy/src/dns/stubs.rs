@@ -27,7 +27,7 @@ impl FromStr for StubDomain {
         }
         name.set_fqdn(true);
         let servers = servers.split(',').map(|one| {
-            let server = crate::flags::address(one, PORT).ok();
+            let server = crate::address::parse(one, PORT).ok();
             server
                 .filter(|server| server.port() != 0 && !server.ip().is_unspecified())
                 .ok_or_else(|| format!("{one:?} is not a server: write IP, IP:PORT or [IPV6]:PORT"))

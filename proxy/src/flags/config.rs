@@ -9,7 +9,7 @@ use process::logging::Format;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{Flags, OPS_PORT, address, unsupported};
+use super::{Flags, OPS_PORT, unsupported};
 use crate::conntrack::timeout;
 
 const API_VERSION: &str = "kubeproxy.config.k8s.io/v1alpha1";
@@ -98,7 +98,7 @@ impl File<'_> {
             ranges.map_err(|_| "write comma-separated ranges, as 10.244.0.0/16")
         })?;
         self.set("healthzBindAddress", "ops_bind_address", &mut flags.ops.ops_bind_address, |text| {
-            address(text, OPS_PORT).map(Some)
+            crate::address::parse(text, OPS_PORT).map(Some)
         })?;
         // kubeadm writes 0 where nothing was chosen.
         self.settings.retain(|name, value| name != "logging.verbosity" || *value != 0);

@@ -4,7 +4,7 @@ mod config;
 mod unsupported;
 
 use std::ffi::OsString;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
@@ -109,13 +109,4 @@ impl Flags {
         let warnings = config::apply(&path, &mut flags, &is_given)?;
         Ok((flags, warnings))
     }
-}
-
-/// Parses `IP`, `[IPV6]`, `IP:PORT` or `[IPV6]:PORT`.
-pub(crate) fn address(text: &str, default_port: u16) -> Result<SocketAddr, String> {
-    let text = text.trim();
-    let bare = text.parse().map(|ip| SocketAddr::new(ip, default_port));
-    bare.or_else(|_| text.parse())
-        .or_else(|_| format!("{text}:{default_port}").parse())
-        .map_err(|_| "write IP, IP:PORT or [IPV6]:PORT".to_owned())
 }

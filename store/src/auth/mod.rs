@@ -12,6 +12,7 @@ use prost::Message;
 use proto::etcd_auth::{Role, User};
 use thiserror::Error;
 
+pub(crate) use crate::command::Caller;
 pub(crate) use changes::hash_password;
 pub(crate) use signed::Signed;
 pub use signed::{JwtOptions, TokenKind};
@@ -61,15 +62,6 @@ pub(crate) enum Error {
     VerifyOnly,
     #[error("revision of auth store is old")]
     OldRevision,
-}
-
-/// Who asks, as found out by the member that was asked, at this revision of the rules. Nobody has no name.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Caller {
-    #[prost(string, tag = "1")]
-    pub(crate) name: String,
-    #[prost(uint64, tag = "2")]
-    pub(crate) revision: u64,
 }
 
 /// The rules. Part of the replicated state.

@@ -1,21 +1,16 @@
-//! Agreement among the members: raft-rs behind types of our own, and the loop that drives it.
+//! Consensus: raft-rs behind types of our own.
 //!
-//! [`node`] is a function of its inputs; [`driver`] gives it messages and a disk, and owns the order persist,
-//! send, apply; [`thread`] gives the driver its time. raft-rs and its protobuf appear in no signature outside this folder.
+//! [`node`] is a function of its inputs, which [`crate::driver`] drives. raft-rs and its protobuf appear in no signature
+//! outside this directory.
 
-mod driver;
 mod frame;
-mod input;
 mod logging;
 mod memory;
 mod node;
-mod reads;
-mod thread;
 mod types;
 
-pub(crate) use driver::{Driver, DriverError};
 pub(crate) use frame::{Recovered, Recovery};
-pub(crate) use input::{Input, Network, Refused};
-pub(crate) use node::{Node, Settings, Standing};
-pub(crate) use thread::run;
-pub(crate) use types::{Configuration, Envelope, MemberChange, MemberId, Position, Role};
+pub(crate) use node::{Node, NodeError, Settings, Standing, Work};
+pub(crate) use types::{
+    Change, Configuration, ConfigurationChange, Envelope, MemberChange, MemberId, Payload, Position, Role,
+};

@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::Api;
 use super::errors::no_leader;
-use crate::raft::Refused;
+use crate::input::Refused;
 
 /// Election timeouts that a stream outlasts without a leader: beginning all watches anew costs more than an election.
 const ELECTIONS: u32 = 3;

@@ -14,7 +14,8 @@ use tonic::{Request, Response, Status, async_trait};
 use super::errors::{invalid, precondition};
 use super::{Api, quorum};
 use crate::config::Url;
-use crate::raft::{Input, MemberChange, Refused};
+use crate::input::{Input, Refused};
+use crate::raft::MemberChange;
 
 /// Where a change of members is made.
 enum Turn<'a> {

@@ -2,7 +2,7 @@
 
 use tonic::{Code, Status};
 
-use crate::raft::Refused;
+use crate::input::Refused;
 use crate::state::Refusal;
 use crate::{auth, mvcc};
 

@@ -47,7 +47,7 @@ pub(crate) fn health_routes(api: &Api) -> Router {
 }
 
 async fn metrics(State(api): State<Api>) -> Response {
-    crate::metrics::refresh(&api.shared);
+    super::gauges::refresh(&api.shared);
     let encoder = TextEncoder::new();
     match encoder.encode_to_string(&prometheus::gather()) {
         Ok(text) => ([(header::CONTENT_TYPE, encoder.format_type().to_owned())], text).into_response(),

@@ -18,9 +18,9 @@ use super::errors::invalid;
 use super::{Api, check};
 use crate::auth::Caller;
 use crate::command::Command;
+use crate::input::Refused;
 use crate::metrics::METRICS;
 use crate::mvcc::is_read_only;
-use crate::raft::Refused;
 use crate::shared::Shared;
 use crate::state::Reply;
 

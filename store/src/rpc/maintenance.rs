@@ -16,7 +16,8 @@ use super::Api;
 use super::errors::{invalid, precondition};
 use super::kv::mismatch;
 use crate::command::Command;
-use crate::raft::{Input, Role};
+use crate::input::Input;
+use crate::raft::Role;
 use crate::state::Reply;
 
 /// The etcd whose API this is: what clients look at to know which calls there are.
@@ -127,7 +128,7 @@ impl Maintenance for Api {
         let moved = standing.wait_for(|standing| standing.leader == target);
         match tokio::time::timeout(crate::shared::PATIENCE, moved).await {
             Ok(Ok(_)) => Ok(Response::new(MoveLeaderResponse { header: self.shared.header(0) })),
-            _ => Err(crate::raft::Refused::TimedOut.into()),
+            _ => Err(crate::input::Refused::TimedOut.into()),
         }
     }
 

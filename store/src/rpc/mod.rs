@@ -7,6 +7,7 @@ mod calls;
 mod check;
 mod cluster;
 mod errors;
+mod gauges;
 mod hashes;
 mod health;
 mod kv;

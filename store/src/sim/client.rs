@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 use super::history::{Answer, Operation, Question};
 use super::machine::Running;
 use crate::command::Command;
-use crate::raft::{Input, Refused, Role};
+use crate::input::{Input, Refused};
+use crate::raft::Role;
 use crate::state::{Outcome, Reply};
 
 /// After this long a client gives up, and does not know.

@@ -13,9 +13,12 @@ use tokio::sync::oneshot;
 use super::disk::SimDisk;
 use crate::auth::Tokens;
 use crate::bootstrap::{recover, save_first};
+use crate::driver::Driver;
 use crate::engine::{Engine, FileEngine};
-use crate::housekeeping::{self, Inbox, Orders};
-use crate::raft::{Driver, Envelope, Input, MemberId, Network, Node, Refused, Settings};
+use crate::housekeeping;
+use crate::input::{Input, Network, Refused};
+use crate::orders::{Inbox, Orders};
+use crate::raft::{Envelope, MemberId, Node, Settings};
 use crate::shared::{Identity, Shared};
 use crate::state::{Outcome, State};
 

@@ -6,7 +6,8 @@ use proto::etcd::Member;
 use tokio::sync::oneshot;
 
 use super::machine::{Machine, Running};
-use crate::raft::{Input, MemberChange, MemberId, Refused, Role};
+use crate::input::{Input, Refused};
+use crate::raft::{MemberChange, MemberId, Role};
 
 /// After this long without an answer it asks again.
 const PATIENCE: u64 = 2_000_000;

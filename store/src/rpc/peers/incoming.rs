@@ -18,8 +18,9 @@ use super::transfer::store_checkpoint;
 use super::{CHECKPOINT, CLUSTER, MAX_MESSAGE, MESSAGES, PROBE, SENDER, SERVICE, VERSION};
 use crate::engine::Engine;
 use crate::format;
+use crate::input::Input;
 use crate::metrics::METRICS;
-use crate::raft::{Input, MemberId};
+use crate::raft::MemberId;
 use crate::shared::Shared;
 
 /// Serves the calls of [`super`].

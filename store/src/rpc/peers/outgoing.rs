@@ -25,8 +25,9 @@ use super::transfer::seal;
 use super::{CHECKPOINT, CLUSTER, MESSAGES, PROBE, SENDER, VERSION, channel};
 use crate::engine::Engine;
 use crate::format;
+use crate::input::{Input, Network};
 use crate::metrics::METRICS;
-use crate::raft::{Envelope, Input, MemberId, Network};
+use crate::raft::{Envelope, MemberId};
 use crate::tls::PeerTls;
 
 /// Messages waiting for one member. Further ones are dropped, which raft makes up for.

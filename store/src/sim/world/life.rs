@@ -5,7 +5,7 @@ use rand::Rng;
 use super::super::machine::Machine;
 use super::super::schedule::{Step, Trouble};
 use super::{Event, World};
-use crate::raft::Input;
+use crate::input::Input;
 use crate::state::State;
 
 impl World {

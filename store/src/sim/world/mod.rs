@@ -20,7 +20,8 @@ use super::network::Weather;
 use super::observer::Observer;
 use super::operator::Operator;
 use super::schedule::{Step, TROUBLED, members};
-use crate::raft::{Configuration, Envelope, Input, Position};
+use crate::input::Input;
+use crate::raft::{Configuration, Envelope, Position};
 use crate::rpc::{seal, store_checkpoint};
 use crate::state::State;
 

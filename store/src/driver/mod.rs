@@ -5,6 +5,9 @@
 mod membership;
 mod proposals;
 
+mod reads;
+mod thread;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,16 +16,16 @@ use bytes::Bytes;
 use thiserror::Error;
 use tracing::{error, info};
 
-use super::input::{Input, Network, Refused, Waiter};
-use super::node::{Node, NodeError, Work};
-use super::reads::{Confirmation, Reads};
-use super::types::{Change, Envelope, MemberChange, MemberId, Payload, Position, Role};
 use crate::command::{Proposal, UnknownCommand, commands};
+use crate::input::{Confirmation, Input, Network, Refused, Waiter};
 use crate::metrics::{METRICS, time};
 use crate::planted::{Mistake, planted};
+use crate::raft::{Change, Envelope, MemberChange, MemberId, Node, NodeError, Payload, Position, Role, Work};
 use crate::shared::Shared;
 use crate::state::State;
 use crate::wal::{Wal, WalError};
+use reads::Reads;
+pub(crate) use thread::run;
 
 /// How often a member whose disk is full tries to get along with less.
 const ROOM_INTERVAL: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Instant;
 
-use super::driver::{Driver, DriverError};
-use super::input::Input;
+use super::{Driver, DriverError};
+use crate::input::Input;
 
 /// Inputs taken in one round; more wait for the next.
 const INPUTS: usize = 4_096;

@@ -9,11 +9,11 @@ use prost::Message;
 use proto::etcd::watch_create_request::FilterType;
 use proto::etcd::{ResponseHeader, WatchCreateRequest, WatchResponse};
 
-use super::registry::{Mailbox, Watcher};
 use crate::metrics::METRICS;
 use crate::mvcc::{ChangesWanted, KeyRange};
 use crate::planted::{Mistake, planted};
 use crate::shared::Shared;
+use crate::watchers::{Mailbox, Watcher};
 
 /// Bytes of events read from the state at a time.
 const CHUNK: usize = 64 << 10;

@@ -3,15 +3,11 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
-use super::input::Refused;
+use crate::input::Confirmation;
 
 /// After this long the question for the index is taken for lost and asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-
-/// Tells somebody that what was asked for is so.
-pub(super) type Confirmation = oneshot::Sender<Result<(), Refused>>;
 
 /// Reads, from their arrival to the moment their answer cannot be stale.
 #[derive(Debug, Default)]

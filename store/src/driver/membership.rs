@@ -5,9 +5,8 @@ use proto::etcd::Member;
 use tracing::warn;
 
 use super::{Driver, DriverError};
-use crate::raft::input::{Input, Refused};
-use crate::raft::reads::Confirmation;
-use crate::raft::types::{ConfigurationChange, MemberChange, MemberId, Position, Role};
+use crate::input::{Confirmation, Input, Refused};
+use crate::raft::{ConfigurationChange, MemberChange, MemberId, Position, Role};
 
 impl Driver {
     /// What cannot be proposed yet is tried again with the next tick. A leader that removed itself would leave the

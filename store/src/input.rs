@@ -5,9 +5,7 @@ use proto::etcd::Member;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::reads::Confirmation;
-
-use super::types::{Configuration, Envelope, MemberChange, MemberId, Position};
+use crate::raft::{Configuration, Envelope, MemberChange, MemberId, Position};
 use crate::state::{Outcome, State};
 
 /// Why a request was not answered. It may have had its effect nevertheless.
@@ -35,6 +33,9 @@ pub(crate) enum Refused {
 
 /// Where the answer to a command goes.
 pub(crate) type Waiter = oneshot::Sender<Result<Outcome, Refused>>;
+
+/// Tells somebody that what was asked for is so.
+pub(crate) type Confirmation = oneshot::Sender<Result<(), Refused>>;
 
 /// What reaches the loop from outside.
 pub(crate) enum Input {

@@ -9,9 +9,9 @@ use tracing::{info, warn};
 
 use super::Driver;
 use crate::command::Batch;
+use crate::input::Refused;
 use crate::planted::{Mistake, planted};
-use crate::raft::input::Refused;
-use crate::raft::types::Role;
+use crate::raft::Role;
 
 /// Bytes of commands in one entry.
 const ENTRY_SIZE: usize = 1 << 20;
