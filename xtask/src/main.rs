@@ -1,11 +1,13 @@
 //! Tasks for developers: `cargo xtask --help`.
 
 mod command;
+mod cycles;
 mod dist;
 mod fuzz;
 #[cfg(feature = "proto")]
 mod proto;
 mod tidy;
+mod types;
 mod vm;
 
 use std::path::{Path, PathBuf};
@@ -37,6 +39,8 @@ enum Task {
     },
     /// Generate the Rust code of the .proto files anew.
     Proto,
+    /// Update the table of built-in types from k8s-openapi.
+    Types(types::TypesArgs),
     /// Build the release artifacts: a .deb, a tarball and SHA256SUMS. Needs dpkg-dev.
     Dist(dist::DistArgs),
     /// Install the .deb on two QEMU guests, join them, run the example, reboot and reset. Needs root.
@@ -55,6 +59,7 @@ fn main() -> Result<()> {
             cargo(root, "nextest run --workspace --exclude windlass-tests")
         }
         Task::Tidy => tidy::check(root),
+        Task::Types(args) => types::run(root, &args),
         Task::Dist(args) => dist::run(root, &args).map(drop),
         Task::VmTest(args) => vm::run(root, &args),
         Task::Fuzz { seconds } => fuzz::run(root, seconds),
