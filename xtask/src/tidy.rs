@@ -1,4 +1,4 @@
-//! Checks the rules of the house that no compiler knows: sizes, module docs, who imports whom.
+//! Checks the rules of the house that no compiler knows: sizes, module docs, who imports whom, import cycles.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,6 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+
+use crate::cycles::{self, Source};
 
 /// Lines of a file before its tests.
 const FILE_LINES: usize = 400;
@@ -48,15 +50,33 @@ const IMPORTS: &[(&str, &[&str])] = &[
 /// Prints every breach, and fails if there is one.
 pub(crate) fn check(root: &Path) -> Result<()> {
     let mut breaches = imports(root)?;
+    let mut texts = Vec::new();
     for path in sources(root)? {
         let text = std::fs::read_to_string(root.join(&path))
             .with_context(|| format!("cannot read {}", path.display()))?;
         breaches.extend(file(&text).into_iter().map(|breach| format!("{}{breach}", path.display())));
+        texts.push((path, text));
     }
+    breaches.extend(import_cycles(&texts));
     for breach in &breaches {
         println!("{breach}");
     }
     if breaches.is_empty() { Ok(()) } else { bail!("{} breaches of the house rules", breaches.len()) }
+}
+
+/// Of every crate outside `tests/`.
+fn import_cycles(files: &[(PathBuf, String)]) -> Vec<String> {
+    let mut crates: BTreeMap<&str, Vec<Source<'_>>> = BTreeMap::new();
+    for (path, text) in files.iter().filter(|(path, _)| !path.starts_with("tests")) {
+        if let Some((directory, path)) = path.to_str().and_then(|path| path.split_once("/src/")) {
+            crates.entry(directory).or_default().push(Source { path, text });
+        }
+    }
+    let of = |(directory, sources): (&str, Vec<Source<'_>>)| {
+        let found = cycles::find(&sources).into_iter();
+        found.map(|cycle| format!("{directory}/src: import cycle: {cycle}")).collect::<Vec<_>>()
+    };
+    crates.into_iter().flat_map(of).collect()
 }
 
 /// The Rust files git knows, without generated ones.
