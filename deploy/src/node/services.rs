@@ -8,7 +8,7 @@ use super::leaves::FRONT_PROXY;
 use super::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use super::supervisor::Supervisor;
 use super::{
-    API_PORT, Condition, ETC, Host, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT, Service,
+    API_PORT, Condition, ETC, Host, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT, Service, ingress,
 };
 use crate::config::{BuiltIn, Component};
 use crate::pki::keys::ENCRYPTION;
@@ -21,13 +21,15 @@ pub(crate) const CONTAINERD: &str = "containerd";
 const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 
-type Flags = Vec<(&'static str, String)>;
+pub(super) type Flags = Vec<(&'static str, String)>;
 
 /// The components that `host` runs.
 pub(crate) fn components(host: &Host) -> impl Iterator<Item = Component> {
-    Component::ALL.into_iter().filter(|component| match component {
+    Component::ALL.into_iter().chain([Component::Ingress]).filter(|component| match component {
         Component::Kubelet => true,
         Component::Proxy => host.cluster.config.has(BuiltIn::Proxy),
+        // The binary directories of earlier releases lack it.
+        Component::Ingress => ingress::is_wanted(host) && host.programs.binary(Component::Ingress).exists(),
         _ => host.machine.control_plane,
     })
 }
@@ -67,10 +69,11 @@ pub(crate) fn component(host: &Host, component: Component) -> Service {
     let (flags, mut after) = match component {
         Component::Store => (store(host), Vec::new()),
         Component::Apiserver => (api_server(host), vec![local(STORE_PORT)]),
-        Component::Scheduler => client(Vec::new()),
+        Component::Scheduler => client(secure_port(host, component, 10259)),
         Component::ControllerManager => client(controller_manager(host)),
         Component::Kubelet => client(kubelet(host)),
         Component::Proxy => client(proxy(host)),
+        Component::Ingress => (ingress::flags(host), Vec::new()),
     };
     if component == Component::Kubelet && Containerd::of(host).is_some() {
         after.push(Condition::Finished(PAUSE_IMAGE.to_owned()));
@@ -157,6 +160,9 @@ fn api_server(host: &Host) -> Flags {
     if config.has(BuiltIn::SecretsEncryption) {
         flags.push(("encryption-provider-config", pki(ENCRYPTION)));
     }
+    if config.has(BuiltIn::Metrics) {
+        flags.extend(if_supported(host, Component::Apiserver, vec![("resource-metrics", String::new())]));
+    }
     flags
 }
 
@@ -171,9 +177,26 @@ fn controller_manager(host: &Host) -> Flags {
         ("cluster-signing-duration", format!("{}s", config.lifetime().as_secs())),
     ];
     flags.extend(config.load_balancer_range.clone().map(|range| ("load-balancer-range", range)));
+    flags.extend(secure_port(host, Component::ControllerManager, 10257));
     let key = ("service-account-private-key-file", pki("sa.key"));
     flags.extend(if_supported(host, Component::ControllerManager, vec![key]));
     flags
+}
+
+/// Metrics over HTTPS at the host's address, beside plain HTTP on the same port of loopback. Not where extra flags
+/// move either address: the two could overlap.
+fn secure_port(host: &Host, component: Component, port: u16) -> Flags {
+    let flags = vec![
+        ("bind-address", host.machine.address.to_string()),
+        ("secure-port", port.to_string()),
+        ("tls-cert-file", pki("kubelet.crt")),
+        ("tls-private-key-file", pki("kubelet.key")),
+    ];
+    let mut extra = host.cluster.config.extra_flags.get(&component).into_iter().flatten();
+    let is_moved =
+        extra.any(|flag| flag.starts_with("--bind-address") || flag.starts_with("--ops-bind-address"));
+    let is_possible = !is_moved && !host.machine.address.is_loopback();
+    if is_possible && if_supported(host, component, flags.clone()) == flags { flags } else { Vec::new() }
 }
 
 fn kubelet(host: &Host) -> Flags {
@@ -219,8 +242,7 @@ fn proxy(host: &Host) -> Flags {
         flags.push(("pod-network", "none".to_owned()));
     }
     let mut newer = Vec::new();
-    let mut extra = config.extra_flags.get(&Component::ControllerManager).into_iter().flatten();
-    if config.load_balancer_range.is_none() && !extra.any(|flag| flag.starts_with("--load-balancer-range")) {
+    if !config.has_load_balancer_range() {
         newer.push(("hold-load-balancer-addresses", "false".to_owned()));
     }
     let has_plugin =
@@ -258,6 +280,20 @@ mod tests {
             |prefix: &str| arguments.iter().filter(|one| one.starts_with(prefix)).collect::<Vec<_>>();
         assert_eq!(starting("--cluster-d"), ["--cluster-domain=cluster.local", "--cluster-dns=192.0.2.53"]);
         assert_eq!(starting("--max-pods"), ["--max-pods=9"]);
+    }
+
+    #[test]
+    fn metrics_are_on_unless_disabled_or_in_the_way() {
+        let mut host = Host::example(Path::new("/"));
+        let has = |host: &Host| {
+            [(Component::Apiserver, "--resource-metrics"), (Component::Scheduler, "--secure-port=10259")]
+                .map(|(one, flag)| component(host, one).arguments.iter().any(|given| given == flag))
+        };
+        assert_eq!(has(&host), [true, true]);
+        host.cluster.config.disable.insert(BuiltIn::Metrics);
+        let extra = vec!["--ops-bind-address=0.0.0.0:10259".to_owned()];
+        host.cluster.config.extra_flags.insert(Component::Scheduler, extra);
+        assert_eq!(has(&host), [false, false]);
     }
 
     #[test]
