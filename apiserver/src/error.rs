@@ -5,31 +5,34 @@ use api::apply::Conflict;
 use serde_json::{Value, json};
 use thiserror::Error as ThisError;
 
+/// The lower-level error behind an [`Error`].
+pub(crate) type Source = Box<dyn std::error::Error + Send + Sync>;
+
 /// The media types of objects in bodies.
 pub(crate) const OBJECT_FORMATS: &str =
     "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
 /// A group and a plural resource name, as `deployments.apps` in messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Qualified {
+pub(crate) struct GroupResource {
     pub(crate) group: String,
     pub(crate) resource: String,
 }
 
-impl std::fmt::Display for Qualified {
+impl std::fmt::Display for GroupResource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.resource)?;
         if self.group.is_empty() { Ok(()) } else { write!(f, ".{}", self.group) }
     }
 }
 
-impl From<&api::Resource> for Qualified {
+impl From<&api::Resource> for GroupResource {
     fn from(resource: &api::Resource) -> Self {
         Self { group: resource.group.clone(), resource: resource.plural.clone() }
     }
 }
 
-/// Why a request is refused or failed. Its display is the `message` of the `Status`.
+/// Why a request is rejected or failed. Its display is the `message` of the `Status`.
 #[derive(Debug, ThisError)]
 pub(crate) enum Error {
     /// 400.
@@ -40,13 +43,13 @@ pub(crate) enum Error {
     Unauthorized,
     /// 403: `pods "a" is forbidden: why`.
     #[error("{}", forbidden(.on, .name, .why))]
-    Forbidden { on: Qualified, name: String, why: String },
+    Forbidden { on: GroupResource, name: String, why: String },
     /// 403 for a path that is no resource.
     #[error("forbidden: {0}")]
     ForbiddenPath(String),
     /// 404 for an object.
     #[error("{on} \"{name}\" not found")]
-    NotFound { on: Qualified, name: String },
+    NotFound { on: GroupResource, name: String },
     /// 404 for a path, a kind or a version that is not served.
     #[error("the server could not find the requested resource")]
     NoSuchPath,
@@ -58,10 +61,10 @@ pub(crate) enum Error {
     NotAcceptable(String),
     /// 409: an object of that name exists.
     #[error("{on} \"{name}\" already exists")]
-    AlreadyExists { on: Qualified, name: String },
+    AlreadyExists { on: GroupResource, name: String },
     /// 409: the object is not in the state the writer assumed.
     #[error("Operation cannot be fulfilled on {on} \"{name}\": {why}")]
-    Conflict { on: Qualified, name: String, why: String },
+    Conflict { on: GroupResource, name: String, why: String },
     /// 409: other managers own fields of an applied configuration.
     #[error("{}", apply_conflict(.0))]
     ApplyConflict(Vec<Conflict>),
@@ -78,62 +81,70 @@ pub(crate) enum Error {
     #[error("the server rejected our request due to an error in our request")]
     Unprocessable,
     /// 422: the object is not valid. `kind` is that of the object, as `Deployment`.
-    #[error("{}", invalid(.group, .kind, .name, .faults))]
-    Invalid { group: String, kind: String, name: String, faults: Vec<FieldError> },
+    #[error("{}", invalid(.group, .kind, .name, .errors))]
+    Invalid { group: String, kind: String, name: String, errors: Vec<FieldError> },
     /// 429: try again after so many seconds.
     #[error("{message}")]
     TooManyRequests { message: String, retry_after: u32, causes: Vec<Value> },
     /// 500.
     #[error("Internal error occurred: {0}")]
-    Internal(String),
+    Internal(#[source] Source),
     /// 500 without a reason, where upstream lets a plain error through.
     #[error("{0}")]
     Opaque(String),
-    /// 503: the store or another backend does not answer.
+    /// 503: the store or another backend does not respond.
     #[error("{0}")]
     Unavailable(String),
+    /// 503: a kubelet, pod or aggregated server cannot be reached.
+    #[error("error trying to reach {target}: {source}")]
+    Unreachable { target: String, source: Source },
     /// 504: what was asked for did not come about in time.
     #[error("Timeout: {message}")]
-    Timeout { message: String, retry_after: u32, causes: Vec<Value> },
-    /// A complete `Status`, for refusals that have details of their own (webhooks, other servers).
+    Timeout { message: String, retry_after: u32, causes: Vec<Value>, source: Option<Source> },
+    /// A complete `Status`, for rejections that have details of their own (webhooks, other servers).
     #[error("{}", .0["message"].as_str().unwrap_or_default())]
     Status(Box<Value>),
 }
 
 impl Error {
+    /// A failure of the server itself.
+    pub(crate) fn internal(source: impl Into<Source>) -> Self {
+        Self::Internal(source.into())
+    }
+
     /// The object may not be changed so; `why` completes `pods "a" is forbidden: `.
-    pub(crate) fn forbidden(on: impl Into<Qualified>, name: &str, why: impl Into<String>) -> Self {
+    pub(crate) fn forbidden(on: impl Into<GroupResource>, name: &str, why: impl Into<String>) -> Self {
         Self::Forbidden { on: on.into(), name: name.to_owned(), why: why.into() }
     }
 
     /// There is no such object.
-    pub(crate) fn not_found(on: impl Into<Qualified>, name: &str) -> Self {
+    pub(crate) fn not_found(on: impl Into<GroupResource>, name: &str) -> Self {
         Self::NotFound { on: on.into(), name: name.to_owned() }
     }
 
     /// The object is not in the state the writer assumed.
-    pub(crate) fn conflict(on: impl Into<Qualified>, name: &str, why: impl Into<String>) -> Self {
+    pub(crate) fn conflict(on: impl Into<GroupResource>, name: &str, why: impl Into<String>) -> Self {
         Self::Conflict { on: on.into(), name: name.to_owned(), why: why.into() }
     }
 
     /// The object is not valid.
-    pub(crate) fn invalid(resource: &api::Resource, name: &str, faults: Vec<FieldError>) -> Self {
+    pub(crate) fn invalid(resource: &api::Resource, name: &str, errors: Vec<FieldError>) -> Self {
         Self::Invalid {
             group: resource.group.clone(),
             kind: resource.kind.clone(),
             name: name.to_owned(),
-            faults,
+            errors,
         }
     }
 
-    /// The same refusal, saying that the object in the way is about to go.
+    /// The same rejection, saying that the object in the way is about to go.
     pub(crate) fn being_deleted(self) -> Self {
         let mut status = self.status();
         status["message"] = format!("object is being deleted: {self}").into();
         Self::Status(Box::new(status))
     }
 
-    /// The same refusal to one who let the server choose the name.
+    /// The same rejection to one who let the server choose the name.
     pub(crate) fn for_want_of_names(self) -> Self {
         let mut status = self.status();
         let why = "the server was not able to generate a unique name for the object";
@@ -151,10 +162,10 @@ impl Error {
     /// The request has had its time.
     pub(crate) fn timed_out() -> Self {
         let message = "request did not complete within the allotted timeout".to_owned();
-        Self::Timeout { message, retry_after: 0, causes: Vec::new() }
+        Self::Timeout { message, retry_after: 0, causes: Vec::new(), source: None }
     }
 
-    /// The caller may try again in a second.
+    /// The client may try again in a second.
     pub(crate) fn too_many(message: String) -> Self {
         Self::TooManyRequests { message, retry_after: 1, causes: Vec::new() }
     }
@@ -165,8 +176,8 @@ impl Error {
     }
 
     /// The options of a request are not valid; `kind` as `CreateOptions`.
-    pub(crate) fn invalid_options(kind: &str, faults: Vec<FieldError>) -> Self {
-        Self::Invalid { group: "meta.k8s.io".to_owned(), kind: kind.to_owned(), name: String::new(), faults }
+    pub(crate) fn invalid_options(kind: &str, errors: Vec<FieldError>) -> Self {
+        Self::Invalid { group: "meta.k8s.io".to_owned(), kind: kind.to_owned(), name: String::new(), errors }
     }
 
     fn code_and_reason(&self) -> (u16, &'static str) {
@@ -186,7 +197,7 @@ impl Error {
             Self::TooManyRequests { .. } => (429, "TooManyRequests"),
             Self::Internal(_) => (500, "InternalError"),
             Self::Opaque(_) => (500, ""),
-            Self::Unavailable(_) => (503, "ServiceUnavailable"),
+            Self::Unavailable(_) | Self::Unreachable { .. } => (503, "ServiceUnavailable"),
             Self::Timeout { .. } => (504, "Timeout"),
             Self::Status(_) => (500, ""),
         }
@@ -239,7 +250,7 @@ impl Error {
     }
 
     fn details(&self) -> Option<Value> {
-        let on_object = |on: &Qualified, name: &str| {
+        let on_object = |on: &GroupResource, name: &str| {
             let mut details = json!({});
             if !on.resource.is_empty() {
                 details["kind"] = on.resource.as_str().into();
@@ -260,7 +271,7 @@ impl Error {
             Self::ForbiddenPath(_) | Self::NoSuchPath | Self::MethodNotAllowed | Self::Unprocessable => {
                 json!({})
             }
-            Self::Internal(why) => json!({"causes": [{"message": why}]}),
+            Self::Internal(why) => json!({"causes": [{"message": why.to_string()}]}),
             Self::ApplyConflict(conflicts) => {
                 let causes: Vec<_> = conflicts
                     .iter()
@@ -270,12 +281,12 @@ impl Error {
                     .collect();
                 json!({"causes": causes})
             }
-            Self::Invalid { group, kind, name, faults } => {
-                let causes: Vec<_> = faults
+            Self::Invalid { group, kind, name, errors } => {
+                let causes: Vec<_> = errors
                     .iter()
                     .map(|f| json!({"reason": f.cause.reason(), "message": f.message, "field": f.field}))
                     .collect();
-                let on = Qualified { group: group.clone(), resource: kind.clone() };
+                let on = GroupResource { group: group.clone(), resource: kind.clone() };
                 let mut details = on_object(&on, name);
                 if !causes.is_empty() {
                     details["causes"] = causes.into();
@@ -292,7 +303,7 @@ impl Error {
                 }
                 details
             }
-            // What the HTTP layer of upstream refuses has empty details, what its handlers refuse has none.
+            // What the HTTP layer of upstream rejects has empty details, what its handlers reject has none.
             Self::NotAcceptable(text) | Self::UnsupportedMediaType(text) if text.starts_with('4') => {
                 json!({})
             }
@@ -322,7 +333,7 @@ impl From<Error> for tonic::Status {
     }
 }
 
-fn forbidden(on: &Qualified, name: &str, why: &str) -> String {
+fn forbidden(on: &GroupResource, name: &str, why: &str) -> String {
     if name.is_empty() {
         format!("{on} is forbidden: {why}")
     } else {
@@ -346,9 +357,9 @@ fn apply_conflict(conflicts: &[Conflict]) -> String {
     format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
 }
 
-fn invalid(group: &str, kind: &str, name: &str, faults: &[FieldError]) -> String {
+fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> String {
     let group = if group.is_empty() { String::new() } else { format!(".{group}") };
-    let faults = match faults {
+    let errors = match errors {
         [] => return format!("{kind}{group} \"{name}\" is invalid"),
         [one] => one.to_string(),
         many => {
@@ -361,5 +372,5 @@ fn invalid(group: &str, kind: &str, name: &str, faults: &[FieldError]) -> String
             if seen.len() == 1 { seen.remove(0) } else { format!("[{}]", seen.join(", ")) }
         }
     };
-    format!("{kind}{group} \"{name}\" is invalid: {faults}")
+    format!("{kind}{group} \"{name}\" is invalid: {errors}")
 }

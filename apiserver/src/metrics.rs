@@ -11,10 +11,7 @@ use prometheus::{
     register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
 };
 
-use crate::admission::Warnings;
-use crate::auth::Access;
-use crate::served::Served;
-use crate::state::State;
+use crate::request::{Access, Warnings};
 
 const UNIQUE: &str = "the name is used once";
 /// Of a request, as most of its series have them.
@@ -43,7 +40,7 @@ fn histograms(name: &str, help: &str, labels: &[&str], bounds: &[f64]) -> Histog
 
 static REQUESTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let labels: Vec<_> = ["code", "dry_run", "system_client"].into_iter().chain(LABELS).collect();
-    counters("apiserver_request_total", "Requests answered, by status code.", &labels)
+    counters("apiserver_request_total", "Requests served, by status code.", &labels)
 });
 
 static DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
@@ -107,7 +104,11 @@ pub(crate) static WEBHOOK_SECONDS: LazyLock<HistogramVec> = LazyLock::new(|| {
 });
 pub(crate) static WEBHOOK_REJECTIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let labels = ["error_type", "name", "operation", "rejection_code", "type"];
-    counters("apiserver_admission_webhook_rejection_count", "Requests refused because of a webhook.", &labels)
+    counters(
+        "apiserver_admission_webhook_rejection_count",
+        "Requests rejected because of a webhook.",
+        &labels,
+    )
 });
 pub(crate) static WEBHOOKS_IGNORED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let help = "Failed calls of webhooks whose failure policy is Ignore.";
@@ -123,12 +124,12 @@ pub(crate) static UNAVAILABLE_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| 
     counters("aggregator_unavailable_apiservice_total", help, &["name", "reason"])
 });
 
-/// By `result`: `success`, `error` for a token that is not valid, `failure` for callers who show nothing.
+/// By `result`: `success`, `error` for a token that is not valid, `failure` for clients who show nothing.
 pub(crate) static AUTHENTICATIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counters("authentication_attempts", "Requests by whether they said who calls.", &["result"])
 });
 
-/// How long the certificates of callers are valid yet, in seconds.
+/// How long the certificates of clients are valid yet, in seconds.
 pub(crate) static CERTIFICATES: LazyLock<Histogram> = LazyLock::new(|| {
     let bounds = vec![
         0.0,
@@ -146,7 +147,7 @@ pub(crate) static CERTIFICATES: LazyLock<Histogram> = LazyLock::new(|| {
         180.0 * DAY,
         360.0 * DAY,
     ];
-    let help = "How long the certificates that callers showed are valid yet.";
+    let help = "How long the certificates that clients showed are valid yet.";
     let name = "apiserver_client_certificate_expiration_seconds";
     register_histogram!(histogram_opts!(name, help, bounds)).expect(UNIQUE)
 });
@@ -174,13 +175,13 @@ impl Drop for Counted {
     }
 }
 
-/// The answer to `/metrics`.
-pub(crate) fn all(state: &Arc<State>) -> Response {
+/// The response to `/metrics`.
+pub(crate) fn all(counts: impl FnOnce() -> Vec<(Arc<Resource>, usize)>) -> Response {
     // Who asks at the same time must not see the gauges empty.
     static ASKED: Mutex<()> = Mutex::new(());
     let _alone = ASKED.lock();
     OBJECTS.reset();
-    for (resource, count) in state.caches.counts() {
+    for (resource, count) in counts() {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         OBJECTS.with_label_values(&[&resource.group, &resource.plural]).set(count);
     }
@@ -196,25 +197,15 @@ fn scope(access: &Access) -> &'static str {
     }
 }
 
-/// How a request ended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
-    pub(crate) code: u16,
-    pub(crate) took: Duration,
-    /// Of that, spent waiting for webhooks and for its turn.
-    pub(crate) waited: Duration,
-    /// Whether the server broke it off.
-    pub(crate) is_terminated: bool,
-}
-
-impl End {
-    pub(crate) fn new(code: u16, took: Duration, notes: &Warnings) -> Self {
-        Self { code, took, waited: notes.waited(), is_terminated: notes.is_terminated() }
-    }
-}
-
-/// Counts an answered request. Watches are counted, not timed.
-pub(crate) fn request(served: &Served, access: &Access, is_watch: bool, end: End) {
+/// Counts a served request. Watches are counted, not timed.
+pub(crate) fn request(
+    access: &Access,
+    is_served: bool,
+    is_watch: bool,
+    took: Duration,
+    code: u16,
+    notes: &Warnings,
+) {
     let verb = match &*access.verb {
         "create" => "POST",
         "update" => "PUT",
@@ -227,11 +218,8 @@ pub(crate) fn request(served: &Served, access: &Access, is_watch: bool, end: End
         _ => "other",
     };
     // Anybody can ask for what does not exist, under any name; that must not make new series.
-    let subresource = &access.subresource;
-    let found = served.find(&access.group, &access.version, &access.resource);
-    let is_known = found.is_some_and(|it| subresource.is_empty() || it.subresource(subresource).is_some());
     let unknown = Access::default();
-    let access = if is_known { access } else { &unknown };
+    let access = if is_served { access } else { &unknown };
     let labels: [&str; 7] = [
         "apiserver",
         &access.group,
@@ -241,16 +229,16 @@ pub(crate) fn request(served: &Served, access: &Access, is_watch: bool, end: End
         verb,
         &access.version,
     ];
-    let code = end.code.to_string();
+    let code = code.to_string();
     // Status code, dry run and system client come first.
     let all: Vec<&str> = [&*code, "", ""].into_iter().chain(labels).collect();
     REQUESTS.with_label_values(&all).inc();
-    if end.is_terminated {
+    if notes.is_terminated() {
         let with_code: Vec<&str> = [&*code].into_iter().chain(labels).collect();
         TERMINATIONS.with_label_values(&with_code).inc();
     }
     if !is_watch {
-        DURATIONS.with_label_values(&all[2..]).observe(end.took.as_secs_f64());
-        OWN_DURATIONS.with_label_values(&labels).observe(end.took.saturating_sub(end.waited).as_secs_f64());
+        DURATIONS.with_label_values(&all[2..]).observe(took.as_secs_f64());
+        OWN_DURATIONS.with_label_values(&labels).observe(took.saturating_sub(notes.waited()).as_secs_f64());
     }
 }

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use jsonwebtoken::Algorithm;
 use process::flags::duration;
 
-/// The door to the cluster's state: the Kubernetes API over REST and gRPC on one TLS port.
+/// The Kubernetes API server: the API over REST and gRPC on one TLS port.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "windlass-apiserver", version)]
 pub(crate) struct Settings {
@@ -102,7 +102,7 @@ pub(crate) struct ServingArgs {
     pub(crate) max_mutating_requests_inflight: usize,
 }
 
-/// Who callers are.
+/// Who clients are.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Authentication")]
 pub(crate) struct AuthenticationArgs {
@@ -127,7 +127,7 @@ pub(crate) struct AuthenticationArgs {
     /// Version of the TokenReviews that it gets.
     #[arg(long, default_value = "v1beta1", value_name = "VERSION", value_parser = ["v1", "v1beta1"])]
     pub(crate) authentication_token_webhook_version: String,
-    /// How long its answers count.
+    /// How long its responses count.
     #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = duration)]
     pub(crate) authentication_token_webhook_cache_ttl: Duration,
     /// Accept the bootstrap tokens in secrets of kube-system.
@@ -208,7 +208,7 @@ pub(crate) struct OidcArgs {
     pub(crate) oidc_signing_algs: Vec<Algorithm>,
 }
 
-/// What callers may do.
+/// What clients may do.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Authorization and admission")]
 pub(crate) struct AuthorizationArgs {

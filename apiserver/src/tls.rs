@@ -1,6 +1,6 @@
 //! TLS towards servers of the cluster's own: webhooks, and API servers behind this one.
 //!
-//! Many of them show a certificate that is its own authority, as one command makes it. rustls takes no authority for
+//! Many of them show a certificate that is its own CA, as one command makes it. rustls takes no CA for
 //! a server; upstream does if it is among the trusted ones, and so do we.
 
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// Whom to trust when nobody is named.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// A client that trusts `ca`, or the system's authorities if it is empty, and shows `identity` (certificate, key).
+/// A client that trusts `ca`, or the system's CAs if it is empty, and shows `identity` (certificate, key).
 pub(crate) fn client(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<ClientConfig, TlsError> {
     let trusted =
         if ca.is_empty() { certificates(&read(SYSTEM_ROOTS.as_ref())?)? } else { certificates(ca)? };
@@ -33,7 +33,7 @@ pub(crate) fn client(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Clie
     }
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()
-        .expect("there is an authority, and no list of revoked certificates");
+        .expect("there is a CA, and no list of revoked certificates");
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Refused)?
@@ -74,7 +74,7 @@ pub(crate) fn http_client(tls: ClientConfig) -> HttpClient {
     Client::builder(TokioExecutor::new()).build(connector)
 }
 
-/// Takes what a trusted authority has signed, and trusted certificates themselves.
+/// Takes what a trusted CA has signed, and trusted certificates themselves.
 #[derive(Debug)]
 struct Verifier {
     chains: Arc<WebPkiServerVerifier>,
@@ -90,12 +90,12 @@ impl ServerCertVerifier for Verifier {
         response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let refusal = match self.chains.verify_server_cert(server, others, name, response, now) {
+        let rejection = match self.chains.verify_server_cert(server, others, name, response, now) {
             Ok(verified) => return Ok(verified),
-            Err(refusal) => refusal,
+            Err(rejection) => rejection,
         };
         if !self.trusted.iter().any(|one| one == server) || !is_valid(server, now) {
-            return Err(refusal);
+            return Err(rejection);
         }
         verify_server_name(&ParsedCertificate::try_from(server)?, name)?;
         Ok(ServerCertVerified::assertion())
@@ -130,6 +130,57 @@ fn is_valid(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
     (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now)
 }
 
+/// TLS without checking the server: for kubelets when no CA is given, and for pods, whose certificates nobody knows.
+pub(crate) fn unverified(identity: Option<(&[u8], &[u8])>) -> Result<ClientConfig, TlsError> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::Refused)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyServer));
+    match identity {
+        None => Ok(builder.with_no_client_auth()),
+        Some((certificate, key)) => with_identity(builder, certificate, key),
+    }
+}
+
+#[derive(Debug)]
+struct AnyServer;
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -139,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trusted_certificate_may_be_its_own_authority() {
+    fn a_trusted_certificate_may_be_its_own_ca() {
         let make = || {
             let mut params = CertificateParams::new(vec!["hook.ns.svc".to_owned()]).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,14 +1,12 @@
-//! Images are pulled for every pod, so that nobody runs one that he has no right to.
+//! Images are pulled for every pod, so that nobody runs one without the permission to pull it.
 
 use std::collections::BTreeSet;
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::Value;
+use tonic::async_trait;
 
 use super::attributes::{items, items_mut, text};
-use super::{Attributes, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Outcome, Plugin};
 
 const KINDS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
@@ -22,22 +20,14 @@ fn images(pod: &Value) -> BTreeSet<&str> {
         .collect()
 }
 
+#[async_trait]
 impl Plugin for AlwaysPullImages {
-    fn name(&self) -> &'static str {
-        "AlwaysPullImages"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is("", "pods") && attributes.writes()
     }
 
-    fn mutate<'a>(
-        &'a self,
-        _state: &'a State,
-        _attributes: &'a Attributes<'a>,
-        pod: &'a mut Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    async fn mutate(&self, _context: &Context, attributes: &Attributes<'_>, pod: &mut Value) -> Outcome {
+        let old = attributes.old;
         if old.is_none_or(|old| !images(pod).is_subset(&images(old))) {
             for kind in KINDS {
                 for container in items_mut(&mut pod["spec"], kind) {
@@ -50,6 +40,6 @@ impl Plugin for AlwaysPullImages {
                 }
             }
         }
-        ready(Ok(())).boxed()
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! What plugins ask of a request, and how they refuse it.
+//! What plugins ask of a request, and how they reject it.
 
 use serde_json::{Map, Value};
 
@@ -21,7 +21,7 @@ impl Attributes<'_> {
         matches!(self.operation, Operation::Create | Operation::Update)
     }
 
-    /// The refusal; `why` completes `pods "a" is forbidden: `.
+    /// The rejection; `why` completes `pods "a" is forbidden: `.
     pub(super) fn forbidden(&self, object: &Value, why: impl Into<String>) -> Error {
         let text = |name: &str| object["metadata"][name].as_str().filter(|text| !text.is_empty());
         let given = Some(self.name).filter(|name| !name.is_empty());

@@ -2,17 +2,15 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::Value;
+use tonic::async_trait;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
 use super::attributes::text;
-use super::{Attributes, Operation, Plugin};
-use crate::auth::Access;
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Operation, Outcome, Plugin};
+use crate::request::Access;
 
 const GROUP: &str = "certificates.k8s.io";
 const REQUESTS: &str = "certificatesigningrequests";
@@ -40,92 +38,67 @@ pub(super) fn subject(request: &Value) -> Result<Subject, String> {
 
 /// Asks for a permission on the signer before a part of a request is changed.
 pub(super) struct SignerPermission {
-    name: &'static str,
     subresource: &'static str,
     verb: &'static str,
 }
 
-pub(super) const APPROVAL: SignerPermission =
-    SignerPermission { name: "CertificateApproval", subresource: "approval", verb: "approve" };
-pub(super) const SIGNING: SignerPermission =
-    SignerPermission { name: "CertificateSigning", subresource: "status", verb: "sign" };
+pub(super) const APPROVAL: SignerPermission = SignerPermission { subresource: "approval", verb: "approve" };
+pub(super) const SIGNING: SignerPermission = SignerPermission { subresource: "status", verb: "sign" };
 
+#[async_trait]
 impl Plugin for SignerPermission {
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let part = attributes.is_of(GROUP, REQUESTS) && attributes.subresource == self.subresource;
         part && attributes.operation == Operation::Update
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        request: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let old = old.unwrap_or(request);
-            let same = |field: &str| old["status"].get(field) == request["status"].get(field);
-            if self.subresource == "status" && same("certificate") && same("conditions") {
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, request: &Value) -> Outcome {
+        let old = attributes.old.unwrap_or(request);
+        let same = |field: &str| old["status"].get(field) == request["status"].get(field);
+        if self.subresource == "status" && same("certificate") && same("conditions") {
+            return Ok(());
+        }
+        let signer = text(&old["spec"], "signerName");
+        let domain = signer.split('/').next().unwrap_or_default();
+        for name in [signer.to_owned(), format!("{domain}/*")] {
+            let access = Access {
+                verb: self.verb.into(),
+                group: GROUP.to_owned(),
+                version: "*".to_owned(),
+                resource: "signers".to_owned(),
+                name,
+                ..Access::default()
+            };
+            if context.authorizer.authorize(attributes.user, &access).await?.allowed {
                 return Ok(());
             }
-            let signer = text(&old["spec"], "signerName");
-            let domain = signer.split('/').next().unwrap_or_default();
-            for name in [signer.to_owned(), format!("{domain}/*")] {
-                let access = Access {
-                    verb: self.verb.into(),
-                    group: GROUP.to_owned(),
-                    version: "*".to_owned(),
-                    resource: "signers".to_owned(),
-                    name,
-                    ..Access::default()
-                };
-                if state.authorizer.authorize(&state.caches, attributes.user, &access).await?.allowed {
-                    return Ok(());
-                }
-            }
-            let why = format!("user not permitted to {} requests with signerName {signer:?}", self.verb);
-            Err(attributes.forbidden(request, why))
         }
-        .boxed()
+        let why = format!("user not permitted to {} requests with signerName {signer:?}", self.verb);
+        Err(attributes.forbidden(request, why))
     }
 }
 
 /// Nobody becomes cluster administrator by a client certificate made here.
 pub(super) struct CertificateSubjectRestriction;
 
+#[async_trait]
 impl Plugin for CertificateSubjectRestriction {
-    fn name(&self) -> &'static str {
-        "CertificateSubjectRestriction"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(GROUP, REQUESTS) && attributes.operation == Operation::Create
     }
 
-    fn validate<'a>(
-        &'a self,
-        _state: &'a State,
-        attributes: &'a Attributes<'a>,
-        request: &'a Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    async fn validate(&self, _context: &Context, attributes: &Attributes<'_>, request: &Value) -> Outcome {
         const SIGNER: &str = "kubernetes.io/kube-apiserver-client";
         if text(&request["spec"], "signerName") != SIGNER {
-            return ready(Ok(())).boxed();
+            return Ok(());
         }
-        let result = match subject(request) {
+        match subject(request) {
             Err(error) => Err(attributes.forbidden(request, format!("failed to parse CSR: {error}"))),
             Ok(subject) if subject.organizations.iter().any(|group| group == "system:masters") => {
                 let why = format!("use of {SIGNER} signer with system:masters group is not allowed");
                 Err(attributes.forbidden(request, why))
             }
             Ok(_) => Ok(()),
-        };
-        ready(result).boxed()
+        }
     }
 }

@@ -1,52 +1,39 @@
 //! Claims may grow only if they are bound and their storage class can do it.
 
 use api::quantity::Quantity;
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
+use tonic::async_trait;
 
 use super::attributes::text;
-use super::{Attributes, Operation, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 
 pub(super) struct PersistentVolumeClaimResize;
 
+#[async_trait]
 impl Plugin for PersistentVolumeClaimResize {
-    fn name(&self) -> &'static str {
-        "PersistentVolumeClaimResize"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is("", "persistentvolumeclaims") && attributes.operation == Operation::Update
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        claim: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let Some(old) = old else { return Ok(()) };
-            let size = |claim: &Value| Quantity::parse(text(&claim["spec"]["resources"]["requests"], "storage")).ok();
-            if size(claim) <= size(old) {
-                return Ok(());
-            }
-            if old["status"]["phase"] != "Bound" {
-                return Err(attributes.forbidden(claim, "Only bound persistent volume claims can be expanded"));
-            }
-            let class = |claim: &'a Value| text(&claim["spec"], "storageClassName");
-            let cache = state.caches.of("storage.k8s.io", "storageclasses").await?;
-            let found = cache.get("", class(claim)).and_then(|object| object.typed::<StorageClass>());
-            let can_grow = found.is_some_and(|class| class.allow_volume_expansion == Some(true));
-            if can_grow && class(claim) == class(old) {
-                return Ok(());
-            }
-            let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
-            Err(attributes.forbidden(claim, why))
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, claim: &Value) -> Outcome {
+        let Some(old) = attributes.old else { return Ok(()) };
+        let size =
+            |claim: &Value| Quantity::parse(text(&claim["spec"]["resources"]["requests"], "storage")).ok();
+        if size(claim) <= size(old) {
+            return Ok(());
         }
-        .boxed()
+        if old["status"]["phase"] != "Bound" {
+            return Err(attributes.forbidden(claim, "Only bound persistent volume claims can be expanded"));
+        }
+        let [class, old_class] = [claim, old].map(|claim| text(&claim["spec"], "storageClassName"));
+        let cache = context.caches.of("storage.k8s.io", "storageclasses").await?;
+        let found = cache.get("", class).and_then(|object| object.typed::<StorageClass>());
+        let can_grow = found.is_some_and(|class| class.allow_volume_expansion == Some(true));
+        if can_grow && class == old_class {
+            return Ok(());
+        }
+        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+        Err(attributes.forbidden(claim, why))
     }
 }

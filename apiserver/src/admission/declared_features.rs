@@ -1,52 +1,35 @@
 //! A pod is resized only in ways that its node says it knows (KEP-5328).
 
-use futures_util::future::{BoxFuture, FutureExt};
 use serde_json::Value;
+use tonic::async_trait;
 
 use super::attributes::{items, text};
-use super::{Attributes, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Outcome, Plugin};
 
 pub(super) struct NodeDeclaredFeatureValidator;
 
+#[async_trait]
 impl Plugin for NodeDeclaredFeatureValidator {
-    fn name(&self) -> &'static str {
-        "NodeDeclaredFeatureValidator"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is_of("", "pods") && attributes.subresource == "resize"
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let (name, mut needed) =
-                (text(&pod["spec"], "nodeName"), needed(&pod["spec"], &old.unwrap_or(pod)["spec"]));
-            if name.is_empty() || needed.is_empty() {
-                return Ok(());
-            }
-            let node = state.caches.of("", "nodes").await?.get("", name);
-            let node =
-                node.ok_or_else(|| attributes.forbidden(pod, format!("node {name:?} not found")))?.value();
-            needed.retain(|feature| {
-                items(&node["status"], "declaredFeatures").all(|declared| declared != feature)
-            });
-            if needed.is_empty() {
-                return Ok(());
-            }
-            let needed = needed.join(", ");
-            let why =
-                format!("pod update requires features {needed} which are not available on node {name:?}");
-            Err(attributes.forbidden(pod, why))
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, pod: &Value) -> Outcome {
+        let (name, mut needed) =
+            (text(&pod["spec"], "nodeName"), needed(&pod["spec"], &attributes.old.unwrap_or(pod)["spec"]));
+        if name.is_empty() || needed.is_empty() {
+            return Ok(());
         }
-        .boxed()
+        let node = context.caches.of("", "nodes").await?.get("", name);
+        let node = node.ok_or_else(|| attributes.forbidden(pod, format!("node {name:?} not found")))?.value();
+        needed
+            .retain(|feature| items(&node["status"], "declaredFeatures").all(|declared| declared != feature));
+        if needed.is_empty() {
+            return Ok(());
+        }
+        let needed = needed.join(", ");
+        let why = format!("pod update requires features {needed} which are not available on node {name:?}");
+        Err(attributes.forbidden(pod, why))
     }
 }
 

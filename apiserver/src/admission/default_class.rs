@@ -1,15 +1,12 @@
 //! Claims and ingresses that name no class get the default one.
 
-use futures_util::future::{BoxFuture, FutureExt};
 use serde_json::Value;
+use tonic::async_trait;
 
-use super::{Attributes, Operation, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 
 /// Fills in one kind's class.
 pub(super) struct DefaultClass {
-    name: &'static str,
     /// Group and plural of the objects that name a class, and of the classes.
     objects: (&'static str, &'static str),
     classes: (&'static str, &'static str),
@@ -21,7 +18,6 @@ pub(super) struct DefaultClass {
 }
 
 pub(super) const STORAGE: DefaultClass = DefaultClass {
-    name: "DefaultStorageClass",
     objects: ("", "persistentvolumeclaims"),
     classes: ("storage.k8s.io", "storageclasses"),
     field: "storageClassName",
@@ -33,7 +29,6 @@ pub(super) const STORAGE: DefaultClass = DefaultClass {
 };
 
 pub(super) const INGRESS: DefaultClass = DefaultClass {
-    name: "DefaultIngressClass",
     objects: ("networking.k8s.io", "ingresses"),
     classes: ("networking.k8s.io", "ingressclasses"),
     field: "ingressClassName",
@@ -41,41 +36,29 @@ pub(super) const INGRESS: DefaultClass = DefaultClass {
     marks: &["ingressclass.kubernetes.io/is-default-class"],
 };
 
+#[async_trait]
 impl Plugin for DefaultClass {
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(self.objects.0, self.objects.1) && attributes.operation == Operation::Create
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        _attributes: &'a Attributes<'a>,
-        object: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let has_class = object["spec"].get(self.field).is_some_and(|class| !class.is_null());
-            if has_class || object["metadata"]["annotations"].get(self.older).is_some() {
-                return Ok(());
-            }
-            let classes = state.caches.of(self.classes.0, self.classes.1).await?.list("");
-            let marked = classes.into_iter().filter_map(|class| {
-                let value = class.value();
-                let annotations = &value["metadata"]["annotations"];
-                let is_default = self.marks.iter().any(|mark| annotations[*mark] == "true");
-                let created = value["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
-                is_default.then(|| (std::cmp::Reverse(created), class.name.to_string()))
-            });
-            // The newest, and the first by name among equals.
-            if let Some((_, name)) = marked.min() {
-                object["spec"][self.field] = name.into();
-            }
-            Ok(())
+    async fn mutate(&self, context: &Context, _attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
+        let has_class = object["spec"].get(self.field).is_some_and(|class| !class.is_null());
+        if has_class || object["metadata"]["annotations"].get(self.older).is_some() {
+            return Ok(());
         }
-        .boxed()
+        let classes = context.caches.of(self.classes.0, self.classes.1).await?.list("");
+        let marked = classes.into_iter().filter_map(|class| {
+            let value = class.value();
+            let annotations = &value["metadata"]["annotations"];
+            let is_default = self.marks.iter().any(|mark| annotations[*mark] == "true");
+            let created = value["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
+            is_default.then(|| (std::cmp::Reverse(created), class.name.to_string()))
+        });
+        // The newest, and the first by name among equals.
+        if let Some((_, name)) = marked.min() {
+            object["spec"][self.field] = name.into();
+        }
+        Ok(())
     }
 }

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use super::{Attributes, matching, webhook};
-use crate::auth::{Access, User};
+use super::{Attributes, Context, matching, webhook};
 use crate::error::Error;
-use crate::state::State;
+use crate::request::{Access, User};
+use crate::storage;
 
 /// Something with a name and an expression: a condition or a variable.
 #[derive(Debug, Default, Deserialize)]
@@ -54,18 +54,18 @@ pub(super) struct Seen {
 impl Seen {
     /// `shown` is the version that the objects are seen in.
     pub(super) async fn new(
-        state: &State,
+        context: &Context,
         attributes: &Attributes<'_>,
         shown: &Arc<Resource>,
         object: &Value,
         old: Option<&Value>,
     ) -> Result<Self, Error> {
-        let convert = |object| matching::convert(state, attributes.resource, shown, object);
+        let convert = |object| matching::convert(context, attributes.resource, shown, object);
         let (object, old) = (convert(object).await?, convert(old.unwrap_or(&Value::Null)).await?);
         let namespace = match attributes.namespace {
             "" => Value::Null,
             _ if attributes.is_of("", "namespaces") => Value::Null,
-            name => public(&matching::namespace(state, name).await?.value()),
+            name => public(&storage::namespace(&context.store, &context.caches, name).await?.value()),
         };
         Ok(Self { object, old, request: webhook::request(attributes, shown), namespace })
     }
@@ -131,8 +131,8 @@ fn public(namespace: &Value) -> Value {
     json!({"metadata": metadata, "spec": namespace["spec"], "status": namespace["status"]})
 }
 
-/// Answers what somebody may do, for an expression about a request of `user`.
-pub(super) fn authorize(state: &State, user: &User, check: &Check) -> Decision {
+/// Returns what somebody may do, for an expression about a request of `user`.
+pub(super) fn authorize(context: &Context, user: &User, check: &Check) -> Decision {
     let user = match &check.subject.service_account {
         None => user.clone(),
         Some((namespace, name)) => User {
@@ -152,8 +152,8 @@ pub(super) fn authorize(state: &State, user: &User, check: &Check) -> Decision {
         name: check.name.clone(),
         fields: String::new(),
     };
-    // Expressions cannot wait, and only a webhook makes them: its answer is awaited off the threads that serve.
-    let mut decision = std::pin::pin!(state.authorizer.authorize(&state.caches, &user, &access));
+    // Expressions cannot wait, and only a webhook makes them: its response is awaited off the threads that serve.
+    let mut decision = std::pin::pin!(context.authorizer.authorize(&user, &access));
     let at_once = decision.as_mut().now_or_never();
     match at_once.unwrap_or_else(|| block_in_place(|| Handle::current().block_on(decision))) {
         Ok(decision) => Decision { allowed: decision.allowed, reason: decision.reason, error: None },

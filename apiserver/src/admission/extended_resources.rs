@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::{Value, json};
+use tonic::async_trait;
 
 use super::attributes::{items, push};
-use super::{Attributes, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Outcome, Plugin};
 
 pub(super) struct ExtendedResourceToleration;
 
@@ -20,22 +18,13 @@ fn is_extended(resource: &str) -> bool {
         && !resource.starts_with("requests.")
 }
 
+#[async_trait]
 impl Plugin for ExtendedResourceToleration {
-    fn name(&self) -> &'static str {
-        "ExtendedResourceToleration"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is("", "pods") && attributes.writes()
     }
 
-    fn mutate<'a>(
-        &'a self,
-        _state: &'a State,
-        _attributes: &'a Attributes<'a>,
-        pod: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    async fn mutate(&self, _context: &Context, _attributes: &Attributes<'_>, pod: &mut Value) -> Outcome {
         let spec = &mut pod["spec"];
         let containers = ["containers", "initContainers"].into_iter().flat_map(|kind| items(spec, kind));
         let requests =
@@ -48,6 +37,6 @@ impl Plugin for ExtendedResourceToleration {
                 push(spec, "tolerations", toleration);
             }
         }
-        ready(Ok(())).boxed()
+        Ok(())
     }
 }

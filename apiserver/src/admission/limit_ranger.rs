@@ -5,82 +5,60 @@ use std::sync::Arc;
 
 use api::pod::{Side, total};
 use api::quantity::Quantity;
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde::Deserialize;
 use serde_json::Value;
+use tonic::async_trait;
 
 use super::attributes::{entries, items, items_mut, text};
-use super::{Attributes, Operation, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 pub(super) struct LimitRanger;
 
+#[async_trait]
 impl Plugin for LimitRanger {
-    fn name(&self) -> &'static str {
-        "LimitRanger"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let resize = attributes.is_of("", "pods") && attributes.subresource == "resize";
         let creates = attributes.is("", "pods") && attributes.operation == Operation::Create;
         resize || creates || (attributes.is("", "persistentvolumeclaims") && attributes.writes())
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a mut Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if attributes.is_of("", "pods") && !is_going(old) {
-                for range in ranges(state, attributes).await? {
-                    fill(object, &range);
-                }
+    async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
+        if attributes.is_of("", "pods") && !is_going(attributes.old) {
+            for range in ranges(context, attributes).await? {
+                fill(object, &range);
             }
-            Ok(())
         }
-        .boxed()
+        Ok(())
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if is_going(old) {
-                return Ok(());
-            }
-            for range in ranges(state, attributes).await? {
-                let limits = range.spec.iter().flat_map(|spec| &spec.limits);
-                let is_pod = attributes.is_of("", "pods");
-                let faults = limits.flat_map(|limit| faults(object, limit, is_pod)).collect();
-                if let Some(why) = listed(faults) {
-                    return Err(attributes.forbidden(object, why));
-                }
-            }
-            Ok(())
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
+        if is_going(attributes.old) {
+            return Ok(());
         }
-        .boxed()
+        for range in ranges(context, attributes).await? {
+            let limits = range.spec.iter().flat_map(|spec| &spec.limits);
+            let is_pod = attributes.is_of("", "pods");
+            let errors = limits.flat_map(|limit| errors(object, limit, is_pod)).collect();
+            if let Some(why) = listed(errors) {
+                return Err(attributes.forbidden(object, why));
+            }
+        }
+        Ok(())
     }
 }
 
 /// As one message, which says nothing twice.
-fn listed(mut faults: Vec<String>) -> Option<String> {
+fn listed(mut errors: Vec<String>) -> Option<String> {
     let mut seen = BTreeSet::new();
-    faults.retain(|fault| seen.insert(fault.clone()));
-    match faults.len() {
-        0 | 1 => faults.pop(),
-        _ => Some(format!("[{}]", faults.join(", "))),
+    errors.retain(|problem| seen.insert(problem.clone()));
+    match errors.len() {
+        0 | 1 => errors.pop(),
+        _ => Some(format!("[{}]", errors.join(", "))),
     }
 }
 
@@ -89,8 +67,8 @@ fn is_going(old: Option<&Value>) -> bool {
     old.is_some_and(|old| old["metadata"].get("deletionTimestamp").is_some())
 }
 
-async fn ranges(state: &State, attributes: &Attributes<'_>) -> Result<Vec<Arc<LimitRange>>, Error> {
-    let cache = state.caches.of("", "limitranges").await?;
+async fn ranges(context: &Context, attributes: &Attributes<'_>) -> Result<Vec<Arc<LimitRange>>, Error> {
+    let cache = context.caches.of("", "limitranges").await?;
     cache.check_readable(attributes.namespace, "")?;
     Ok(cache.list(attributes.namespace).into_iter().filter_map(|object| object.typed()).collect())
 }
@@ -131,14 +109,14 @@ fn fill(pod: &mut Value, range: &LimitRange) {
 /// What an object asks for by resource name, with the text for messages.
 type Amounts = BTreeMap<String, (Quantity, String)>;
 
-fn faults(object: &Value, limit: &LimitRangeItem, is_pod: bool) -> Vec<String> {
+fn errors(object: &Value, limit: &LimitRangeItem, is_pod: bool) -> Vec<String> {
     let spec = &object["spec"];
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     match (limit.type_.as_str(), is_pod) {
         ("Container", true) => {
             for container in items(spec, "containers").chain(items(spec, "initContainers")) {
                 let resources = &container["resources"];
-                check(limit, &amounts(&resources["requests"]), &amounts(&resources["limits"]), &mut faults);
+                check(limit, &amounts(&resources["requests"]), &amounts(&resources["limits"]), &mut errors);
             }
         }
         ("Pod", true) => {
@@ -146,21 +124,21 @@ fn faults(object: &Value, limit: &LimitRangeItem, is_pod: bool) -> Vec<String> {
                 let sum = |side| {
                     total(&spec, side).into_iter().map(|(name, amount)| (name, (amount, amount.to_string())))
                 };
-                check(limit, &sum(Side::Requests).collect(), &sum(Side::Limits).collect(), &mut faults);
+                check(limit, &sum(Side::Requests).collect(), &sum(Side::Limits).collect(), &mut errors);
             }
         }
         ("PersistentVolumeClaim", false) => {
             let requests = amounts(&spec["resources"]["requests"]);
             for (name, bound) in bounds(limit.min.as_ref()) {
-                faults.extend(too_little(limit, &name, &bound, &requests, &Amounts::new()));
+                errors.extend(too_little(limit, &name, &bound, &requests, &Amounts::new()));
             }
             for (name, bound) in bounds(limit.max.as_ref()) {
-                faults.extend(too_much(limit, &name, &bound, &requests, None));
+                errors.extend(too_much(limit, &name, &bound, &requests, None));
             }
         }
         _ => {}
     }
-    faults
+    errors
 }
 
 fn amounts(resources: &Value) -> Amounts {
@@ -180,15 +158,15 @@ fn bounds(texts: Option<&BTreeMap<String, Text>>) -> Amounts {
         .collect()
 }
 
-fn check(limit: &LimitRangeItem, requests: &Amounts, limits: &Amounts, faults: &mut Vec<String>) {
+fn check(limit: &LimitRangeItem, requests: &Amounts, limits: &Amounts, errors: &mut Vec<String>) {
     for (name, bound) in bounds(limit.min.as_ref()) {
-        faults.extend(too_little(limit, &name, &bound, requests, limits));
+        errors.extend(too_little(limit, &name, &bound, requests, limits));
     }
     for (name, bound) in bounds(limit.max.as_ref()) {
-        faults.extend(too_much(limit, &name, &bound, requests, Some(limits)));
+        errors.extend(too_much(limit, &name, &bound, requests, Some(limits)));
     }
     for (name, bound) in bounds(limit.max_limit_request_ratio.as_ref()) {
-        faults.extend(too_far_apart(limit, &name, &bound, requests, limits));
+        errors.extend(too_far_apart(limit, &name, &bound, requests, limits));
     }
 }
 
@@ -287,7 +265,7 @@ mod tests {
             json!({"limits": {"cpu": "2", "memory": "64Mi"}, "requests": {"cpu": "500m", "memory": "16Mi"}});
         let pod = json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
         assert_eq!(
-            faults(&pod, &range.spec.unwrap().limits[0], true),
+            errors(&pod, &range.spec.unwrap().limits[0], true),
             [
                 "minimum memory usage per Container is 32Mi, but request is 16Mi",
                 "maximum cpu usage per Container is 1, but limit is 2",

@@ -9,11 +9,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Attributes;
+use super::{Attributes, Context};
 use crate::error::Error;
-use crate::state::State;
-use crate::storage::Object;
-use crate::versions;
+use crate::scheme::versions;
+use crate::storage;
 
 /// Requests of some kind; what upstream defaults is there.
 #[derive(Debug, Default, Deserialize)]
@@ -44,25 +43,23 @@ impl Matches {
     /// The version in which the object is seen; `None` if the request is of no concern.
     pub(super) async fn concern(
         &self,
-        state: &State,
+        context: &Context,
         attributes: &Attributes<'_>,
         object: &Value,
         old: Option<&Value>,
     ) -> Result<Option<Arc<Resource>>, Error> {
-        if self.find(state, attributes, &self.exclude_resource_rules).is_some() {
+        if self.find(context, attributes, &self.exclude_resource_rules).is_some() {
             return Ok(None);
         }
         let shown = if self.resource_rules.is_empty() {
             attributes.resource.clone()
         } else {
-            match self.find(state, attributes, &self.resource_rules) {
+            match self.find(context, attributes, &self.resource_rules) {
                 Some(shown) => shown,
                 None => return Ok(None),
             }
         };
-        let selector = |selector: &LabelSelector| {
-            Labels::from_object(selector).map_err(|error| Error::Internal(error.to_string()))
-        };
+        let selector = |selector: &LabelSelector| Labels::from_object(selector).map_err(Error::internal);
         let objects = selector(&self.object_selector)?;
         let is_selected = |object: &Value| object.is_object() && objects.matches_object(object);
         if !objects.is_empty() && !is_selected(object) && !old.is_some_and(is_selected) {
@@ -70,7 +67,7 @@ impl Matches {
         }
         let namespaces = selector(&self.namespace_selector)?;
         if !namespaces.is_empty()
-            && let Some(labels) = namespace_labels(state, attributes, object).await?
+            && let Some(labels) = namespace_labels(context, attributes, object).await?
             && !namespaces.matches(&labels)
         {
             return Ok(None);
@@ -78,7 +75,7 @@ impl Matches {
         Ok(Some(shown))
     }
 
-    fn find(&self, state: &State, attributes: &Attributes<'_>, rules: &[Rule]) -> Option<Arc<Resource>> {
+    fn find(&self, context: &Context, attributes: &Attributes<'_>, rules: &[Rule]) -> Option<Arc<Resource>> {
         let applies = |resource: &Arc<Resource>| rules.iter().any(|rule| rule.fits(attributes, resource));
         if applies(attributes.resource) {
             return Some(attributes.resource.clone());
@@ -86,15 +83,15 @@ impl Matches {
         if rules.is_empty() || self.match_policy.as_deref() == Some("Exact") {
             return None;
         }
-        alternatives(state, attributes.resource).into_iter().find(applies)
+        alternatives(context, attributes.resource).into_iter().find(applies)
     }
 }
 
 /// The other served versions of a resource.
-fn alternatives(state: &State, resource: &Resource) -> Vec<Arc<Resource>> {
+fn alternatives(context: &Context, resource: &Resource) -> Vec<Arc<Resource>> {
     let groups: &[&str] =
         if resource.builtin_kind() == "Event" { &["", "events.k8s.io"] } else { &[&resource.group] };
-    let all = groups.iter().flat_map(|group| state.served.of_kind(group, &resource.kind));
+    let all = groups.iter().flat_map(|group| context.scheme.of_kind(group, &resource.kind));
     all.filter(|other| other.api_version() != resource.api_version()).collect()
 }
 
@@ -125,7 +122,7 @@ impl Rule {
 
 /// The labels of the request's namespace; `None` if it has none.
 async fn namespace_labels(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     object: &Value,
 ) -> Result<Option<BTreeMap<String, String>>, Error> {
@@ -142,22 +139,12 @@ async fn namespace_labels(
     if name.is_empty() {
         return Ok(None);
     }
-    Ok(Some(labels(&namespace(state, name).await?.value())))
-}
-
-/// A namespace, from the store if the cache does not have it yet.
-pub(crate) async fn namespace(state: &State, name: &str) -> Result<Arc<Object>, Error> {
-    let cache = state.caches.of("", "namespaces").await?;
-    if let Some(found) = cache.get("", name) {
-        return Ok(found);
-    }
-    let newest = state.store.get(&cache.resource, "", name).await?;
-    newest.map(Arc::new).ok_or_else(|| Error::not_found(&*cache.resource, name))
+    Ok(Some(labels(&storage::namespace(&context.store, &context.caches, name).await?.value())))
 }
 
 /// An object of one version of its kind in the form of another.
 pub(super) async fn convert(
-    state: &State,
+    context: &Context,
     from: &Arc<Resource>,
     to: &Arc<Resource>,
     object: &Value,
@@ -166,6 +153,6 @@ pub(super) async fn convert(
     if !is_it || from.version == to.version && from.group == to.group {
         return Ok(object.clone());
     }
-    let stored = versions::store(state, from, object.clone()).await?;
-    versions::read(state, to, stored).await
+    let stored = versions::store(&context.scheme, from, object.clone()).await?;
+    versions::read(&context.scheme, to, stored).await
 }

@@ -3,14 +3,13 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::Namespace;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tonic::async_trait;
 
-use super::{Attributes, Operation, Plugin};
-use crate::error::{Error, Qualified};
-use crate::state::State;
+use super::{Attributes, Context, Operation, Outcome, Plugin};
+use crate::error::{Error, GroupResource};
 
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 /// So long after a deletion the cache may still show the namespace as active.
@@ -26,11 +25,8 @@ pub(super) struct NamespaceLifecycle {
     doubted: Mutex<HashMap<String, Instant>>,
 }
 
+#[async_trait]
 impl Plugin for NamespaceLifecycle {
-    fn name(&self) -> &'static str {
-        "NamespaceLifecycle"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         if attributes.is_of("", "namespaces") {
             return attributes.operation == Operation::Delete;
@@ -39,37 +35,33 @@ impl Plugin for NamespaceLifecycle {
         attributes.writes() && !attributes.namespace.is_empty() && !is_review
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if attributes.operation != Operation::Delete {
-                return self.check(state, attributes, object).await;
-            }
-            if IMMORTAL.contains(&attributes.name) {
-                return Err(attributes.forbidden(object, "this namespace may not be deleted"));
-            }
-            if !attributes.dry_run {
-                let mut doubted = self.doubted.lock();
-                doubted.retain(|_, since| since.elapsed() < DOUBT);
-                if doubted.len() < DOUBTED_MAX {
-                    doubted.insert(attributes.name.to_owned(), Instant::now());
-                }
-            }
-            Ok(())
+    async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
+        if attributes.operation != Operation::Delete {
+            return self.check(context, attributes, object).await;
         }
-        .boxed()
+        if IMMORTAL.contains(&attributes.name) {
+            return Err(attributes.forbidden(object, "this namespace may not be deleted"));
+        }
+        if !attributes.dry_run {
+            let mut doubted = self.doubted.lock();
+            doubted.retain(|_, since| since.elapsed() < DOUBT);
+            if doubted.len() < DOUBTED_MAX {
+                doubted.insert(attributes.name.to_owned(), Instant::now());
+            }
+        }
+        Ok(())
     }
 }
 
 impl NamespaceLifecycle {
-    async fn check(&self, state: &State, attributes: &Attributes<'_>, object: &Value) -> Result<(), Error> {
+    async fn check(
+        &self,
+        context: &Context,
+        attributes: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), Error> {
         let name = attributes.namespace;
-        let cache = state.caches.of("", "namespaces").await?;
+        let cache = context.caches.of("", "namespaces").await?;
         let mut namespace = cache.get("", name);
         if namespace.is_none() && attributes.operation == Operation::Create {
             tokio::time::sleep(MISSING_WAIT).await;
@@ -84,9 +76,12 @@ impl NamespaceLifecycle {
                 is_terminating(phase(&namespace))
             }
             _ => {
-                let stored = state.store.get(&cache.resource, "", name).await?;
+                let stored = context.store.get(&cache.resource, "", name).await?;
                 let missing = || {
-                    Error::not_found(Qualified { group: String::new(), resource: "namespaces".into() }, name)
+                    Error::not_found(
+                        GroupResource { group: String::new(), resource: "namespaces".into() },
+                        name,
+                    )
                 };
                 let namespace = stored.ok_or_else(missing)?.typed::<Namespace>();
                 is_terminating(namespace.and_then(|namespace| phase(&namespace)))

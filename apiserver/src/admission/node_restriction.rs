@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
+use tonic::async_trait;
 
 use super::attributes::{items, text};
 use super::certificates::subject;
 use super::pod_needs::{has_audience, referenced};
-use super::{Attributes, Operation, Plugin};
-use crate::auth::Access;
-use crate::error::{Error, Qualified};
-use crate::state::State;
+use super::{Attributes, Context, Operation, Outcome, Plugin};
+use crate::error::{Error, GroupResource};
+use crate::request::Access;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const LEASES: &str = "kube-node-lease";
@@ -36,39 +35,28 @@ const LABEL_NAMESPACES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.i
 
 pub(super) struct NodeRestriction;
 
+#[async_trait]
 impl Plugin for NodeRestriction {
-    fn name(&self) -> &'static str {
-        "NodeRestriction"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.operation != Operation::Connect
             && attributes.user.is_in("system:nodes")
             && attributes.user.node().is_some()
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a mut Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let node = attributes.user.node().unwrap_or_default();
-            let request = Write { state, attributes, node, object, old: old.unwrap_or(&Value::Null) };
-            match request.check().await? {
-                Ok(()) => Ok(()),
-                Err(why) => Err(attributes.forbidden(object, why)),
-            }
+    async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
+        let old = attributes.old;
+        let node = attributes.user.node().unwrap_or_default();
+        let request = Write { context, attributes, node, object, old: old.unwrap_or(&Value::Null) };
+        match request.check().await? {
+            Ok(()) => Ok(()),
+            Err(why) => Err(attributes.forbidden(object, why)),
         }
-        .boxed()
     }
 }
 
-/// A node's write. Checks answer why it is refused.
+/// A node's write. Checks return why it is rejected.
 struct Write<'a> {
-    state: &'a State,
+    context: &'a Context,
     attributes: &'a Attributes<'a>,
     node: &'a str,
     object: &'a Value,
@@ -77,7 +65,7 @@ struct Write<'a> {
 
 type Verdict = Result<(), String>;
 
-fn refuse(why: impl Into<String>) -> Verdict {
+fn reject(why: impl Into<String>) -> Verdict {
     Err(why.into())
 }
 
@@ -95,17 +83,17 @@ impl Write<'_> {
                 ("", "pods", "status") => self.pod_status(),
                 ("", "pods", "eviction") => match self.existing_pod(attributes.name).await? {
                     pod if runs_on(&pod, node) => Ok(()),
-                    _ => refuse(format!("node {node} can only evict pods with spec.nodeName set to itself")),
+                    _ => reject(format!("node {node} can only evict pods with spec.nodeName set to itself")),
                 },
-                ("", "pods", part) => refuse(format!(
+                ("", "pods", part) => reject(format!(
                     "unexpected pod subresource {part:?}, only 'status' and 'eviction' are allowed"
                 )),
                 ("", "nodes", _) => self.own_node(),
                 ("", "persistentvolumeclaims", "status") => self.claim_status(),
-                ("", "persistentvolumeclaims", _) => refuse("may only update PVC status"),
+                ("", "persistentvolumeclaims", _) => reject("may only update PVC status"),
                 ("", "serviceaccounts", "token") => return self.token().await,
                 ("coordination.k8s.io", "leases", _) if attributes.namespace != LEASES => {
-                    refuse(format!("can only access leases in the {LEASES:?} system namespace"))
+                    reject(format!("can only access leases in the {LEASES:?} system namespace"))
                 }
                 ("coordination.k8s.io", "leases", _) => self.namesake("node lease"),
                 ("storage.k8s.io", "csinodes", _) => self.namesake("CSINode"),
@@ -117,12 +105,12 @@ impl Write<'_> {
     }
 
     async fn existing_pod(&self, name: &str) -> Result<Arc<Pod>, Error> {
-        let cache = self.state.caches.of("", "pods").await?;
+        let cache = self.context.caches.of("", "pods").await?;
         // The kubelet may have heard of the pod from another API server.
-        self.state.caches.fresh().await?;
+        self.context.caches.fresh().await?;
         let pod = cache.get(self.attributes.namespace, name).and_then(|object| object.typed());
         // Upstream asks its cache, which names the kind like this.
-        let on = Qualified { group: String::new(), resource: "pod".to_owned() };
+        let on = GroupResource { group: String::new(), resource: "pod".to_owned() };
         pod.ok_or_else(|| Error::not_found(on, name))
     }
 
@@ -133,9 +121,9 @@ impl Write<'_> {
             Operation::Delete => {
                 let own = text(&self.old["spec"], "nodeName") == node;
                 let why = || format!("node {node:?} can only delete pods with spec.nodeName set to itself");
-                Ok(if own { Ok(()) } else { refuse(why()) })
+                Ok(if own { Ok(()) } else { reject(why()) })
             }
-            _ => Ok(refuse(format!(
+            _ => Ok(reject(format!(
                 "unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"
             ))),
         }
@@ -146,10 +134,10 @@ impl Write<'_> {
         if pod["metadata"]["annotations"].get(MIRROR).is_none() {
             let why =
                 format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods");
-            return Ok(refuse(why));
+            return Ok(reject(why));
         }
         let only =
-            |what: &str| Ok(refuse(format!("node {node:?} can only create pods with {what} set to itself")));
+            |what: &str| Ok(reject(format!("node {node:?} can only create pods with {what} set to itself")));
         if text(&pod["spec"], "nodeName") != node {
             return only("spec.nodeName");
         }
@@ -166,19 +154,19 @@ impl Write<'_> {
             return only("a controller owner reference");
         }
         if owner["blockOwnerDeletion"] == true {
-            return Ok(refuse(format!(
+            return Ok(reject(format!(
                 "node {node:?} must not set blockOwnerDeletion on an owner reference"
             )));
         }
-        let cache = self.state.caches.of("", "nodes").await?;
+        let cache = self.context.caches.of("", "nodes").await?;
         let known = cache.get("", node).and_then(|object| object.typed::<Node>());
         let known = known.ok_or_else(|| Error::not_found(&*cache.resource, node))?;
         let (uid, own) = (text(owner, "uid"), known.metadata.uid.as_deref().unwrap_or_default());
         if uid != own {
-            return Ok(refuse(format!("node {node} UID mismatch: expected {uid} got {own}")));
+            return Ok(reject(format!("node {node} UID mismatch: expected {uid} got {own}")));
         }
         Ok(match referenced(pod) {
-            Some(what) => refuse(format!("node {node:?} can not create pods that reference {what}")),
+            Some(what) => reject(format!("node {node:?} can not create pods that reference {what}")),
             None => Ok(()),
         })
     }
@@ -186,19 +174,19 @@ impl Write<'_> {
     fn pod_status(&self) -> Verdict {
         let (old, new, node) = (self.old, self.object, self.node);
         if text(&old["spec"], "nodeName") != node {
-            return refuse(format!(
+            return reject(format!(
                 "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
             ));
         }
         if old["metadata"].get("labels") != new["metadata"].get("labels") {
-            return refuse(format!("node {node:?} cannot update labels through pod status"));
+            return reject(format!("node {node:?} cannot update labels through pod status"));
         }
         let same = |field: &str| old["status"].get(field) == new["status"].get(field);
         if !same("resourceClaimStatuses") {
-            return refuse(format!("node {node:?} cannot update resource claim statues"));
+            return reject(format!("node {node:?} cannot update resource claim statues"));
         }
         if !same("extendedResourceClaimStatus") {
-            return refuse(format!("node {node:?} cannot update extended resource claim status"));
+            return reject(format!("node {node:?} cannot update extended resource claim status"));
         }
         Ok(())
     }
@@ -208,31 +196,31 @@ impl Write<'_> {
         let given = Some(self.attributes.name).filter(|name| !name.is_empty());
         let name = given.unwrap_or_else(|| text(&new["metadata"], "name"));
         if name != node {
-            return refuse(format!("node {node:?} is not allowed to modify node {name:?}"));
+            return reject(format!("node {node:?} is not allowed to modify node {name:?}"));
         }
         let config = |node: &Value| node["spec"].get("configSource").cloned();
         let labels = || forbidden_labels(&new["metadata"]["labels"], &old["metadata"]["labels"]);
         match self.attributes.operation {
             Operation::Create if config(new).is_some() => {
-                refuse(format!("node {node:?} is not allowed to create pods with a non-nil configSource"))
+                reject(format!("node {node:?} is not allowed to create pods with a non-nil configSource"))
             }
-            Operation::Create if !labels().is_empty() => refuse(format!(
+            Operation::Create if !labels().is_empty() => reject(format!(
                 "node {node:?} is not allowed to set the following labels: {}",
                 labels().join(", ")
             )),
-            Operation::Update if config(new).is_some() && config(new) != config(old) => refuse(format!(
+            Operation::Update if config(new).is_some() && config(new) != config(old) => reject(format!(
                 "node {node:?} is not allowed to update configSource to a new non-nil configSource"
             )),
             Operation::Update if new["spec"].get("taints") != old["spec"].get("taints") => {
-                refuse(format!("node {node:?} is not allowed to modify taints"))
+                reject(format!("node {node:?} is not allowed to modify taints"))
             }
             Operation::Update
                 if new["metadata"].get("ownerReferences") != old["metadata"].get("ownerReferences") =>
             {
-                refuse(format!("node {node:?} is not allowed to modify ownerReferences"))
+                reject(format!("node {node:?} is not allowed to modify ownerReferences"))
             }
             Operation::Update if !labels().is_empty() => {
-                refuse(format!("is not allowed to modify labels: {}", labels().join(", ")))
+                reject(format!("is not allowed to modify labels: {}", labels().join(", ")))
             }
             _ => Ok(()),
         }
@@ -253,7 +241,7 @@ impl Write<'_> {
             return Ok(());
         }
         let node = self.node;
-        refuse(format!(
+        reject(format!(
             "node {node:?} is not allowed to update fields other than status.quantity and status.conditions"
         ))
     }
@@ -264,26 +252,26 @@ impl Write<'_> {
         let bound = &spec["boundObjectRef"];
         let (name, uid) = (text(bound, "name"), text(bound, "uid"));
         if text(bound, "apiVersion") != "v1" || text(bound, "kind") != "Pod" || name.is_empty() {
-            return Ok(refuse("node requested token not bound to a pod"));
+            return Ok(reject("node requested token not bound to a pod"));
         }
         if uid.is_empty() {
-            return Ok(refuse("node requested token with a pod binding without a uid"));
+            return Ok(reject("node requested token with a pod binding without a uid"));
         }
         let pod = self.existing_pod(name).await?;
         if pod.metadata.uid.as_deref() != Some(uid) {
-            return Ok(refuse(format!(
+            return Ok(reject(format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
             )));
         }
         if !runs_on(&pod, self.node) {
-            return Ok(refuse("node requested token bound to a pod scheduled on a different node"));
+            return Ok(reject("node requested token bound to a pod scheduled on a different node"));
         }
         let audiences: Vec<_> = items(spec, "audiences").filter_map(Value::as_str).collect();
         if audiences.len() > 1 {
-            return Ok(refuse("node may only request 0 or 1 audiences"));
+            return Ok(reject("node may only request 0 or 1 audiences"));
         }
-        let (audience, caches, user) = (audiences.concat(), &self.state.caches, self.attributes.user);
-        let right = Access {
+        let (audience, caches, user) = (audiences.concat(), &self.context.caches, self.attributes.user);
+        let permission = Access {
             verb: "request-serviceaccounts-token-audience".into(),
             version: "v1".to_owned(),
             resource: audience.clone(),
@@ -292,11 +280,11 @@ impl Write<'_> {
             ..Access::default()
         };
         if has_audience(caches, &json!(pod), &audience).await?
-            || self.state.authorizer.authorize(caches, user, &right).await?.allowed
+            || self.context.authorizer.authorize(user, &permission).await?.allowed
         {
             return Ok(Ok(()));
         }
-        Ok(refuse(format!(
+        Ok(reject(format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
             user.name
         )))
@@ -309,7 +297,7 @@ impl Write<'_> {
         if name == self.node {
             return Ok(());
         }
-        refuse(format!("can only access {what} with the same name as the requesting node"))
+        reject(format!("can only access {what} with the same name as the requesting node"))
     }
 
     fn slice(&self) -> Verdict {
@@ -321,7 +309,7 @@ impl Write<'_> {
         if text(&slice["spec"], "nodeName") == self.node {
             return Ok(());
         }
-        refuse(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
+        reject(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
     }
 
     fn certificate(&self) -> Verdict {
@@ -333,9 +321,9 @@ impl Write<'_> {
         }
         let wanted = format!("system:node:{}", self.node);
         match subject(self.object) {
-            Err(error) => refuse(format!("unable to parse csr: {error}")),
+            Err(error) => reject(format!("unable to parse csr: {error}")),
             Ok(subject) if subject.common_name != wanted => {
-                refuse(format!("can only create a node CSR with CN={wanted}"))
+                reject(format!("can only create a node CSR with CN={wanted}"))
             }
             Ok(_) => Ok(()),
         }

@@ -2,63 +2,50 @@
 
 use api::pod::{Side, parsed, total};
 use api::quantity::Quantity;
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tonic::async_trait;
 
 use super::attributes::text;
-use super::{Attributes, Operation, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
 
 const OS: &str = "kubernetes.io/os";
 
 pub(super) struct PodResizeValidator;
 
+#[async_trait]
 impl Plugin for PodResizeValidator {
-    fn name(&self) -> &'static str {
-        "PodResizeValidator"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is_of("", "pods")
             && attributes.subresource == "resize"
             && attributes.operation == Operation::Update
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let name = text(&pod["spec"], "nodeName");
-            if name.is_empty() || old.is_some_and(|old| old["spec"] == pod["spec"]) {
-                return Ok(());
-            }
-            let cache = state.caches.of("", "nodes").await?;
-            let node = cache.get("", name).and_then(|object| object.typed::<Node>());
-            let node = node.ok_or_else(|| attributes.forbidden(pod, format!("node {name:?} not found")))?;
-            let os = node.metadata.labels.as_ref().and_then(|labels| labels.get(OS));
-            if let Some(os) = os.filter(|os| *os != "linux") {
-                let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
-                return Err(refusal(attributes, pod, why, "UnsupportedPlatform"));
-            }
-            let spec =
-                PodSpec::deserialize(&pod["spec"]).map_err(|error| Error::Internal(error.to_string()))?;
-            match excess(&spec, &node) {
-                Some(why) => Err(refusal(attributes, pod, why, "NodeCapacity")),
-                None => Ok(()),
-            }
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, pod: &Value) -> Outcome {
+        let old = attributes.old;
+        let name = text(&pod["spec"], "nodeName");
+        if name.is_empty() || old.is_some_and(|old| old["spec"] == pod["spec"]) {
+            return Ok(());
         }
-        .boxed()
+        let cache = context.caches.of("", "nodes").await?;
+        let node = cache.get("", name).and_then(|object| object.typed::<Node>());
+        let node = node.ok_or_else(|| attributes.forbidden(pod, format!("node {name:?} not found")))?;
+        let os = node.metadata.labels.as_ref().and_then(|labels| labels.get(OS));
+        if let Some(os) = os.filter(|os| *os != "linux") {
+            let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
+            return Err(rejection(attributes, pod, why, "UnsupportedPlatform"));
+        }
+        let spec = PodSpec::deserialize(&pod["spec"]).map_err(Error::internal)?;
+        match excess(&spec, &node) {
+            Some(why) => Err(rejection(attributes, pod, why, "NodeCapacity")),
+            None => Ok(()),
+        }
     }
 }
 
-fn refusal(attributes: &Attributes<'_>, pod: &Value, why: String, cause: &str) -> Error {
+fn rejection(attributes: &Attributes<'_>, pod: &Value, why: String, cause: &str) -> Error {
     let mut status = attributes.forbidden(pod, why).status();
     status["details"]["causes"] = json!([{"reason": cause}]);
     Error::Status(Box::new(status))
@@ -73,8 +60,8 @@ fn excess(pod: &PodSpec, node: &Node) -> Option<String> {
         let text = || format!("{name}, requested: {}, allocatable: {}", number(wanted), number(given));
         (wanted > given).then(text)
     };
-    let faults = [describe("cpu", Quantity::milli), describe("memory", Quantity::value)];
-    let faults: Vec<_> = faults.into_iter().flatten().collect();
+    let errors = [describe("cpu", Quantity::milli), describe("memory", Quantity::value)];
+    let errors: Vec<_> = errors.into_iter().flatten().collect();
     let begin = "node didn't have enough allocatable resources";
-    (!faults.is_empty()).then(|| format!("{begin}: {}", faults.join("; ")))
+    (!errors.is_empty()).then(|| format!("{begin}: {}", errors.join("; ")))
 }

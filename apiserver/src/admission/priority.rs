@@ -2,98 +2,74 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use serde_json::Value;
+use tonic::async_trait;
 
 use super::attributes::text;
-use super::{Attributes, Operation, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
 
 const GROUP: &str = "scheduling.k8s.io";
 
 pub(super) struct Priority;
 
+#[async_trait]
 impl Plugin for Priority {
-    fn name(&self) -> &'static str {
-        "Priority"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.writes() && (attributes.is("", "pods") || attributes.is(GROUP, "priorityclasses"))
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a mut Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if !attributes.is("", "pods") {
-                return Ok(());
-            }
-            if attributes.operation == Operation::Update {
-                keep(&mut pod["spec"], old);
-                return Ok(());
-            }
-            let (name, priority, policy) = wanted(state, attributes, pod).await?;
-            let given = pod["spec"]["priority"].as_i64();
-            if let Some(given) = given.filter(|given| *given != i64::from(priority)) {
-                let why = format!(
-                    "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} from the given PriorityClass name"
-                );
-                return Err(attributes.forbidden(pod, why));
-            }
-            let given = pod["spec"]["preemptionPolicy"].as_str();
-            if let (Some(policy), Some(given)) = (policy.as_deref(), given)
-                && policy != given
-            {
-                let why = format!(
-                    "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
-                );
-                return Err(attributes.forbidden(pod, why));
-            }
-            let spec = &mut pod["spec"];
-            spec["priority"] = priority.into();
-            if !name.is_empty() {
-                spec["priorityClassName"] = name.into();
-            }
-            if let Some(policy) = policy {
-                spec["preemptionPolicy"] = policy.into();
-            }
-            Ok(())
+    async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, pod: &mut Value) -> Outcome {
+        if !attributes.is("", "pods") {
+            return Ok(());
         }
-        .boxed()
+        if attributes.operation == Operation::Update {
+            keep(&mut pod["spec"], attributes.old);
+            return Ok(());
+        }
+        let (name, priority, policy) = wanted(context, attributes, pod).await?;
+        let given = pod["spec"]["priority"].as_i64();
+        if let Some(given) = given.filter(|given| *given != i64::from(priority)) {
+            let why = format!(
+                "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} from the given PriorityClass name"
+            );
+            return Err(attributes.forbidden(pod, why));
+        }
+        let given = pod["spec"]["preemptionPolicy"].as_str();
+        if let (Some(policy), Some(given)) = (policy.as_deref(), given)
+            && policy != given
+        {
+            let why = format!(
+                "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
+            );
+            return Err(attributes.forbidden(pod, why));
+        }
+        let spec = &mut pod["spec"];
+        spec["priority"] = priority.into();
+        if !name.is_empty() {
+            spec["priorityClassName"] = name.into();
+        }
+        if let Some(policy) = policy {
+            spec["preemptionPolicy"] = policy.into();
+        }
+        Ok(())
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        class: &'a Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if !attributes.is(GROUP, "priorityclasses") || class["globalDefault"] != true {
-                return Ok(());
-            }
-            let default = default_class(state).await?.and_then(|class| class.metadata.name.clone());
-            let is_other =
-                |name: &String| attributes.operation == Operation::Create || *name != attributes.name;
-            match default.filter(is_other) {
-                None => Ok(()),
-                Some(name) => {
-                    let why = format!(
-                        "PriorityClass {name} is already marked as default. Only one default can exist"
-                    );
-                    Err(attributes.forbidden(class, why))
-                }
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, class: &Value) -> Outcome {
+        if !attributes.is(GROUP, "priorityclasses") || class["globalDefault"] != true {
+            return Ok(());
+        }
+        let default = default_class(context).await?.and_then(|class| class.metadata.name.clone());
+        let is_other = |name: &String| attributes.operation == Operation::Create || *name != attributes.name;
+        match default.filter(is_other) {
+            None => Ok(()),
+            Some(name) => {
+                let why =
+                    format!("PriorityClass {name} is already marked as default. Only one default can exist");
+                Err(attributes.forbidden(class, why))
             }
         }
-        .boxed()
     }
 }
 
@@ -109,15 +85,15 @@ fn keep(spec: &mut Value, old: Option<&Value>) {
 
 /// Name, priority and preemption policy of the pod's class.
 async fn wanted(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     pod: &Value,
 ) -> Result<(String, i32, Option<String>), Error> {
     let name = text(&pod["spec"], "priorityClassName");
     let class = if name.is_empty() {
-        default_class(state).await?
+        default_class(context).await?
     } else {
-        let cache = state.caches.of(GROUP, "priorityclasses").await?;
+        let cache = context.caches.of(GROUP, "priorityclasses").await?;
         let class = cache.get("", name).and_then(|object| object.typed::<PriorityClass>());
         let missing = || attributes.forbidden(pod, format!("no PriorityClass with name {name} was found"));
         Some(class.ok_or_else(missing)?)
@@ -133,8 +109,8 @@ async fn wanted(
 }
 
 /// The class of pods that name none: the least of those marked.
-async fn default_class(state: &State) -> Result<Option<Arc<PriorityClass>>, Error> {
-    let cache = state.caches.of(GROUP, "priorityclasses").await?;
+async fn default_class(context: &Context) -> Result<Option<Arc<PriorityClass>>, Error> {
+    let cache = context.caches.of(GROUP, "priorityclasses").await?;
     let classes = cache.list("").into_iter().filter_map(|object| object.typed::<PriorityClass>());
     Ok(classes.filter(|class| class.global_default == Some(true)).min_by_key(|class| class.value))
 }

@@ -5,24 +5,18 @@ use serde_json::Value;
 
 use super::attributes::items;
 use super::pod_security::template_path;
-use crate::state::State;
 
-/// A fault for the first such container of each list, unless the cluster allows them.
-pub(crate) fn faults(
-    state: &State,
-    resource: &Resource,
-    subresource: &str,
-    object: &Value,
-) -> Vec<FieldError> {
-    if state.settings.authorization.allow_privileged || subresource == "status" {
+/// A field error for the first such container of each list.
+pub(super) fn errors(resource: &Resource, subresource: &str, object: &Value) -> Vec<FieldError> {
+    if subresource == "status" {
         return Vec::new();
     }
-    let fault = |list: &str| {
+    let field_error = |list: &str| {
         let spec = format!("{}/spec", template_path(&resource.group, &resource.plural)?);
         let at = items(object.pointer(&spec)?, list)
             .position(|one| one["securityContext"]["privileged"] == true)?;
         let path = format!("{}.{list}[{at}].securityContext.privileged", spec[1..].replace('/', "."));
         Some(FieldError::new(Cause::Forbidden, path, None, "disallowed by cluster policy"))
     };
-    ["containers", "initContainers", "ephemeralContainers"].into_iter().filter_map(fault).collect()
+    ["containers", "initContainers", "ephemeralContainers"].into_iter().filter_map(field_error).collect()
 }

@@ -7,17 +7,16 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use api::pod::{Amounts, parsed};
 use api::quantity::{Notation, Quantity};
 use api::{Resource, quota};
-use futures_util::future::{BoxFuture, FutureExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota as Quota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
+use tonic::async_trait;
 
-use super::{Attributes, Operation, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
 use crate::storage::{Store, Write};
 
 /// Charges in one namespace take turns, so that a burst does not make each of them retry once for every other.
@@ -26,11 +25,8 @@ static TURNS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 
 pub(super) struct ResourceQuota;
 
+#[async_trait]
 impl Plugin for ResourceQuota {
-    fn name(&self) -> &'static str {
-        "ResourceQuota"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let changes = attributes.is("", "pods")
             || attributes.is("", "services")
@@ -45,47 +41,39 @@ impl Plugin for ResourceQuota {
             && (creates || (changes && attributes.operation == Operation::Update))
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            // A real request is checked by `commit`.
-            if attributes.dry_run {
-                let cache = state.caches.of("", "resourcequotas").await?;
-                let names = concerned(state, attributes, object, old).await?;
-                charges(state, attributes, &cache.resource, &names, object, old).await?;
-            }
-            Ok(())
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
+        let old = attributes.old;
+        // A real request is checked by `commit`.
+        if attributes.dry_run {
+            let cache = context.caches.of("", "resourcequotas").await?;
+            let names = concerned(context, attributes, object, old).await?;
+            charges(context, attributes, &cache.resource, &names, object, old).await?;
         }
-        .boxed()
+        Ok(())
     }
 }
 
 /// Stores the object and the charged quotas in one transaction, or rejects it.
 pub(super) async fn commit(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     stored: &Resource,
     object: &Value,
     old: Option<(&Value, i64)>,
 ) -> Result<Write, Error> {
     let (old, revision) = old.map_or((None, 0), |(old, revision)| (Some(old), revision));
-    let names = concerned(state, attributes, object, old).await?;
+    let names = concerned(context, attributes, object, old).await?;
     if names.is_empty() {
-        return state.store.write(stored, object, revision).await;
+        return context.store.write(stored, object, revision).await;
     }
-    let cache = state.caches.of("", "resourcequotas").await?;
+    let cache = context.caches.of("", "resourcequotas").await?;
     let [turn, ..] =
         BuildHasherDefault::<DefaultHasher>::default().hash_one(attributes.namespace).to_le_bytes();
     let _turn = TURNS[usize::from(turn)].lock().await;
     // Each further round means that another writer succeeded; the request's timeout bounds them.
     loop {
-        let charged = charges(state, attributes, &cache.resource, &names, object, old).await?;
-        match state.store.write_with(stored, object, revision, &charged).await? {
+        let charged = charges(context, attributes, &cache.resource, &names, object, old).await?;
+        match context.store.write_with(stored, object, revision, &charged).await? {
             Write::Stale(found) if found.as_ref().map_or(0, |found| found.revision) == revision => {}
             outcome => return Ok(outcome),
         }
@@ -94,12 +82,12 @@ pub(super) async fn commit(
 
 /// The names of the quotas that limit the request's resource.
 async fn concerned(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Error> {
-    let cache = state.caches.of("", "resourcequotas").await?;
+    let cache = context.caches.of("", "resourcequotas").await?;
     cache.check_readable(attributes.namespace, "")?;
     if !has_new_usage(attributes, object, old) {
         return Ok(Vec::new());
@@ -118,7 +106,7 @@ async fn concerned(
 
 /// The live quotas with the request charged to them, and the revisions at which they were read.
 async fn charges<'a>(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     quotas: &'a Resource,
     names: &[String],
@@ -128,9 +116,9 @@ async fn charges<'a>(
     let usage = Usage { group: &attributes.resource.group, plural: &attributes.resource.plural, object, old };
     let mut charged = Vec::new();
     for name in names {
-        let Some(stored) = state.store.get(quotas, attributes.namespace, name).await? else { continue };
+        let Some(stored) = context.store.get(quotas, attributes.namespace, name).await? else { continue };
         let before = stored.value();
-        let quota = Quota::deserialize(&before).map_err(|error| Error::Internal(error.to_string()))?;
+        let quota = Quota::deserialize(&before).map_err(Error::internal)?;
         if let Some(used) = charge(&quota, &usage).map_err(|why| attributes.forbidden(object, why))? {
             let mut after = before.clone();
             after["status"]["used"] = json!(used);

@@ -2,72 +2,54 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::node::v1::RuntimeClass as Class;
 use serde_json::{Value, json};
+use tonic::async_trait;
 
 use super::attributes::{entries, items, text};
-use super::{Attributes, Operation, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
 
 pub(super) struct RuntimeClass;
 
+#[async_trait]
 impl Plugin for RuntimeClass {
-    fn name(&self) -> &'static str {
-        "RuntimeClass"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is("", "pods") && attributes.operation == Operation::Create
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let Some(class) = class(state, attributes, pod).await? else { return Ok(()) };
-            if let Some(overhead) = overhead(&class) {
-                check_overhead(pod, Some(&overhead), false).map_err(|why| attributes.forbidden(pod, why))?;
-                pod["spec"]["overhead"] = overhead;
-            }
-            match place(&mut pod["spec"], &class) {
-                Ok(()) => Ok(()),
-                Err(why) => Err(attributes.forbidden(pod, why)),
-            }
+    async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, pod: &mut Value) -> Outcome {
+        let Some(class) = class(context, attributes, pod).await? else { return Ok(()) };
+        if let Some(overhead) = overhead(&class) {
+            check_overhead(pod, Some(&overhead), false).map_err(|why| attributes.forbidden(pod, why))?;
+            pod["spec"]["overhead"] = overhead;
         }
-        .boxed()
+        match place(&mut pod["spec"], &class) {
+            Ok(()) => Ok(()),
+            Err(why) => Err(attributes.forbidden(pod, why)),
+        }
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let overhead = class(state, attributes, pod).await?.and_then(|class| overhead(&class));
-            check_overhead(pod, overhead.as_ref(), true).map_err(|why| attributes.forbidden(pod, why))
-        }
-        .boxed()
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, pod: &Value) -> Outcome {
+        let overhead = class(context, attributes, pod).await?.and_then(|class| overhead(&class));
+        check_overhead(pod, overhead.as_ref(), true).map_err(|why| attributes.forbidden(pod, why))
     }
 }
 
-async fn class(state: &State, attributes: &Attributes<'_>, pod: &Value) -> Result<Option<Arc<Class>>, Error> {
+async fn class(
+    context: &Context,
+    attributes: &Attributes<'_>,
+    pod: &Value,
+) -> Result<Option<Arc<Class>>, Error> {
     let Some(name) = pod["spec"]["runtimeClassName"].as_str() else { return Ok(None) };
     if let Some(why) = api::validation::name_fault(name) {
         return Err(Error::Opaque(why));
     }
-    let cache = state.caches.of("node.k8s.io", "runtimeclasses").await?;
+    let cache = context.caches.of("node.k8s.io", "runtimeclasses").await?;
     if let Some(class) = cache.get("", name).and_then(|object| object.typed()) {
         return Ok(Some(class));
     }
-    let stored = state.store.get(&cache.resource, "", name).await?.and_then(|object| object.typed());
+    let stored = context.store.get(&cache.resource, "", name).await?.and_then(|object| object.typed());
     match stored {
         Some(class) => Ok(Some(class)),
         None => Err(attributes.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found"))),

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::ServiceAccount as Account;
 use serde_json::{Value, json};
+use tonic::async_trait;
 
 use super::attributes::{items, items_mut, push, text};
-use super::{Attributes, Operation, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::handle::generate_name;
-use crate::state::State;
+use crate::registry::meta::generate_name;
 
 const VOLUME: &str = "kube-api-access-";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -22,77 +21,54 @@ const TRY_AGAIN: Duration = Duration::from_millis(150);
 
 pub(super) struct ServiceAccount;
 
+#[async_trait]
 impl Plugin for ServiceAccount {
-    fn name(&self) -> &'static str {
-        "ServiceAccount"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let creates = attributes.is("", "pods") && attributes.operation == Operation::Create;
         creates || (attributes.is_of("", "pods") && attributes.subresource == "ephemeralcontainers")
     }
 
-    fn mutate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if attributes.operation != Operation::Create || is_mirror(pod) {
-                return Ok(());
-            }
-            let spec = &mut pod["spec"];
-            let names = [text(spec, "serviceAccountName"), text(spec, "serviceAccount"), "default"];
-            let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
-            spec["serviceAccountName"] = name.as_str().into();
-            spec["serviceAccount"] = name.into();
-            let account = account(state, attributes, pod).await?;
-            let spec = &mut pod["spec"];
-            let wanted =
-                spec["automountServiceAccountToken"].as_bool().or(account.automount_service_account_token);
-            if wanted.unwrap_or(true) {
-                mount_token(spec, state.settings.authorization.service_account_service_ca);
-            }
-            if items(spec, "imagePullSecrets").next().is_none() {
-                for secret in account.image_pull_secrets.iter().flatten() {
-                    push(spec, "imagePullSecrets", json!({"name": secret.name}));
-                }
-            }
-            Ok(())
+    async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, pod: &mut Value) -> Outcome {
+        if attributes.operation != Operation::Create || is_mirror(pod) {
+            return Ok(());
         }
-        .boxed()
+        let spec = &mut pod["spec"];
+        let names = [text(spec, "serviceAccountName"), text(spec, "serviceAccount"), "default"];
+        let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
+        spec["serviceAccountName"] = name.as_str().into();
+        spec["serviceAccount"] = name.into();
+        let account = account(context, attributes, pod).await?;
+        let spec = &mut pod["spec"];
+        let wanted =
+            spec["automountServiceAccountToken"].as_bool().or(account.automount_service_account_token);
+        if wanted.unwrap_or(true) {
+            mount_token(spec, context.mounts_service_ca);
+        }
+        if items(spec, "imagePullSecrets").next().is_none() {
+            for secret in account.image_pull_secrets.iter().flatten() {
+                push(spec, "imagePullSecrets", json!({"name": secret.name}));
+            }
+        }
+        Ok(())
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        pod: &'a Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if attributes.operation == Operation::Create && is_mirror(pod) {
-                return check_mirror(pod).map_err(|why| attributes.forbidden(pod, why));
-            }
-            if text(&pod["spec"], "serviceAccountName").is_empty() {
-                let name = text(&pod["metadata"], "name");
-                let why = format!("no service account specified for pod {}/{name}", attributes.namespace);
-                return Err(attributes.forbidden(pod, why));
-            }
-            let account = account(state, attributes, pod).await?;
-            let annotations = account.metadata.annotations.as_ref();
-            let limits = annotations.and_then(|all| all.get("kubernetes.io/enforce-mountable-secrets"));
-            if !limits
-                .is_some_and(|value| matches!(value.as_str(), "1" | "t" | "T" | "true" | "TRUE" | "True"))
-            {
-                return Ok(());
-            }
-            let only_ephemeral = !attributes.subresource.is_empty();
-            check_secrets(pod, &account, only_ephemeral).map_err(|why| attributes.forbidden(pod, why))
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, pod: &Value) -> Outcome {
+        if attributes.operation == Operation::Create && is_mirror(pod) {
+            return check_mirror(pod).map_err(|why| attributes.forbidden(pod, why));
         }
-        .boxed()
+        if text(&pod["spec"], "serviceAccountName").is_empty() {
+            let name = text(&pod["metadata"], "name");
+            let why = format!("no service account specified for pod {}/{name}", attributes.namespace);
+            return Err(attributes.forbidden(pod, why));
+        }
+        let account = account(context, attributes, pod).await?;
+        let annotations = account.metadata.annotations.as_ref();
+        let limits = annotations.and_then(|all| all.get("kubernetes.io/enforce-mountable-secrets"));
+        if !limits.is_some_and(|value| matches!(value.as_str(), "1" | "t" | "T" | "true" | "TRUE" | "True")) {
+            return Ok(());
+        }
+        let only_ephemeral = !attributes.subresource.is_empty();
+        check_secrets(pod, &account, only_ephemeral).map_err(|why| attributes.forbidden(pod, why))
     }
 }
 
@@ -101,15 +77,15 @@ fn is_mirror(pod: &Value) -> bool {
 }
 
 /// The account that the pod names.
-async fn account(state: &State, attributes: &Attributes<'_>, pod: &Value) -> Result<Arc<Account>, Error> {
+async fn account(context: &Context, attributes: &Attributes<'_>, pod: &Value) -> Result<Arc<Account>, Error> {
     let (namespace, name) = (attributes.namespace, text(&pod["spec"], "serviceAccountName"));
-    let cache = state.caches.of("", "serviceaccounts").await?;
+    let cache = context.caches.of("", "serviceaccounts").await?;
     if let Some(account) = cache.get(namespace, name).and_then(|object| object.typed()) {
         return Ok(account);
     }
     for attempt in 1.. {
         if let Some(account) =
-            state.store.get(&cache.resource, namespace, name).await?.and_then(|o| o.typed())
+            context.store.get(&cache.resource, namespace, name).await?.and_then(|o| o.typed())
         {
             return Ok(account);
         }
@@ -202,7 +178,7 @@ fn check_secrets(pod: &Value, account: &Account, only_ephemeral: bool) -> Result
     let owner = account.metadata.name.as_deref().unwrap_or_default();
     let is_listed =
         |name: &str| account.secrets.iter().flatten().any(|secret| secret.name.as_deref() == Some(name));
-    let refuse = |what: String, name: &str| {
+    let reject = |what: String, name: &str| {
         let why = "is not allowed because service account";
         Err(format!("{what} secret.secretName=\"{name}\" {why} {owner} does not reference that secret"))
     };
@@ -210,7 +186,7 @@ fn check_secrets(pod: &Value, account: &Account, only_ephemeral: bool) -> Result
         for secret in items(spec, "volumes").filter_map(|volume| volume.get("secret")) {
             let name = text(secret, "secretName");
             if !is_listed(name) {
-                return refuse("volume with".to_owned(), name);
+                return reject("volume with".to_owned(), name);
             }
         }
     }
@@ -221,13 +197,13 @@ fn check_secrets(pod: &Value, account: &Account, only_ephemeral: bool) -> Result
         for env in items(container, "env") {
             let name = env["valueFrom"].get("secretKeyRef").map(|secret| text(secret, "name"));
             if let Some(name) = name.filter(|name| !is_listed(name)) {
-                return refuse(format!("{kind} {own} with envVar {} referencing", text(env, "name")), name);
+                return reject(format!("{kind} {own} with envVar {} referencing", text(env, "name")), name);
             }
         }
         for secret in items(container, "envFrom").filter_map(|from| from.get("secretRef")) {
             let name = text(secret, "name");
             if !is_listed(name) {
-                return refuse(format!("{kind} {own} with envFrom referencing"), name);
+                return reject(format!("{kind} {own} with envFrom referencing"), name);
             }
         }
     }

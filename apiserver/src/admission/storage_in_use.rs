@@ -1,12 +1,10 @@
 //! Volumes and claims go only when nothing uses them any more: finalizers hold them until then.
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::Value;
+use tonic::async_trait;
 
 use super::attributes::{items, push};
-use super::{Attributes, Operation, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 
 pub(super) struct StorageObjectInUseProtection;
 
@@ -19,29 +17,20 @@ fn finalizer(attributes: &Attributes<'_>) -> Option<&'static str> {
     }
 }
 
+#[async_trait]
 impl Plugin for StorageObjectInUseProtection {
-    fn name(&self) -> &'static str {
-        "StorageObjectInUseProtection"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let creates = attributes.operation == Operation::Create && attributes.subresource.is_empty();
         creates && finalizer(attributes).is_some()
     }
 
-    fn mutate<'a>(
-        &'a self,
-        _state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    async fn mutate(&self, _context: &Context, attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
         let metadata = &mut object["metadata"];
         if let Some(own) =
             finalizer(attributes).filter(|own| items(metadata, "finalizers").all(|other| other != *own))
         {
             push(metadata, "finalizers", own.into());
         }
-        ready(Ok(())).boxed()
+        Ok(())
     }
 }

@@ -1,33 +1,22 @@
 //! Pods stay five minutes on a node that is not ready or cannot be reached, unless they say otherwise.
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::{Value, json};
+use tonic::async_trait;
 
 use super::attributes::{items, push, text};
-use super::{Attributes, Plugin};
-use crate::error::Error;
-use crate::state::State;
+use super::{Attributes, Context, Outcome, Plugin};
 
 const SECONDS: i64 = 300;
 
 pub(super) struct DefaultTolerationSeconds;
 
+#[async_trait]
 impl Plugin for DefaultTolerationSeconds {
-    fn name(&self) -> &'static str {
-        "DefaultTolerationSeconds"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is("", "pods") && attributes.writes()
     }
 
-    fn mutate<'a>(
-        &'a self,
-        _state: &'a State,
-        _attributes: &'a Attributes<'a>,
-        pod: &'a mut Value,
-        _old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    async fn mutate(&self, _context: &Context, _attributes: &Attributes<'_>, pod: &mut Value) -> Outcome {
         let spec = &mut pod["spec"];
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
             let covers = |toleration: &Value| {
@@ -39,6 +28,6 @@ impl Plugin for DefaultTolerationSeconds {
                 push(spec, "tolerations", toleration);
             }
         }
-        ready(Ok(())).boxed()
+        Ok(())
     }
 }

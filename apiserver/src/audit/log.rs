@@ -101,8 +101,8 @@ impl Log {
     }
 
     fn begin(&mut self) -> io::Result<()> {
-        if let Some(folder) = self.path.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(directory) = self.path.parent() {
+            fs::create_dir_all(directory)?;
         }
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&self.path)?;
         self.size = file.metadata()?.len();
@@ -178,8 +178,8 @@ mod tests {
 
     #[test]
     fn full_files_are_set_aside_and_the_oldest_go() {
-        let folder = std::env::temp_dir().join(format!("windlass-audit-{}", std::process::id()));
-        let path = folder.join("audit.log");
+        let directory = std::env::temp_dir().join(format!("windlass-audit-{}", std::process::id()));
+        let path = directory.join("audit.log");
         let mut log = Log {
             path: path.clone(),
             file: None,
@@ -196,10 +196,10 @@ mod tests {
             std::thread::sleep(Duration::from_millis(2));
         }
         let mut names: Vec<_> =
-            fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
         let last = fs::read_to_string(&path).unwrap();
-        process::remove_tree(&folder).unwrap();
+        process::remove_tree(&directory).unwrap();
         assert_eq!(names.len(), 3, "{names:?}");
         assert!(names[0].to_string_lossy().ends_with(".log.gz"));
         assert_eq!(last, "seven\n");

@@ -1,6 +1,6 @@
 //! The audit log: who did what, as the policy wants it recorded.
 //!
-//! Each request has a [`Trail`]. Once its caller is known the [`policy`] says how much of it to record; its events
+//! Each request has a [`Trail`]. Once its client is known the [`policy`] says how much of it to record; its events
 //! go to the backends: a file ([`log`]) and a server of the cluster's own ([`webhook`]).
 
 mod log;
@@ -8,7 +8,7 @@ mod policy;
 mod trail;
 mod webhook;
 
-pub(crate) use trail::{Asked, Trail};
+pub(crate) use trail::{Arrival, Trail};
 
 use std::sync::{Arc, LazyLock};
 

@@ -1,4 +1,4 @@
-//! What is recorded of one request, from its arrival to the last byte of its answer.
+//! What is recorded of one request, from its arrival to the last byte of its response.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use serde_json::{Map, Value, json};
 
 use super::Audit;
 use super::policy::{Level, Stage, Wanted};
-use crate::auth::{Access, User};
 use crate::error::Error;
-use crate::rest::protobuf_schema;
+use crate::request::{Access, User};
+use crate::scheme::protobuf_schema;
 
-/// Larger answers are not recorded; any one object is smaller.
+/// Larger responses are not recorded; any one object is smaller.
 const OBJECT_MAX: u64 = 4 << 20;
 const AGENT_MAX: usize = 1_024;
 
 /// What a request is, as its first event says.
-pub(crate) struct Asked<'a> {
+pub(crate) struct Arrival<'a> {
     /// The same in all events of the request.
     pub(crate) id: &'a str,
     /// Path and query.
@@ -46,7 +46,7 @@ struct Record {
 
 impl Trail {
     /// Begins the record if the policy wants one of such requests. `user` is who really calls.
-    pub(crate) async fn begin(&self, audit: &Arc<Audit>, user: &User, asked: &Asked<'_>) {
+    pub(crate) async fn begin(&self, audit: &Arc<Audit>, user: &User, asked: &Arrival<'_>) {
         let wanted = audit.policy.judge(user, asked.access);
         if wanted.level == Level::None {
             return;
@@ -65,9 +65,9 @@ impl Trail {
         }
     }
 
-    /// Whom the caller acts as.
+    /// Whom the client acts as.
     pub(crate) fn impersonate(&self, user: &User) {
-        self.with(|record| record.event["impersonatedUser"] = person(user));
+        self.with(|record| record.event["impersonatedUser"] = user.named_info());
     }
 
     /// Notes something that a part of the server found worth it.
@@ -95,7 +95,7 @@ impl Trail {
         });
     }
 
-    /// Ends the record with the answer; that of a watch or a stream ends when its last byte is sent.
+    /// Ends the record with the response; that of a watch or a stream ends when its last byte is sent.
     pub(crate) async fn finish(&self, response: Response, is_stream: bool) -> Response {
         let Some(mut record) = self.0.lock().take() else { return response };
         let code = response.status();
@@ -117,7 +117,7 @@ impl Trail {
         if is_small && (code.as_u16() >= 400 || record.wanted.level == Level::RequestResponse) {
             let text = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let media = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-            record.answer(&parse(&text, media.unwrap_or_default()));
+            record.reply(&parse(&text, media.unwrap_or_default()));
             body = Body::from(text);
         }
         if let Some(event) = record.at(Stage::ResponseComplete) {
@@ -131,8 +131,8 @@ impl Trail {
         let Some(mut record) = self.0.lock().take() else { return };
         record.event["responseStatus"] = json!({"metadata": {}, "code": 200});
         match result {
-            Ok(json) => record.answer(&parse(json, "application/json")),
-            Err(error) => record.answer(&error.status()),
+            Ok(json) => record.reply(&parse(json, "application/json")),
+            Err(error) => record.reply(&error.status()),
         }
         if let Some(event) = record.at(Stage::ResponseComplete) {
             record.audit.record(event).await;
@@ -152,7 +152,7 @@ impl Record {
         Some(event.to_string().into())
     }
 
-    fn answer(&mut self, object: &Value) {
+    fn reply(&mut self, object: &Value) {
         if object["kind"] == "Status" {
             let fields = ["metadata", "status", "message", "reason", "details", "code"];
             let shown =
@@ -194,7 +194,7 @@ fn drop_managed_fields(object: &mut Value) {
     object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(drop_managed_fields);
 }
 
-fn first(wanted: &Wanted, user: &User, asked: &Asked<'_>) -> Value {
+fn first(wanted: &Wanted, user: &User, asked: &Arrival<'_>) -> Value {
     let text = |name: &str| asked.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let mut agent = text("user-agent").to_owned();
     if agent.len() > AGENT_MAX {
@@ -203,7 +203,7 @@ fn first(wanted: &Wanted, user: &User, asked: &Asked<'_>) -> Value {
     }
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": format!("{:?}", wanted.level), "auditID": asked.id,
-        "requestURI": asked.uri, "verb": asked.access.verb, "user": person(user), "userAgent": agent,
+        "requestURI": asked.uri, "verb": asked.access.verb, "user": user.named_info(), "userAgent": agent,
         "sourceIPs": sources(text("x-forwarded-for"), text("x-real-ip"), asked.address),
         "requestReceivedTimestamp": now(),
     });
@@ -226,7 +226,7 @@ fn first(wanted: &Wanted, user: &User, asked: &Asked<'_>) -> Value {
     event
 }
 
-/// The caller left before there was an answer; what was asked for may have happened.
+/// The client left before there was a response; what was asked for may have happened.
 impl Drop for Trail {
     fn drop(&mut self) {
         let Some(mut record) = self.0.get_mut().take() else { return };
@@ -236,20 +236,6 @@ impl Drop for Trail {
             record.audit.record_now(event);
         }
     }
-}
-
-fn person(user: &User) -> Value {
-    let mut person = json!({"username": user.name});
-    for (field, value, is_empty) in [
-        ("uid", json!(user.uid), user.uid.is_empty()),
-        ("groups", json!(user.groups), user.groups.is_empty()),
-        ("extra", json!(user.extra), user.extra.is_empty()),
-    ] {
-        if !is_empty {
-            person[field] = value;
-        }
-    }
-    person
 }
 
 /// Where the request came from, the connection's own address last.

@@ -11,7 +11,7 @@ use tracing::debug;
 
 use super::log::LINGER;
 use super::lose;
-use crate::remote::{self, Remote};
+use crate::egress::kubeconfig::{self, Remote};
 use crate::settings::AuditArgs;
 
 /// How often a batch is sent before it is lost, and how long after the first failure; each time twice as long.
@@ -28,7 +28,7 @@ pub(super) struct Webhook {
 impl Webhook {
     pub(super) fn new(path: &Path, flags: &AuditArgs) -> anyhow::Result<Self> {
         Ok(Self {
-            server: remote::read(path)?,
+            server: kubeconfig::read(path)?,
             size: flags.audit_webhook_batch_max_size.max(1),
             wait: flags.audit_webhook_batch_max_wait,
         })

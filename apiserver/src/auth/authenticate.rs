@@ -12,11 +12,10 @@ use sha2::{Digest, Sha256};
 use super::certificates::Certificates;
 use super::oidc::{Anonymous, Issuers};
 use super::tokens::Tokens;
-use super::user::User;
 use super::webhook::Webhook;
-use crate::admission::Warnings;
 use crate::error::Error;
 use crate::metrics::AUTHENTICATIONS;
+use crate::request::{User, Warnings};
 use crate::settings::Settings;
 use crate::storage::{Caches, Store};
 
@@ -29,12 +28,14 @@ pub(crate) struct Authenticator {
     webhook: Option<Webhook>,
     anonymous: Anonymous,
     accepts_bootstrap: bool,
-    audiences: Vec<String>,
+    pub(crate) audiences: Vec<String>,
+    store: Store,
+    caches: Arc<Caches>,
 }
 
 impl Authenticator {
     /// Reads the files that the flags name.
-    pub(crate) fn new(settings: &Settings) -> anyhow::Result<Self> {
+    pub(crate) fn new(settings: &Settings, store: Store, caches: Arc<Caches>) -> anyhow::Result<Self> {
         let flags = &settings.authentication;
         let fixed = match &flags.token_auth_file {
             Some(path) => {
@@ -55,14 +56,14 @@ impl Authenticator {
             anonymous: anonymous.unwrap_or(by_flag),
             accepts_bootstrap: flags.enable_bootstrap_token_auth,
             audiences: settings.audiences().to_vec(),
+            store,
+            caches,
         })
     }
 
-    /// The caller of a request. A wrong credential is an error, none at all makes `system:anonymous`.
+    /// The client of a request. A wrong credential is an error, none at all makes `system:anonymous`.
     pub(crate) async fn user(
         &self,
-        store: &Store,
-        caches: &Caches,
         peer: &Peer,
         path: &str,
         headers: &HeaderMap,
@@ -80,7 +81,7 @@ impl Authenticator {
                 warnings.add(IGNORED.to_owned());
             }
             if let Some(token) = token.filter(|token| !token.is_empty()) {
-                let found = self.token(store, caches, token, &self.audiences).await;
+                let found = self.token(token, &self.audiences).await;
                 return found.map(|(user, _)| user).map_err(|_| Error::Unauthorized);
             }
             let Anonymous { enabled, conditions } = &self.anonymous;
@@ -104,14 +105,12 @@ impl Authenticator {
     /// The user that a bearer token stands for, and which of the wanted audiences it is for. The error is for TokenReviews.
     pub(crate) async fn token(
         &self,
-        store: &Store,
-        caches: &Caches,
         token: &str,
         audiences: &[String],
     ) -> Result<(User, Vec<String>), String> {
         let Some(claims) = self.tokens.claims(token) else {
             let is_for_here = audiences.iter().any(|one| self.audiences.contains(one));
-            let user = if is_for_here { self.other(caches, token).await.transpose()? } else { None };
+            let user = if is_for_here { self.other(token).await.transpose()? } else { None };
             let found = match (user, &self.webhook) {
                 (None, Some(webhook)) => Box::pin(webhook.user(token, audiences)).await?,
                 (user, _) => user.map(|user| (user, Vec::new())),
@@ -128,7 +127,7 @@ impl Authenticator {
                 "[invalid bearer token, token audiences {own} is invalid for the target audiences {wanted}]"
             ));
         }
-        let user = self.tokens.user(store, caches, token, &claims).await;
+        let user = self.tokens.user(&self.store, &self.caches, token, &claims).await;
         user.map(|user| (authenticated(user), common)).map_err(|why| format!("[invalid bearer token, {why}]"))
     }
 
@@ -139,12 +138,12 @@ impl Authenticator {
     }
 
     /// The user of a token that is no service account's. `None` if nobody knows it.
-    async fn other(&self, caches: &Caches, token: &str) -> Option<Result<User, String>> {
+    async fn other(&self, token: &str) -> Option<Result<User, String>> {
         if let Some(user) = self.fixed.get(token) {
             return Some(Ok(user.clone()));
         }
         if self.accepts_bootstrap
-            && let Some(user) = bootstrap(caches, token).await
+            && let Some(user) = bootstrap(&self.caches, token).await
         {
             return Some(Ok(user));
         }

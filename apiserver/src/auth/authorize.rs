@@ -1,16 +1,36 @@
-//! What callers may do: the authorizers in the order of the flags.
+//! What clients may do: the authorizers in the order of the flags.
+
+use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
+use k8s_openapi::api::rbac::v1::PolicyRule;
 
-use super::access::{Access, Decision};
-use super::impersonate::Habits;
 use super::node::Nodes;
 use super::rbac::Rbac;
-use super::user::User;
 use super::webhook::Webhook;
 use crate::error::Error;
+use crate::request::{Access, User};
 use crate::settings::AuthorizationArgs;
 use crate::storage::Caches;
+
+/// What an authorizer thinks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Decision {
+    pub(crate) allowed: bool,
+    /// Refused for good: later authorizers are not asked.
+    pub(crate) denied: bool,
+    pub(crate) reason: String,
+}
+
+impl Decision {
+    pub(super) fn allow(reason: impl Into<String>) -> Self {
+        Self { allowed: true, denied: false, reason: reason.into() }
+    }
+
+    pub(super) fn no_opinion(reason: impl Into<String>) -> Self {
+        Self { allowed: false, denied: false, reason: reason.into() }
+    }
+}
 
 /// One of `--authorization-mode`.
 enum Mode {
@@ -25,16 +45,16 @@ enum Mode {
 pub(crate) struct Authorizer {
     modes: Vec<Mode>,
     nodes: Nodes,
-    pub(crate) rbac: Rbac,
-    pub(super) habits: Habits,
+    rbac: Rbac,
+    caches: Arc<Caches>,
 }
 
 impl Authorizer {
     /// Fails if the flags name an unknown mode, or a webhook by halves.
-    pub(crate) fn new(flags: &AuthorizationArgs) -> anyhow::Result<Self> {
+    pub(crate) fn new(flags: &AuthorizationArgs, caches: Arc<Caches>) -> anyhow::Result<Self> {
         const TOGETHER: &str =
             "--authorization-mode Webhook and --authorization-webhook-config-file go together";
-        let mut webhook = Webhook::for_rights(flags)?;
+        let mut webhook = Webhook::for_authorization(flags)?;
         let mode = |name: &String| match name.as_str() {
             "Node" => Ok(Mode::Node),
             "RBAC" => Ok(Mode::Rbac),
@@ -45,24 +65,30 @@ impl Authorizer {
         };
         let modes = flags.authorization_mode.iter().map(mode).collect::<Result<_, _>>()?;
         ensure!(webhook.is_none(), TOGETHER);
-        Ok(Self { modes, nodes: Nodes::default(), rbac: Rbac::default(), habits: Habits::default() })
+        Ok(Self { modes, nodes: Nodes::default(), rbac: Rbac::default(), caches })
+    }
+
+    /// Fails with 403 unless the user may do it.
+    pub(crate) async fn require(&self, user: &User, access: &Access) -> Result<(), Error> {
+        let decision = self.authorize(user, access).await?;
+        if decision.allowed { Ok(()) } else { Err(access.rejection(user, &decision.reason)) }
+    }
+
+    /// The RBAC rules that apply to the user in a namespace.
+    pub(crate) async fn rules(&self, user: &User, namespace: &str) -> Result<Vec<PolicyRule>, Error> {
+        self.rbac.rules(&self.caches, user, namespace).await
     }
 
     /// Whether the user may do it, and why or why not.
-    pub(crate) async fn authorize(
-        &self,
-        caches: &Caches,
-        user: &User,
-        access: &Access,
-    ) -> Result<Decision, Error> {
+    pub(crate) async fn authorize(&self, user: &User, access: &Access) -> Result<Decision, Error> {
         if user.is_in("system:masters") {
             return Ok(Decision::allow(""));
         }
         let (mut reasons, mut failure) = (Vec::new(), None);
         for mode in &self.modes {
             let decision = match mode {
-                Mode::Node => self.nodes.authorize(caches, user, access).await?,
-                Mode::Rbac => self.rbac.authorize(caches, user, access).await?,
+                Mode::Node => self.nodes.authorize(&self.caches, user, access).await?,
+                Mode::Rbac => self.rbac.authorize(&self.caches, user, access).await?,
                 // One that is down must not keep those after it from allowing.
                 Mode::Webhook(webhook) => {
                     Box::pin(webhook.authorize(user, access)).await.unwrap_or_else(|error| {

@@ -1,6 +1,6 @@
-//! Callers with a certificate: their own, or that of a front proxy, which names them in headers.
+//! Clients with a certificate: their own, or that of a front proxy, which names them in headers.
 //!
-//! TLS lets in what either authority had signed when the connection was made. Which one it was, and whether that
+//! TLS lets in what either CA had signed when the connection was made. Which one it was, and whether that
 //! still holds, is asked here with each request.
 
 use std::collections::HashMap;
@@ -16,18 +16,17 @@ use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::user::User;
 use crate::metrics::CERTIFICATES;
-use crate::query;
+use crate::request::{User, query};
 use crate::settings::AuthenticationArgs;
 
 /// Certificates whose signatures need no second look.
 const REMEMBERED: usize = 20_000;
 
-/// The two authorities.
+/// The two CAs.
 pub(crate) struct Certificates {
-    of_clients: Option<Reloading<Arc<Authority>>>,
-    of_proxies: Option<Reloading<Arc<Authority>>>,
+    of_clients: Option<Reloading<Arc<Ca>>>,
+    of_proxies: Option<Reloading<Arc<Ca>>>,
     flags: AuthenticationArgs,
 }
 
@@ -43,24 +42,23 @@ impl Certificates {
                  for a front proxy: give --requestheader-allowed-names, or use another authority"
             );
         }
-        let follow = |path: PathBuf| {
-            Reloading::new([path.clone()], move || Authority::new(&tls::read(&path)?).map(Arc::new))
-        };
+        let reloading =
+            |path: PathBuf| Reloading::new([path.clone()], move || Ca::new(&tls::read(&path)?).map(Arc::new));
         Ok(Self {
-            of_clients: flags.client_ca_file.clone().map(follow).transpose()?,
-            of_proxies: flags.requestheader_client_ca_file.clone().map(follow).transpose()?,
+            of_clients: flags.client_ca_file.clone().map(reloading).transpose()?,
+            of_proxies: flags.requestheader_client_ca_file.clone().map(reloading).transpose()?,
             flags: flags.clone(),
         })
     }
 
-    /// Who calls with that chain; `None` if no authority vouches for it now. The name may be empty.
+    /// Who calls with that chain; `None` if no CA vouches for it now. The name may be empty.
     pub(super) fn user(&self, chain: &[CertificateDer<'static>], headers: &HeaderMap) -> Option<User> {
         let (leaf, others) = chain.split_first()?;
-        let holder = |authority: &Option<Reloading<Arc<Authority>>>| {
+        let holder = |authority: &Option<Reloading<Arc<Ca>>>| {
             authority.as_ref()?.current().holder(leaf, others, UnixTime::now())
         };
         let allowed = &self.flags.requestheader_allowed_names;
-        // Where one authority has come to sign for both, only its name tells a proxy from any client.
+        // Where one CA has come to sign for both, only its name tells a proxy from any client.
         let may = |proxy: User| {
             allowed.contains(&proxy.name) || allowed.is_empty() && holder(&self.of_clients).is_none()
         };
@@ -115,13 +113,13 @@ impl Certificates {
     }
 }
 
-struct Authority {
+struct Ca {
     verifier: Arc<dyn ClientCertVerifier>,
     /// By the certificate's digest: its holder, and the second at which the first of its chain ends.
     verified: Mutex<HashMap<[u8; 32], (User, i64)>>,
 }
 
-impl Authority {
+impl Ca {
     fn new(pem: &[u8]) -> Result<Self, TlsError> {
         Ok(Self { verifier: tls::client_verifier(pem)?, verified: Mutex::default() })
     }
@@ -174,7 +172,7 @@ mod tests {
         let mut params = CertificateParams::default();
         params.not_after = date_time_ymd(2030, 1, 1);
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let authority = Authority::new(certificate.pem().as_bytes()).unwrap();
+        let authority = Ca::new(certificate.pem().as_bytes()).unwrap();
         let end = params.not_after.unix_timestamp().cast_unsigned();
         let at = |second| {
             authority.holder(certificate.der(), &[], UnixTime::since_unix_epoch(Duration::from_secs(second)))

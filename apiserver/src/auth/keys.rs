@@ -54,15 +54,15 @@ pub(crate) struct Signer {
 impl Verifier {
     /// All keys in a PEM text: public ones, by themselves or in certificates, and those of private ones.
     pub(crate) fn from_pem(text: &[u8]) -> Result<Vec<Self>, KeyError> {
-        let (mut found, mut fault) = (Vec::new(), KeyError::NoPublicKey);
+        let (mut found, mut problem) = (Vec::new(), KeyError::NoPublicKey);
         for pem in Pem::iter_from_buffer(text).flatten() {
             // Like upstream, passes over what is no key of use as long as there is another.
             match Self::from_block(&pem) {
                 Ok(key) => found.push(key),
-                Err(error) => fault = error,
+                Err(error) => problem = error,
             }
         }
-        if found.is_empty() { Err(fault) } else { Ok(found) }
+        if found.is_empty() { Err(problem) } else { Ok(found) }
     }
 
     fn from_block(pem: &Pem) -> Result<Self, KeyError> {

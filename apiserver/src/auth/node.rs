@@ -8,11 +8,11 @@ use k8s_openapi::api::resource::v1::ResourceSlice;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use parking_lot::Mutex;
 
-use super::access::{Access, Decision};
+use super::authorize::Decision;
 use super::references::{Kind, References};
-use super::user::User;
 use super::{policy, rbac};
 use crate::error::Error;
+use crate::request::{Access, User};
 use crate::storage::Caches;
 
 /// The authorizer.
@@ -29,7 +29,7 @@ impl Default for Nodes {
 }
 
 impl Nodes {
-    /// Has no opinion on callers that are no kubelets.
+    /// Has no opinion on clients that are no kubelets.
     pub(crate) async fn authorize(
         &self,
         caches: &Caches,
@@ -62,12 +62,12 @@ impl Nodes {
                 let kind = if access.resource == "secrets" { Kind::Secret } else { Kind::ConfigMap };
                 match read_one(access) {
                     Ok(()) => related(kind).await?,
-                    refused => refused,
+                    rejected => rejected,
                 }
             }
             ("", "persistentvolumeclaims") if access.subresource == "status" => match &*access.verb {
                 "update" | "patch" => related(Kind::Claim).await?,
-                _ => refuse("can only get/update/patch this type"),
+                _ => reject("can only get/update/patch this type"),
             },
             ("", "persistentvolumeclaims") => get_one(access, related(Kind::Claim).await?),
             ("", "persistentvolumes") => get_one(access, related(Kind::Volume).await?),
@@ -76,23 +76,23 @@ impl Nodes {
             ("", "serviceaccounts") => match (&*access.verb, access.subresource.as_str()) {
                 ("get", "") => match read_one(access) {
                     Ok(()) => related(Kind::Account).await?,
-                    refused => refused,
+                    rejected => rejected,
                 },
                 ("create", "token") if !access.name.is_empty() => related(Kind::Account).await?,
                 ("create", _) if !access.name.is_empty() => {
-                    refuse("can only create token subresource of serviceaccount")
+                    reject("can only create token subresource of serviceaccount")
                 }
-                _ => refuse("can only create tokens for individual service accounts"),
+                _ => reject("can only create tokens for individual service accounts"),
             },
             ("coordination.k8s.io", "leases") => lease(node, access),
             ("storage.k8s.io", "csinodes") => csi_node(node, access),
             ("resource.k8s.io", "resourceslices") => match (&*access.verb, access.subresource.as_str()) {
-                (_, sub) if !sub.is_empty() => refuse("cannot authorize ResourceSlice subresources"),
+                (_, sub) if !sub.is_empty() => reject("cannot authorize ResourceSlice subresources"),
                 ("create", _) => Ok(()),
                 ("get" | "update" | "patch" | "delete", _) => related(Kind::Slice).await?,
                 ("watch" | "list" | "deletecollection", _) if selects_node(node, access) => Ok(()),
                 _ => {
-                    refuse("can only list/watch/deletecollection resourceslices with nodeName field selector")
+                    reject("can only list/watch/deletecollection resourceslices with nodeName field selector")
                 }
             },
             ("", "nodes") => own_node(node, access),
@@ -101,13 +101,13 @@ impl Nodes {
                 ("", "list" | "watch") if selects_node(node, access) => Ok(()),
                 ("", "list" | "watch") if !access.name.is_empty() => related(Kind::Pod).await?,
                 ("", "list" | "watch") => {
-                    refuse("can only list/watch pods with spec.nodeName field selector")
+                    reject("can only list/watch pods with spec.nodeName field selector")
                 }
                 // Admission (NodeRestriction) sees to it that these are about the node's own pods.
                 ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Ok(()),
-                _ => refuse(""),
+                _ => reject(""),
             },
-            ("certificates.k8s.io", "podcertificaterequests") => refuse(""),
+            ("certificates.k8s.io", "podcertificaterequests") => reject(""),
             _ => return Ok(None),
         };
         Ok(Some(verdict))
@@ -121,7 +121,7 @@ impl Nodes {
         access: &Access,
     ) -> Result<Result<(), String>, Error> {
         if access.name.is_empty() {
-            return Ok(refuse("No Object name found"));
+            return Ok(reject("No Object name found"));
         }
         let pods = caches.of("", "pods").await?;
         let direct = {
@@ -195,26 +195,26 @@ fn needs_secret(volume: &PersistentVolume, namespace: &str, name: &str) -> bool 
         .any(|secret| secret.namespace.as_deref() == Some(namespace) && secret.name.as_deref() == Some(name))
 }
 
-fn refuse(why: &str) -> Result<(), String> {
+fn reject(why: &str) -> Result<(), String> {
     Err(why.to_owned())
 }
 
 fn get_one(access: &Access, related: Result<(), String>) -> Result<(), String> {
     match (&*access.verb, access.subresource.as_str()) {
         ("get", "") => related,
-        ("get", _) => refuse("cannot get subresource"),
-        _ => refuse("can only get individual resources of this type"),
+        ("get", _) => reject("cannot get subresource"),
+        _ => reject("can only get individual resources of this type"),
     }
 }
 
 fn read_one(access: &Access) -> Result<(), String> {
     if !matches!(&*access.verb, "get" | "list" | "watch") {
-        return refuse("can only read resources of this type");
+        return reject("can only read resources of this type");
     }
     if !access.subresource.is_empty() {
-        return refuse("cannot read subresource");
+        return reject("cannot read subresource");
     }
-    if access.namespace.is_empty() { refuse("can only read namespaced object of this type") } else { Ok(()) }
+    if access.namespace.is_empty() { reject("can only read namespaced object of this type") } else { Ok(()) }
 }
 
 fn selects_node(node: &str, access: &Access) -> bool {
@@ -225,13 +225,13 @@ fn selects_node(node: &str, access: &Access) -> bool {
 fn lease(node: &str, access: &Access) -> Result<(), String> {
     match &*access.verb {
         "get" | "create" | "update" | "patch" | "delete" => {}
-        _ => return refuse("can only get, create, update, patch, or delete a node lease"),
+        _ => return reject("can only get, create, update, patch, or delete a node lease"),
     }
     if access.namespace != "kube-node-lease" {
-        return refuse("can only access leases in the \"kube-node-lease\" system namespace");
+        return reject("can only access leases in the \"kube-node-lease\" system namespace");
     }
     if access.verb != "create" && access.name != node {
-        return refuse("can only access node lease with the same name as the requesting node");
+        return reject("can only access node lease with the same name as the requesting node");
     }
     Ok(())
 }
@@ -239,13 +239,13 @@ fn lease(node: &str, access: &Access) -> Result<(), String> {
 fn csi_node(node: &str, access: &Access) -> Result<(), String> {
     match &*access.verb {
         "get" | "create" | "update" | "patch" | "delete" => {}
-        _ => return refuse("can only get, create, update, patch, or delete a CSINode"),
+        _ => return reject("can only get, create, update, patch, or delete a CSINode"),
     }
     if !access.subresource.is_empty() {
-        return refuse("cannot authorize CSINode subresources");
+        return reject("cannot authorize CSINode subresources");
     }
     if access.verb != "create" && access.name != node {
-        return refuse("can only access CSINode with the same name as the requesting node");
+        return reject("can only access CSINode with the same name as the requesting node");
     }
     Ok(())
 }
@@ -261,6 +261,6 @@ fn own_node(node: &str, access: &Access) -> Result<(), String> {
         ("", "get" | "list" | "watch") => {
             Err(format!("node '{node}' cannot read '{}', only its own Node object", access.name))
         }
-        _ => refuse(""),
+        _ => reject(""),
     }
 }

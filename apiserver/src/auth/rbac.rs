@@ -8,9 +8,9 @@ use k8s_openapi::api::rbac::v1::{
 };
 use parking_lot::RwLock;
 
-use super::access::{Access, Decision};
-use super::user::User;
+use super::authorize::Decision;
 use crate::error::Error;
+use crate::request::{Access, User};
 use crate::storage::{Cache, Caches};
 
 /// All bindings, found by who they are for.
@@ -50,17 +50,17 @@ impl Rbac {
         access: &Access,
     ) -> Result<Decision, Error> {
         let grants = self.current(caches).await?;
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for grant in grants.of(user, &access.namespace) {
             match &grant.rules {
                 Ok(rules) if rules.iter().any(|rule| allows(rule, access)) => {
                     return Ok(Decision::allow(format!("RBAC: allowed by {}", grant.source)));
                 }
                 Ok(_) => {}
-                Err(fault) => faults.push(&**fault),
+                Err(problem) => errors.push(&**problem),
             }
         }
-        Ok(Decision::no_opinion(match &faults[..] {
+        Ok(Decision::no_opinion(match &errors[..] {
             [] => String::new(),
             [one] => format!("RBAC: {one}"),
             many => format!("RBAC: [{}]", many.join(", ")),

@@ -1,4 +1,4 @@
-//! Which objects the pods of each node use, followed from the cache of pods.
+//! Which objects the pods of each node use, watched in the cache of pods.
 
 use std::collections::{HashMap, HashSet};
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::keys::{Signer, Verifier};
-use super::user::User;
+use crate::request::User;
 use crate::settings::Settings;
 use crate::storage::{Caches, Object, Store};
 
@@ -80,6 +80,8 @@ struct Legacy {
 /// Issues and verifies service-account tokens.
 pub(crate) struct Tokens {
     pub(crate) issuers: Vec<String>,
+    /// In seconds; 0 sets no limit.
+    pub(crate) max_expiration: i64,
     keys: Reloading<Arc<Keys>>,
 }
 
@@ -122,7 +124,8 @@ impl Tokens {
             (flags.service_account_key_file.clone(), flags.service_account_signing_key_file.clone());
         let files: Vec<_> = public.iter().chain(&private).cloned().collect();
         let keys = Reloading::new(files, move || Keys::read(&public, private.as_deref()).map(Arc::new))?;
-        Ok(Self { issuers: flags.service_account_issuer.clone(), keys })
+        let max_expiration = flags.service_account_max_token_expiration.as_secs().cast_signed();
+        Ok(Self { issuers: flags.service_account_issuer.clone(), max_expiration, keys })
     }
 
     /// The keys that verify tokens, as JSON Web Keys.

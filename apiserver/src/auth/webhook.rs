@@ -1,4 +1,4 @@
-//! Servers that say who has a token, or what a user may do. Their answers count for a while.
+//! Servers that say who has a token, or what a user may do. Their responses count for a while.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::access::{Access, Decision};
-use super::user::User;
+use super::authorize::Decision;
+use crate::egress::kubeconfig::{self, Remote};
 use crate::error::Error;
-use crate::remote::{self, Remote};
+use crate::request::{Access, User};
 use crate::settings::{AuthenticationArgs, AuthorizationArgs};
 
-/// Answers that are remembered.
+/// Responses that are remembered.
 const REMEMBERED: usize = 10_000;
 /// How often a server is asked again, and how long after the first failure; each time twice as long.
 const RETRIES: u32 = 3;
@@ -27,10 +27,10 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(super) struct Webhook {
     server: Remote,
     api_version: String,
-    /// How long a refusal counts, and how long consent.
+    /// How long a rejection counts, and how long consent.
     lives: [Duration; 2],
     /// By the digest of the question, which may hold a token: the status and its end.
-    answers: Mutex<HashMap<[u8; 32], (Value, Instant)>>,
+    responses: Mutex<HashMap<[u8; 32], (Value, Instant)>>,
 }
 
 impl Webhook {
@@ -38,24 +38,24 @@ impl Webhook {
     pub(super) fn for_tokens(flags: &AuthenticationArgs) -> anyhow::Result<Option<Self>> {
         let Some(path) = &flags.authentication_token_webhook_config_file else { return Ok(None) };
         Ok(Some(Self {
-            server: remote::read(path)?,
+            server: kubeconfig::read(path)?,
             api_version: format!("authentication.k8s.io/{}", flags.authentication_token_webhook_version),
             lives: [flags.authentication_token_webhook_cache_ttl; 2],
-            answers: Mutex::default(),
+            responses: Mutex::default(),
         }))
     }
 
-    /// The one that knows rights, if the flags name one.
-    pub(super) fn for_rights(flags: &AuthorizationArgs) -> anyhow::Result<Option<Self>> {
+    /// The one that knows permissions, if the flags name one.
+    pub(super) fn for_authorization(flags: &AuthorizationArgs) -> anyhow::Result<Option<Self>> {
         let Some(path) = &flags.authorization_webhook_config_file else { return Ok(None) };
         Ok(Some(Self {
-            server: remote::read(path)?,
+            server: kubeconfig::read(path)?,
             api_version: format!("authorization.k8s.io/{}", flags.authorization_webhook_version),
             lives: [
                 flags.authorization_webhook_cache_unauthorized_ttl,
                 flags.authorization_webhook_cache_authorized_ttl,
             ],
-            answers: Mutex::default(),
+            responses: Mutex::default(),
         }))
     }
 
@@ -89,7 +89,7 @@ impl Webhook {
         }
         let status = self.ask("SubjectAccessReview", spec).await;
         let status =
-            status.map_err(|why| Error::Internal(format!("the authorization webhook failed: {why}")))?;
+            status.map_err(|why| Error::internal(format!("the authorization webhook failed: {why}")))?;
         let denied = status["denied"] == true;
         Ok(Decision {
             allowed: status["allowed"] == true && !denied,
@@ -102,7 +102,7 @@ impl Webhook {
         let mut pauses = (0..RETRIES).map(|failures| PAUSE * 2u32.pow(failures));
         loop {
             match self.server.post(review.clone()).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(why) => tokio::time::sleep(pauses.next().ok_or(why)?).await,
             }
         }
@@ -113,19 +113,20 @@ impl Webhook {
         let review =
             Bytes::from(json!({"apiVersion": self.api_version, "kind": kind, "spec": spec}).to_string());
         let digest = Sha256::digest(&review).into();
-        if let Some((status, _)) = self.answers.lock().get(&digest).filter(|(_, end)| *end > Instant::now()) {
+        if let Some((status, _)) = self.responses.lock().get(&digest).filter(|(_, end)| *end > Instant::now())
+        {
             return Ok(status.clone());
         }
-        let answer =
-            tokio::time::timeout(PATIENCE, self.post(review)).await.map_err(|_| "no answer in time")??;
-        let answer: Value = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
-        let status = &answer["status"];
+        let response =
+            tokio::time::timeout(PATIENCE, self.post(review)).await.map_err(|_| "no response in time")??;
+        let response: Value = serde_json::from_slice(&response).map_err(|error| error.to_string())?;
+        let status = &response["status"];
         let end = Instant::now() + self.lives[usize::from(status["allowed"] == true)];
-        let mut answers = self.answers.lock();
-        if answers.len() >= REMEMBERED {
-            answers.clear();
+        let mut responses = self.responses.lock();
+        if responses.len() >= REMEMBERED {
+            responses.clear();
         }
-        answers.insert(digest, (status.clone(), end));
+        responses.insert(digest, (status.clone(), end));
         Ok(status.clone())
     }
 }

@@ -1,45 +1,44 @@
 //! Access to devices that others use: claims may have it only in namespaces made for that.
 
-use api::{Cause, FieldError, validation};
-use futures_util::future::{BoxFuture, FutureExt};
+use api::{Cause, FieldError, Resource, validation};
 use serde_json::Value;
+use tonic::async_trait;
 
-use super::{Call, Claim, Hook};
-use crate::admission;
+use super::{Call, Claim, Hook, Registry};
 use crate::error::Error;
-use crate::state::State;
+use crate::storage;
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// The hook of claims for devices and templates of such.
 pub(super) struct AdminAccess;
 
+#[async_trait]
 impl Hook for AdminAccess {
-    fn create<'a>(
-        &'a self,
-        state: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        let spec = if call.resource.kind == "ResourceClaimTemplate" { "/spec/spec" } else { "/spec" };
-        let requests = new.pointer(&format!("{spec}/devices/requests"));
-        let wanted = first(requests, "/exactly/adminAccess");
-        let path = wanted.map(|place| format!("spec.devices.requests[{place}].adminAccess"));
-        check(state, call, new, None, path).boxed()
-    }
-
-    fn update<'a>(
-        &'a self,
-        state: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-        old: &'a Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        const RESULTS: &str = "/status/allocation/devices/results";
-        let had = first(old.pointer(RESULTS), "/adminAccess");
-        let wanted = first(new.pointer(RESULTS), "/adminAccess").filter(|_| had.is_none());
-        let path = wanted.map(|place| format!("status.allocation.devices.results[{place}].adminAccess"));
-        check(state, call, new, Some(old), path).boxed()
+    async fn begin(
+        &self,
+        registry: &Registry,
+        call: Call<'_>,
+        new: &mut Value,
+        old: Option<&Value>,
+    ) -> Result<Claim, Error> {
+        let Some(path) = requested(call.resource, new, old) else { return Ok(Claim::none()) };
+        let metadata = &new["metadata"];
+        let namespace = storage::namespace(
+            &registry.store,
+            &registry.caches,
+            metadata["namespace"].as_str().unwrap_or_default(),
+        )
+        .await?;
+        if namespace.value()["metadata"]["labels"][LABEL] == "true" {
+            return Ok(Claim::none());
+        }
+        let why =
+            format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
+        let mut errors = vec![FieldError::new(Cause::Forbidden, path, None, &why)];
+        // All that is wrong is told at once.
+        errors.extend(validation::validate(call.resource, call.subresource, new, old));
+        Err(Error::invalid(call.resource, metadata["name"].as_str().unwrap_or_default(), errors))
     }
 }
 
@@ -48,23 +47,15 @@ fn first(items: Option<&Value>, field: &str) -> Option<usize> {
     items?.as_array()?.iter().position(|item| item.pointer(field) == Some(&Value::Bool(true)))
 }
 
-async fn check(
-    state: &State,
-    call: Call<'_>,
-    new: &Value,
-    old: Option<&Value>,
-    path: Option<String>,
-) -> Result<Claim, Error> {
-    let Some(path) = path else { return Ok(Claim::none()) };
-    let metadata = &new["metadata"];
-    let namespace = admission::namespace(state, metadata["namespace"].as_str().unwrap_or_default()).await?;
-    if namespace.value()["metadata"]["labels"][LABEL] == "true" {
-        return Ok(Claim::none());
-    }
-    let why =
-        format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
-    let mut faults = vec![FieldError::new(Cause::Forbidden, path, None, &why)];
-    // All that is wrong is told at once.
-    faults.extend(validation::validate(call.resource, call.subresource, new, old));
-    Err(Error::invalid(call.resource, metadata["name"].as_str().unwrap_or_default(), faults))
+/// The field by which a write newly asks for such access.
+fn requested(resource: &Resource, new: &Value, old: Option<&Value>) -> Option<String> {
+    const RESULTS: &str = "/status/allocation/devices/results";
+    let Some(old) = old else {
+        let spec = if resource.kind == "ResourceClaimTemplate" { "/spec/spec" } else { "/spec" };
+        let wanted = first(new.pointer(&format!("{spec}/devices/requests")), "/exactly/adminAccess");
+        return wanted.map(|place| format!("spec.devices.requests[{place}].adminAccess"));
+    };
+    let had = first(old.pointer(RESULTS), "/adminAccess");
+    let wanted = first(new.pointer(RESULTS), "/adminAccess").filter(|_| had.is_none());
+    wanted.map(|place| format!("status.allocation.devices.results[{place}].adminAccess"))
 }

@@ -2,55 +2,42 @@
 //! may change what they say.
 
 use api::{defaults, validation};
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::Value;
+use tonic::async_trait;
 
-use super::{Call, Claim, Hook};
+use super::{Call, Claim, Hook, Registry};
 use crate::error::Error;
-use crate::start;
-use crate::state::State;
+use crate::flowcontrol::bootstrap;
 
 pub(super) struct Flows;
 
+#[async_trait]
 impl Hook for Flows {
-    fn create<'a>(
-        &'a self,
-        _: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        ready(check(call, new)).boxed()
+    async fn begin(
+        &self,
+        _: &Registry,
+        call: Call<'_>,
+        new: &mut Value,
+        _: Option<&Value>,
+    ) -> Result<Claim, Error> {
+        let (resource, name) = (call.resource, new["metadata"]["name"].as_str().unwrap_or_default());
+        if !call.subresource.is_empty() {
+            return Ok(Claim::none());
+        }
+        let Some(fixed) = bootstrap::fixed(&resource.plural, name) else { return Ok(Claim::none()) };
+        let mut wanted = new.clone();
+        wanted["spec"] = fixed;
+        defaults::apply(resource, &mut wanted);
+        let (mut spec, mut except) = (new["spec"].clone(), "");
+        // How much of the server the exempt ones use is for its owner to say.
+        if wanted["spec"].as_object_mut().is_some_and(|spec| spec.remove("exempt").is_some()) {
+            spec.as_object_mut().map(|spec| spec.remove("exempt"));
+            except = " except the 'spec.exempt' field";
+        }
+        if wanted["spec"] == spec {
+            return Ok(Claim::none());
+        }
+        let why = format!("spec of '{name}'{except} must equal the fixed value");
+        Err(Error::invalid(resource, name, validation::invalid(new, "spec", &why)))
     }
-
-    fn update<'a>(
-        &'a self,
-        _: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-        _: &'a Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        ready(check(call, new)).boxed()
-    }
-}
-
-fn check(call: Call<'_>, new: &Value) -> Result<Claim, Error> {
-    let (resource, name) = (call.resource, new["metadata"]["name"].as_str().unwrap_or_default());
-    if !call.subresource.is_empty() {
-        return Ok(Claim::none());
-    }
-    let Some(fixed) = start::fixed_flow(&resource.plural, name) else { return Ok(Claim::none()) };
-    let mut wanted = new.clone();
-    wanted["spec"] = fixed;
-    defaults::apply(resource, &mut wanted);
-    let (mut spec, mut except) = (new["spec"].clone(), "");
-    // How much of the server the exempt ones use is for its owner to say.
-    if wanted["spec"].as_object_mut().is_some_and(|spec| spec.remove("exempt").is_some()) {
-        spec.as_object_mut().map(|spec| spec.remove("exempt"));
-        except = " except the 'spec.exempt' field";
-    }
-    if wanted["spec"] == spec {
-        return Ok(Claim::none());
-    }
-    let why = format!("spec of '{name}'{except} must equal the fixed value");
-    Err(Error::invalid(resource, name, validation::invalid(new, "spec", &why)))
 }

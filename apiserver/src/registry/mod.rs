@@ -1,28 +1,74 @@
-//! What a kind needs beyond the pure rules of its `api::resource::Strategy`: hooks that read other
-//! objects or claim something in the store, as cluster addresses and node ports for Services.
-//!
-//! A kind with such needs has a file here that implements [`Hook`], and a line in [`hook`].
+//! The rules for stored objects: those of every kind ([`meta`], [`deletion`], [`subresources`]), and each kind's
+//! [`strategy()`]. A kind that reads other objects or allocates something in the store also has a [`Hook`].
 
 mod admin_access;
+mod claim_status;
+pub(crate) mod crd;
+pub(crate) mod deletion;
 mod flows;
+pub(crate) mod meta;
+mod pods;
+mod rbac;
 mod services;
+mod strategy;
+pub(crate) mod subresources;
 mod times;
 
-use api::Resource;
-use futures_util::future::{BoxFuture, FutureExt, ready};
-use serde_json::Value;
+pub(crate) use claim_status::check as check_claim_status;
+pub(crate) use services::Repair;
+pub(crate) use strategy::{Endpoint, Review, strategy};
 
+use std::sync::Arc;
+
+use api::Resource;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use tonic::async_trait;
+
+use crate::auth::Authorizer;
 use crate::error::Error;
-use crate::state::State;
+use crate::request::{Request, User};
+use crate::settings::ClusterArgs;
+use crate::storage::{Caches, Store};
+
+/// Runs the hooks of kinds, and holds what they may use.
+pub(crate) struct Registry {
+    pub(crate) store: Store,
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) services: ClusterArgs,
+}
+
+impl Registry {
+    /// Runs the kind's hook for one attempt at a write; `old` is `None` for a create.
+    pub(crate) async fn begin(
+        &self,
+        request: &Request,
+        new: &mut Value,
+        old: Option<&Value>,
+    ) -> Result<Claim, Error> {
+        let Request { resource, subresource, user, options, .. } = request;
+        let Some(hook) = strategy(resource).hook else { return Ok(Claim::none()) };
+        hook.begin(self, Call { resource, subresource, user, dry_run: options.dry_run }, new, old).await
+    }
+
+    /// Releases what an object held, once it is gone from the store.
+    pub(crate) async fn deleted(&self, resource: &Resource, old: &Value) {
+        if let Some(hook) = strategy(resource).hook {
+            hook.deleted(self, old).await;
+        }
+    }
+}
 
 /// The write that a hook is part of.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call<'a> {
-    pub(crate) resource: &'a Resource,
+struct Call<'a> {
+    resource: &'a Resource,
     /// Empty for the object itself.
-    pub(crate) subresource: &'a str,
+    subresource: &'a str,
+    user: &'a User,
     /// Claim nothing in the store, only compute.
-    pub(crate) dry_run: bool,
+    dry_run: bool,
 }
 
 /// What a hook claimed for a write. One of the two runs, when the write's fate is known.
@@ -52,62 +98,32 @@ impl Claim {
     }
 }
 
-/// Hooks of a kind. They run after defaults and mutating admission and before validation, once for each attempt at
-/// the write.
-pub(crate) trait Hook: Send + Sync {
-    /// Fills in and claims what a new object needs.
-    fn create<'a>(
-        &'a self,
-        _state: &'a State,
-        _call: Call<'a>,
-        _new: &'a mut Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        ready(Ok(Claim::none())).boxed()
-    }
+/// Runs after defaults and mutating admission and before validation, once for each attempt at a write.
+#[async_trait]
+trait Hook: Send + Sync {
+    /// Checks, completes and allocates what a new or changed object needs.
+    async fn begin(
+        &self,
+        registry: &Registry,
+        call: Call<'_>,
+        new: &mut Value,
+        old: Option<&Value>,
+    ) -> Result<Claim, Error>;
 
-    /// The same for a changed object.
-    fn update<'a>(
-        &'a self,
-        _state: &'a State,
-        _call: Call<'a>,
-        _new: &'a mut Value,
-        _old: &'a Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        ready(Ok(Claim::none())).boxed()
-    }
-
-    /// The object is gone from the store: let go of what it had.
-    fn deleted<'a>(&'a self, _state: &'a State, _old: &'a Value) -> BoxFuture<'a, ()> {
-        ready(()).boxed()
-    }
-}
-
-/// The hook of a kind, if it has one. `resource` may be any served version of it.
-pub(crate) fn hook(resource: &Resource) -> Option<&'static dyn Hook> {
-    match (resource.group.as_str(), resource.kind.as_str()) {
-        ("", "Service") => Some(&services::Services),
-        ("resource.k8s.io", "ResourceClaim" | "ResourceClaimTemplate") => Some(&admin_access::AdminAccess),
-        ("flowcontrol.apiserver.k8s.io", _) => Some(&flows::Flows),
-        ("", "PersistentVolume")
-        | ("certificates.k8s.io", "CertificateSigningRequest")
-        | ("resource.k8s.io", "ResourceSlice") => Some(&times::Times),
-        _ => None,
-    }
-}
-
-/// Starts what the hooks need to run by themselves, as repairing claims that lost their object.
-pub(crate) fn start(state: &std::sync::Arc<State>) {
-    services::start(state);
+    /// The object is gone from the store.
+    async fn deleted(&self, _registry: &Registry, _old: &Value) {}
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::storage::KvError;
 
     #[tokio::test]
     async fn nothing_is_given_back_for_a_write_that_may_have_happened() {
-        let errors = [(KvError::Unavailable(String::new()), false), (KvError::Refused(String::new()), true)];
+        let errors = [(KvError::Unavailable(String::new()), false), (KvError::Rejected(String::new()), true)];
         for (error, is_undone) in errors {
             let (tell, told) = tokio::sync::oneshot::channel();
             let undo = Some(async move { tell.send(()).unwrap() }.boxed());

@@ -1,45 +1,32 @@
 //! Times that the server notes in objects.
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use serde_json::Value;
+use tonic::async_trait;
 
-use super::{Call, Claim, Hook};
+use super::{Call, Claim, Hook, Registry};
+use crate::clock::now;
 use crate::error::Error;
-use crate::handle::now;
-use crate::state::State;
 
 /// The hook of kinds with such times.
 pub(super) struct Times;
 
+#[async_trait]
 impl Hook for Times {
-    fn create<'a>(
-        &'a self,
-        _: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        note(&call.resource.kind, new, &Value::Null);
-        ready(Ok(Claim::none())).boxed()
-    }
-
-    fn update<'a>(
-        &'a self,
-        _: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-        old: &'a Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        note(&call.resource.kind, new, old);
-        ready(Ok(Claim::none())).boxed()
-    }
-}
-
-fn note(kind: &str, new: &mut Value, old: &Value) {
-    match kind {
-        "PersistentVolume" => phase(new, old),
-        "CertificateSigningRequest" => conditions(new, old),
-        "ResourceSlice" => taints(new),
-        _ => {}
+    async fn begin(
+        &self,
+        _: &Registry,
+        call: Call<'_>,
+        new: &mut Value,
+        old: Option<&Value>,
+    ) -> Result<Claim, Error> {
+        let old = old.unwrap_or(&Value::Null);
+        match call.resource.kind.as_str() {
+            "PersistentVolume" => phase(new, old),
+            "CertificateSigningRequest" => conditions(new, old),
+            "ResourceSlice" => taints(new),
+            _ => {}
+        }
+        Ok(Claim::none())
     }
 }
 

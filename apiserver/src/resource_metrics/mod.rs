@@ -16,8 +16,8 @@ use api::selector::{Fields, Labels, SelectorError};
 use serde_json::Value;
 
 use self::documents::Kind;
-use crate::error::{Error, Qualified};
-use crate::query::Query;
+use crate::error::{Error, GroupResource};
+use crate::request::Query;
 use crate::storage::{Cache, Object, Selection};
 
 pub(crate) const GROUP: &str = "metrics.k8s.io";
@@ -39,7 +39,7 @@ impl Reader<'_> {
     pub(crate) async fn get(&self, namespace: &str, name: &str) -> Result<Value, Error> {
         let object = self.objects.get(namespace, name);
         let object = object.ok_or_else(|| Error::not_found(&*self.objects.resource, name))?;
-        let on = Qualified { group: GROUP.to_owned(), resource: self.kind.plural().to_owned() };
+        let on = GroupResource { group: GROUP.to_owned(), resource: self.kind.plural().to_owned() };
         let key = if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") };
         self.measure(&[object]).await.pop().ok_or_else(|| Error::not_found(on, &key))
     }

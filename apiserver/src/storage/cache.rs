@@ -10,10 +10,10 @@ use proto::kv::KeyValue;
 use tokio::sync::watch;
 use tracing::error;
 
-use super::bell::Bell;
 use super::contents::{Contents, Objects, Unreadable};
 use super::encryption::Encryption;
 use super::nodes::{Nodes, are_on_nodes};
+use super::notify::Notifier;
 use super::object::Object;
 use super::select::{Scope, Selection};
 use super::store;
@@ -38,7 +38,7 @@ pub(crate) struct Event {
     pub(super) at: Instant,
 }
 
-/// What a follower of a cache missed.
+/// What a watcher of a cache missed.
 #[derive(Debug)]
 pub(crate) enum Changes {
     /// Start anew from these.
@@ -66,9 +66,9 @@ pub(crate) struct Cache {
     /// The number of the next event.
     next_event: watch::Sender<u64>,
     /// Wakes watchers of everything.
-    pub(super) bell: Arc<Bell>,
+    pub(super) notifier: Arc<Notifier>,
     pub(super) ready: watch::Sender<bool>,
-    /// Tells that the definition of a custom kind has changed, and whether it has gone.
+    /// Tells that the CRD of a custom kind has changed, and whether it has gone.
     pub(crate) redefined: watch::Sender<bool>,
 }
 
@@ -81,7 +81,7 @@ impl Cache {
             encryption,
             contents: RwLock::new(contents),
             next_event: watch::Sender::new(0),
-            bell: Arc::default(),
+            notifier: Arc::default(),
             ready: watch::Sender::new(false),
             redefined: watch::Sender::default(),
         }
@@ -109,7 +109,7 @@ impl Cache {
     }
 
     /// Wakes whenever something changes.
-    pub(crate) fn follow(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.next_event.subscribe()
     }
 
@@ -218,12 +218,12 @@ impl Cache {
         }
         (contents.objects, contents.unreadable, contents.nodes) = (objects, unreadable, nodes);
         (contents.loaded, contents.revision) = (revision, revision);
-        let mut bells = Vec::new();
-        contents.cut(&mut bells);
+        let mut notifiers = Vec::new();
+        contents.cut(&mut notifiers);
         for record in contents.waiting.take().unwrap_or_default() {
-            self.apply(&mut contents, record, &mut bells);
+            self.apply(&mut contents, record, &mut notifiers);
         }
-        self.tell(contents, &bells);
+        self.tell(contents, &notifiers);
         self.ready.send_replace(true);
     }
 
@@ -237,25 +237,25 @@ impl Cache {
     /// The changes of one revision; a record without version is a deletion. They share one lock, since a list
     /// in between would carry the revision without the rest, and a watch from there would never get it.
     pub(super) fn change_all(&self, records: impl IntoIterator<Item = KeyValue>) {
-        let (mut contents, mut bells) = (self.contents.write(), Vec::new());
+        let (mut contents, mut notifiers) = (self.contents.write(), Vec::new());
         if let Some(waiting) = &mut contents.waiting {
             return waiting.extend(records);
         }
         for record in records {
-            self.apply(&mut contents, record, &mut bells);
+            self.apply(&mut contents, record, &mut notifiers);
         }
-        self.tell(contents, &bells);
+        self.tell(contents, &notifiers);
     }
 
     /// Wakes those who wait for changes, once they can look.
-    fn tell(&self, contents: RwLockWriteGuard<'_, Contents>, bells: &[Arc<Bell>]) {
+    fn tell(&self, contents: RwLockWriteGuard<'_, Contents>, notifiers: &[Arc<Notifier>]) {
         let next = contents.end();
         drop(contents);
         self.next_event.send_replace(next);
-        bells.iter().chain([&self.bell]).for_each(|bell| bell.ring());
+        notifiers.iter().chain([&self.notifier]).for_each(|notifier| notifier.notify());
     }
 
-    fn apply(&self, contents: &mut Contents, record: KeyValue, bells: &mut Vec<Arc<Bell>>) {
+    fn apply(&self, contents: &mut Contents, record: KeyValue, notifiers: &mut Vec<Arc<Notifier>>) {
         if record.mod_revision <= contents.loaded {
             return;
         }
@@ -264,7 +264,7 @@ impl Cache {
         let Some(key) = self.suffix(&record) else { return };
         if contents.unreadable.remove(key).is_some() {
             // Lists as of the time in between would lack it.
-            contents.cut(bells);
+            contents.cut(notifiers);
         }
         if record.version == 0 {
             let Some(old) = contents.remove(key) else { return };
@@ -272,16 +272,16 @@ impl Cache {
             contents.note(
                 Event { kind: EventKind::Delete, object, old: Some(old), at },
                 &self.resource,
-                bells,
+                notifiers,
             );
         } else if let Some(object) = self.read(key, &record) {
             let old = contents.objects.insert(key.into(), object.clone());
             contents.nodes.iter_mut().for_each(|nodes| nodes.change(key, old.as_deref(), Some(&object)));
-            contents.note(Event { kind: EventKind::Put, object, old, at }, &self.resource, bells);
+            contents.note(Event { kind: EventKind::Put, object, old, at }, &self.resource, notifiers);
         } else {
             contents.remove(key);
             contents.unreadable.insert(key.into(), detached(&record));
-            contents.cut(bells);
+            contents.cut(notifiers);
         }
     }
 
@@ -308,7 +308,7 @@ impl Cache {
         };
         let contents = self.contents.read();
         let Some(key) = contents.unreadable.keys().find(|key| is_meant(key)) else { return Ok(()) };
-        Err(Error::Internal(format!("the stored object {}{key} cannot be decrypted or decoded", self.prefix)))
+        Err(Error::internal(format!("the stored object {}{key} cannot be decrypted or decoded", self.prefix)))
     }
 
     fn suffix<'a>(&self, record: &'a KeyValue) -> Option<&'a str> {
@@ -329,7 +329,7 @@ impl Cache {
     }
 }
 
-/// A copy that does not keep the whole answer alive that the record came in.
+/// A copy that does not keep the whole response alive that the record came in.
 fn detached(record: &KeyValue) -> KeyValue {
     KeyValue { key: record.key.to_vec().into(), value: record.value.to_vec().into(), ..KeyValue::default() }
 }

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tower::Service;
 use tracing::{debug, info};
 
-use super::connection::{Answer, CALL_TIMEOUT, Connection, Member};
+use super::connection::{CALL_TIMEOUT, Connection, Member, Reply};
 use super::kv::cheapest_read;
 use crate::settings::StoreArgs;
 
@@ -167,7 +167,7 @@ pub(crate) async fn sleep_awake(duration: Duration) {
 }
 
 impl Service<Request<Body>> for Channel {
-    type Response = Response<Answer>;
+    type Response = Response<Reply>;
     type Error = Status;
     type Future = BoxFuture<'static, Result<Self::Response, Status>>;
 
@@ -212,7 +212,7 @@ mod tests {
     async fn member_with(name: &'static str, drain: &Drain, routes: Router) -> String {
         let server = Server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", server.address().unwrap());
-        let answer = async move |uri: http::Uri, body: String| {
+        let response = async move |uri: http::Uri, body: String| {
             (
                 [("grpc-status", &uri.path()[1..]), ("name", name)]
                     .map(|(key, value)| (key, value.to_owned())),
@@ -220,7 +220,7 @@ mod tests {
             )
         };
         let silent = any(async || axum::body::Body::new(endless()));
-        drain.spawn("member", server.run(routes.route("/silent", silent).fallback(answer), drain.clone()));
+        drain.spawn("member", server.run(routes.route("/silent", silent).fallback(response), drain.clone()));
         url
     }
 
@@ -282,8 +282,8 @@ mod tests {
         let mut channel = channel(&[member("0", &drain).await, member("1", &drain).await]).unwrap();
         let first = ask(&mut channel, "0").await.unwrap();
         let mut open = async |body| channel.call(Request::post("/silent").body(body).unwrap()).await.unwrap();
-        for answer in [open(Body::empty()).await, open(endless()).await] {
-            let ended = tokio::time::timeout(CALL_TIMEOUT * 5, answer.into_body().collect()).await.unwrap();
+        for response in [open(Body::empty()).await, open(endless()).await] {
+            let ended = tokio::time::timeout(CALL_TIMEOUT * 5, response.into_body().collect()).await.unwrap();
             assert!(ended.unwrap_err().message().ends_with("given up"));
         }
         assert_ne!(ask(&mut channel, "0").await.unwrap(), first);
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_needs_a_known_scheme_and_tls_an_authority() {
+    fn an_address_needs_a_known_scheme_and_tls_an_ca() {
         assert!(channel(&["https://127.0.0.1:2379".to_owned()]).is_err());
         assert!(channel(&["127.0.0.1:2379".to_owned()]).is_err());
         assert!(channel(&["unix:///run/store.sock".to_owned()]).is_ok());

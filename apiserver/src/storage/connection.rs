@@ -36,7 +36,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// etcd sends away who asks more often than every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of one answer that may be on their way, and of all.
+/// Bytes of one response that may be on their way, and of all.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Holders of a connection that carries a single call: its task, the channel, the watch and that call.
@@ -78,7 +78,7 @@ impl Member {
         Ok(Self { uri, socket, tls, has_others: flags.etcd_servers.len() > 1 })
     }
 
-    /// Returns once the member itself has answered: the kernel accepts connections for a frozen process, too.
+    /// Returns once the member itself has responded: the kernel accepts connections for a frozen process, too.
     pub(super) async fn connect(&self) -> anyhow::Result<Connection> {
         let connect = async {
             let mut builder = Builder::new();
@@ -91,7 +91,7 @@ impl Member {
                 failure: CancellationToken::new(),
                 severed: CancellationToken::new(),
             });
-            let (holders, (answered, alive)) = (standing.clone(), oneshot::channel());
+            let (holders, (responded, alive)) = (standing.clone(), oneshot::channel());
             // Ends with the last call of the last holder, or when the member falls silent.
             tokio::spawn(async move {
                 let ended = tokio::select! {
@@ -99,7 +99,7 @@ impl Member {
                     ended = process::after_others(wire, || Arc::strong_count(&holders) > QUIET) => {
                         ended.map_err(|error| error.to_string())
                     }
-                    () = keep_alive(pings, answered) => Err("it does not answer".to_owned()),
+                    () = keep_alive(pings, responded) => Err("it does not respond".to_owned()),
                     () = holders.severed.cancelled() => Err("it is silent, unlike the others".to_owned()),
                 };
                 if let Err(why) = ended {
@@ -111,7 +111,7 @@ impl Member {
         };
         timeout(CONNECT_TIMEOUT, connect)
             .await
-            .context("no answer in time")
+            .context("no response in time")
             .flatten()
             .context(self.uri.clone())
     }
@@ -129,11 +129,11 @@ impl Member {
     }
 }
 
-/// Tells of the first answer, and ends with the first that does not come.
-async fn keep_alive(mut pings: PingPong, answered: oneshot::Sender<()>) {
-    let mut answered = Some(answered);
+/// Tells of the first response, and ends with the first that does not come.
+async fn keep_alive(mut pings: PingPong, responded: oneshot::Sender<()>) {
+    let mut responded = Some(responded);
     while let Ok(Ok(_)) = timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {
-        answered.take().map(|first| first.send(()));
+        responded.take().map(|first| first.send(()));
         tokio::time::sleep(PING_INTERVAL).await;
     }
 }
@@ -173,17 +173,17 @@ impl Connection {
         self.standing.severed.cancel();
     }
 
-    /// Ends its watch and its probes; other calls are still answered.
+    /// Ends its watch and its probes; other calls are still served.
     pub(super) fn abandon(&self) {
         self.standing.failure.cancel();
     }
 
-    /// Dropping the future or the answer cancels the call.
+    /// Dropping the future or the response cancels the call.
     pub(super) async fn exchange(
         self,
         request: Request<Body>,
         deadline: Instant,
-    ) -> Result<Response<Answer>, Status> {
+    ) -> Result<Response<Reply>, Status> {
         let (Self { mut sender, standing }, (mut head, body)) = (self, request.into_parts());
         let is_probe = standing.has_others && head.extensions.get::<Probe>().is_some();
         let mut uri = standing.uri.clone().into_parts();
@@ -206,18 +206,18 @@ impl Connection {
         };
         let response = tokio::select! {
             biased;
-            response = timeout_at(deadline, response) => response.map_err(|_| standing.fail("no answer in time"))?,
+            response = timeout_at(deadline, response) => response.map_err(|_| standing.fail("no response in time"))?,
             () = &mut patience => return Err(standing.fail("it was given up")),
         };
         let response = response.map_err(|error| standing.fail(error))?;
         standing.judge(response.headers());
-        Ok(response.map(|stream| Answer { stream, standing, patience, _sending }))
+        Ok(response.map(|stream| Reply { stream, standing, patience, _sending }))
     }
 }
 
 /// For calls that must go to this very member.
 impl Service<Request<Body>> for Connection {
-    type Response = Response<Answer>;
+    type Response = Response<Reply>;
     type Error = Status;
     type Future = BoxFuture<'static, Result<Self::Response, Status>>;
 
@@ -251,7 +251,7 @@ impl Standing {
         Status::unavailable(format!("{}: {why}", self.uri))
     }
 
-    /// So answer members that are cut off from the others, go down, or only learn.
+    /// The response of members that are cut off from the others, go down, or only learn.
     fn judge(&self, headers: &HeaderMap) {
         let code = headers
             .get(Status::GRPC_STATUS)
@@ -265,8 +265,8 @@ impl Standing {
     }
 }
 
-/// The messages that a member answers, and its verdict.
-pub(super) struct Answer {
+/// The messages that a member sends, and its verdict.
+pub(super) struct Reply {
     stream: RecvStream,
     standing: Arc<Standing>,
     /// Ends when the rest is no longer waited for.
@@ -274,7 +274,7 @@ pub(super) struct Answer {
     _sending: Option<AbortOnDropHandle<Option<()>>>,
 }
 
-impl hyper::body::Body for Answer {
+impl hyper::body::Body for Reply {
     type Data = Bytes;
     type Error = Status;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use api::Resource;
 use proto::kv::KeyValue;
 
-use super::bell::Bell;
 use super::cache::Event;
 use super::nodes::Nodes;
+use super::notify::Notifier;
 use super::object::Object;
 use super::select::{Scope, Selection};
 use super::topics::Topics;
@@ -95,11 +95,11 @@ impl Contents {
         self.first_event + self.events.len() as u64
     }
 
-    /// Forgets all that happened until now: those who follow must begin anew.
-    pub(super) fn cut(&mut self, bells: &mut Vec<Arc<Bell>>) {
+    /// Forgets all that happened until now: watchers must begin anew.
+    pub(super) fn cut(&mut self, notifiers: &mut Vec<Arc<Notifier>>) {
         (self.first_event, self.history_from) = (self.end() + 1, self.revision);
         (self.events, self.event_bytes) = (VecDeque::new(), 0);
-        self.topics.forget(self.first_event, bells);
+        self.topics.forget(self.first_event, notifiers);
     }
 
     pub(super) fn remove(&mut self, key: &str) -> Option<Arc<Object>> {
@@ -108,8 +108,8 @@ impl Contents {
         Some(old)
     }
 
-    pub(super) fn note(&mut self, event: Event, resource: &Resource, bells: &mut Vec<Arc<Bell>>) {
-        self.topics.note(&event, resource, self.end(), bells);
+    pub(super) fn note(&mut self, event: Event, resource: &Resource, notifiers: &mut Vec<Arc<Notifier>>) {
+        self.topics.note(&event, resource, self.end(), notifiers);
         self.event_bytes += event.object.size();
         self.events.push_back(event);
         while self.events.len() > EVENTS_KEPT || self.event_bytes > EVENT_BYTES_MAX {

@@ -31,7 +31,7 @@ const PAGE: i64 = 5_000;
 const PATIENCE: Duration = Duration::from_millis(20);
 /// A read that would have to wait longer for the caches fails.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// All caches wait meanwhile, so a key service has less time for the key of a change than that.
+/// All caches wait meanwhile, so a KMS plugin has less time for the key of a change than that.
 const KEY_WAIT: Duration = Duration::from_secs(2);
 /// How often records that could not be read are tried again.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
-    /// Starts following the store.
+    /// Starts watching the store.
     pub(crate) fn start(store: Store, drain: &Drain) -> Arc<Self> {
         let (readers, waiting) = mpsc::channel(READERS_MAX);
         let caches = Arc::new(Self {
@@ -66,8 +66,8 @@ impl Caches {
             nudge: Notify::new(),
             readers,
         });
-        drain.spawn_until_drain("revision", answer_readers(caches.clone(), waiting));
-        drain.spawn_until_drain("feed", caches.clone().follow());
+        drain.spawn_until_drain("revision", notify_readers(caches.clone(), waiting));
+        drain.spawn_until_drain("feed", caches.clone().watch());
         caches
     }
 
@@ -76,7 +76,7 @@ impl Caches {
         let known =
             api::builtin().iter().find(|resource| resource.group == group && resource.plural == plural);
         let resource = known
-            .ok_or_else(|| Error::Internal(format!("there is no built-in resource {plural}.{group}")))?;
+            .ok_or_else(|| Error::internal(format!("there is no built-in resource {plural}.{group}")))?;
         self.cache(resource).await
     }
 
@@ -98,7 +98,7 @@ impl Caches {
             let mut ready = cache.ready.subscribe();
             let filled = tokio::time::timeout(Duration::from_secs(30), ready.wait_for(|ready| *ready)).await;
             if !matches!(filled, Ok(Ok(_))) {
-                return Err(Error::Unavailable("the store does not answer".to_owned()));
+                return Err(Error::Unavailable("the store does not respond".to_owned()));
             }
         }
         Ok(cache)
@@ -113,7 +113,7 @@ impl Caches {
         all.insert(prefix, cache.clone());
         drop(all);
         let (store, filling) = (self.store.clone(), cache.clone());
-        // Ends with the first answer of the store; the process ends without waiting for it.
+        // Ends with the first response of the store; the process ends without waiting for it.
         tokio::spawn(async move {
             while let Err(why) = fill(&store, &filling, Duration::MAX).await {
                 warn!(%why, prefix = filling.prefix, "cannot fill a cache; trying again");
@@ -123,7 +123,7 @@ impl Caches {
         cache
     }
 
-    /// The definition of that name has changed: the watches of its kind end, and so does its cache unless it `exists`.
+    /// The CRD of that name has changed: the watches of its kind end, and so does its cache unless it `exists`.
     pub(crate) fn redefine(&self, name: &str, exists: bool) {
         self.by_prefix.write().retain(|_, cache| {
             let resource = &cache.resource;
@@ -162,12 +162,12 @@ impl Caches {
         self.forgotten.load(Ordering::Relaxed)
     }
 
-    /// Waits until the caches have every write acknowledged before this call; answers their revision.
+    /// Waits until the caches have every write acknowledged before this call; returns their revision.
     pub(crate) async fn fresh(&self) -> Result<i64, Error> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let gone = || Error::Unavailable("the server is shutting down".to_owned());
         self.readers.send(sender).await.map_err(|_| gone())?;
-        let newest = answer.await.map_err(|_| gone())?.map_err(Error::Unavailable)?;
+        let newest = response.await.map_err(|_| gone())?.map_err(Error::Unavailable)?;
         if self.reach(newest, WAIT_MAX).await {
             Ok(self.applied())
         } else {
@@ -229,9 +229,9 @@ impl Caches {
     }
 
     /// Keeps the watch on the store up for ever.
-    async fn follow(self: Arc<Self>) {
+    async fn watch(self: Arc<Self>) {
         loop {
-            let why = match self.follow_once().await {
+            let why = match self.watch_once().await {
                 Err(KvError::Compacted) => {
                     info!("the store has forgotten what we missed; filling the caches anew");
                     match self.refill().await {
@@ -247,7 +247,7 @@ impl Caches {
         }
     }
 
-    async fn follow_once(&self) -> Result<(), KvError> {
+    async fn watch_once(&self) -> Result<(), KvError> {
         if self.applied() == 0 {
             let header = self.store.kv.header().await?;
             *self.cluster.lock() = Some(header.cluster_id);
@@ -264,7 +264,7 @@ impl Caches {
         };
         // The channel is new and has room.
         let _ = requests.try_send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let mut answers = self.store.kv.watch(ReceiverStream::new(outgoing)).await?;
+        let mut responses = self.store.kv.watch(ReceiverStream::new(outgoing)).await?;
         // Only now: a restore after this check breaks the watch, and so leads to another check.
         if let (header, true) = self.probe().await? {
             return self.reset(header).await;
@@ -273,8 +273,8 @@ impl Caches {
         loop {
             tokio::select! {
                 _ = look.tick() => self.refill_unreadable().await?,
-                answer = answers.message() => match answer? {
-                    Some(answer) => self.take(answer).await?,
+                response = responses.message() => match response? {
+                    Some(response) => self.take(response).await?,
                     None => return Ok(()),
                 },
                 () = self.nudge.notified() => {
@@ -285,16 +285,16 @@ impl Caches {
         }
     }
 
-    async fn take(&self, answer: WatchResponse) -> Result<(), KvError> {
-        if answer.compact_revision > 0 {
+    async fn take(&self, response: WatchResponse) -> Result<(), KvError> {
+        if response.compact_revision > 0 {
             return Err(KvError::Compacted);
         }
-        if answer.canceled {
-            return Err(KvError::Unavailable(answer.cancel_reason));
+        if response.canceled {
+            return Err(KvError::Unavailable(response.cancel_reason));
         }
         let mut reached =
-            if answer.events.is_empty() && !answer.created { revision(answer.header) } else { 0 };
-        let events = answer.decoded().map_err(|error| KvError::Unavailable(error.to_string()))?;
+            if response.events.is_empty() && !response.created { revision(response.header) } else { 0 };
+        let events = response.decoded().map_err(|error| KvError::Unavailable(error.to_string()))?;
         let mut records = events.into_iter().filter_map(|event| event.kv).peekable();
         while let Some(first) = records.next() {
             reached = first.mod_revision;
@@ -372,7 +372,7 @@ async fn fill(store: &Store, cache: &Cache, key_wait: Duration) -> Result<(), Kv
 }
 
 /// Reads the store's revision once for all who asked before the read began.
-async fn answer_readers(
+async fn notify_readers(
     caches: Arc<Caches>,
     mut waiting: mpsc::Receiver<oneshot::Sender<Result<i64, String>>>,
 ) {
@@ -391,6 +391,7 @@ async fn answer_readers(
 
 fn too_large(wanted: i64, current: i64) -> Error {
     Error::Timeout {
+        source: None,
         message: format!("Too large resource version: {wanted}, current: {current}"),
         retry_after: 1,
         causes: vec![

@@ -26,7 +26,7 @@ use super::connection::Probe;
 use crate::settings::StoreArgs;
 use crate::tls;
 
-/// How often a read is tried when its member does not answer; the next try goes to another.
+/// How often a read is tried when its member does not respond; the next try goes to another.
 const READ_TRIES: u32 = 4;
 /// A page of a large range.
 const MESSAGE_BYTES: usize = 256 << 20;
@@ -36,15 +36,15 @@ const LEASE_SHARING: Duration = Duration::from_secs(60);
 /// Why the store did not do it.
 #[derive(Debug, ThisError)]
 pub(crate) enum KvError {
-    /// No answer, or no quorum. A write may have happened nevertheless.
-    #[error("the store does not answer: {0}")]
+    /// No response, or no quorum. A write may have happened nevertheless.
+    #[error("the store does not respond: {0}")]
     Unavailable(String),
     /// The revision asked for has been compacted away.
     #[error("the revision is compacted")]
     Compacted,
-    /// The store refused.
-    #[error("the store refused: {0}")]
-    Refused(String),
+    /// The store rejected the request.
+    #[error("the store rejected: {0}")]
+    Rejected(String),
 }
 
 impl From<Status> for KvError {
@@ -57,7 +57,7 @@ impl From<Status> for KvError {
             | Code::Cancelled
             | Code::Aborted
             | Code::Internal => Self::Unavailable(status.message().to_owned()),
-            _ => Self::Refused(status.message().to_owned()),
+            _ => Self::Rejected(status.message().to_owned()),
         }
     }
 }
@@ -188,10 +188,10 @@ impl Kv {
             };
             match response.map_err(KvError::from) {
                 Err(KvError::Unavailable(why)) if tries < READ_TRIES => {
-                    tracing::debug!(why, "the store did not answer; trying again");
+                    tracing::debug!(why, "the store did not respond; trying again");
                     tokio::time::sleep(Duration::from_millis(50) * tries).await;
                 }
-                answer => return Ok(answer?.into_inner()),
+                reply => return Ok(reply?.into_inner()),
             }
         }
     }
@@ -242,13 +242,13 @@ impl Kv {
             });
             request.success.push(RequestOp { request: Some(action) });
         }
-        let mut answer = self.kv().txn(request).await?.into_inner();
-        if answer.succeeded {
-            return Ok(Outcome::Written(revision(answer.header)));
+        let mut reply = self.kv().txn(request).await?.into_inner();
+        if reply.succeeded {
+            return Ok(Outcome::Written(revision(reply.header)));
         }
-        match answer.responses.pop().and_then(|operation| operation.response) {
+        match reply.responses.pop().and_then(|operation| operation.response) {
             Some(Done::ResponseRange(mut range)) => Ok(Outcome::Differs(range.kvs.pop())),
-            _ => Err(KvError::Refused("a failed transaction did not say what the key holds".to_owned())),
+            _ => Err(KvError::Rejected("a failed transaction did not say what the key holds".to_owned())),
         }
     }
 

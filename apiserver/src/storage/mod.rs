@@ -3,7 +3,6 @@
 //! [`Kv`] speaks to the store, [`Store`] knows where objects live in it, and [`Caches`] holds a copy of
 //! each resource that is in use, kept by one watch on everything the store has.
 
-mod bell;
 mod cache;
 mod channel;
 mod connection;
@@ -11,7 +10,9 @@ mod contents;
 mod encryption;
 mod feed;
 mod kv;
+mod namespaces;
 mod nodes;
+mod notify;
 mod object;
 mod select;
 mod store;
@@ -23,6 +24,7 @@ pub(crate) use channel::sleep_awake;
 pub(crate) use encryption::Encryption;
 pub(crate) use feed::Caches;
 pub(crate) use kv::{Kv, KvError, Outcome};
+pub(crate) use namespaces::namespace;
 pub(crate) use object::Object;
 pub(crate) use select::{Scope, Seen, Selection};
 pub(crate) use store::{Store, Write, is_custom};

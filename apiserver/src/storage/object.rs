@@ -88,7 +88,7 @@ impl Object {
         let metadata = &value["metadata"];
         let text = |name: &str| metadata[name].as_str().unwrap_or_default();
         Self::from_stored(text("namespace"), text("name"), revision, &encode(value))
-            .map_err(|error| crate::error::Error::Internal(error.to_string()))
+            .map_err(crate::error::Error::internal)
     }
 
     /// The same object with another resourceVersion: the last state of a deleted one carries that of the deletion.

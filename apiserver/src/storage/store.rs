@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::encryption::{Encryption, EncryptionError};
 use super::kv::{Kv, KvError, Outcome};
 use super::object::{Object, encode};
+use crate::clock;
 use crate::error::Error;
 
 /// How long events are kept.
@@ -40,7 +41,7 @@ pub(crate) enum Write {
 impl Store {
     /// The prefix of all keys of a resource, with a slash at the end.
     pub(crate) fn keys_of(&self, resource: &Resource) -> String {
-        let folder = match (resource.group.as_str(), resource.plural.as_str()) {
+        let directory = match (resource.group.as_str(), resource.plural.as_str()) {
             ("", "replicationcontrollers") => "controllers",
             ("", "nodes") => "minions",
             ("", "services") => "services/specs",
@@ -52,7 +53,7 @@ impl Store {
             (group, plural) if is_custom(resource) => return format!("{}/{group}/{plural}/", self.prefix),
             (_, plural) => plural,
         };
-        [&self.prefix, "/", folder, "/"].concat()
+        [&self.prefix, "/", directory, "/"].concat()
     }
 
     /// The key of an object; `namespace` is empty for cluster-scoped ones.
@@ -120,7 +121,7 @@ impl Store {
         match outcome {
             Outcome::Written(revision) => Object::from_stored(namespace, name, revision, &text)
                 .map(Write::Done)
-                .map_err(|error| damaged(&error)),
+                .map_err(|error| Error::internal(Corrupt(error))),
             Outcome::Differs(found) => self.read(resource, namespace, name, found).await.map(Write::Stale),
         }
     }
@@ -170,7 +171,7 @@ impl Store {
 
     /// Records in managedFields that the server itself made a change.
     pub(crate) fn own_change(resource: &Resource, subresource: &str, old: &Value, new: &mut Value) {
-        let (api_version, time) = (resource.api_version(), crate::handle::now());
+        let (api_version, time) = (resource.api_version(), clock::now());
         let manager = Manager { name: "kube-apiserver", api_version: &api_version, subresource, time: &time };
         api::apply::track_update(&resource.schema, Some(old), new, &manager);
     }
@@ -187,7 +188,7 @@ impl Store {
         open(&self.encryption, resource, namespace, name, &record).map(Some)
     }
 
-    /// Removes an object if it is still at `revision`; answers its last state, at the revision of the deletion.
+    /// Removes an object if it is still at `revision`; returns its last state, at the revision of the deletion.
     pub(crate) async fn delete(&self, resource: &Resource, object: &Object) -> Result<Write, Error> {
         let key = self.key(resource, &object.namespace, &object.name);
         match self.kv.delete(&key, object.revision).await? {
@@ -213,15 +214,15 @@ pub(super) fn open(
     record: &KeyValue,
 ) -> Result<Object, Error> {
     let (text, is_stale) = encryption.open(resource, &record.key, &record.value)?;
-    let mut object =
-        Object::from_stored(namespace, name, record.mod_revision, &text).map_err(|error| damaged(&error))?;
+    let mut object = Object::from_stored(namespace, name, record.mod_revision, &text)
+        .map_err(|error| Error::internal(Corrupt(error)))?;
     object.is_stale = is_stale;
     Ok(object)
 }
 
 impl From<EncryptionError> for Error {
     fn from(error: EncryptionError) -> Self {
-        Self::Internal(error.to_string())
+        Self::internal(error)
     }
 }
 
@@ -230,9 +231,9 @@ pub(crate) fn is_custom(resource: &Resource) -> bool {
     resource.schema.source.is_some()
 }
 
-fn damaged(error: &serde_json::Error) -> Error {
-    Error::Internal(format!("a stored object cannot be read: {error}"))
-}
+#[derive(Debug, thiserror::Error)]
+#[error("a stored object cannot be read: {0}")]
+struct Corrupt(#[source] serde_json::Error);
 
 impl From<KvError> for Error {
     fn from(error: KvError) -> Self {
@@ -241,11 +242,12 @@ impl From<KvError> for Error {
                 message: "request did not complete within the allotted timeout".to_owned(),
                 retry_after: 1,
                 causes: Vec::new(),
+                source: Some(error.into()),
             },
             KvError::Compacted => {
                 Self::Expired("The resourceVersion for the provided list is too old.".to_owned())
             }
-            KvError::Refused(why) => Self::Internal(why),
+            KvError::Rejected(why) => Self::internal(why),
         }
     }
 }

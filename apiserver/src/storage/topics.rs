@@ -8,9 +8,9 @@ use api::Resource;
 use api::selector::Fields;
 use parking_lot::Mutex;
 
-use super::bell::Bell;
 use super::cache::{Event, EventKind};
 use super::nodes::{NODE, are_on_nodes};
+use super::notify::Notifier;
 use super::object::Object;
 use super::select::Scope;
 
@@ -66,7 +66,7 @@ pub(super) struct Topics(HashMap<Topic, (usize, Arc<News>)>);
 
 /// What happened about a topic.
 pub(super) struct News {
-    pub(super) bell: Arc<Bell>,
+    pub(super) notifier: Arc<Notifier>,
     numbers: Mutex<Numbers>,
 }
 
@@ -80,7 +80,7 @@ impl Topics {
     /// One more watches it; `next` is the number of the next event.
     pub(super) fn join(&mut self, topic: &Topic, next: u64) -> Arc<News> {
         let numbers = || Mutex::new(Numbers { events: VecDeque::new(), since: next });
-        let new = || (0, Arc::new(News { bell: Arc::default(), numbers: numbers() }));
+        let new = || (0, Arc::new(News { notifier: Arc::default(), numbers: numbers() }));
         let (watchers, news) = self.0.entry(topic.clone()).or_insert_with(new);
         *watchers += 1;
         news.clone()
@@ -94,13 +94,13 @@ impl Topics {
         }
     }
 
-    /// An event with its number. Adds to `bells` what wakes those who watch what it is about.
+    /// An event with its number. Adds to `notifiers` what wakes those who watch what it is about.
     pub(super) fn note(
         &mut self,
         event: &Event,
         resource: &Resource,
         number: u64,
-        bells: &mut Vec<Arc<Bell>>,
+        notifiers: &mut Vec<Arc<Notifier>>,
     ) {
         if self.0.is_empty() {
             return;
@@ -112,15 +112,15 @@ impl Topics {
                 numbers.since = numbers.events.pop_front().map_or(number, |forgotten| forgotten + 1);
             }
             numbers.events.push_back(number);
-            bells.push(news.bell.clone());
+            notifiers.push(news.notifier.clone());
         }
     }
 
     /// What happened until event number `next` is forgotten: everybody is to look.
-    pub(super) fn forget(&mut self, next: u64, bells: &mut Vec<Arc<Bell>>) {
+    pub(super) fn forget(&mut self, next: u64, notifiers: &mut Vec<Arc<Notifier>>) {
         for (_, news) in self.0.values() {
             *news.numbers.lock() = Numbers { events: VecDeque::new(), since: next };
-            bells.push(news.bell.clone());
+            notifiers.push(news.notifier.clone());
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Following a cache from some revision on.
+//! Watching a cache from some revision on.
 //!
 //! A watcher has no buffer: it keeps its place among the events of the cache. One that is so slow that
 //! its next event is forgotten is cut off.
 
 use std::sync::Arc;
 
-use super::bell::Listener;
 use super::cache::{Cache, Event};
+use super::notify::Listener;
 use super::object::Object;
 use super::select::Selection;
 use super::topics::{News, Topic};
@@ -25,11 +25,11 @@ pub(crate) struct Watcher {
     since: i64,
     /// Everything up to this revision was seen.
     revision: i64,
-    bell: Listener,
+    notifier: Listener,
 }
 
 impl Watcher {
-    /// Follows from after `revision`; `None` if that is too long ago.
+    /// Watches from after `revision`; `None` if that is too long ago.
     pub(crate) fn from_revision(cache: Arc<Cache>, selection: Selection, revision: i64) -> Option<Self> {
         let mut watcher = Self::join(cache, selection);
         watcher.next = watcher.cache.position(revision)?;
@@ -37,7 +37,7 @@ impl Watcher {
         Some(watcher)
     }
 
-    /// The present objects that may be selected, and a watcher that follows from there. `known` is the revision the
+    /// The present objects that may be selected, and a watcher that goes on from there. `known` is the revision the
     /// caches have reached.
     pub(crate) fn from_now(cache: Arc<Cache>, selection: Selection, known: i64) -> (Vec<Arc<Object>>, Self) {
         let mut watcher = Self::join(cache, selection);
@@ -54,9 +54,9 @@ impl Watcher {
             (topic, news)
         };
         let topic = selection.topic(&cache.resource).map(join);
-        let bell = topic.as_ref().map_or(&cache.bell, |(_, news)| &news.bell);
-        let bell = Listener::new(bell.clone());
-        Self { cache, selection, topic, next: 0, since: 0, revision: 0, bell }
+        let notifier = topic.as_ref().map_or(&cache.notifier, |(_, news)| &news.notifier);
+        let notifier = Listener::new(notifier.clone());
+        Self { cache, selection, topic, next: 0, since: 0, revision: 0, notifier }
     }
 
     /// What is selected.
@@ -86,7 +86,7 @@ impl Watcher {
         let news = self.topic.as_ref().map(|(_, news)| &**news);
         loop {
             // Counts from here on, so that no event is missed.
-            let rung = self.bell.rung();
+            let rung = self.notifier.rung();
             let (mut events, next) = self.cache.events(news, self.next, BATCH)?;
             let is_last = std::mem::replace(&mut self.next, next) == next;
             if let Some(last) = events.last() {

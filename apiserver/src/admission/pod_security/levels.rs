@@ -22,7 +22,7 @@ pub(super) struct Rule {
     pub(super) version: Option<u32>,
 }
 
-/// What is refused, what is warned about, and what the audit log is told.
+/// What is rejected, what is warned about, and what the audit log is told.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) enforce: Rule,
@@ -48,17 +48,18 @@ impl Policy {
     /// The policy, and what is wrong with the labels. Malformed enforcement is strict, a malformed
     /// warning is silent.
     pub(super) fn of(labels: &BTreeMap<String, String>) -> (Self, Vec<FieldError>) {
-        let mut faults = Vec::new();
+        let mut violations = Vec::new();
         let mut rule = |mode: &str, otherwise: Level| {
             let level = label(
                 labels,
                 mode,
                 parse_level,
                 "must be one of privileged, baseline, restricted",
-                &mut faults,
+                &mut violations,
             );
             let key = format!("{mode}-version");
-            let version = label(labels, &key, parse_version, "must be \"latest\" or \"v1.x\"", &mut faults);
+            let version =
+                label(labels, &key, parse_version, "must be \"latest\" or \"v1.x\"", &mut violations);
             (level.map(|level| level.unwrap_or(otherwise)), version.map(Option::flatten), level == Some(None))
         };
         let (enforce, enforce_version, is_malformed) = rule("enforce", Level::Restricted);
@@ -74,7 +75,7 @@ impl Policy {
                 policy.warn.version = enforce.version;
             }
         }
-        (policy, faults)
+        (policy, violations)
     }
 }
 
@@ -84,14 +85,18 @@ fn label<T>(
     name: &str,
     parse: fn(&str) -> Option<T>,
     rule: &str,
-    faults: &mut Vec<FieldError>,
+    violations: &mut Vec<FieldError>,
 ) -> Option<Option<T>> {
     let key = format!("pod-security.kubernetes.io/{name}");
     let value = labels.get(&key)?;
     let parsed = parse(value);
     if parsed.is_none() {
         let message = format!("Invalid value: {value:?}: {rule}");
-        faults.push(FieldError { cause: Cause::Invalid, field: format!("metadata.labels[{key}]"), message });
+        violations.push(FieldError {
+            cause: Cause::Invalid,
+            field: format!("metadata.labels[{key}]"),
+            message,
+        });
     }
     Some(parsed)
 }

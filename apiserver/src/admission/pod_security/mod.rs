@@ -7,16 +7,16 @@ mod standards;
 
 use std::collections::BTreeMap;
 
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::Value;
+use tonic::async_trait;
 
 use self::levels::{Level, Policy, Rule};
 use self::standards::evaluate;
 use super::attributes::{items, text};
-use super::{Attributes, Operation, Plugin, matching};
+use super::{Attributes, Context, Operation, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
+use crate::storage;
 
 /// When a namespace gets stricter, so many of its pods are looked at.
 const PODS_MAX: usize = 3_000;
@@ -27,11 +27,8 @@ const IGNORED: [&str; 8] = ["exec", "attach", "binding", "eviction", "log", "por
 
 pub(super) struct PodSecurity;
 
+#[async_trait]
 impl Plugin for PodSecurity {
-    fn name(&self) -> &'static str {
-        "PodSecurity"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         let pods = attributes.is_of("", "pods") && !IGNORED.contains(&attributes.subresource);
         let others = attributes.subresource.is_empty()
@@ -40,52 +37,45 @@ impl Plugin for PodSecurity {
         attributes.writes() && (pods || others)
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            if attributes.is("", "namespaces") {
-                return check_namespace(state, attributes, object, old).await;
-            }
-            let namespace = matching::namespace(state, attributes.namespace).await?.typed::<Namespace>();
-            let labels = namespace.as_ref().and_then(|namespace| namespace.metadata.labels.as_ref());
-            let Some(labels) = labels else { return Ok(()) };
-            let (policy, _) = Policy::of(labels);
-            let is_pod = attributes.is_of("", "pods");
-            if is_pod && old.is_some_and(|old| !changes_images(object, old)) {
-                return Ok(());
-            }
-            let path =
-                template_path(&attributes.resource.group, &attributes.resource.plural).unwrap_or_default();
-            let Some(pod) = object.pointer(path).filter(|pod| pod.get("spec").is_some()) else {
-                return Ok(());
-            };
-            if is_pod {
-                attributes.warnings.annotate(format!("{NOTES}enforce-policy"), policy.enforce.to_string());
-                let faults = evaluate(&policy.enforce, pod);
-                if !faults.is_empty() {
-                    let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, detailed(&faults));
-                    return Err(attributes.forbidden(object, why));
-                }
-            }
-            let would = |rule: &Rule| {
-                let faults = evaluate(rule, pod);
-                (!faults.is_empty())
-                    .then(|| format!("would violate PodSecurity \"{rule}\": {}", detailed(&faults)))
-            };
-            if let Some(text) = would(&policy.audit) {
-                attributes.warnings.annotate(format!("{NOTES}audit-violations"), text);
-            }
-            if let Some(text) = would(&policy.warn) {
-                attributes.warnings.add(text);
-            }
-            Ok(())
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
+        let old = attributes.old;
+        if attributes.is("", "namespaces") {
+            return check_namespace(context, attributes, object, old).await;
         }
-        .boxed()
+        let namespace = storage::namespace(&context.store, &context.caches, attributes.namespace)
+            .await?
+            .typed::<Namespace>();
+        let labels = namespace.as_ref().and_then(|namespace| namespace.metadata.labels.as_ref());
+        let Some(labels) = labels else { return Ok(()) };
+        let (policy, _) = Policy::of(labels);
+        let is_pod = attributes.is_of("", "pods");
+        if is_pod && old.is_some_and(|old| !changes_images(object, old)) {
+            return Ok(());
+        }
+        let path = template_path(&attributes.resource.group, &attributes.resource.plural).unwrap_or_default();
+        let Some(pod) = object.pointer(path).filter(|pod| pod.get("spec").is_some()) else {
+            return Ok(());
+        };
+        if is_pod {
+            attributes.warnings.annotate(format!("{NOTES}enforce-policy"), policy.enforce.to_string());
+            let violations = evaluate(&policy.enforce, pod);
+            if !violations.is_empty() {
+                let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, detailed(&violations));
+                return Err(attributes.forbidden(object, why));
+            }
+        }
+        let would = |rule: &Rule| {
+            let violations = evaluate(rule, pod);
+            (!violations.is_empty())
+                .then(|| format!("would violate PodSecurity \"{rule}\": {}", detailed(&violations)))
+        };
+        if let Some(text) = would(&policy.audit) {
+            attributes.warnings.annotate(format!("{NOTES}audit-violations"), text);
+        }
+        if let Some(text) = would(&policy.warn) {
+            attributes.warnings.add(text);
+        }
+        Ok(())
     }
 }
 
@@ -103,10 +93,10 @@ pub(super) fn template_path(group: &str, plural: &str) -> Option<&'static str> {
 }
 
 /// What a pod does wrong: the reason, and the details in parentheses.
-type Fault = (String, String);
+type Violation = (String, String);
 
-fn detailed(faults: &[Fault]) -> String {
-    let texts = faults.iter().map(|(reason, detail)| match detail.is_empty() {
+fn detailed(violations: &[Violation]) -> String {
+    let texts = violations.iter().map(|(reason, detail)| match detail.is_empty() {
         true => reason.clone(),
         false => format!("{reason} ({detail})"),
     });
@@ -127,7 +117,7 @@ fn changes_images(pod: &Value, old: &Value) -> bool {
 }
 
 async fn check_namespace(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     namespace: &Value,
     old: Option<&Value>,
@@ -138,29 +128,29 @@ async fn check_namespace(
             labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect();
         Policy::of(&labels)
     };
-    let (new, faults) = policy(namespace);
-    let (before, old_faults) = old.map(policy).unwrap_or_default();
-    if !faults.is_empty() && (old.is_none() || faults != old_faults) {
-        return Err(Error::invalid(attributes.resource, attributes.name, faults));
+    let (new, violations) = policy(namespace);
+    let (before, old_violations) = old.map(policy).unwrap_or_default();
+    if !violations.is_empty() && (old.is_none() || violations != old_violations) {
+        return Err(Error::invalid(attributes.resource, attributes.name, violations));
     }
     let stricter = new.enforce.level > before.enforce.level || new.enforce.version != before.enforce.version;
     if attributes.operation != Operation::Update || new.enforce.level == Level::Privileged || !stricter {
         return Ok(());
     }
-    for warning in existing_pods(state, attributes.name, &new.enforce).await? {
+    for warning in existing_pods(context, attributes.name, &new.enforce).await? {
         attributes.warnings.add(warning);
     }
     Ok(())
 }
 
-/// Warnings about pods that would be refused under the new rule.
-async fn existing_pods(state: &State, namespace: &str, rule: &Rule) -> Result<Vec<String>, Error> {
-    let pods = state.caches.of("", "pods").await?.list(namespace);
+/// Warnings about pods that would be rejected under the new rule.
+async fn existing_pods(context: &Context, namespace: &str, rule: &Rule) -> Result<Vec<String>, Error> {
+    let pods = context.caches.of("", "pods").await?.list(namespace);
     let mut by_reason: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pod in pods.iter().take(PODS_MAX) {
-        let faults = evaluate(rule, &pod.value());
-        if !faults.is_empty() {
-            let reasons: Vec<_> = faults.into_iter().map(|(reason, _)| reason).collect();
+        let violations = evaluate(rule, &pod.value());
+        if !violations.is_empty() {
+            let reasons: Vec<_> = violations.into_iter().map(|(reason, _)| reason).collect();
             by_reason.entry(reasons.join(", ")).or_default().push(pod.name.to_string());
         }
     }

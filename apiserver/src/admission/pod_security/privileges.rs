@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Fault;
+use super::Violation;
 use super::standards::{bad_containers, containers, named, plural, quoted, setters};
 use crate::admission::attributes::{items, text};
 
@@ -41,7 +41,7 @@ const SYSCTLS: [&str; 12] = [
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/";
 
-fn fault(reason: &str, detail: String) -> Option<Fault> {
+fn violation(reason: &str, detail: String) -> Option<Violation> {
     Some((reason.to_owned(), detail))
 }
 
@@ -56,7 +56,7 @@ pub(super) fn is_bad_profile<'a>(context: &'a Value, field: &str, bad: &mut BTre
     is_bad
 }
 
-pub(super) fn app_armor(pod: &Value) -> Option<Fault> {
+pub(super) fn app_armor(pod: &Value) -> Option<Violation> {
     let mut types = BTreeSet::new();
     let by_pod = is_bad_profile(&pod["spec"]["securityContext"], "appArmorProfile", &mut types);
     let by = bad_containers(pod, |c| is_bad_profile(&c["securityContext"], "appArmorProfile", &mut types));
@@ -75,10 +75,13 @@ pub(super) fn app_armor(pod: &Value) -> Option<Fault> {
     }
     let values: Vec<_> = types.into_iter().map(str::to_owned).chain(forbidden).collect();
     let reason = plural("forbidden AppArmor profile", "forbidden AppArmor profiles", values.len());
-    fault(reason, format!("{} must not set AppArmor profile type to {}", who.join(" and "), quoted(values)))
+    violation(
+        reason,
+        format!("{} must not set AppArmor profile type to {}", who.join(" and "), quoted(values)),
+    )
 }
 
-pub(super) fn capabilities(pod: &Value) -> Option<Fault> {
+pub(super) fn capabilities(pod: &Value) -> Option<Violation> {
     let mut added: BTreeSet<&str> = BTreeSet::new();
     let bad = bad_containers(pod, |container| {
         let list = items(&container["securityContext"]["capabilities"], "add").filter_map(Value::as_str);
@@ -88,23 +91,23 @@ pub(super) fn capabilities(pod: &Value) -> Option<Fault> {
     });
     let detail =
         || format!("{} must not include {} in securityContext.capabilities.add", named(&bad), quoted(&added));
-    (!bad.is_empty()).then(detail).and_then(|detail| fault("non-default capabilities", detail))
+    (!bad.is_empty()).then(detail).and_then(|detail| violation("non-default capabilities", detail))
 }
 
-pub(super) fn host_namespaces(pod: &Value) -> Option<Fault> {
+pub(super) fn host_namespaces(pod: &Value) -> Option<Violation> {
     let used = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| pod["spec"][*field] == true);
     let used: Vec<_> = used.map(|field| format!("{field}=true")).collect();
-    if used.is_empty() { None } else { fault("host namespaces", used.join(", ")) }
+    if used.is_empty() { None } else { violation("host namespaces", used.join(", ")) }
 }
 
-pub(super) fn host_paths(pod: &Value) -> Option<Fault> {
+pub(super) fn host_paths(pod: &Value) -> Option<Violation> {
     let volumes = items(&pod["spec"], "volumes").filter(|volume| volume.get("hostPath").is_some());
     let names: Vec<_> = volumes.map(|volume| text(volume, "name")).collect();
     let detail = || format!("{} {}", plural("volume", "volumes", names.len()), quoted(&names));
-    if names.is_empty() { None } else { fault("hostPath volumes", detail()) }
+    if names.is_empty() { None } else { violation("hostPath volumes", detail()) }
 }
 
-pub(super) fn host_ports(pod: &Value) -> Option<Fault> {
+pub(super) fn host_ports(pod: &Value) -> Option<Violation> {
     let mut ports = BTreeSet::new();
     let bad = bad_containers(pod, |container| {
         let used =
@@ -118,10 +121,10 @@ pub(super) fn host_ports(pod: &Value) -> Option<Fault> {
     }
     let (uses, what) = (plural("uses", "use", bad.len()), plural("hostPort", "hostPorts", ports.len()));
     let ports: Vec<_> = ports.into_iter().collect();
-    fault("hostPort", format!("{} {uses} {what} {}", named(&bad), ports.join(", ")))
+    violation("hostPort", format!("{} {uses} {what} {}", named(&bad), ports.join(", ")))
 }
 
-pub(super) fn probe_hosts(pod: &Value) -> Option<Fault> {
+pub(super) fn probe_hosts(pod: &Value) -> Option<Violation> {
     let (mut bad, mut hosts) = (BTreeSet::new(), BTreeSet::new());
     for container in containers(pod) {
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|field| &container[field]);
@@ -142,16 +145,16 @@ pub(super) fn probe_hosts(pod: &Value) -> Option<Fault> {
     let bad: Vec<_> = bad.into_iter().collect();
     let what = plural("probe or lifecycle host", "probe or lifecycle hosts", hosts.len());
     let detail = format!("{} {} {what} {}", named(&bad), plural("uses", "use", bad.len()), quoted(hosts));
-    fault("probe or lifecycle host", detail)
+    violation("probe or lifecycle host", detail)
 }
 
-pub(super) fn privileged(pod: &Value) -> Option<Fault> {
+pub(super) fn privileged(pod: &Value) -> Option<Violation> {
     let bad = bad_containers(pod, |container| container["securityContext"]["privileged"] == true);
     let detail = || format!("{} must not set securityContext.privileged=true", named(&bad));
-    if bad.is_empty() { None } else { fault("privileged", detail()) }
+    if bad.is_empty() { None } else { violation("privileged", detail()) }
 }
 
-pub(super) fn proc_mount(pod: &Value) -> Option<Fault> {
+pub(super) fn proc_mount(pod: &Value) -> Option<Violation> {
     let mut kinds = BTreeSet::new();
     let bad = bad_containers(pod, |container| {
         let kind = container["securityContext"]["procMount"].as_str().filter(|kind| *kind != "Default");
@@ -159,18 +162,18 @@ pub(super) fn proc_mount(pod: &Value) -> Option<Fault> {
         kind.is_some()
     });
     let detail = || format!("{} must not set securityContext.procMount to {}", named(&bad), quoted(&kinds));
-    if bad.is_empty() { None } else { fault("procMount", detail()) }
+    if bad.is_empty() { None } else { violation("procMount", detail()) }
 }
 
-pub(super) fn se_linux(pod: &Value) -> Option<Fault> {
+pub(super) fn se_linux(pod: &Value) -> Option<Violation> {
     se_linux_types(pod, &["", "container_t", "container_init_t", "container_kvm_t"])
 }
 
-pub(super) fn se_linux_with_engine(pod: &Value) -> Option<Fault> {
+pub(super) fn se_linux_with_engine(pod: &Value) -> Option<Violation> {
     se_linux_types(pod, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
 }
 
-fn se_linux_types(pod: &Value, allowed: &[&str]) -> Option<Fault> {
+fn se_linux_types(pod: &Value, allowed: &[&str]) -> Option<Violation> {
     let (mut types, mut user, mut role) = (BTreeSet::new(), false, false);
     let mut is_bad = |context: &Value| {
         let Some(options) = context.get("seLinuxOptions") else { return false };
@@ -193,14 +196,14 @@ fn se_linux_types(pod: &Value, allowed: &[&str]) -> Option<Fault> {
     }
     what.extend(user.then(|| "user may not be set".to_owned()));
     what.extend(role.then(|| "role may not be set".to_owned()));
-    fault(
+    violation(
         "seLinuxOptions",
         format!("{who} set forbidden securityContext.seLinuxOptions: {}", what.join("; ")),
     )
 }
 
 /// Before 1.19 the profile stood in annotations.
-pub(super) fn seccomp_annotations(pod: &Value) -> Option<Fault> {
+pub(super) fn seccomp_annotations(pod: &Value) -> Option<Violation> {
     let annotations = &pod["metadata"]["annotations"];
     let own = containers(pod).map(|container| format!("container.{SECCOMP}{}", text(container, "name")));
     let keys = std::iter::once(format!("{SECCOMP}pod")).chain(own);
@@ -218,29 +221,29 @@ pub(super) fn seccomp_annotations(pod: &Value) -> Option<Fault> {
     }
     let what = plural("annotation", "annotations", forbidden.len());
     let forbidden: Vec<_> = forbidden.into_iter().collect();
-    fault("seccompProfile", format!("forbidden {what} {}", forbidden.join(", ")))
+    violation("seccompProfile", format!("forbidden {what} {}", forbidden.join(", ")))
 }
 
-pub(super) fn seccomp(pod: &Value) -> Option<Fault> {
+pub(super) fn seccomp(pod: &Value) -> Option<Violation> {
     let mut types = BTreeSet::new();
     let by_pod = is_bad_profile(&pod["spec"]["securityContext"], "seccompProfile", &mut types);
     let by = bad_containers(pod, |c| is_bad_profile(&c["securityContext"], "seccompProfile", &mut types));
     let who = setters(by_pod, &by)?;
-    fault(
+    violation(
         "seccompProfile",
         format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(types)),
     )
 }
 
-pub(super) fn sysctls(pod: &Value, allowed: usize) -> Option<Fault> {
+pub(super) fn sysctls(pod: &Value, allowed: usize) -> Option<Violation> {
     let names = items(&pod["spec"]["securityContext"], "sysctls").map(|sysctl| text(sysctl, "name"));
     let forbidden: Vec<_> = names.filter(|name| !SYSCTLS[..allowed].contains(name)).collect();
-    if forbidden.is_empty() { None } else { fault("forbidden sysctls", forbidden.join(", ")) }
+    if forbidden.is_empty() { None } else { violation("forbidden sysctls", forbidden.join(", ")) }
 }
 
-pub(super) fn windows_host_process(pod: &Value) -> Option<Fault> {
+pub(super) fn windows_host_process(pod: &Value) -> Option<Violation> {
     let is_bad = |context: &Value| context["windowsOptions"]["hostProcess"] == true;
     let by = bad_containers(pod, |container| is_bad(&container["securityContext"]));
     let who = setters(is_bad(&pod["spec"]["securityContext"]), &by)?;
-    fault("hostProcess", format!("{who} must not set securityContext.windowsOptions.hostProcess=true"))
+    violation("hostProcess", format!("{who} must not set securityContext.windowsOptions.hostProcess=true"))
 }

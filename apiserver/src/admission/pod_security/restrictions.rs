@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Fault;
+use super::Violation;
 use super::privileges::{is_bad_profile, seccomp as baseline_seccomp};
 use super::standards::{bad_containers, named, plural, quoted, setters};
 use crate::admission::attributes::{items, text};
@@ -21,18 +21,18 @@ const VOLUMES: [&str; 9] = [
     "secret",
 ];
 
-fn fault(reason: &str, detail: String) -> Option<Fault> {
+fn violation(reason: &str, detail: String) -> Option<Violation> {
     Some((reason.to_owned(), detail))
 }
 
-pub(super) fn privilege_escalation(pod: &Value) -> Option<Fault> {
+pub(super) fn privilege_escalation(pod: &Value) -> Option<Violation> {
     let bad =
         bad_containers(pod, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
     let detail = || format!("{} must set securityContext.allowPrivilegeEscalation=false", named(&bad));
-    if bad.is_empty() { None } else { fault("allowPrivilegeEscalation != false", detail()) }
+    if bad.is_empty() { None } else { violation("allowPrivilegeEscalation != false", detail()) }
 }
 
-pub(super) fn capabilities(pod: &Value) -> Option<Fault> {
+pub(super) fn capabilities(pod: &Value) -> Option<Violation> {
     let list = |container: &'_ Value, name: &str| -> Vec<String> {
         let list = items(&container["securityContext"]["capabilities"], name).filter_map(Value::as_str);
         list.map(str::to_owned).collect()
@@ -55,10 +55,10 @@ pub(super) fn capabilities(pod: &Value) -> Option<Fault> {
         details
             .push(format!("{} must not include {added} in securityContext.capabilities.add", named(&adding)));
     }
-    if details.is_empty() { None } else { fault("unrestricted capabilities", details.join("; ")) }
+    if details.is_empty() { None } else { violation("unrestricted capabilities", details.join("; ")) }
 }
 
-pub(super) fn volumes(pod: &Value) -> Option<Fault> {
+pub(super) fn volumes(pod: &Value) -> Option<Violation> {
     let is_allowed = |volume: &&Value| VOLUMES.iter().any(|kind| volume.get(*kind).is_some());
     let bad: Vec<_> = items(&pod["spec"], "volumes").filter(|volume| !is_allowed(volume)).collect();
     if bad.is_empty() {
@@ -75,32 +75,32 @@ pub(super) fn volumes(pod: &Value) -> Option<Fault> {
     let (volumes, uses) = (plural("volume", "volumes", bad.len()), plural("uses", "use", bad.len()));
     let what = plural("restricted volume type", "restricted volume types", kinds.len());
     let names = quoted(bad.iter().map(|volume| text(volume, "name")));
-    fault("restricted volume types", format!("{volumes} {names} {uses} {what} {}", quoted(kinds)))
+    violation("restricted volume types", format!("{volumes} {names} {uses} {what} {}", quoted(kinds)))
 }
 
-pub(super) fn run_as_non_root(pod: &Value) -> Option<Fault> {
+pub(super) fn run_as_non_root(pod: &Value) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
     let of_pod = pod["spec"]["securityContext"]["runAsNonRoot"].as_bool();
     let own = |container: &Value| container["securityContext"]["runAsNonRoot"].as_bool();
-    let refusing = bad_containers(pod, |container| own(container) == Some(false));
-    if let Some(who) = setters(of_pod == Some(false), &refusing) {
-        return fault(REASON, format!("{who} must not set securityContext.runAsNonRoot=false"));
+    let rejecting = bad_containers(pod, |container| own(container) == Some(false));
+    if let Some(who) = setters(of_pod == Some(false), &rejecting) {
+        return violation(REASON, format!("{who} must not set securityContext.runAsNonRoot=false"));
     }
     let silent = bad_containers(pod, |container| own(container).is_none() && of_pod != Some(true));
     let detail = || format!("pod or {} must set securityContext.runAsNonRoot=true", named(&silent));
-    if silent.is_empty() { None } else { fault(REASON, detail()) }
+    if silent.is_empty() { None } else { violation(REASON, detail()) }
 }
 
-pub(super) fn run_as_user(pod: &Value) -> Option<Fault> {
+pub(super) fn run_as_user(pod: &Value) -> Option<Violation> {
     let is_root = |context: &Value| context["runAsUser"] == 0;
     let by = bad_containers(pod, |container| is_root(&container["securityContext"]));
     let who = setters(is_root(&pod["spec"]["securityContext"]), &by)?;
-    fault("runAsUser=0", format!("{who} must not set runAsUser=0"))
+    violation("runAsUser=0", format!("{who} must not set runAsUser=0"))
 }
 
-pub(super) fn seccomp(pod: &Value) -> Option<Fault> {
-    if let Some(fault) = baseline_seccomp(pod) {
-        return Some(fault);
+pub(super) fn seccomp(pod: &Value) -> Option<Violation> {
+    if let Some(violation) = baseline_seccomp(pod) {
+        return Some(violation);
     }
     let of_pod = &pod["spec"]["securityContext"];
     let by_pod = of_pod.get("seccompProfile").is_some()
@@ -110,6 +110,6 @@ pub(super) fn seccomp(pod: &Value) -> Option<Fault> {
     if silent.is_empty() {
         None
     } else {
-        fault("seccompProfile", format!("pod or {} {rule}", named(&silent)))
+        violation("seccompProfile", format!("pod or {} {rule}", named(&silent)))
     }
 }

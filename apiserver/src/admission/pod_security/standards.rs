@@ -4,17 +4,15 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Fault;
 use super::levels::{Level, Rule};
-use super::privileges as baseline;
-use super::restrictions as restricted;
+use super::{Violation, privileges as baseline, restrictions as restricted};
 use crate::admission::attributes::{items, text};
 
 /// The last version that changed something.
 const LATEST: u32 = 35;
 
 /// Looks at a pod (or template); `None` if it is fine.
-pub(super) type Check = fn(&Value) -> Option<Fault>;
+pub(super) type Check = fn(&Value) -> Option<Violation>;
 
 struct Standard {
     id: &'static str,
@@ -89,17 +87,17 @@ static RESTRICTED: &[Standard] = &[
     ),
 ];
 
-fn not_on_windows(pod: &Value, check: Check) -> Option<Fault> {
+fn not_on_windows(pod: &Value, check: Check) -> Option<Violation> {
     if pod["spec"]["os"]["name"] == "windows" { None } else { check(pod) }
 }
 
 /// Root in a user namespace of the pod's own is not the node's root.
-fn with_host_users(pod: &Value, check: Check) -> Option<Fault> {
+fn with_host_users(pod: &Value, check: Check) -> Option<Violation> {
     if pod["spec"]["hostUsers"] == false { None } else { check(pod) }
 }
 
 /// What the pod violates.
-pub(super) fn evaluate(rule: &Rule, pod: &Value) -> Vec<Fault> {
+pub(super) fn evaluate(rule: &Rule, pod: &Value) -> Vec<Violation> {
     if rule.level == Level::Privileged {
         return Vec::new();
     }

@@ -5,8 +5,8 @@ use k8s_openapi::api::admissionregistration::v1::{ParamKind, ParamRef};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 
-use super::super::expressions::{Conditions, Named};
-use super::super::matching::Matches;
+use crate::admission::expressions::{Conditions, Named};
+use crate::admission::matching::Matches;
 
 /// A `ValidatingAdmissionPolicy` or a `MutatingAdmissionPolicy`.
 #[derive(Debug, Deserialize)]
@@ -14,7 +14,7 @@ use super::super::matching::Matches;
 pub(super) struct Policy {
     pub(super) name: String,
     /// Whether requests pass if the policy cannot be evaluated.
-    pub(super) ignores_faults: bool,
+    pub(super) ignores_errors: bool,
     pub(super) parameters: Option<ParamKind>,
     pub(super) matches: Matches,
     pub(super) conditions: Conditions,
@@ -116,7 +116,7 @@ impl From<Definition> for Policy {
         };
         Self {
             name: metadata.name.unwrap_or_default(),
-            ignores_faults: spec.failure_policy == "Ignore",
+            ignores_errors: spec.failure_policy == "Ignore",
             parameters: spec.param_kind,
             matches: spec.match_constraints,
             conditions,

@@ -1,4 +1,4 @@
-//! Admission policies: expressions that change objects or refuse them.
+//! Admission policies: expressions that change objects or reject them.
 
 mod definition;
 mod mutating;
@@ -14,9 +14,8 @@ use api::Resource;
 use definition::{Binding, Policy};
 use serde_json::Value;
 
-use super::Attributes;
+use super::{Attributes, Context};
 use crate::error::Error;
-use crate::state::State;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
@@ -37,7 +36,7 @@ struct Misfit {
     why: String,
 }
 
-/// Policies do not see reviews, whose refusal would lock everybody out, nor what configures them.
+/// Policies do not see reviews, whose rejection would lock everybody out, nor what configures them.
 fn is_exempt(attributes: &Attributes<'_>) -> bool {
     let plural = attributes.resource.plural.as_str();
     match attributes.resource.group.as_str() {
@@ -50,13 +49,13 @@ fn is_exempt(attributes: &Attributes<'_>) -> bool {
 
 /// The policies of a kind that concern a request, in the order of their names.
 async fn concerned(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     object: &Value,
     old: Option<&Value>,
     kind: &str,
 ) -> Result<Vec<Result<Invocation, Misfit>>, Error> {
-    let bindings = state.caches.whole(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
+    let bindings = context.caches.whole(GROUP, &format!("{kind}admissionpolicybindings")).await?.list("");
     let mut bindings: Vec<_> = bindings.iter().filter_map(|object| object.typed::<Binding>()).collect();
     bindings.sort_by(|one, other| one.name().cmp(other.name()));
     let mut names: Vec<_> = bindings.iter().map(|binding| &binding.spec.policy_name).collect();
@@ -66,13 +65,13 @@ async fn concerned(
     if names.is_empty() {
         return Ok(all);
     }
-    let policies = state.caches.whole(GROUP, &format!("{kind}admissionpolicies")).await?;
+    let policies = context.caches.whole(GROUP, &format!("{kind}admissionpolicies")).await?;
     for name in names {
         let Some(policy) = policies.get("", name).and_then(|policy| policy.typed::<Policy>()) else {
             continue;
         };
-        let Some(shown) = policy.matches.concern(state, attributes, object, old).await? else { continue };
-        let source = match parameters::Source::new(state, &policy) {
+        let Some(shown) = policy.matches.concern(context, attributes, object, old).await? else { continue };
+        let source = match parameters::Source::new(context, &policy) {
             Ok(source) => source,
             Err(why) => {
                 all.push(Err(Misfit { policy, binding: None, why }));
@@ -81,12 +80,12 @@ async fn concerned(
         };
         for binding in bindings.iter().filter(|binding| binding.spec.policy_name == *name) {
             if let Some(matches) = &binding.spec.match_resources
-                && matches.concern(state, attributes, object, old).await?.is_none()
+                && matches.concern(context, attributes, object, old).await?.is_none()
             {
                 continue;
             }
             let (policy, binding) = (policy.clone(), binding.clone());
-            match source.find(state, &binding, attributes.namespace).await? {
+            match source.find(context, &binding, attributes.namespace).await? {
                 Err(why) => all.push(Err(Misfit { policy, binding: Some(binding), why })),
                 Ok(found) => all.extend(found.into_iter().map(|parameters| {
                     let (policy, binding, shown) = (policy.clone(), binding.clone(), shown.clone());

@@ -8,14 +8,13 @@ use api::patch::PatchError;
 use api::{Resource, Schema, apply, decode, defaults, patch, schema};
 use serde_json::{Value, json};
 
-use super::super::expressions::{self, Seen};
-use super::super::matching::convert;
-use super::super::rounds::Round;
-use super::super::{Attributes, Operation};
 use super::definition::Mutation;
 use super::{Invocation, concerned, is_exempt};
+use crate::admission::expressions::{self, Seen};
+use crate::admission::matching::convert;
+use crate::admission::rounds::Round;
+use crate::admission::{Attributes, Context, Operation};
 use crate::error::Error;
-use crate::state::State;
 
 /// The chain calls it after all other plugins and before the webhooks.
 pub(in super::super) struct Mutating;
@@ -26,7 +25,7 @@ impl Mutating {
     /// Lets the policies change the object, one after another.
     pub(in super::super) async fn run(
         &self,
-        state: &State,
+        context: &Context,
         attributes: &Attributes<'_>,
         object: &mut Value,
         old: Option<&Value>,
@@ -36,10 +35,10 @@ impl Mutating {
             return Ok(());
         }
         let mut denials = Vec::new();
-        for invocation in concerned(state, attributes, object, old, "mutating").await? {
+        for invocation in concerned(context, attributes, object, old, "mutating").await? {
             let invocation = match invocation {
                 Ok(invocation) => invocation,
-                Err(misfit) if misfit.policy.ignores_faults => continue,
+                Err(misfit) if misfit.policy.ignores_errors => continue,
                 Err(misfit) => {
                     let binding = misfit.binding.as_ref().map(|binding| binding.name());
                     denials.push(denial(&misfit.policy.name, binding, &misfit.message()));
@@ -58,22 +57,22 @@ impl Mutating {
             if !round.includes(&id) {
                 continue;
             }
-            let mut seen = Seen::new(state, attributes, &invocation.shown, object, old).await?;
+            let mut seen = Seen::new(context, attributes, &invocation.shown, object, old).await?;
             let before = seen.object.clone();
-            let (is_concerned, faults) = change(state, attributes, &mut seen, &invocation)?;
-            if !policy.ignores_faults {
-                denials.extend(faults.iter().map(|why| denial(&policy.name, Some(binding.name()), why)));
+            let (is_concerned, errors) = change(context, attributes, &mut seen, &invocation)?;
+            if !policy.ignores_errors {
+                denials.extend(errors.iter().map(|why| denial(&policy.name, Some(binding.name()), why)));
             }
             if is_concerned {
                 let has_changed = seen.object != before;
                 round.note(id, has_changed, policy.is_interested);
                 if has_changed {
-                    *object = convert(state, &invocation.shown, attributes.resource, &seen.object).await?;
+                    *object = convert(context, &invocation.shown, attributes.resource, &seen.object).await?;
                 }
             }
         }
         round.end(object);
-        if denials.is_empty() { Ok(()) } else { Err(refusal(attributes, object, &denials)) }
+        if denials.is_empty() { Ok(()) } else { Err(rejection(attributes, object, &denials)) }
     }
 }
 
@@ -84,8 +83,8 @@ fn denial(policy: &str, binding: Option<&str>, why: &str) -> String {
     }
 }
 
-/// The refusal that the client sees: the first denial, and all as causes.
-fn refusal(attributes: &Attributes<'_>, object: &Value, denials: &[String]) -> Error {
+/// The rejection that the client sees: the first denial, and all as causes.
+fn rejection(attributes: &Attributes<'_>, object: &Value, denials: &[String]) -> Error {
     let mut status = attributes.forbidden(object, "admission request denied by policy").status();
     status["message"] = denials[0].as_str().into();
     status["reason"] = "Invalid".into();
@@ -95,19 +94,19 @@ fn refusal(attributes: &Attributes<'_>, object: &Value, denials: &[String]) -> E
 
 /// Applies the mutations of a policy. Says whether it concerns the object after all, and what went wrong.
 fn change(
-    state: &State,
+    context: &Context,
     attributes: &Attributes<'_>,
     seen: &mut Seen,
     invocation: &Invocation,
 ) -> Result<(bool, Vec<String>), Error> {
-    let authorize = |check: &Check| expressions::authorize(state, attributes.user, check);
+    let authorize = |check: &Check| expressions::authorize(context, attributes.user, check);
     let (policy, parameters) = (&*invocation.policy, &invocation.parameters);
     match seen.conditions(parameters, attributes, &authorize).holds(&policy.conditions.0) {
         Ok(true) => {}
         Ok(false) => return Ok((false, Vec::new())),
         Err(why) => return Ok((false, vec![why])),
     }
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for mutation in &policy.mutations {
         if seen.object.is_null() {
             break;
@@ -116,10 +115,10 @@ fn change(
         let target = Target::of(&invocation.shown, &seen.object);
         match target.mutate(&scope, mutation, &seen.object)? {
             Ok(changed) => seen.object = changed,
-            Err(why) => faults.push(why),
+            Err(why) => errors.push(why),
         }
     }
-    Ok((true, faults))
+    Ok((true, errors))
 }
 
 /// What an object is: of a resource's own kind, or of that of a subresource.
@@ -148,7 +147,7 @@ impl<'a> Target<'a> {
     ) -> Result<Result<Value, String>, Error> {
         let value = match scope.evaluate(&mutation.expression, &mut { BUDGET }) {
             Ok(value) => value.and_then(|value| value.to_json()),
-            Err(fault) => Err(fault.to_string()),
+            Err(problem) => Err(problem.to_string()),
         };
         let mut value = match value {
             Ok(value) => value,
@@ -170,7 +169,7 @@ impl<'a> Target<'a> {
                 Err(why) => return Ok(Err(format!("error applying patch: {why}"))),
             }
         };
-        decode::prune(&mut changed, &self.schema).map_err(|error| Error::Internal(error.to_string()))?;
+        decode::prune(&mut changed, &self.schema).map_err(Error::internal)?;
         if let Some(resource) = self.resource {
             defaults::apply(resource, &mut changed);
         }

@@ -7,22 +7,22 @@ use api::selector::Labels;
 use serde_json::Value;
 
 use super::definition::{Binding, Policy};
+use crate::admission::Context;
 use crate::error::Error;
-use crate::state::State;
-use crate::versions;
+use crate::scheme::versions;
 
 /// Where the parameters of a policy are; `None` if it has none.
 pub(super) struct Source(Option<Arc<Resource>>);
 
 impl Source {
     /// Says why not if there is no such kind.
-    pub(super) fn new(state: &State, policy: &Policy) -> Result<Self, String> {
+    pub(super) fn new(context: &Context, policy: &Policy) -> Result<Self, String> {
         let Some(kind) = &policy.parameters else { return Ok(Self(None)) };
         let (api_version, name) =
             (kind.api_version.as_deref().unwrap_or_default(), kind.kind.as_deref().unwrap_or_default());
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let resource =
-            state.served.of_kind(group, name).into_iter().find(|resource| resource.version == version);
+            context.scheme.of_kind(group, name).into_iter().find(|resource| resource.version == version);
         let unknown =
             || format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={name}'");
         resource.ok_or_else(unknown).map(|resource| Self(Some(resource)))
@@ -31,29 +31,29 @@ impl Source {
     /// The parameters that a binding names, or what is wrong with it. The policy is evaluated once for each.
     pub(super) async fn find(
         &self,
-        state: &State,
+        context: &Context,
         binding: &Binding,
         namespace: &str,
     ) -> Result<Result<Vec<Value>, String>, Error> {
         let (Some(resource), Some(reference)) = (&self.0, &binding.spec.param_ref) else {
             return Ok(Ok(vec![Value::Null]));
         };
-        let fault = |why: &str| Ok(Err(why.to_owned()));
+        let problem = |why: &str| Ok(Err(why.to_owned()));
         let named = reference.namespace.as_deref().filter(|namespace| !namespace.is_empty());
         let namespace = match (resource.namespaced, named) {
             (false, Some(_)) => {
-                return fault("paramRef.namespace must not be provided for a cluster-scoped `paramKind`");
+                return problem("paramRef.namespace must not be provided for a cluster-scoped `paramKind`");
             }
             (false, None) => "",
             (true, Some(named)) => named,
             (true, None) if namespace.is_empty() => {
-                return fault(
+                return problem(
                     "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources",
                 );
             }
             (true, None) => namespace,
         };
-        let cache = state.caches.cache(&state.served.stored(resource)).await?;
+        let cache = context.caches.cache(&context.scheme.stored(resource)).await?;
         let name = reference.name.as_deref().filter(|name| !name.is_empty());
         cache.check_readable(namespace, name.unwrap_or_default())?;
         let found = match (name, &reference.selector) {
@@ -67,12 +67,12 @@ impl Source {
                 all.retain(|object| selector.matches_object(&object.value()));
                 all
             }
-            (None, None) => return fault("one of name or selector must be provided"),
+            (None, None) => return problem("one of name or selector must be provided"),
         };
         if found.is_empty() && reference.parameter_not_found_action.as_deref() == Some("Deny") {
-            return fault("no params found for policy binding with `Deny` parameterNotFoundAction");
+            return problem("no params found for policy binding with `Deny` parameterNotFoundAction");
         }
-        let found = versions::serve_all(state, resource, found).await?;
+        let found = versions::serve_all(&context.scheme, resource, found).await?;
         Ok(Ok(found.iter().map(|object| object.value()).collect()))
     }
 }

@@ -3,16 +3,15 @@
 use api::cel;
 use api::cel::policy::{OutOfBudget, Scope};
 use api::cel::{BUDGET, Check, Decision};
-use futures_util::future::{BoxFuture, FutureExt};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tonic::async_trait;
 
-use super::super::expressions::{self, Seen};
-use super::super::{Attributes, Plugin};
 use super::definition::Validation;
 use super::{Invocation, concerned, is_exempt};
+use crate::admission::expressions::{self, Seen};
+use crate::admission::{Attributes, Context, Outcome, Plugin};
 use crate::error::Error;
-use crate::state::State;
 
 /// Longer messages that an expression makes do not count.
 const MESSAGE_MAX: usize = 5 * 1024;
@@ -25,19 +24,19 @@ const NOTE_MAX: usize = 10 * 1024;
 /// The plugin.
 pub(in super::super) struct Validating;
 
-/// Why an object is refused.
+/// Why an object is rejected.
 struct Denial {
     reason: String,
     message: String,
     /// Whether the policy could not be evaluated.
-    is_fault: bool,
+    is_error: bool,
     /// The place of the validation among the policy's.
     place: usize,
 }
 
 impl Denial {
-    fn fault(message: impl Into<String>) -> Self {
-        Self { reason: String::new(), message: message.into(), is_fault: true, place: 0 }
+    fn problem(message: impl Into<String>) -> Self {
+        Self { reason: String::new(), message: message.into(), is_error: true, place: 0 }
     }
 }
 
@@ -61,91 +60,78 @@ struct Record<'a> {
     validation_actions: &'a [String],
 }
 
+#[async_trait]
 impl Plugin for Validating {
-    fn name(&self) -> &'static str {
-        "ValidatingAdmissionPolicy"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         !is_exempt(attributes)
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let mut first = None;
-            let mut deny = |policy: &str, binding: Option<&str>, denial: Denial| {
-                let binding = binding.map(|name| format!(" with binding '{name}'")).unwrap_or_default();
-                let message = format!(
-                    "ValidatingAdmissionPolicy '{policy}'{binding} denied request: {}",
-                    denial.message
-                );
-                first.get_or_insert((message, denial.reason));
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
+        let old = attributes.old;
+        let mut first = None;
+        let mut deny = |policy: &str, binding: Option<&str>, denial: Denial| {
+            let binding = binding.map(|name| format!(" with binding '{name}'")).unwrap_or_default();
+            let message =
+                format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {}", denial.message);
+            first.get_or_insert((message, denial.reason));
+        };
+        for invocation in concerned(context, attributes, object, old, "validating").await? {
+            let invocation = match invocation {
+                Ok(invocation) => invocation,
+                Err(misfit) if misfit.policy.ignores_errors => continue,
+                Err(misfit) => {
+                    let binding = misfit.binding.as_ref().map(|binding| binding.name());
+                    deny(&misfit.policy.name, binding, Denial::problem(misfit.message()));
+                    continue;
+                }
             };
-            for invocation in concerned(state, attributes, object, old, "validating").await? {
-                let invocation = match invocation {
-                    Ok(invocation) => invocation,
-                    Err(misfit) if misfit.policy.ignores_faults => continue,
-                    Err(misfit) => {
-                        let binding = misfit.binding.as_ref().map(|binding| binding.name());
-                        deny(&misfit.policy.name, binding, Denial::fault(misfit.message()));
-                        continue;
-                    }
-                };
-                let seen = Seen::new(state, attributes, &invocation.shown, object, old).await?;
-                let (policy, binding) = (&invocation.policy, &invocation.binding);
-                let mut findings = judge(state, attributes, &seen, &invocation);
-                if policy.ignores_faults {
-                    findings.denials.retain(|denial| !denial.is_fault);
-                    findings.annotations.clear();
+            let seen = Seen::new(context, attributes, &invocation.shown, object, old).await?;
+            let (policy, binding) = (&invocation.policy, &invocation.binding);
+            let mut findings = judge(context, attributes, &seen, &invocation);
+            if policy.ignores_errors {
+                findings.denials.retain(|denial| !denial.is_error);
+                findings.annotations.clear();
+            }
+            for (key, value) in findings.notes {
+                attributes.warnings.annotate(format!("{}/{key}", policy.name), value);
+            }
+            for denial in findings.denials {
+                let does = |action: &str| binding.spec.validation_actions.iter().any(|own| own == action);
+                if does("Audit") {
+                    let record = serde_json::to_string(&[Record {
+                        message: &denial.message,
+                        policy: &policy.name,
+                        binding: binding.name(),
+                        expression_index: denial.place,
+                        validation_actions: &binding.spec.validation_actions,
+                    }]);
+                    attributes.warnings.annotate(FAILURE, record.unwrap_or_default());
                 }
-                for (key, value) in findings.notes {
-                    attributes.warnings.annotate(format!("{}/{key}", policy.name), value);
+                if does("Warn") {
+                    attributes.warnings.add(format!(
+                        "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
+                        policy.name,
+                        binding.name(),
+                        denial.message
+                    ));
                 }
-                for denial in findings.denials {
-                    let does = |action: &str| binding.spec.validation_actions.iter().any(|own| own == action);
-                    if does("Audit") {
-                        let record = serde_json::to_string(&[Record {
-                            message: &denial.message,
-                            policy: &policy.name,
-                            binding: binding.name(),
-                            expression_index: denial.place,
-                            validation_actions: &binding.spec.validation_actions,
-                        }]);
-                        attributes.warnings.annotate(FAILURE, record.unwrap_or_default());
-                    }
-                    if does("Warn") {
-                        attributes.warnings.add(format!(
-                            "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
-                            policy.name,
-                            binding.name(),
-                            denial.message
-                        ));
-                    }
-                    if does("Deny") {
-                        deny(&policy.name, Some(binding.name()), denial);
-                    }
-                }
-                for denial in findings.annotations {
+                if does("Deny") {
                     deny(&policy.name, Some(binding.name()), denial);
                 }
             }
-            match first {
-                Some((message, reason)) => Err(refusal(attributes, object, &message, &reason)),
-                None => Ok(()),
+            for denial in findings.annotations {
+                deny(&policy.name, Some(binding.name()), denial);
             }
         }
-        .boxed()
+        match first {
+            Some((message, reason)) => Err(rejection(attributes, object, &message, &reason)),
+            None => Ok(()),
+        }
     }
 }
 
-/// The refusal that the client sees.
-fn refusal(attributes: &Attributes<'_>, object: &Value, message: &str, reason: &str) -> Error {
+/// The rejection that the client sees.
+fn rejection(attributes: &Attributes<'_>, object: &Value, message: &str, reason: &str) -> Error {
     let mut status = attributes.forbidden(object, message).status();
     let (reason, code) = match reason {
         "" | "Invalid" => ("Invalid", 422),
@@ -160,14 +146,14 @@ fn refusal(attributes: &Attributes<'_>, object: &Value, message: &str, reason: &
     Error::Status(Box::new(status))
 }
 
-fn judge(state: &State, attributes: &Attributes<'_>, seen: &Seen, invocation: &Invocation) -> Findings {
-    let authorize = |check: &Check| expressions::authorize(state, attributes.user, check);
+fn judge(context: &Context, attributes: &Attributes<'_>, seen: &Seen, invocation: &Invocation) -> Findings {
+    let authorize = |check: &Check| expressions::authorize(context, attributes.user, check);
     let (policy, parameters) = (&*invocation.policy, &invocation.parameters);
     let only = |denial: Denial| Findings { denials: vec![denial], ..Findings::default() };
     match seen.conditions(parameters, attributes, &authorize).holds(&policy.conditions.0) {
         Ok(true) => {}
         Ok(false) => return Findings::default(),
-        Err(why) => return only(Denial::fault(why)),
+        Err(why) => return only(Denial::problem(why)),
     }
     let scope = seen.scope(parameters, &policy.variables, attributes, &authorize);
     // Messages cannot ask what somebody may do.
@@ -176,17 +162,17 @@ fn judge(state: &State, attributes: &Attributes<'_>, seen: &Seen, invocation: &I
     let mut broken = Vec::new();
     for (place, validation) in policy.validations.iter().enumerate() {
         match scope.evaluate(&validation.condition, &mut budget) {
-            Err(fault) => return only(Denial::fault(fault.to_string())),
+            Err(problem) => return only(Denial::problem(problem.to_string())),
             Ok(Ok(cel::Value::Bool(true))) => {}
             Ok(result) => broken.push((place, validation, result.err())),
         }
     }
-    for (place, validation, fault) in broken {
-        let denial = match fault {
-            Some(why) => Denial::fault(why),
+    for (place, validation, problem) in broken {
+        let denial = match problem {
+            Some(why) => Denial::problem(why),
             None => match message(validation, &plain, &mut budget) {
-                Ok(message) => Denial { reason: validation.reason.clone(), message, is_fault: false, place },
-                Err(fault) => Denial::fault(format!("failed messageExpression: {fault}")),
+                Ok(message) => Denial { reason: validation.reason.clone(), message, is_error: false, place },
+                Err(problem) => Denial::problem(format!("failed messageExpression: {problem}")),
             },
         };
         findings.denials.push(Denial { place, ..denial });
@@ -194,8 +180,8 @@ fn judge(state: &State, attributes: &Attributes<'_>, seen: &Seen, invocation: &I
     let mut budget = BUDGET;
     for (key, annotation) in &policy.annotations {
         match plain.evaluate(annotation, &mut budget) {
-            Err(fault) => return only(Denial::fault(fault.to_string())),
-            Ok(Err(why)) => findings.annotations.push(Denial::fault(why)),
+            Err(problem) => return only(Denial::problem(problem.to_string())),
+            Ok(Err(why)) => findings.annotations.push(Denial::problem(why)),
             Ok(Ok(cel::Value::String(text))) if !text.trim().is_empty() => {
                 findings.notes.push((key.clone(), text.trim().chars().take(NOTE_MAX).collect()));
             }

@@ -9,11 +9,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::super::Attributes;
-use super::super::expressions::{self, Conditions, Seen};
-use super::super::matching::Matches;
+use crate::admission::expressions::{self, Conditions, Seen};
+use crate::admission::matching::Matches;
+use crate::admission::{Attributes, Context};
 use crate::error::Error;
-use crate::state::State;
 use crate::storage::Object;
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -59,8 +58,8 @@ impl Default for Hook {
 }
 
 /// The webhooks of a kind of configuration in the order of their calls, each with an identity of its own.
-pub(super) async fn all(state: &State, plural: &str) -> Result<Vec<(String, Arc<Hook>)>, Error> {
-    let mut configurations = state.caches.whole(GROUP, plural).await?.list("");
+pub(super) async fn all(context: &Context, plural: &str) -> Result<Vec<(String, Arc<Hook>)>, Error> {
+    let mut configurations = context.caches.whole(GROUP, plural).await?.list("");
     configurations.sort_by(|one, other| one.name.cmp(&other.name));
     let parse = |object: &Arc<Object>| object.typed::<Configuration>();
     let mut hooks = Vec::new();
@@ -81,7 +80,7 @@ impl Hook {
     /// The version in which the webhook sees the object; `None` if the request does not concern it.
     pub(super) async fn concern(
         &self,
-        state: &State,
+        context: &Context,
         attributes: &Attributes<'_>,
         object: &Value,
         old: Option<&Value>,
@@ -89,14 +88,14 @@ impl Hook {
         if self.matches.resource_rules.is_empty() {
             return Ok(None);
         }
-        let Some(shown) = self.matches.concern(state, attributes, object, old).await? else {
+        let Some(shown) = self.matches.concern(context, attributes, object, old).await? else {
             return Ok(None);
         };
         if self.match_conditions.0.is_empty() {
             return Ok(Some(shown));
         }
-        let seen = Seen::new(state, attributes, &shown, object, old).await?;
-        let authorize = |check: &Check| expressions::authorize(state, attributes.user, check);
+        let seen = Seen::new(context, attributes, &shown, object, old).await?;
+        let authorize = |check: &Check| expressions::authorize(context, attributes.user, check);
         let result = seen.conditions(&Value::Null, attributes, &authorize).holds(&self.match_conditions.0);
         match result {
             Ok(holds) => Ok(holds.then_some(shown)),

@@ -1,26 +1,25 @@
-//! Webhooks: servers of the cluster's own that change objects or refuse them.
+//! Webhooks: servers of the cluster's own that change objects or reject them.
 
-mod client;
 mod hooks;
 mod review;
 
-pub(crate) use client::Client;
 pub(super) use review::request;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::{Resource, decode, defaults, patch};
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::join_all;
 use serde_json::Value;
+use tonic::async_trait;
 use tracing::warn;
 
 use super::matching::convert;
 use super::rounds::Round;
-use super::{Attributes, Plugin};
+use super::{Attributes, Context, Outcome, Plugin};
+use crate::egress::webhook::Client;
 use crate::error::Error;
 use crate::metrics::{WEBHOOK_REJECTIONS, WEBHOOK_SECONDS, WEBHOOKS_IGNORED};
-use crate::state::State;
 use hooks::Hook;
 use review::Verdict;
 
@@ -28,7 +27,7 @@ use review::Verdict;
 enum Obstacle {
     /// It could not be asked; its failure policy says what that means.
     Call(String),
-    Refusal(Error),
+    Rejection(Error),
 }
 
 impl Obstacle {
@@ -38,8 +37,8 @@ impl Obstacle {
                 warn!(webhook = hook.name, why, "a webhook cannot be called; going on without it");
                 Ok(())
             }
-            Self::Call(why) => Err(Error::Internal(format!("failed calling webhook {:?}: {why}", hook.name))),
-            Self::Refusal(error) => Err(error),
+            Self::Call(why) => Err(Error::internal(format!("failed calling webhook {:?}: {why}", hook.name))),
+            Self::Rejection(error) => Err(error),
         }
     }
 }
@@ -47,7 +46,7 @@ impl Obstacle {
 /// Asks a webhook about objects that are in the form of `resource`, and counts what comes of it.
 async fn ask(
     client: &Client,
-    state: &State,
+    context: &Context,
     hook: &Hook,
     attributes: &Attributes<'_>,
     resource: &Arc<Resource>,
@@ -55,7 +54,7 @@ async fn ask(
     mutates: bool,
 ) -> Result<Verdict, Obstacle> {
     let began = Instant::now();
-    let verdict = call(client, state, hook, attributes, resource, objects, mutates).await;
+    let verdict = call(client, context, hook, attributes, resource, objects, mutates).await;
     let (name, operation) = (&*hook.name, attributes.operation.name());
     let phase = if mutates { "admit" } else { "validating" };
     let rejection = match &verdict {
@@ -65,8 +64,8 @@ async fn ask(
             None
         }
         Err(Obstacle::Call(_)) => Some(("calling_webhook_error", 0)),
-        // Webhooks may answer any number, and each makes a series.
-        Err(Obstacle::Refusal(error)) => Some(("no_error", error.code().min(600))),
+        // Webhooks may return any code, and each makes a series.
+        Err(Obstacle::Rejection(error)) => Some(("no_error", error.code().min(600))),
     };
     let (rejected, seconds) = (rejection.is_some().to_string(), began.elapsed().as_secs_f64());
     WEBHOOK_SECONDS.with_label_values(&[name, operation, &rejected, phase]).observe(seconds);
@@ -78,7 +77,7 @@ async fn ask(
 
 async fn call(
     client: &Client,
-    state: &State,
+    context: &Context,
     hook: &Hook,
     attributes: &Attributes<'_>,
     resource: &Arc<Resource>,
@@ -87,13 +86,14 @@ async fn call(
 ) -> Result<Verdict, Obstacle> {
     if attributes.dry_run && !matches!(hook.side_effects.as_str(), "None" | "NoneOnDryRun") {
         let why = format!("admission webhook {:?} does not support dry run", hook.name);
-        return Err(Obstacle::Refusal(Error::BadRequest(why)));
+        return Err(Obstacle::Rejection(Error::BadRequest(why)));
     }
     let uid = uuid::Uuid::new_v4().to_string();
     let question = review::question(hook, &uid, attributes, resource, objects).map_err(Obstacle::Call)?;
     let limit = Duration::from_secs(hook.timeout_seconds);
-    let answer = client.post(state, &hook.client_config, limit, &question).await.map_err(Obstacle::Call)?;
-    let verdict = review::verdict(&answer, &question, mutates)
+    let response =
+        client.post(&context.egress, &hook.client_config, limit, &question).await.map_err(Obstacle::Call)?;
+    let verdict = review::verdict(&response, &question, mutates)
         .map_err(|why| Obstacle::Call(format!("received invalid webhook response: {why}")))?;
     verdict.warnings.iter().for_each(|warning| attributes.warnings.add(warning));
     for (key, value) in &verdict.annotations {
@@ -102,46 +102,35 @@ async fn call(
     if verdict.allowed {
         return Ok(verdict);
     }
-    Err(Obstacle::Refusal(Error::Status(Box::new(review::refusal(&hook.name, verdict.status)))))
+    Err(Obstacle::Rejection(Error::Status(Box::new(review::rejection(&hook.name, verdict.status)))))
 }
 
 /// `ValidatingAdmissionWebhook`.
 #[derive(Default)]
 pub(super) struct Validating(Client);
 
+#[async_trait]
 impl Plugin for Validating {
-    fn name(&self) -> &'static str {
-        "ValidatingAdmissionWebhook"
-    }
-
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         !hooks::are_exempt(attributes)
     }
 
-    fn validate<'a>(
-        &'a self,
-        state: &'a State,
-        attributes: &'a Attributes<'a>,
-        object: &'a Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let mut calls = Vec::new();
-            for (_, hook) in hooks::all(state, "validatingwebhookconfigurations").await? {
-                let Some(shown) = hook.concern(state, attributes, object, old).await? else { continue };
-                let convert = |object| convert(state, attributes.resource, &shown, object);
-                let objects = [convert(object).await?, convert(old.unwrap_or(&Value::Null)).await?];
-                calls.push(async move {
-                    let verdict = ask(&self.0, state, &hook, attributes, &shown, objects, false).await;
-                    verdict.map(drop).or_else(|obstacle| obstacle.settle(&hook))
-                });
-            }
-            let began = Instant::now();
-            let verdicts = join_all(calls).await;
-            attributes.warnings.wait(began.elapsed());
-            verdicts.into_iter().collect()
+    async fn validate(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
+        let old = attributes.old;
+        let mut calls = Vec::new();
+        for (_, hook) in hooks::all(context, "validatingwebhookconfigurations").await? {
+            let Some(shown) = hook.concern(context, attributes, object, old).await? else { continue };
+            let convert = |object| convert(context, attributes.resource, &shown, object);
+            let objects = [convert(object).await?, convert(old.unwrap_or(&Value::Null)).await?];
+            calls.push(async move {
+                let verdict = ask(&self.0, context, &hook, attributes, &shown, objects, false).await;
+                verdict.map(drop).or_else(|obstacle| obstacle.settle(&hook))
+            });
         }
-        .boxed()
+        let began = Instant::now();
+        let verdicts = join_all(calls).await;
+        attributes.warnings.wait(began.elapsed());
+        verdicts.into_iter().collect()
     }
 }
 
@@ -156,7 +145,7 @@ impl Mutating {
     /// Lets the webhooks change the object, one after another.
     pub(super) async fn run(
         &self,
-        state: &State,
+        context: &Context,
         attributes: &Attributes<'_>,
         object: &mut Value,
         old: Option<&Value>,
@@ -165,22 +154,22 @@ impl Mutating {
         if hooks::are_exempt(attributes) {
             return Ok(());
         }
-        for (id, hook) in hooks::all(state, "mutatingwebhookconfigurations").await? {
-            let Some(shown) = hook.concern(state, attributes, object, old).await? else { continue };
+        for (id, hook) in hooks::all(context, "mutatingwebhookconfigurations").await? {
+            let Some(shown) = hook.concern(context, attributes, object, old).await? else { continue };
             if !round.includes(&id) {
                 continue;
             }
-            let show = |object| convert(state, attributes.resource, &shown, object);
+            let show = |object| convert(context, attributes.resource, &shown, object);
             let objects = [show(object).await?, show(old.unwrap_or(&Value::Null)).await?];
             let before = objects[0].clone();
             let began = Instant::now();
-            let verdict = ask(&self.0, state, &hook, attributes, &shown, objects, true).await;
+            let verdict = ask(&self.0, context, &hook, attributes, &shown, objects, true).await;
             attributes.warnings.wait(began.elapsed());
             let changed = verdict.and_then(|verdict| change(&hook, &shown, before, &verdict.patch));
             let changed = changed.or_else(|obstacle| obstacle.settle(&hook).map(|()| None))?;
             round.note(id, changed.is_some(), hook.reinvocation_policy == "IfNeeded");
             if let Some(new) = changed {
-                *object = convert(state, &shown, attributes.resource, &new).await?;
+                *object = convert(context, &shown, attributes.resource, &new).await?;
             }
         }
         round.end(object);
@@ -190,17 +179,17 @@ impl Mutating {
 
 /// The object with the webhook's patch; `None` if that changes nothing.
 fn change(hook: &Hook, resource: &Resource, object: Value, patch: &[u8]) -> Result<Option<Value>, Obstacle> {
-    let fault = |why: String| Obstacle::Refusal(Error::Internal(why));
+    let problem = |why: String| Obstacle::Rejection(Error::internal(why));
     if patch.is_empty() || serde_json::from_slice::<Vec<Value>>(patch).is_ok_and(|patch| patch.is_empty()) {
         return Ok(None);
     }
     if object.is_null() {
         let why = "attempted to modify the object, which is not supported for this operation";
-        return Err(fault(format!("admission webhook {:?} {why}", hook.name)));
+        return Err(problem(format!("admission webhook {:?} {why}", hook.name)));
     }
-    let mut changed = patch::json(&object, patch).map_err(|error| fault(error.to_string()))?;
+    let mut changed = patch::json(&object, patch).map_err(|error| problem(error.to_string()))?;
     if object["kind"] == resource.kind {
-        decode::prune(&mut changed, &resource.schema).map_err(|error| fault(error.to_string()))?;
+        decode::prune(&mut changed, &resource.schema).map_err(|error| problem(error.to_string()))?;
         defaults::apply(resource, &mut changed);
     }
     Ok((changed != object).then_some(changed))

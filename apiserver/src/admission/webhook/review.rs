@@ -1,4 +1,4 @@
-//! The `AdmissionReview`: what a webhook is told, and what it answers.
+//! The `AdmissionReview`: what a webhook is told, and its response.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use api::decode::FieldValidation;
 use base64::Engine;
 use serde_json::{Value, json};
 
-use super::super::{Attributes, Operation};
 use super::hooks::Hook;
+use crate::admission::{Attributes, Operation};
 
 /// What a webhook decided.
 #[derive(Debug)]
 pub(super) struct Verdict {
     pub(super) allowed: bool,
-    /// A `Status` that explains a refusal.
+    /// A `Status` that explains a rejection.
     pub(super) status: Value,
     pub(super) warnings: Vec<String>,
     /// For the audit log.
@@ -52,7 +52,7 @@ pub(in super::super) fn request(attributes: &Attributes<'_>, resource: &Arc<Reso
     let mut request = json!({
         "kind": kind(resource, attributes.subresource), "resource": place(resource),
         "requestKind": kind(asked, attributes.subresource), "requestResource": place(asked),
-        "operation": operation, "userInfo": user(attributes),
+        "operation": operation, "userInfo": attributes.user.named_info(),
         "dryRun": attributes.dry_run, "options": options(attributes),
     });
     for (field, text) in [
@@ -75,21 +75,6 @@ fn kind(resource: &Resource, subresource: &str) -> Value {
         None => own,
     };
     json!({"group": group, "version": version, "kind": kind})
-}
-
-fn user(attributes: &Attributes<'_>) -> Value {
-    let user = attributes.user;
-    let mut info = json!({"username": user.name});
-    if !user.uid.is_empty() {
-        info["uid"] = user.uid.clone().into();
-    }
-    if !user.groups.is_empty() {
-        info["groups"] = user.groups.clone().into();
-    }
-    if !user.extra.is_empty() {
-        info["extra"] = json!(user.extra);
-    }
-    info
 }
 
 fn options(attributes: &Attributes<'_>) -> Value {
@@ -124,7 +109,7 @@ fn options(attributes: &Attributes<'_>) -> Value {
     object
 }
 
-/// Understands the answer to the question with that uid.
+/// Understands the response to the question with that uid.
 pub(super) fn verdict(review: &Value, asked: &Value, mutates: bool) -> Result<Verdict, String> {
     let response = &review["response"];
     if !response.is_object() {
@@ -159,7 +144,7 @@ pub(super) fn verdict(review: &Value, asked: &Value, mutates: bool) -> Result<Ve
 }
 
 fn check_patch(patch: &str, kind: Option<&str>, mutates: bool) -> Result<(), String> {
-    let fault = match (patch.is_empty(), kind) {
+    let problem = match (patch.is_empty(), kind) {
         (false, _) if !mutates => "validating webhook may not return response.patch",
         (_, Some(_)) if !mutates => "validating webhook may not return response.patchType",
         (false, None) => "webhook returned response.patch but not response.patchType",
@@ -167,11 +152,11 @@ fn check_patch(patch: &str, kind: Option<&str>, mutates: bool) -> Result<(), Str
         (_, Some("")) => "webhook returned invalid response.patchType of \"\"",
         _ => return Ok(()),
     };
-    Err(fault.to_owned())
+    Err(problem.to_owned())
 }
 
-/// The refusal that the client sees.
-pub(super) fn refusal(hook: &str, mut status: Value) -> Value {
+/// The rejection that the client sees.
+pub(super) fn rejection(hook: &str, mut status: Value) -> Value {
     let denied = format!("admission webhook {hook:?} denied the request");
     let text = |name: &str| status[name].as_str().filter(|text| !text.is_empty());
     let message = match text("message").or_else(|| text("reason")) {
@@ -202,17 +187,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_checked_as_upstream_does() {
+    fn responses_are_checked_as_upstream_does() {
         let asked = json!({"apiVersion": "admission.k8s.io/v1", "request": {"uid": "u"}});
-        let answer = |response: Value| {
+        let reply = |response: Value| {
             let review =
                 json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
             verdict(&review, &asked, true)
         };
         let verdict =
-            answer(json!({"uid": "u", "allowed": true, "patch": "W10=", "patchType": "JSONPatch"})).unwrap();
+            reply(json!({"uid": "u", "allowed": true, "patch": "W10=", "patchType": "JSONPatch"})).unwrap();
         assert!(verdict.allowed && verdict.patch == b"[]");
-        for (response, fault) in [
+        for (response, problem) in [
             (json!(null), "webhook response was absent"),
             (json!({"uid": "x"}), "expected response.uid=\"u\", got \"x\""),
             (
@@ -221,16 +206,16 @@ mod tests {
             ),
             (json!({"uid": "u", "patch": "W10=", "patchType": "Merge"}), "unsupported patch type \"Merge\""),
         ] {
-            assert_eq!(answer(response).unwrap_err(), fault);
+            assert_eq!(reply(response).unwrap_err(), problem);
         }
     }
 
     #[test]
-    fn refusals_name_the_webhook() {
-        let status = refusal("w.example.com", json!({"code": 200, "message": "no", "status": "Success"}));
+    fn rejections_name_the_webhook() {
+        let status = rejection("w.example.com", json!({"code": 200, "message": "no", "status": "Success"}));
         assert_eq!(status["message"], "admission webhook \"w.example.com\" denied the request: no");
         assert_eq!((&status["code"], &status["status"]), (&json!(400), &json!("Failure")));
-        let status = refusal("w", Value::Null);
+        let status = rejection("w", Value::Null);
         assert_eq!(status["message"], "admission webhook \"w\" denied the request without explanation");
     }
 }

@@ -20,7 +20,7 @@ pub(in crate::auth) struct Configuration {
     pub(in crate::auth) anonymous: Option<Anonymous>,
 }
 
-/// Whether callers without credentials are let through, and where to.
+/// Whether clients without credentials are let through, and where to.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(in crate::auth) struct Anonymous {

@@ -20,9 +20,9 @@ use crate::tls::{self, HttpClient};
 
 /// Somebody with made-up tokens must not make us ask the issuer all the time.
 const PAUSE: Duration = Duration::from_secs(10);
-/// For all that the issuer is asked at a time; callers wait no longer either.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_ANSWER: usize = 1 << 20;
+/// For all that the issuer is asked at a time; clients wait no longer either.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_MAX: usize = 1 << 20;
 
 /// What is known of them. They are fetched when none of them has signed a token.
 pub(super) struct Keys {
@@ -93,8 +93,8 @@ impl Keys {
             let keys = self.clone();
             // Ends in time by itself; the process ends without waiting for it.
             tokio::spawn(async move {
-                let late = |_| Err(format!("{} does not answer in time", keys.issuer));
-                let result = timeout(ANSWER_TIMEOUT, keys.published()).await.unwrap_or_else(late);
+                let late = |_| Err(format!("{} does not respond in time", keys.issuer));
+                let result = timeout(RESPONSE_TIMEOUT, keys.published()).await.unwrap_or_else(late);
                 let result = result.map(|new| keys.known.store(new.into()));
                 sender.send_replace(Some(Fetched { at: Instant::now(), result }));
             });
@@ -119,11 +119,11 @@ impl Keys {
         let work = async {
             let request =
                 http::Request::get(url).body(Full::<Bytes>::default()).map_err(|why| why.to_string())?;
-            let answer = self.client.request(request).await.map_err(|why| why.to_string())?;
-            if !answer.status().is_success() {
-                return Err(answer.status().to_string());
+            let response = self.client.request(request).await.map_err(|why| why.to_string())?;
+            if !response.status().is_success() {
+                return Err(response.status().to_string());
             }
-            let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
+            let body = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
             serde_json::from_slice(&body.map_err(|why| why.to_string())?.to_bytes())
                 .map_err(|why| why.to_string())
         };

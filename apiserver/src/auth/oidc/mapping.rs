@@ -8,7 +8,7 @@ use api::cel::{self, Environment, Object, Program, Type, Variables};
 use serde_json::{Value, json};
 
 use super::config::{Jwt, Source};
-use crate::auth::User;
+use crate::request::User;
 
 /// How claims become a user, and which users are taken.
 pub(super) struct Mapping {

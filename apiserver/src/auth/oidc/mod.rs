@@ -26,7 +26,7 @@ use config::{Configuration, Jwt};
 use keys::Keys;
 use mapping::Mapping;
 
-use super::User;
+use crate::request::User;
 use crate::settings::AuthenticationArgs;
 
 /// Tokens that are not good yet are taken so many seconds early: clocks differ.
@@ -50,7 +50,7 @@ pub(crate) struct Issuers {
     issuers: ArcSwap<Vec<Issuer>>,
     /// What they were last read from.
     text: String,
-    /// The second in which a refusal was last logged.
+    /// The second in which a rejection was last logged.
     told: AtomicI64,
 }
 
@@ -63,7 +63,7 @@ struct Issuer {
 }
 
 impl Issuers {
-    /// Those of the flags or of the file, and what the latter says of callers without credentials.
+    /// Those of the flags or of the file, and what the latter says of clients without credentials.
     pub(super) fn new(flags: &AuthenticationArgs) -> anyhow::Result<(Self, Option<Anonymous>)> {
         let (text, configuration, algorithms) = match &flags.authentication_config {
             Some(path) => {
@@ -82,7 +82,7 @@ impl Issuers {
     }
 
     /// Reads the file, or that of `--oidc-ca-file`, again whenever it changes. A faulty one changes nothing.
-    pub(crate) async fn follow(&self, flags: &AuthenticationArgs) {
+    pub(crate) async fn watch(&self, flags: &AuthenticationArgs) {
         let Some(path) = flags.authentication_config.as_ref().or(flags.oidc.oidc_ca_file.as_ref()) else {
             return;
         };
@@ -124,12 +124,12 @@ impl Issuers {
         Some(result.map_err(|why| format!("oidc: {why}")))
     }
 
-    /// Logs why a token was refused, once a second: anybody can send wrong ones.
+    /// Logs why a token was rejected, once a second: anybody can send wrong ones.
     fn tell(&self, issuer: &str, why: &str) {
         let second = now();
         if self.told.swap(second, Ordering::Relaxed) != second {
             let why: String = why.chars().take(300).collect();
-            warn!(issuer, why, "refused a token");
+            warn!(issuer, why, "rejected a token");
         }
     }
 }

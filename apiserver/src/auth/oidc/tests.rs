@@ -61,7 +61,7 @@ fn claims_become_users() {
 }
 
 #[test]
-fn faulty_configurations_say_what_is_wrong() {
+fn invalid_configurations_say_what_is_wrong() {
     let user = "username: {claim: sub, prefix: ''}";
     for (rest, why) in [
         ("  claimMappings: {username: {}}".to_owned(), "username: claim or expression is required"),

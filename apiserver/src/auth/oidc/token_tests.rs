@@ -109,7 +109,7 @@ async fn only_sound_tokens_are_taken() {
     let provider = Provider::start(Duration::ZERO).await;
     provider.publish(&[("a", &own)]).await;
 
-    for (others, refusal) in [
+    for (others, rejection) in [
         (json!({"aud": "bank"}), Some("InvalidAudience")),
         (json!({"aud": null}), Some("Missing required claim: aud")),
         (json!({"exp": now() - 2}), Some("ExpiredSignature")),
@@ -119,7 +119,7 @@ async fn only_sound_tokens_are_taken() {
         (json!({"aud": ["bank", "shop"]}), None),
     ] {
         let found = provider.login(&signed(Some("a"), &own, &provider.claims(others.clone()))).await;
-        match refusal {
+        match rejection {
             None => assert_eq!(found.unwrap(), "ann", "{others}"),
             Some(why) => assert!(found.as_ref().unwrap_err().contains(why), "{others}: {found:?}"),
         }

@@ -12,13 +12,12 @@ use super::candidates::{band, shuffled};
 use super::families::{Family, is_external, is_headless, is_settled};
 use super::holdings::{Claims, Holding};
 use crate::error::Error;
-use crate::state::State;
+use crate::registry::Registry;
 
 /// The families the cluster has ranges for, the preferred one first.
-pub(super) fn families(state: &State) -> Vec<Family> {
+pub(super) fn families(registry: &Registry) -> Vec<Family> {
     let mut families = Vec::new();
-    for family in state.settings.cluster.service_cluster_ip_range.iter().map(|range| Family::of(range.addr()))
-    {
+    for family in registry.services.service_cluster_ip_range.iter().map(|range| Family::of(range.addr())) {
         if !families.contains(&family) {
             families.push(family);
         }
@@ -102,10 +101,10 @@ async fn claim(claims: &mut Claims<'_>, spec: &mut ServiceSpec, place: usize) ->
     addresses.resize(addresses.len().max(place + 1), String::new());
     let found = match asked {
         Some(text) => {
-            let refused = static_address(claims, &text).await?;
-            if let Some(why) = refused {
+            let rejected = static_address(claims, &text).await?;
+            if let Some(why) = rejected {
                 let why = format!("failed to allocate IP {text}: {why}");
-                return Err(claims.refuse("spec.clusterIPs".to_owned(), &json!(addresses), &why));
+                return Err(claims.reject("spec.clusterIPs".to_owned(), &json!(addresses), &why));
             }
             text
         }
@@ -118,14 +117,14 @@ async fn claim(claims: &mut Claims<'_>, spec: &mut ServiceSpec, place: usize) ->
     Ok(())
 }
 
-/// Takes a certain address; answers why it cannot be had.
+/// Takes a certain address; returns why it cannot be had.
 async fn static_address(claims: &mut Claims<'_>, text: &str) -> Result<Option<String>, Error> {
     let Ok(address) = text.parse::<IpAddr>() else {
-        return Err(Error::Internal(format!("failed to parse service IP {text:?}")));
+        return Err(Error::internal(format!("failed to parse service IP {text:?}")));
     };
     // A dry run knows one range only.
     let fits = |range: &IpNet| claims.is_dry_run() || range.contains(&address);
-    let Some(range) = ranges(claims.state).await?.into_iter().find(fits) else {
+    let Some(range) = ranges(claims.registry).await?.into_iter().find(fits) else {
         return Ok(Some("the provided network does not match the current range".to_owned()));
     };
     if !Span::of(range).contains(address) {
@@ -139,8 +138,8 @@ async fn static_address(claims: &mut Claims<'_>, text: &str) -> Result<Option<St
 }
 
 async fn any_address(claims: &mut Claims<'_>, family: Family) -> Result<IpAddr, Error> {
-    let known = claims.state.caches.of("networking.k8s.io", "ipaddresses").await?;
-    for range in ranges(claims.state).await? {
+    let known = claims.registry.caches.of("networking.k8s.io", "ipaddresses").await?;
+    for range in ranges(claims.registry).await? {
         if Family::of(range.addr()) != family {
             continue;
         }
@@ -157,14 +156,14 @@ async fn any_address(claims: &mut Claims<'_>, family: Family) -> Result<IpAddr, 
         }
     }
     let name = &claims.owner().name;
-    Err(Error::Internal(format!("failed to allocate a serviceIP for Service {name:?}: range is full")))
+    Err(Error::internal(format!("failed to allocate a serviceIP for Service {name:?}: range is full")))
 }
 
 /// Where addresses may come from: the server's own ranges, then those of ServiceCIDRs that are ready.
-async fn ranges(state: &State) -> Result<Vec<IpNet>, Error> {
+async fn ranges(registry: &Registry) -> Result<Vec<IpNet>, Error> {
     let mut ranges: Vec<IpNet> =
-        state.settings.cluster.service_cluster_ip_range.iter().map(IpNet::trunc).collect();
-    let objects = state.caches.of("networking.k8s.io", "servicecidrs").await?.list("");
+        registry.services.service_cluster_ip_range.iter().map(IpNet::trunc).collect();
+    let objects = registry.caches.of("networking.k8s.io", "servicecidrs").await?.list("");
     for object in objects.iter().filter_map(|object| object.typed::<ServiceCIDR>()).filter(is_ready) {
         let more = object.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
         ranges.extend(more.filter_map(|range| range.parse::<IpNet>().ok()).map(|range| range.trunc()));

@@ -81,29 +81,29 @@ pub(super) fn settle(
             kept.or_else(|| Some(if bare { "RequireDualStack" } else { "SingleStack" }.to_owned()));
     }
     none(check(new))?;
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     if let Some(old) = old {
-        narrow(new, old, &mut faults);
+        narrow(new, old, &mut errors);
     }
     if policy(new) == "SingleStack" {
         let why = "must be 'RequireDualStack' or 'PreferDualStack' when multiple";
         if list(new.cluster_ips.as_ref()).len() == 2 {
-            faults.push(policy_fault(new, &format!("{why} cluster IPs are specified")));
+            errors.push(policy_error(new, &format!("{why} cluster IPs are specified")));
         }
         if list(new.ip_families.as_ref()).len() == 2 {
-            faults.push(policy_fault(new, &format!("{why} IP families are specified")));
+            errors.push(policy_error(new, &format!("{why} IP families are specified")));
         }
     }
-    follow_addresses(new, configured, &mut faults);
-    none(faults)?;
+    follow_addresses(new, configured, &mut errors);
+    none(errors)?;
     fill(new, configured, bare)
 }
 
-fn none(faults: Vec<FieldError>) -> Result<(), Vec<FieldError>> {
-    if faults.is_empty() { Ok(()) } else { Err(faults) }
+fn none(errors: Vec<FieldError>) -> Result<(), Vec<FieldError>> {
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-fn fault(field: &str, value: serde_json::Value, why: &str) -> FieldError {
+fn field_error(field: &str, value: serde_json::Value, why: &str) -> FieldError {
     FieldError {
         cause: Cause::Invalid,
         field: field.to_owned(),
@@ -111,14 +111,14 @@ fn fault(field: &str, value: serde_json::Value, why: &str) -> FieldError {
     }
 }
 
-fn policy_fault(spec: &ServiceSpec, why: &str) -> FieldError {
-    fault("spec.ipFamilyPolicy", json!(policy(spec)), why)
+fn policy_error(spec: &ServiceSpec, why: &str) -> FieldError {
+    field_error("spec.ipFamilyPolicy", json!(policy(spec)), why)
 }
 
 /// A Service that becomes one of a single family lets go of the second one; no other may.
-fn narrow(new: &mut ServiceSpec, old: &ServiceSpec, faults: &mut Vec<FieldError>) {
+fn narrow(new: &mut ServiceSpec, old: &ServiceSpec, errors: &mut Vec<FieldError>) {
     let single = policy(new) == "SingleStack";
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     let pairs = [
         (&mut new.cluster_ips, &old.cluster_ips, "cluster IP"),
         (&mut new.ip_families, &old.ip_families, "IP family"),
@@ -132,14 +132,14 @@ fn narrow(new: &mut ServiceSpec, old: &ServiceSpec, faults: &mut Vec<FieldError>
                 values.truncate(1);
             }
         } else if !now.is_empty() && now.len() < before.len() {
-            refused.push(format!("must be 'SingleStack' to release the secondary {what}"));
+            rejected.push(format!("must be 'SingleStack' to release the secondary {what}"));
         }
     }
-    faults.extend(refused.iter().map(|why| policy_fault(new, why)));
+    errors.extend(rejected.iter().map(|why| policy_error(new, why)));
 }
 
 /// Addresses that were asked for say which families they are of.
-fn follow_addresses(new: &mut ServiceSpec, configured: &[Family], faults: &mut Vec<FieldError>) {
+fn follow_addresses(new: &mut ServiceSpec, configured: &[Family], errors: &mut Vec<FieldError>) {
     let addresses = new.cluster_ips.clone().unwrap_or_default();
     for (place, address) in addresses.iter().enumerate() {
         let Ok(address) = address.parse::<IpAddr>() else { break };
@@ -151,28 +151,28 @@ fn follow_addresses(new: &mut ServiceSpec, configured: &[Family], faults: &mut V
             new.ip_families.get_or_insert_default().push(family.name().to_owned());
         } else {
             let why = format!("{} is not configured on this cluster", family.name());
-            faults.push(fault(&format!("spec.clusterIPs[{place}]"), json!(addresses), &why));
+            errors.push(field_error(&format!("spec.clusterIPs[{place}]"), json!(addresses), &why));
         }
     }
 }
 
 fn fill(new: &mut ServiceSpec, configured: &[Family], bare: bool) -> Result<(), Vec<FieldError>> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     // Who makes the endpoints of a Service without selector and address is not bound to the cluster's families.
     if !bare {
         if policy(new) == "RequireDualStack" && configured.len() < 2 {
-            faults.push(policy_fault(new, "this cluster is not configured for dual-stack services"));
+            errors.push(policy_error(new, "this cluster is not configured for dual-stack services"));
         }
         for (place, family) in list(new.ip_families.as_ref()).iter().enumerate() {
             if !configured.contains(&Family::named(family)) {
-                faults.push(fault(
+                errors.push(field_error(
                     &format!("spec.ipFamilies[{place}]"),
                     json!(family),
                     "not configured on this cluster",
                 ));
             }
         }
-        none(faults)?;
+        none(errors)?;
     }
     let single = policy(new) == "SingleStack";
     let families = new.ip_families.get_or_insert_default();

@@ -10,10 +10,9 @@ use k8s_openapi::api::core::v1::ServiceSpec;
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::super::{Call, Claim};
+use crate::clock::now;
 use crate::error::Error;
-use crate::handle::now;
-use crate::state::State;
+use crate::registry::{Call, Claim, Registry};
 use crate::storage::{Outcome, Store, Write};
 
 /// An address or a port.
@@ -57,7 +56,7 @@ pub(super) fn ports_prefix(store: &Store) -> String {
 
 fn resource(group: &str, plural: &str) -> Result<&'static std::sync::Arc<api::Resource>, Error> {
     api::resource::find(group, "v1", plural)
-        .ok_or_else(|| Error::Internal(format!("there is no resource {plural}")))
+        .ok_or_else(|| Error::internal(format!("there is no resource {plural}")))
 }
 
 impl Holding {
@@ -157,7 +156,7 @@ pub(super) async fn delete_endpoints(store: &Store, owner: &Owner) {
 
 /// What one write of a Service takes and gives back.
 pub(super) struct Claims<'a> {
-    pub(super) state: &'a State,
+    pub(super) registry: &'a Registry,
     call: Call<'a>,
     owner: Owner,
     taken: Vec<Holding>,
@@ -165,13 +164,13 @@ pub(super) struct Claims<'a> {
 }
 
 impl<'a> Claims<'a> {
-    pub(super) fn new(state: &'a State, call: Call<'a>, owner: Owner) -> Self {
-        Self { state, call, owner, taken: Vec::new(), freed: Vec::new() }
+    pub(super) fn new(registry: &'a Registry, call: Call<'a>, owner: Owner) -> Self {
+        Self { registry, call, owner, taken: Vec::new(), freed: Vec::new() }
     }
 
     /// Takes something unless it is taken.
     pub(super) async fn take(&mut self, holding: Holding) -> Result<bool, Error> {
-        let store = &self.state.store;
+        let store = &self.registry.store;
         let free = if self.taken.contains(&holding) {
             false
         } else if self.call.dry_run {
@@ -207,11 +206,11 @@ impl<'a> Claims<'a> {
         self.freed.push(holding);
     }
 
-    /// A refusal that blames a field of the Service.
-    pub(super) fn refuse(&self, field: String, value: &Value, why: &str) -> Error {
-        let fault =
+    /// A rejection that blames a field of the Service.
+    pub(super) fn reject(&self, field: String, value: &Value, why: &str) -> Error {
+        let field_error =
             FieldError { cause: Cause::Invalid, field, message: format!("Invalid value: {value}: {why}") };
-        Error::invalid(self.call.resource, &self.owner.name, vec![fault])
+        Error::invalid(self.call.resource, &self.owner.name, vec![field_error])
     }
 
     pub(super) fn owner(&self) -> &Owner {
@@ -223,7 +222,7 @@ impl<'a> Claims<'a> {
             return Claim::none();
         }
         let release = |holdings: Vec<Holding>| {
-            let (store, owner) = (self.state.store.clone(), self.owner.clone());
+            let (store, owner) = (self.registry.store.clone(), self.owner.clone());
             let release = async move {
                 for holding in holdings {
                     holding.release(&store, &owner).await;

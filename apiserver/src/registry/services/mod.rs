@@ -11,57 +11,38 @@ mod ports;
 mod repair;
 
 use api::Resource;
-use futures_util::future::{BoxFuture, FutureExt};
 use k8s_openapi::api::core::v1::ServiceSpec;
 use serde_json::{Value, json};
+use tonic::async_trait;
 
-use super::{Call, Claim, Hook};
+use super::{Call, Claim, Hook, Registry};
 use crate::error::Error;
-use crate::state::State;
 use holdings::{Claims, Owner};
 
-pub(super) use repair::start;
+pub(crate) use repair::Repair;
 
 /// The hook of Services.
 pub(super) struct Services;
 
+#[async_trait]
 impl Hook for Services {
-    fn create<'a>(
-        &'a self,
-        state: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        assign(state, call, new, None).boxed()
+    async fn begin(
+        &self,
+        registry: &Registry,
+        call: Call<'_>,
+        new: &mut Value,
+        old: Option<&Value>,
+    ) -> Result<Claim, Error> {
+        if call.subresource.is_empty() { assign(registry, call, new, old).await } else { Ok(Claim::none()) }
     }
 
-    fn update<'a>(
-        &'a self,
-        state: &'a State,
-        call: Call<'a>,
-        new: &'a mut Value,
-        old: &'a Value,
-    ) -> BoxFuture<'a, Result<Claim, Error>> {
-        async move {
-            if call.subresource.is_empty() {
-                assign(state, call, new, Some(old)).await
-            } else {
-                Ok(Claim::none())
-            }
+    async fn deleted(&self, registry: &Registry, old: &Value) {
+        let Ok(spec) = read(old) else { return };
+        let owner = Owner::of(old);
+        for holding in holdings::of(&spec) {
+            holding.release(&registry.store, &owner).await;
         }
-        .boxed()
-    }
-
-    fn deleted<'a>(&'a self, state: &'a State, old: &'a Value) -> BoxFuture<'a, ()> {
-        async move {
-            let Ok(spec) = read(old) else { return };
-            let owner = Owner::of(old);
-            for holding in holdings::of(&spec) {
-                holding.release(&state.store, &owner).await;
-            }
-            holdings::delete_endpoints(&state.store, &owner).await;
-        }
-        .boxed()
+        holdings::delete_endpoints(&registry.store, &owner).await;
     }
 }
 
@@ -70,7 +51,12 @@ fn read(service: &Value) -> Result<ServiceSpec, Error> {
 }
 
 /// Completes a Service's addresses and ports and claims them.
-async fn assign(state: &State, call: Call<'_>, new: &mut Value, old: Option<&Value>) -> Result<Claim, Error> {
+async fn assign(
+    registry: &Registry,
+    call: Call<'_>,
+    new: &mut Value,
+    old: Option<&Value>,
+) -> Result<Claim, Error> {
     let mut spec = read(new)?;
     let before = old.map(read).transpose()?;
     if let Some(before) = &before {
@@ -78,14 +64,14 @@ async fn assign(state: &State, call: Call<'_>, new: &mut Value, old: Option<&Val
         ports::keep(&mut spec, before);
     }
     addresses::normalize(&mut spec, before.as_ref());
-    let configured = addresses::families(state);
+    let configured = addresses::families(registry);
     let settled = families::settle(&mut spec, before.as_ref(), &configured, |spec| {
         new["spec"] = json!(spec);
         api::validation::service_families(new, old)
     });
-    settled.map_err(|faults| refuse(call.resource, new, faults))?;
+    settled.map_err(|errors| reject(call.resource, new, errors))?;
 
-    let mut claims = Claims::new(state, call, Owner::of(new));
+    let mut claims = Claims::new(registry, call, Owner::of(new));
     let assigned = async {
         addresses::assign(&mut claims, &mut spec, before.as_ref()).await?;
         ports::assign(&mut claims, &mut spec, before.as_ref()).await
@@ -101,6 +87,6 @@ async fn assign(state: &State, call: Call<'_>, new: &mut Value, old: Option<&Val
     }
 }
 
-fn refuse(resource: &Resource, service: &Value, faults: Vec<api::FieldError>) -> Error {
-    Error::invalid(resource, service["metadata"]["name"].as_str().unwrap_or_default(), faults)
+fn reject(resource: &Resource, service: &Value, errors: Vec<api::FieldError>) -> Error {
+    Error::invalid(resource, service["metadata"]["name"].as_str().unwrap_or_default(), errors)
 }

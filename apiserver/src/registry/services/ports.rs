@@ -74,7 +74,7 @@ pub(super) async fn assign(
                     if let Some(why) = certain(claims, asked).await? {
                         let text =
                             format!("failed to allocate requested HealthCheck NodePort {asked}: {why}");
-                        return Err(Error::Internal(text));
+                        return Err(Error::internal(text));
                     }
                     asked
                 }
@@ -149,14 +149,14 @@ async fn changed(claims: &mut Claims<'_>, new: &mut ServiceSpec, held: &HashSet<
 /// Takes the port that `spec.ports[place]` names.
 async fn ask(claims: &mut Claims<'_>, place: usize, port: i32) -> Result<i32, Error> {
     match certain(claims, port).await? {
-        Some(why) => Err(claims.refuse(format!("spec.ports[{place}].nodePort"), &json!(port), &why)),
+        Some(why) => Err(claims.reject(format!("spec.ports[{place}].nodePort"), &json!(port), &why)),
         None => Ok(port),
     }
 }
 
-/// Takes a certain port; answers why it cannot be had.
+/// Takes a certain port; returns why it cannot be had.
 async fn certain(claims: &mut Claims<'_>, port: i32) -> Result<Option<String>, Error> {
-    let (first, last) = claims.state.settings.cluster.service_node_port_range;
+    let (first, last) = claims.registry.services.service_node_port_range;
     // Upstream looks at the range only when it takes the port.
     let is_free = claims.is_dry_run();
     match u16::try_from(port).ok().filter(|port| is_free || (first..=last).contains(port)) {
@@ -175,12 +175,12 @@ async fn any(claims: &mut Claims<'_>) -> Result<i32, Error> {
     if let Some(port) = claims.imagine_port() {
         return Ok(port.into());
     }
-    let (first, last) = claims.state.settings.cluster.service_node_port_range;
+    let (first, last) = claims.registry.services.service_node_port_range;
     let size = u128::from(last - first) + 1;
     let mut taken = HashSet::new();
     for (tries, offset) in shuffled(size, band(size, 32, 128)).enumerate() {
         if tries == BLIND_TRIES {
-            let store = &claims.state.store;
+            let store = &claims.registry.store;
             taken = store.kv.keys(&ports_prefix(store)).await?.into_iter().collect();
         }
         let port = first + u16::try_from(offset).unwrap_or(0);
@@ -188,5 +188,5 @@ async fn any(claims: &mut Claims<'_>) -> Result<i32, Error> {
             return Ok(port.into());
         }
     }
-    Err(Error::Internal("failed to allocate a nodePort: range is full".to_owned()))
+    Err(Error::internal("failed to allocate a nodePort: range is full"))
 }

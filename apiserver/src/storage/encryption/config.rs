@@ -57,11 +57,11 @@ struct NamedKey {
 }
 
 pub(super) fn parse(text: &str) -> Result<Encryption, EncryptionError> {
-    let fault = |why: String| EncryptionError::Config(why);
-    let value: serde_json::Value = api::yaml::from_str(text).map_err(|error| fault(error.to_string()))?;
-    let file: Configuration = serde_json::from_value(value).map_err(|error| fault(error.to_string()))?;
+    let problem = |why: String| EncryptionError::Config(why);
+    let value: serde_json::Value = api::yaml::from_str(text).map_err(|error| problem(error.to_string()))?;
+    let file: Configuration = serde_json::from_value(value).map_err(|error| problem(error.to_string()))?;
     if file.kind != "EncryptionConfiguration" || !file.api_version.starts_with("apiserver.config.k8s.io/") {
-        return Err(fault(format!("{} {} is no EncryptionConfiguration", file.api_version, file.kind)));
+        return Err(problem(format!("{} {} is no EncryptionConfiguration", file.api_version, file.kind)));
     }
     let rule = |group: Resources| {
         let mut keys = Vec::new();
@@ -69,7 +69,7 @@ pub(super) fn parse(text: &str) -> Result<Encryption, EncryptionError> {
             keys.extend(keys_of(provider)?);
         }
         if keys.is_empty() || group.resources.is_empty() {
-            return Err(fault("each entry of resources needs resources and providers".to_owned()));
+            return Err(problem("each entry of resources needs resources and providers".to_owned()));
         }
         Ok(Rule { resources: group.resources, keys })
     };

@@ -1,4 +1,4 @@
-//! Envelope encryption with a key service: KMS v2 (KEP-3299).
+//! Envelope encryption with a KMS plugin: KMS v2 (KEP-3299).
 //!
 //! Each value has a key of its own, derived from a seed (HKDF-Expand, RFC 5869). The service encrypts only that seed,
 //! which is then stored with each value. So it is asked once for each seed, not for each object.
@@ -27,7 +27,7 @@ const TRUSTED: Duration = Duration::from_secs(180);
 /// Seeds kept, and seeds waited for. There is one for each start of a server and each change of the key.
 const SEEDS_MAX: usize = 100_000;
 
-/// One key service.
+/// One KMS plugin.
 pub(super) struct Kms {
     client: KeyManagementServiceClient<Channel>,
     seeds: Mutex<Seeds>,
@@ -87,7 +87,7 @@ impl Kms {
         }
     }
 
-    /// `None` unless the service has answered lately.
+    /// `None` unless the service has responded lately.
     pub(super) fn seal(&self, text: &[u8], place: &[u8]) -> Option<Vec<u8>> {
         let (writing, _) =
             self.seeds.lock().writing.clone().filter(|(_, heard)| heard.elapsed() < TRUSTED)?;
@@ -115,8 +115,8 @@ impl Kms {
     async fn new_seed(&self) -> Result<Arc<Writing>, Status> {
         let seed: [u8; SIZE] = rand::random();
         let request = EncryptRequest { plaintext: seed.to_vec().into(), uid: Uuid::new_v4().to_string() };
-        let answer = self.client.clone().encrypt(request).await?.into_inner();
-        let (key_id, source, annotations) = (answer.key_id, answer.ciphertext, answer.annotations);
+        let response = self.client.clone().encrypt(request).await?.into_inner();
+        let (key_id, source, annotations) = (response.key_id, response.ciphertext, response.annotations);
         if source.is_empty() || key_id.is_empty() {
             return Err(Status::internal("it gave no ciphertext, or named no key"));
         }
@@ -126,12 +126,12 @@ impl Kms {
     }
 
     async fn decrypt(&self, request: DecryptRequest, patience: Duration) {
-        let answer = tokio::time::timeout(patience, self.client.clone().decrypt(request.clone())).await;
+        let response = tokio::time::timeout(patience, self.client.clone().decrypt(request.clone())).await;
         let mut seeds = self.seeds.lock();
-        match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
-            Ok(answer) => seeds.learn(&request.ciphertext, &answer.get_ref().plaintext),
+        match response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time"))) {
+            Ok(response) => seeds.learn(&request.ciphertext, &response.get_ref().plaintext),
             Err(status) => {
-                warn!(key = request.key_id, why = status.message(), "the key service does not open a seed");
+                warn!(key = request.key_id, why = status.message(), "the KMS plugin does not open a seed");
                 if seeds.missed.len() < SEEDS_MAX {
                     seeds.missed.insert(request.ciphertext.to_vec(), request);
                 }

@@ -22,7 +22,7 @@ use self::kms::Kms;
 
 /// How every encrypted value begins.
 const MARK: &[u8] = b"k8s:enc:";
-/// How often key services are asked how they are.
+/// How often KMS plugins are asked how they are.
 const ASK_EVERY: Duration = Duration::from_secs(10);
 
 /// Why a value cannot be read or written, or the file not be used.
@@ -36,7 +36,7 @@ pub(crate) enum EncryptionError {
     /// A stored value.
     #[error("no key of the encryption configuration opens the stored object")]
     NoKey,
-    #[error("the object cannot be encrypted: the cipher failed, or the key service does not answer")]
+    #[error("the object cannot be encrypted: the cipher failed, or the KMS plugin does not respond")]
     Cipher,
 }
 
@@ -77,7 +77,7 @@ impl Encryption {
         config::parse(&std::fs::read_to_string(path)?)
     }
 
-    /// Keeps in touch with the key services, if there are any. The server is ready while all answer.
+    /// Keeps in touch with the KMS plugins, if there are any. The server is ready while all respond.
     pub(crate) fn start(&self, health: &Health, drain: &Drain) {
         let services = self.rules.iter().flat_map(|rule| &rule.keys).filter_map(|key| match &key.means {
             Means::Service(service) => Some(service.clone()),
@@ -88,11 +88,11 @@ impl Encryption {
             return;
         }
         let check = health.check("kms-providers");
-        drain.spawn_until_drain("key services", async move {
+        drain.spawn_until_drain("KMS plugins", async move {
             loop {
-                let answers =
+                let responses =
                     futures_util::future::join_all(services.iter().map(|service| service.refresh())).await;
-                match answers.into_iter().find_map(Result::err) {
+                match responses.into_iter().find_map(Result::err) {
                     Some(status) => check.fail(status.message()),
                     None => check.pass(),
                 }
@@ -101,7 +101,7 @@ impl Encryption {
         });
     }
 
-    /// Has at hand what [`Encryption::open`] needs for a value, if a key service must give that and does so in time.
+    /// Has at hand what [`Encryption::open`] needs for a value, if a KMS plugin must give that and does so in time.
     pub(super) async fn fetch_key(&self, resource: &Resource, value: &[u8], patience: Duration) {
         for key in self.keys(resource) {
             if let (Means::Service(service), Some(sealed)) = (&key.means, value.strip_prefix(&key.prefix[..]))

@@ -1,0 +1,150 @@
+//! What other servers say of what they serve: discovery and OpenAPI, merged into ours.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{StatusCode, header};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::Delegate;
+use super::proxy::ask;
+use crate::egress::Egress;
+
+const AGGREGATED: &str = "application/json;v=v2;g=apidiscovery.k8s.io;as=APIGroupDiscoveryList,\
+    application/json;v=v2beta1;g=apidiscovery.k8s.io;as=APIGroupDiscoveryList";
+
+/// What a server says of one group version.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Documents {
+    /// As in the aggregated discovery document.
+    pub(super) resources: Vec<Value>,
+    /// The whole OpenAPI v2 document of the server, and its mark of it.
+    v2: Option<Bytes>,
+    etag: String,
+    pub(super) v3: Option<Bytes>,
+}
+
+/// Asks the server what it serves. What it does not say stays as known.
+pub(crate) async fn learn(egress: &Egress, delegate: &Delegate) -> Arc<Documents> {
+    let known = &delegate.documents;
+    let resources = resources(egress, delegate).await.unwrap_or_else(|| known.resources.clone());
+    let mark = [(header::IF_NONE_MATCH, known.etag.as_str()), (header::ACCEPT, "application/json")];
+    let mark = if known.etag.is_empty() { &mark[1..] } else { &mark[..] };
+    let (v2, etag, v3) = match ask(egress, delegate, "/openapi/v2", mark).await {
+        Ok((StatusCode::OK, headers, text)) => {
+            let etag = headers.get(header::ETAG).and_then(|value| value.to_str().ok()).unwrap_or_default();
+            let path = format!("/openapi/v3/{}", delegate.place());
+            let v3 = ask(egress, delegate, &path, &[(header::ACCEPT, "application/json")]).await;
+            let v3 = v3.ok().filter(|(code, ..)| code.is_success()).map(|(.., text)| text);
+            (Some(text), etag.to_owned(), v3)
+        }
+        _ => (known.v2.clone(), known.etag.clone(), known.v3.clone()),
+    };
+    Arc::new(Documents { resources, v2, etag, v3 })
+}
+
+async fn resources(egress: &Egress, delegate: &Delegate) -> Option<Vec<Value>> {
+    let parse = |text: &Bytes| serde_json::from_slice::<Value>(text).ok();
+    if let Ok((StatusCode::OK, _, text)) =
+        ask(egress, delegate, "/apis", &[(header::ACCEPT, AGGREGATED)]).await
+        && let Some(all) = parse(&text).filter(|all| all["kind"] == "APIGroupDiscoveryList")
+    {
+        let groups = all["items"].as_array()?.iter();
+        let mut versions = groups
+            .filter(|group| group["metadata"]["name"] == *delegate.group)
+            .flat_map(|group| group["versions"].as_array().into_iter().flatten());
+        return versions.find(|one| one["version"] == *delegate.version)?["resources"].as_array().cloned();
+    }
+    let path = format!("/{}", delegate.place());
+    let (code, _, text) = ask(egress, delegate, &path, &[(header::ACCEPT, "application/json")]).await.ok()?;
+    Some(from_plain(&parse(&text).filter(|_| code.is_success())?))
+}
+
+/// The resources of a plain `APIResourceList` as the aggregated document has them.
+fn from_plain(list: &Value) -> Vec<Value> {
+    let mut resources: Vec<Value> = Vec::new();
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let entries = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let kind = |entry: &Value| json!({"group": text(&entry["group"]), "version": text(&entry["version"]), "kind": entry["kind"]});
+    for entry in entries.iter().filter(|entry| !text(&entry["name"]).contains('/')) {
+        let scope = if entry["namespaced"] == true { "Namespaced" } else { "Cluster" };
+        let mut resource = json!({"resource": entry["name"], "responseKind": kind(entry), "scope": scope,
+            "singularResource": text(&entry["singularName"]), "verbs": entry["verbs"]});
+        for field in ["shortNames", "categories"] {
+            if !entry[field].is_null() {
+                resource[field] = entry[field].clone();
+            }
+        }
+        let begin = format!("{}/", text(&entry["name"]));
+        let part = |part: &Value| {
+            let name = text(&part["name"]).strip_prefix(&begin)?.to_owned();
+            Some(json!({"subresource": name, "responseKind": kind(part), "verbs": part["verbs"]}))
+        };
+        let parts: Vec<Value> = entries.iter().filter_map(part).collect();
+        if !parts.is_empty() {
+            resource["subresources"] = parts.into();
+        }
+        resources.push(resource);
+    }
+    resources
+}
+
+/// Adds the paths of other servers to our OpenAPI v2 document, and the definitions that we do not have.
+pub(crate) fn merge_v2(ours: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
+    let theirs: Vec<(String, Value)> = delegates
+        .iter()
+        .filter_map(|one| {
+            let text = one.documents.v2.as_ref()?;
+            Some((format!("/{}/", one.place()), serde_json::from_slice(text).ok()?))
+        })
+        .collect();
+    if theirs.is_empty() {
+        return ours;
+    }
+    let Ok(mut document) = serde_json::from_slice::<Value>(&ours) else { return ours };
+    for (begin, mut other) in theirs {
+        for field in ["paths", "definitions"] {
+            let (Value::Object(from), Some(to)) = (other[field].take(), document[field].as_object_mut())
+            else {
+                continue;
+            };
+            for (name, item) in from {
+                let belongs = field == "definitions" || format!("{name}/").starts_with(&begin);
+                if belongs && !to.contains_key(&name) {
+                    to.insert(name, item);
+                }
+            }
+        }
+    }
+    document.to_string().into_bytes()
+}
+
+/// Adds the documents of other servers to our index of OpenAPI v3.
+pub(crate) fn merge_v3(ours: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
+    let Ok(mut index) = serde_json::from_slice::<Value>(&ours) else { return ours };
+    for (one, text) in delegates.iter().filter_map(|one| Some((one, one.openapi_v3()?))) {
+        let digest: String = Sha256::digest(text).iter().map(|byte| format!("{byte:02X}")).collect();
+        let url = format!("/openapi/v3/{}?hash={digest}", one.place());
+        index["paths"][one.place()] = json!({"serverRelativeURL": url});
+    }
+    index.to_string().into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_list_tells_the_same_as_an_aggregated_one() {
+        let list = json!({"resources": [
+            {"name": "flunders", "singularName": "flunder", "namespaced": true, "kind": "Flunder", "verbs": ["get"], "shortNames": ["fl"]},
+            {"name": "flunders/status", "singularName": "", "namespaced": true, "kind": "Flunder", "verbs": ["update"]},
+        ]});
+        let kind = json!({"group": "", "version": "", "kind": "Flunder"});
+        let expected = json!([{"resource": "flunders", "responseKind": kind, "scope": "Namespaced", "singularResource": "flunder",
+            "verbs": ["get"], "shortNames": ["fl"],
+            "subresources": [{"subresource": "status", "responseKind": kind, "verbs": ["update"]}]}]);
+        assert_eq!(Value::from(from_plain(&list)), expected);
+    }
+}

@@ -1,0 +1,149 @@
+//! Passing requests on to the server of a group version, which trusts this one to say who calls.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use k8s_openapi::api::core::v1::Service;
+
+use super::Delegate;
+use crate::egress::Egress;
+use crate::egress::endpoints::{self, Who};
+use crate::egress::tunnel::{Target, pass};
+use crate::error::Error;
+use crate::request::User;
+
+/// A request that is no watch and no stream is served by then.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Questions of this server itself are served much sooner.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest document that is read.
+const DOCUMENT_MAX: usize = 16 << 20;
+const EXTRA: &str = "x-remote-extra-";
+
+/// Sends the request to the server of the group version and gives back its response as it comes.
+pub(crate) async fn forward(
+    egress: &Egress,
+    mut request: Request<Body>,
+    user: &User,
+    delegate: &Delegate,
+) -> Result<Response, Error> {
+    let unavailable = || (StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n").into_response();
+    if !delegate.is_available {
+        return Ok(unavailable());
+    }
+    let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    let Ok(target) = target(egress, delegate, path).await else { return Ok(unavailable()) };
+    identify(request.headers_mut(), user);
+    // This is the time until the response begins; streams may go on from there.
+    match tokio::time::timeout(TIMEOUT, pass(&egress.drain, request, &target)).await {
+        Ok(reply) => reply,
+        Err(_) => Err(Error::Unavailable(format!("{} does not respond in time", delegate.place()))),
+    }
+}
+
+/// Asks the server for a document, as this server itself.
+pub(crate) async fn ask(
+    egress: &Egress,
+    delegate: &Delegate,
+    path: &str,
+    headers: &[(HeaderName, &str)],
+) -> Result<(StatusCode, HeaderMap, Bytes), String> {
+    let target = target(egress, delegate, path.to_owned()).await.map_err(|error| error.to_string())?;
+    let mut request = Request::new(Body::empty());
+    for (name, value) in headers {
+        let value = HeaderValue::from_str(value).map_err(|error| error.to_string())?;
+        request.headers_mut().insert(name, value);
+    }
+    let groups = vec!["system:masters".to_owned()];
+    let user = User { name: "system:kube-aggregator".to_owned(), groups, ..User::default() };
+    identify(request.headers_mut(), &user);
+    let place = format!("https://{}:{}{path}", target.host, target.port);
+    let exchange = async {
+        let reply = pass(&egress.drain, request, &target).await.map_err(|error| error.to_string())?;
+        let (parts, body) = reply.into_parts();
+        let body = Limited::new(body, DOCUMENT_MAX).collect().await.map_err(|error| error.to_string())?;
+        Ok::<_, String>((parts.status, parts.headers, body.to_bytes()))
+    };
+    match tokio::time::timeout(QUESTION_TIMEOUT, exchange).await {
+        Ok(reply) => reply.map_err(|why| format!("failing or missing response from {place}: {why}")),
+        Err(_) => Err(format!("timed out waiting for {place}")),
+    }
+}
+
+async fn target(egress: &Egress, delegate: &Delegate, path: String) -> Result<Target, Error> {
+    let (namespace, name, port) = &delegate.service;
+    let cache = egress.caches.of("", "services").await?;
+    let service = cache.get(namespace, name).and_then(|object| object.typed::<Service>());
+    let spec = service.as_ref().and_then(|service| service.spec.as_ref());
+    let spec = spec.ok_or_else(|| Error::not_found(&*cache.resource, name))?;
+    let (host, port) = match (spec.external_name.as_ref(), spec.cluster_ip.as_ref()) {
+        (Some(host), _) if spec.type_.as_deref() == Some("ExternalName") => (host.clone(), *port),
+        (_, Some(address)) if !delegate.routes_to_endpoints => (address.clone(), *port),
+        _ => endpoints::pick(&egress.caches, namespace, name, &port.to_string(), Who::Anybody).await?,
+    };
+    let name = Some(format!("{name}.{namespace}.svc"));
+    Ok(Target { host, port, path, tls: Some(delegate.tls.current()), name, client_host: None })
+}
+
+/// Says who calls, and lets nothing pass that the client said about it.
+fn identify(headers: &mut HeaderMap, user: &User) {
+    let said: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| ["x-remote-", "impersonate-"].iter().any(|begin| name.as_str().starts_with(begin)))
+        .cloned()
+        .collect();
+    said.iter().for_each(|name| drop(headers.remove(name)));
+    let mut say = |name: &str, value: &str| {
+        let name = HeaderName::from_bytes(name.as_bytes());
+        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value.as_bytes())) {
+            headers.append(name, value);
+        }
+    };
+    say("x-remote-user", &user.name);
+    if !user.uid.is_empty() {
+        say("x-remote-uid", &user.uid);
+    }
+    user.groups.iter().for_each(|group| say("x-remote-group", group));
+    for (key, values) in &user.extra {
+        let name = format!("{EXTRA}{}", escape(key));
+        values.iter().for_each(|value| say(&name, value));
+    }
+}
+
+/// What a header name cannot hold becomes `%2F`.
+fn escape(key: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte);
+    key.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_cannot_say_who_it_is() {
+        let mut headers = HeaderMap::new();
+        for name in ["x-remote-user", "x-remote-group", "x-remote-extra-a", "impersonate-user"] {
+            headers.insert(HeaderName::from_static(name), HeaderValue::from_static("root"));
+        }
+        let extra = [("example.com/id".to_owned(), vec!["7".to_owned()])].into();
+        let groups = vec!["dev".to_owned(), "ops".to_owned()];
+        identify(&mut headers, &User { name: "bób".to_owned(), uid: String::new(), groups, extra });
+        let mut shown: Vec<_> =
+            headers.iter().map(|(k, v)| format!("{k}={}", String::from_utf8_lossy(v.as_bytes()))).collect();
+        shown.sort();
+        let expected = [
+            "x-remote-extra-example.com%2fid=7",
+            "x-remote-group=dev",
+            "x-remote-group=ops",
+            "x-remote-user=bób",
+        ];
+        assert_eq!(shown, expected);
+    }
+}

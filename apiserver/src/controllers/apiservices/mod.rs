@@ -1,0 +1,252 @@
+//! Watching the APIServices: who serves what, and whether they respond.
+
+mod availability;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{join_all, select_all};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
+    APIService, APIServiceSpec, ServiceReference,
+};
+use process::Reloading;
+use process::health::Check;
+use serde_json::Value;
+use tracing::info;
+
+use self::availability::{Failure, inspect};
+use super::Loopback;
+use crate::aggregator::{Delegate, Documents, ask, learn};
+use crate::clock;
+use crate::egress::Egress;
+use crate::egress::endpoints::belongs_to;
+use crate::error::Error;
+use crate::metrics::{UNAVAILABLE, UNAVAILABLE_TOTAL};
+use crate::registry::crd::set_condition;
+use crate::request::{Request, Verb};
+use crate::settings::AggregationArgs;
+use crate::storage::{Cache, Object};
+use crate::tls::{self, unverified};
+
+/// A server that responds is asked again after this long, even if nothing changed.
+const RECHECK: Duration = Duration::from_secs(30);
+/// One that does not is asked again sooner.
+const RETRY: Duration = Duration::from_secs(2);
+/// Changes that come together are looked at together.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The last look at a server.
+struct Seen {
+    at: Instant,
+    /// What the cluster said of it then; another look is due when this changes.
+    circumstances: String,
+    delegate: Arc<Delegate>,
+    verdict: Result<(), Failure>,
+}
+
+/// Keeps the delegates and their conditions until the server ends.
+pub(super) async fn run(client: Loopback, egress: Arc<Egress>, flags: AggregationArgs, known: Check) {
+    let names =
+        [("apiregistration.k8s.io", "apiservices"), ("", "services"), ("discovery.k8s.io", "endpointslices")];
+    let mut caches: Vec<Arc<Cache>> = Vec::new();
+    for (group, plural) in names {
+        caches.push(client.cache(group, plural, RETRY).await);
+    }
+    let mut changes: Vec<_> = caches.iter().map(|cache| cache.subscribe()).collect();
+    let mut seen = HashMap::new();
+    loop {
+        changes.iter_mut().for_each(|change| drop(change.borrow_and_update()));
+        let settled = look(&client, &egress, &flags, &caches, &mut seen).await;
+        known.pass();
+        if let Err(why) = &settled {
+            info!(%why, "the condition of an APIService is not written yet");
+        }
+        let is_fine = settled.is_ok() && seen.values().all(|seen: &Seen| seen.verdict.is_ok());
+        let change = select_all(changes.iter_mut().map(|change| Box::pin(change.changed())));
+        let _ = tokio::time::timeout(if is_fine { RECHECK } else { RETRY }, change).await;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn look(
+    client: &Loopback,
+    egress: &Egress,
+    flags: &AggregationArgs,
+    caches: &[Arc<Cache>],
+    seen: &mut HashMap<String, Seen>,
+) -> Result<(), Error> {
+    let services: Vec<_> = caches[0]
+        .list("")
+        .iter()
+        .filter_map(|object| Some((object.clone(), object.typed::<APIService>()?)))
+        .collect();
+    let looks = services.iter().filter_map(|(object, service)| {
+        let spec = service.spec.as_ref()?;
+        let reference = spec.service.as_ref()?;
+        let known = seen.remove(&*object.name);
+        Some(async {
+            (object.name.to_string(), examine(egress, flags, caches, spec, reference, known).await)
+        })
+    });
+    let looks: Vec<_> = looks.collect();
+    let looks = join_all(looks).await;
+    for gone in seen.keys() {
+        let _ = UNAVAILABLE.remove_label_values(&[gone]);
+    }
+    *seen = looks.into_iter().collect();
+    for (name, seen) in &*seen {
+        UNAVAILABLE.with_label_values(&[name]).set(seen.verdict.is_err().into());
+    }
+    client.scheme.set_delegates(seen.values().map(|seen| seen.delegate.clone()).collect());
+    for (object, _) in &services {
+        let condition = match seen.get(&*object.name).map(|seen| &seen.verdict) {
+            None => {
+                mark_local(client, &caches[0], object).await?;
+                continue;
+            }
+            Some(Ok(())) => ("True", "Passed", "all checks passed"),
+            Some(Err(problem)) => ("False", problem.reason, problem.message.as_str()),
+        };
+        report(client, &caches[0], object.value(), condition).await?;
+    }
+    Ok(())
+}
+
+/// What this server serves itself is always there. As that is so from the beginning, nobody owns the condition.
+async fn mark_local(client: &Loopback, cache: &Cache, service: &Object) -> Result<(), Error> {
+    const CONDITION: (&str, &str, &str) = ("True", "Local", "Local APIServices are always available");
+    let mark = |service: &mut Value| {
+        set_condition(&mut service["status"], "Available", CONDITION, &clock::now());
+        Ok(())
+    };
+    let mut marked = service.value();
+    mark(&mut marked)?;
+    if marked != service.value() {
+        client.store.edit(&cache.resource, "", &service.name, mark).await?;
+    }
+    Ok(())
+}
+
+async fn report(
+    client: &Loopback,
+    cache: &Cache,
+    mut service: Value,
+    condition: (&str, &str, &str),
+) -> Result<(), Error> {
+    let before = service["status"].clone();
+    set_condition(&mut service["status"], "Available", condition, &clock::now());
+    if service["status"] == before {
+        return Ok(());
+    }
+    let name = service["metadata"]["name"].as_str().unwrap_or_default();
+    let mut conditions = before["conditions"].as_array().into_iter().flatten();
+    let was_there = conditions.any(|old| old["type"] == "Available" && old["status"] == "True");
+    let mut request = Request::own(Verb::Update, &cache.resource, "", name, &service);
+    "status".clone_into(&mut request.subresource);
+    match client.send(&request).await {
+        Ok(_) if was_there && condition.0 == "False" => {
+            UNAVAILABLE_TOTAL.with_label_values(&[name, condition.1]).inc();
+            Ok(())
+        }
+        // Another server said the same, or will.
+        Ok(_) | Err(Error::Conflict { .. } | Error::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Looks at one server, unless the last look still holds.
+async fn examine(
+    egress: &Egress,
+    flags: &AggregationArgs,
+    caches: &[Arc<Cache>],
+    spec: &APIServiceSpec,
+    reference: &ServiceReference,
+    known: Option<Seen>,
+) -> Seen {
+    let text = |text: &Option<String>| text.clone().unwrap_or_default();
+    let (namespace, name) = (text(&reference.namespace), text(&reference.name));
+    let service = caches[1].get(&namespace, &name);
+    let slices: Vec<_> = caches[2]
+        .list(&namespace)
+        .iter()
+        .filter_map(|object| Some((object.revision, object.typed::<EndpointSlice>()?)))
+        .filter(|(_, slice)| belongs_to(slice, &name))
+        .collect();
+    let revisions: Vec<i64> = service
+        .iter()
+        .map(|object| object.revision)
+        .chain(slices.iter().map(|(revision, _)| *revision))
+        .collect();
+    let circumstances = format!("{revisions:?} {spec:?}");
+    let holds = |known: &Seen| {
+        let life = if known.verdict.is_ok() { RECHECK } else { RETRY };
+        known.circumstances == circumstances && known.at.elapsed() < life
+    };
+    let known = match known {
+        Some(known) if holds(&known) => return known,
+        known => known,
+    };
+    let documents = known.map_or_else(Arc::<Documents>::default, |known| known.delegate.documents.clone());
+    let port = u16::try_from(availability::port(reference)).unwrap_or_default();
+    let (tls, trust) = match trust(flags, spec) {
+        Ok(tls) => (tls, Ok(())),
+        Err(message) => {
+            (egress.any_tls.clone().into(), Err(Failure { reason: "FailedDiscoveryCheck", message }))
+        }
+    };
+    let mut delegate = Delegate {
+        group: text(&spec.group),
+        version: text(&spec.version),
+        priorities: (spec.group_priority_minimum, spec.version_priority),
+        service: (namespace, name, port),
+        tls,
+        routes_to_endpoints: flags.enable_aggregator_routing,
+        is_available: false,
+        documents,
+    };
+    let service = service.and_then(|object| object.typed::<Service>());
+    let slices: Vec<&EndpointSlice> = slices.iter().map(|(_, slice)| &**slice).collect();
+    let mut verdict = inspect(reference, service.as_deref(), &slices).and(trust);
+    if verdict.is_ok() {
+        verdict = probe(egress, &delegate).await;
+    }
+    if verdict.is_ok() {
+        delegate.is_available = true;
+        delegate.documents = learn(egress, &delegate).await;
+    }
+    Seen { at: Instant::now(), circumstances, delegate: Arc::new(delegate), verdict }
+}
+
+/// Whether the server responds for its group version.
+async fn probe(egress: &Egress, delegate: &Delegate) -> Result<(), Failure> {
+    let path = format!("/{}", delegate.place());
+    let message = match ask(egress, delegate, &path, &[]).await {
+        Ok((code, ..)) if code.is_success() => return Ok(()),
+        Ok((code, ..)) => format!("bad status from {path}: {}", code.as_u16()),
+        Err(why) => why,
+    };
+    Err(Failure { reason: "FailedDiscoveryCheck", message })
+}
+
+/// How to know the server, and how it knows us.
+fn trust(
+    flags: &AggregationArgs,
+    spec: &APIServiceSpec,
+) -> Result<Reloading<Arc<rustls::ClientConfig>>, String> {
+    let (certificate, key) = (flags.proxy_client_cert_file.clone(), flags.proxy_client_key_file.clone());
+    let ca = spec.ca_bundle.clone().unwrap_or_default().0;
+    let is_unverified = spec.insecure_skip_tls_verify == Some(true);
+    let config = Reloading::new(tls::paths([&certificate, &key]), move || {
+        let identity = tls::identity(&certificate, &key)?;
+        let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
+        let config = if is_unverified { unverified(identity) } else { tls::client(&ca, identity) };
+        config.map(Arc::new)
+    });
+    config.map_err(|error: process::tls::TlsError| match std::error::Error::source(&error) {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    })
+}

@@ -1,0 +1,166 @@
+//! The config map `extension-apiserver-authentication`: servers behind this one read there whose word about a
+//! user they may take.
+//!
+//! Several API servers may have different CAs, as during a rotation. Each adds its own, and removes only
+//! what is no longer valid.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+use tracing::warn;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::{Loopback, builtin};
+use crate::error::Error;
+use crate::request::{Request, Verb};
+use crate::settings::AuthenticationArgs;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "extension-apiserver-authentication";
+/// How often the config map is compared with the files, and how often these are checked for a change.
+const EVERY: Duration = Duration::from_secs(60);
+const FILES_EVERY: Duration = Duration::from_secs(1);
+const REQUEST_HEADERS: &str = "requestheader-";
+
+/// Keeps the config map until the server ends.
+pub(super) async fn keep(client: Loopback, flags: AuthenticationArgs) {
+    loop {
+        let published = own(&flags);
+        if let Err(why) = publish(&client, published.clone()).await {
+            warn!(%why, "cannot publish the client CAs");
+            tokio::time::sleep(FILES_EVERY).await;
+            continue;
+        }
+        let Ok(cache) = client.caches.of("", "configmaps").await else { continue };
+        let mut changes = cache.subscribe();
+        let known = cache.get(NAMESPACE, NAME).map(|object| object.revision);
+        let changed = async {
+            while cache.get(NAMESPACE, NAME).map(|object| object.revision) == known {
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        let renewed = async {
+            while own(&flags) == published {
+                tokio::time::sleep(FILES_EVERY).await;
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(EVERY, changed) => {}
+            () = renewed => {}
+        }
+    }
+}
+
+async fn publish(client: &Loopback, own: Map<String, Value>) -> Result<(), Error> {
+    let resource = builtin("", "v1", "configmaps");
+    if own.is_empty() {
+        return Ok(());
+    }
+    let Some(known) = client.caches.cache(resource).await?.get(NAMESPACE, NAME) else {
+        let object = json!({"metadata": {"name": NAME, "namespace": NAMESPACE}, "data": own});
+        return client.ensure(resource, &object).await;
+    };
+    let mut object = known.value();
+    let data = merge(object["data"].as_object().cloned().unwrap_or_default(), own, Timestamp::now());
+    if object["data"].as_object() == Some(&data) {
+        return Ok(());
+    }
+    object["data"] = data.into();
+    client.try_send(&Request::own(Verb::Update, resource, NAMESPACE, NAME, &object)).await
+}
+
+/// What this server would have them believe.
+fn own(flags: &AuthenticationArgs) -> Map<String, Value> {
+    let read = |path: &Option<PathBuf>| path.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
+    let mut data = Map::new();
+    if let Some(ca) = read(&flags.client_ca_file) {
+        data.insert("client-ca-file".to_owned(), ca.into());
+    }
+    if let Some(ca) = read(&flags.requestheader_client_ca_file) {
+        let lists = [
+            ("allowed-names", &flags.requestheader_allowed_names),
+            ("username-headers", &flags.requestheader_username_headers),
+            ("uid-headers", &flags.requestheader_uid_headers),
+            ("group-headers", &flags.requestheader_group_headers),
+            ("extra-headers-prefix", &flags.requestheader_extra_headers_prefix),
+        ];
+        data.insert(format!("{REQUEST_HEADERS}client-ca-file"), ca.into());
+        for (name, list) in lists {
+            data.insert(format!("{REQUEST_HEADERS}{name}"), json!(list).to_string().into());
+        }
+    }
+    data
+}
+
+/// What is known together with what is ours: certificates that are still valid, and lists without repetition.
+fn merge(mut known: Map<String, Value>, own: Map<String, Value>, now: Timestamp) -> Map<String, Value> {
+    for (name, value) in own {
+        let (old, new) = (
+            known.get(&name).and_then(Value::as_str).unwrap_or_default(),
+            value.as_str().unwrap_or_default(),
+        );
+        let merged = if name.ends_with("-file") {
+            certificates(&format!("{old}\n{new}"), now)
+        } else {
+            let parse = |text: &str| serde_json::from_str::<Vec<String>>(text).unwrap_or_default();
+            let (mut list, more) = (parse(old), parse(new));
+            // No names at all stand for any name.
+            if name.ends_with("allowed-names") && !old.is_empty() && (list.is_empty() || more.is_empty()) {
+                list.clear();
+            } else {
+                let more: Vec<_> = more.into_iter().filter(|one| !list.contains(one)).collect();
+                list.extend(more);
+            }
+            json!(list).to_string()
+        };
+        known.insert(name, merged.into());
+    }
+    known
+}
+
+fn certificates(pem: &str, now: Timestamp) -> String {
+    let mut seen = Vec::new();
+    for certificate in process::tls::certificates(pem.as_bytes()).unwrap_or_default() {
+        let end = X509Certificate::from_der(&certificate)
+            .map(|(_, parsed)| parsed.validity().not_after.timestamp());
+        if end.is_ok_and(|end| end > now.as_second()) && !seen.contains(&certificate) {
+            seen.push(certificate);
+        }
+    }
+    let block = |certificate: &[u8]| {
+        let text = STANDARD.encode(certificate);
+        let lines: Vec<&str> =
+            text.as_bytes().chunks(64).filter_map(|line| std::str::from_utf8(line).ok()).collect();
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    };
+    seen.iter().map(|certificate| block(certificate)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cas_of_several_servers_stand_side_by_side_once() {
+        let make =
+            || rcgen::generate_simple_self_signed(vec!["a".to_owned()]).unwrap().cert.pem().replace('\r', "");
+        let (one, other) = (make(), make());
+        let data = |ca: &str, names: &str| -> Map<String, Value> {
+            let object = json!({"client-ca-file": ca, "requestheader-allowed-names": names});
+            object.as_object().unwrap().clone()
+        };
+        let now = Timestamp::now();
+        let first = merge(Map::new(), data(&one, r#"["a"]"#), now);
+        let both = merge(first.clone(), data(&other, r#"["b"]"#), now);
+        assert_eq!(both["client-ca-file"], format!("{one}{other}"));
+        assert_eq!(both["requestheader-allowed-names"], r#"["a","b"]"#);
+        assert_eq!(merge(both.clone(), data(&one, r#"["a"]"#), now), both);
+        assert_eq!(merge(both, data(&one, "[]"), now)["requestheader-allowed-names"], "[]");
+    }
+}

@@ -1,0 +1,79 @@
+//! A deleted CRD goes when its last object is gone.
+
+use std::sync::Arc;
+
+use api::Resource;
+use serde_json::{Value, json};
+
+use super::{names, resources, update, wait};
+use crate::controllers::Loopback;
+use crate::error::Error;
+use crate::registry::crd::FINALIZER;
+use crate::request::{Request, Verb};
+use crate::storage::{Cache, Object};
+
+/// Finishes deleted CRDs for ever; apart from the others, as that may take long.
+pub(super) async fn run(client: &Loopback, crds: &Cache) {
+    let mut changes = crds.subscribe();
+    loop {
+        changes.borrow_and_update();
+        let mut result = Ok(());
+        for crd in crds.list("").iter().filter(|one| is_going(one)) {
+            result = result.and(finish(client, crds, &crd.value()).await);
+        }
+        wait(&mut changes, result).await;
+    }
+}
+
+fn is_going(crd: &Object) -> bool {
+    serde_json::from_slice::<Value>(&crd.metadata())
+        .is_ok_and(|metadata| !metadata["deletionTimestamp"].is_null())
+}
+
+/// Deletes the objects, then lets the CRD go.
+async fn finish(client: &Loopback, crds: &Cache, crd: &Value) -> Result<(), Error> {
+    let finalizers = crd["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+        return Ok(());
+    }
+    if names::is_established(crd)
+        && let Some(resource) = resources::stored(crd)
+    {
+        let metadata = &crd["metadata"];
+        let present = || crds.get("", metadata["name"].as_str().unwrap_or_default());
+        clear(client, &resource, || {
+            present().is_some_and(|it| it.value()["metadata"]["uid"] == metadata["uid"])
+        })
+        .await?;
+    }
+    let mut freed = crd.clone();
+    let rest: Vec<_> = finalizers.into_iter().filter(|finalizer| finalizer != FINALIZER).collect();
+    freed["metadata"]["finalizers"] = json!(rest);
+    update(client, &freed, "").await
+}
+
+/// Another server may finish first, and the kind may come anew: objects go only if they were seen while it `is_same`.
+async fn clear(client: &Loopback, resource: &Arc<Resource>, is_same: impl Fn() -> bool) -> Result<(), Error> {
+    let cache = client.caches.cache(&client.scheme.stored(resource)).await?;
+    client.caches.fresh().await?;
+    let objects = cache.list("");
+    client.caches.fresh().await?;
+    if !is_same() {
+        return Ok(());
+    }
+    for object in &objects {
+        let mut request = Request::own(Verb::Delete, resource, &object.namespace, &object.name, &Value::Null);
+        request.options.is_crd_cleanup = true;
+        request.options.delete.preconditions.get_or_insert_default().uid =
+            object.value()["metadata"]["uid"].as_str().map(str::to_owned);
+        client.try_send(&request).await?;
+    }
+    client.caches.fresh().await?;
+    cache.check_readable("", "")?;
+    let left = cache.list("").len();
+    if left > 0 {
+        Err(Error::Opaque(format!("{left} objects of {} wait for their finalizers", resource.plural)))
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! CustomResourceDefinitions: what makes a kind out of one.
+//!
+//! Each server watches all CRDs, decides on their names, serves what is established, and clears
+//! away the objects of those that are deleted. Several servers come to the same results.
+
+mod autoregister;
+mod finalizer;
+mod names;
+mod resources;
+
+use std::time::Duration;
+
+use process::health::Check;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tracing::info;
+
+use super::Loopback;
+use crate::clock;
+use crate::error::Error;
+use crate::request::{Request, Verb};
+use crate::storage::Cache;
+
+/// What could not be done is tried again after this long.
+const RETRY: Duration = Duration::from_secs(1);
+const GROUP: &str = "apiextensions.k8s.io";
+
+/// Watches the CRDs until the server ends.
+pub(super) async fn run(client: Loopback, known: Check) {
+    let cache = client.cache(GROUP, "customresourcedefinitions", RETRY).await;
+    tokio::join!(watch(&client, &cache, &known), finalizer::run(&client, &cache));
+}
+
+async fn watch(client: &Loopback, cache: &Cache, known: &Check) {
+    let (mut changes, mut served) = (cache.subscribe(), Vec::new());
+    loop {
+        changes.borrow_and_update();
+        let crds: Vec<Value> = cache.list("").iter().map(|object| object.value()).collect();
+        serve(client, &crds, &mut served);
+        known.pass();
+        let result = settle(client, crds, &mut served).await;
+        let published = autoregister::publish(client).await;
+        wait(&mut changes, result.and(published)).await;
+    }
+}
+
+/// Until the CRDs change, or it is time for another try.
+async fn wait(changes: &mut watch::Receiver<u64>, result: Result<(), Error>) {
+    if let Err(why) = result {
+        info!(%why, "a custom kind is not settled yet");
+        let _ = tokio::time::timeout(RETRY, changes.changed()).await;
+    } else {
+        changes.changed().await.expect("the caller holds the cache");
+    }
+}
+
+/// Serves every version of the established CRDs; `known` is what they were at the last look.
+fn serve(client: &Loopback, crds: &[Value], known: &mut Vec<Value>) {
+    let established: Vec<_> = crds.iter().filter(|crd| names::is_established(crd)).collect();
+    // A new spec has a new generation.
+    let shape = |crd: &&Value| {
+        let metadata = &crd["metadata"];
+        let names = &crd["status"]["acceptedNames"];
+        json!({"name": metadata["name"], "uid": metadata["uid"], "generation": metadata["generation"],
+            "deleted": metadata["deletionTimestamp"], "names": names})
+    };
+    let shapes: Vec<_> = established.iter().map(shape).collect();
+    if shapes != *known {
+        client.scheme.set_custom(established.into_iter().flat_map(resources::of).collect());
+        for old in known.iter() {
+            let new = shapes.iter().find(|new| new["uid"] == old["uid"]);
+            if new.is_none_or(|new| new["generation"] != old["generation"] && new["deleted"].is_null()) {
+                client.caches.redefine(old["name"].as_str().unwrap_or_default(), new.is_some());
+            }
+        }
+        *known = shapes;
+    }
+}
+
+/// Writes what the server decided into the CRDs' status.
+async fn settle(client: &Loopback, mut crds: Vec<Value>, served: &mut Vec<Value>) -> Result<(), Error> {
+    for place in 0..crds.len() {
+        if crds[place]["metadata"]["deletionTimestamp"].is_null()
+            && let Some(status) = names::decide(&crds[place], &crds, &clock::now())
+        {
+            crds[place]["status"] = status;
+            // First, because a client that sees `Established` creates objects at once.
+            serve(client, &crds, served);
+            update(client, &crds[place], "status").await?;
+            // A cache without this write would take the kind away again.
+            client.caches.fresh().await?;
+            // Others may ask for the same names: decide on them with this result in mind.
+            return Err(Error::Opaque("names were decided".to_owned()));
+        }
+    }
+    Ok(())
+}
+
+async fn update(client: &Loopback, crd: &Value, subresource: &str) -> Result<(), Error> {
+    let resource = api::resource::find(GROUP, "v1", "customresourcedefinitions").expect("CRDs are built in");
+    let name = crd["metadata"]["name"].as_str().unwrap_or_default();
+    let mut request = Request::own(Verb::Update, resource, "", name, crd);
+    subresource.clone_into(&mut request.subresource);
+    client.try_send(&request).await
+}

@@ -1,0 +1,126 @@
+//! Which of the names that a CRD asks for are free.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::registry::crd::set_condition;
+
+/// Whether objects of the kind may be served.
+pub(super) fn is_established(crd: &Value) -> bool {
+    condition(crd, "Established").is_some_and(|condition| condition["status"] == "True")
+}
+
+fn condition<'a>(crd: &'a Value, kind: &str) -> Option<&'a Value> {
+    crd["status"]["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The status that the CRD should have; `None` if it has it.
+pub(super) fn decide(crd: &Value, all: &[Value], now: &str) -> Option<Value> {
+    let (wanted, held) = (&crd["spec"]["names"], &crd["status"]["acceptedNames"]);
+    let others = all.iter().filter(|other| {
+        other["spec"]["group"] == crd["spec"]["group"] && other["metadata"]["name"] != crd["metadata"]["name"]
+    });
+    let (mut resources, mut kinds) = (BTreeSet::new(), BTreeSet::new());
+    for names in others.map(|other| &other["status"]["acceptedNames"]) {
+        resources.extend([text(&names["plural"]), text(&names["singular"])]);
+        resources.extend(names["shortNames"].as_array().into_iter().flatten().map(text));
+        kinds.extend([text(&names["kind"]), text(&names["listKind"])]);
+    }
+
+    let mut accepted = held.as_object().cloned().unwrap_or_default();
+    let mut conflict = None;
+    let mut check = |field: &str, names: Vec<&str>, taken: &BTreeSet<&str>, reason: &'static str| match names
+        .iter()
+        .find(|name| !name.is_empty() && taken.contains(*name))
+    {
+        Some(name) => conflict = Some((reason, format!("{name:?} is already in use"))),
+        None if wanted[field].is_null() => drop(accepted.remove(field)),
+        None => drop(accepted.insert(field.to_owned(), wanted[field].clone())),
+    };
+    check("plural", vec![text(&wanted["plural"])], &resources, "PluralConflict");
+    check("singular", vec![text(&wanted["singular"])], &resources, "SingularConflict");
+    let short = wanted["shortNames"].as_array().into_iter().flatten().map(text).collect();
+    check("shortNames", short, &resources, "ShortNamesConflict");
+    check("kind", vec![text(&wanted["kind"])], &kinds, "KindConflict");
+    check("listKind", vec![text(&wanted["listKind"])], &kinds, "ListKindConflict");
+    check("categories", Vec::new(), &kinds, "");
+
+    let names = match &conflict {
+        Some((reason, message)) => ("False", *reason, message.as_str()),
+        None => ("True", "NoConflicts", "no conflicts found"),
+    };
+    let established = match () {
+        () if is_established(crd) => None,
+        () if conflict.is_none() => {
+            Some(("True", "InitialNamesAccepted", "the initial names have been accepted"))
+        }
+        () => Some(("False", "NotAccepted", "not all names are accepted")),
+    };
+    let mut status = crd["status"].clone();
+    status["acceptedNames"] = accepted.into();
+    set_condition(&mut status, "NamesAccepted", names, now);
+    if let Some(established) = established {
+        set_condition(&mut status, "Established", established, now);
+    }
+    if let Some((value, reason, message)) = approval(crd) {
+        set_condition(&mut status, "KubernetesAPIApprovalPolicyConformant", (value, reason, &message), now);
+    }
+    (status != crd["status"]).then_some(status)
+}
+
+/// Groups of the Kubernetes community say who approved their kinds, or that nobody did; validation sees to it.
+fn approval(crd: &Value) -> Option<(&'static str, &'static str, String)> {
+    let group = text(&crd["spec"]["group"]);
+    let is_protected =
+        |domain: &str| group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    if !is_protected("k8s.io") && !is_protected("kubernetes.io") {
+        return None;
+    }
+    let why = text(&crd["metadata"]["annotations"]["api-approved.kubernetes.io"]);
+    Some(if why.starts_with("unapproved") {
+        ("False", "UnapprovedAnnotation", format!("not approved: {why:?}"))
+    } else {
+        ("True", "ApprovedAnnotation", format!("approved in {why}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn crd(plural: &str, kind: &str, short: &str) -> Value {
+        json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {"group": "example.com", "names": {
+            "plural": plural, "singular": kind.to_lowercase(), "kind": kind, "listKind": format!("{kind}List"), "shortNames": [short]}}})
+    }
+
+    #[test]
+    fn the_first_crd_gets_the_names_and_the_second_is_told_why_not() {
+        let mut first = crd("widgets", "Widget", "wd");
+        first["status"] = decide(&first, &[first.clone()], "now").unwrap();
+        assert!(is_established(&first));
+        assert_eq!(decide(&first, &[first.clone()], "later"), None);
+
+        first["spec"]["group"] = "example.k8s.io".into();
+        first["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved, a test"});
+        let condition = decide(&first, &[], "now").unwrap()["conditions"][2].take();
+        assert_eq!(
+            (&condition["status"], &condition["reason"]),
+            (&json!("False"), &json!("UnapprovedAnnotation"))
+        );
+        first["spec"]["group"] = "example.com".into();
+
+        let second = crd("others", "Widget", "wd");
+        let status = decide(&second, &[first, second.clone()], "now").unwrap();
+        assert_eq!(status["acceptedNames"], json!({"plural": "others"}));
+        assert_eq!(status["conditions"][0]["reason"], "ListKindConflict");
+        assert_eq!(status["conditions"][0]["message"], "\"WidgetList\" is already in use");
+        assert_eq!(status["conditions"][1]["reason"], "NotAccepted");
+    }
+}

@@ -1,0 +1,136 @@
+//! From a CRD to the resources that it makes, one for each served version.
+
+use std::sync::Arc;
+
+use api::printing::Column;
+use api::resource::{CUSTOM, Subresource};
+use api::schema::ScalePaths;
+use api::{Resource, Schema};
+use serde_json::Value;
+
+use crate::scheme::versions::Conversion;
+use crate::scheme::{Custom, version_rank};
+
+/// In upstream's order.
+const VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+
+/// The served versions of a kind.
+pub(super) fn of(crd: &Value) -> Vec<Custom> {
+    let versions = crd["spec"]["versions"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let Some(stored) = stored(crd) else { return Vec::new() };
+    let served = versions.iter().filter(|version| version["served"] == true);
+    let list_kind = crd["status"]["acceptedNames"]["listKind"].as_str().unwrap_or_default().to_owned();
+    let conversion = Conversion::of(crd).map(Arc::new);
+    let custom = |version: &Value| {
+        let is_stored = version["name"] == stored.version.as_str();
+        let resource = if is_stored { stored.clone() } else { Arc::new(resource(crd, version)) };
+        Custom {
+            resource,
+            stored: stored.clone(),
+            is_terminating: !crd["metadata"]["deletionTimestamp"].is_null(),
+            list_kind: list_kind.clone(),
+            warning: warning(crd, version),
+            conversion: conversion.clone(),
+        }
+    };
+    served.map(custom).collect()
+}
+
+/// The version that the store holds, served or not. A CRD with the name of a built-in resource has none.
+pub(super) fn stored(crd: &Value) -> Option<Arc<Resource>> {
+    let (group, plural) = (&crd["spec"]["group"], &crd["spec"]["names"]["plural"]);
+    if api::builtin().iter().any(|own| own.group == *group && own.plural == *plural) {
+        return None;
+    }
+    let version = crd["spec"]["versions"].as_array()?.iter().find(|version| version["storage"] == true)?;
+    Some(Arc::new(resource(crd, version)))
+}
+
+/// What users of a deprecated version are told.
+fn warning(crd: &Value, version: &Value) -> Option<String> {
+    if version["deprecated"] != true {
+        return None;
+    }
+    if let Some(text) = version["deprecationWarning"].as_str() {
+        return Some(text.to_owned());
+    }
+    let spec = &crd["spec"];
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let (group, kind, name) = (text(&spec["group"]), text(&spec["names"]["kind"]), text(&version["name"]));
+    let others = spec["versions"].as_array().into_iter().flatten();
+    let newer = others
+        .filter(|other| other["served"] == true && other["deprecated"] != true)
+        .filter_map(|other| other["name"].as_str())
+        .filter(|other| version_rank(other) < version_rank(&name))
+        .min_by_key(|other| version_rank(other));
+    let instead = newer.map(|newer| format!("; use {group}/{newer} {kind}")).unwrap_or_default();
+    Some(format!("{group}/{name} {kind} is deprecated{instead}"))
+}
+
+fn resource(crd: &Value, version: &Value) -> Resource {
+    let (spec, names) = (&crd["spec"], &crd["status"]["acceptedNames"]);
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let list = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+    let (group, name, kind) = (text(&spec["group"]), text(&version["name"]), text(&names["kind"]));
+    let part = |part: &str, takes: (String, String, String)| Subresource {
+        name: part.to_owned(),
+        takes,
+        verbs: ["get", "patch", "update"].map(str::to_owned).into(),
+    };
+    let mut subresources = Vec::new();
+    if version["subresources"]["status"].is_object() {
+        subresources.push(part("status", (group.clone(), name.clone(), kind.clone())));
+    }
+    if version["subresources"]["scale"].is_object() {
+        subresources.push(part("scale", ("autoscaling".to_owned(), "v1".to_owned(), "Scale".to_owned())));
+    }
+    let mut columns: Vec<_> = version["additionalPrinterColumns"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Column::custom)
+        .collect();
+    if columns.is_empty() {
+        columns.extend(Column::aged());
+    }
+    columns.insert(0, Column::named());
+    let mut schema = Schema::custom(&version["schema"]["openAPIV3Schema"]);
+    schema.status_apart = version["subresources"]["status"].is_object();
+    schema.scale = version["subresources"]["scale"].is_object().then(|| scale(version));
+    let metadata = &crd["metadata"];
+    if metadata["generation"].as_i64().is_some_and(|generation| generation > 1) {
+        schema.revision =
+            metadata["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
+    }
+    Resource {
+        group,
+        version: name,
+        kind,
+        plural: text(&names["plural"]),
+        singular: text(&names["singular"]),
+        short_names: list(&names["shortNames"]),
+        categories: list(&names["categories"]),
+        namespaced: spec["scope"] == "Namespaced",
+        verbs: VERBS.iter().map(|&verb| verb.to_owned()).collect(),
+        subresources,
+        schema: Arc::new(schema),
+        columns: columns.into(),
+        selectable_fields: list_paths(&version["selectableFields"]),
+        strategy: &CUSTOM,
+    }
+}
+
+fn list_paths(fields: &Value) -> Arc<[String]> {
+    let paths = fields.as_array().into_iter().flatten().filter_map(|field| field["jsonPath"].as_str());
+    paths.map(|path| path.trim_start_matches('.').to_owned()).collect()
+}
+
+fn scale(version: &Value) -> ScalePaths {
+    let scale = &version["subresources"]["scale"];
+    let pointer = |field: &str| scale[field].as_str().unwrap_or_default().replace('.', "/");
+    ScalePaths {
+        spec: pointer("specReplicasPath"),
+        status: pointer("statusReplicasPath"),
+        selector: pointer("labelSelectorPath"),
+    }
+}

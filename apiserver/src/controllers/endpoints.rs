@@ -1,0 +1,156 @@
+//! The service `kubernetes`: its endpoints are the API servers that run.
+//!
+//! Each server keeps a short-lived key with its address in the store, and writes down whose keys are there.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::{Loopback, builtin};
+use crate::error::Error;
+use crate::request::{Request, Verb};
+use crate::storage::Outcome;
+
+/// A server that stopped is an endpoint for this long at most.
+const LIFE: Duration = Duration::from_secs(15);
+const EVERY: Duration = Duration::from_secs(5);
+const NAME: &str = "kubernetes";
+
+/// This server's part in the endpoints.
+pub(crate) struct Reconciler {
+    pub(crate) client: Loopback,
+    /// Where members of the cluster reach this server.
+    pub(crate) address: SocketAddr,
+    /// The service has the first address of this range.
+    pub(crate) service_range: IpNet,
+    /// Whether the server has left the endpoints; held while they are written.
+    pub(crate) is_withdrawn: tokio::sync::Mutex<bool>,
+}
+
+/// Keeps the endpoints up to date until the server ends.
+pub(super) async fn keep(reconciler: Arc<Reconciler>) {
+    loop {
+        tokio::time::sleep(EVERY).await;
+        refresh(&reconciler).await;
+    }
+}
+
+/// The same once. A server whose address nobody may publish (loopback, say) serves all the same.
+pub(super) async fn refresh(reconciler: &Reconciler) {
+    let is_withdrawn = reconciler.is_withdrawn.lock().await;
+    if !*is_withdrawn && let Err(why) = publish(reconciler).await {
+        warn!(%why, "cannot publish this server's address");
+    }
+}
+
+/// Says that this server runs, and writes down who else does.
+async fn publish(reconciler: &Reconciler) -> Result<(), Error> {
+    reconciler.client.ensure(builtin("", "v1", "services"), &service(reconciler)).await?;
+    announce(reconciler).await?;
+    write_endpoints(reconciler).await
+}
+
+async fn write_endpoints(reconciler: &Reconciler) -> Result<(), Error> {
+    let prefix = format!("{}/masterleases/", reconciler.client.store.prefix);
+    let mut addresses: Vec<String> = reconciler.client.store.kv.keys(&prefix).await?;
+    if addresses.is_empty() {
+        // The last one to go stays: it is the likeliest to come back.
+        return Ok(());
+    }
+    addresses.sort();
+    let port = reconciler.address.port();
+    let targets: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
+    let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
+    let endpoints = json!({
+        "metadata": {"name": NAME, "namespace": "default", "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
+        "subsets": [{"addresses": targets, "ports": ports}],
+    });
+    put(reconciler, "", "endpoints", "subsets", &endpoints).await?;
+    let ready: Vec<_> = addresses
+        .iter()
+        .map(|address| json!({"addresses": [address], "conditions": {"ready": true}}))
+        .collect();
+    let family = if reconciler.address.ip().is_ipv4() { "IPv4" } else { "IPv6" };
+    let slice = json!({
+        "metadata": {"name": NAME, "namespace": "default", "labels": {"kubernetes.io/service-name": NAME}},
+        "addressType": family, "endpoints": ready, "ports": ports,
+    });
+    put(reconciler, "discovery.k8s.io", "endpointslices", "endpoints", &slice).await
+}
+
+/// Removes this server from the endpoints, so that nobody is sent to it any more.
+pub(crate) async fn withdraw(reconciler: &Reconciler) {
+    *reconciler.is_withdrawn.lock().await = true;
+    let key = key(reconciler);
+    if let Ok(Some(record)) = reconciler.client.store.kv.get(&key).await {
+        let _ = reconciler.client.store.kv.delete(&key, record.mod_revision).await;
+        // Failing that, the others notice.
+        let _ = write_endpoints(reconciler).await;
+    }
+}
+
+fn key(reconciler: &Reconciler) -> String {
+    format!("{}/masterleases/{}", reconciler.client.store.prefix, reconciler.address.ip())
+}
+
+async fn announce(reconciler: &Reconciler) -> Result<(), Error> {
+    let key = key(reconciler);
+    let lease = reconciler.client.store.kv.lease(LIFE).await?;
+    let mut known = reconciler.client.store.kv.get(&key).await?.map_or(0, |record| record.mod_revision);
+    let text =
+        json!({"kind": "Endpoints", "apiVersion": "v1", "subsets": [{"addresses": [{"ip": reconciler.address.ip()}]}]})
+            .to_string();
+    loop {
+        match reconciler.client.store.kv.put(&key, text.clone().into(), known, lease).await? {
+            Outcome::Written(_) => return Ok(()),
+            Outcome::Differs(now) => known = now.map_or(0, |record| record.mod_revision),
+        }
+    }
+}
+
+/// Creates the object, or changes it if the list `field` is not as it should be.
+async fn put(
+    reconciler: &Reconciler,
+    group: &str,
+    plural: &str,
+    field: &str,
+    wanted: &Value,
+) -> Result<(), Error> {
+    let resource = builtin(group, "v1", plural);
+    let Some(known) = reconciler.client.caches.cache(resource).await?.get("default", NAME) else {
+        return reconciler.client.ensure(resource, wanted).await;
+    };
+    let mut object = known.value();
+    if object[field] == wanted[field] {
+        return Ok(());
+    }
+    object[field] = wanted[field].clone();
+    match reconciler.client.send(&Request::own(Verb::Update, resource, "default", NAME, &object)).await {
+        Ok(_) | Err(Error::Conflict { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn service(reconciler: &Reconciler) -> Value {
+    let port = reconciler.address.port();
+    json!({
+        "metadata": {"name": NAME, "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
+        "spec": {
+            "type": "ClusterIP", "clusterIP": first(&reconciler.service_range), "sessionAffinity": "None",
+            "ipFamilyPolicy": "SingleStack",
+            "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": port}],
+        },
+    })
+}
+
+/// The first address of the range that services may have.
+fn first(range: &IpNet) -> IpAddr {
+    match range {
+        IpNet::V4(range) => IpAddr::V4((u32::from(range.network()) + 1).into()),
+        IpNet::V6(range) => IpAddr::V6((u128::from(range.network()) + 1).into()),
+    }
+}

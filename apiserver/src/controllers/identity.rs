@@ -1,0 +1,59 @@
+//! A lease for each API server: it shows which servers there are.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use tracing::warn;
+
+use super::{Loopback, builtin};
+use crate::error::Error;
+use crate::request::{Request, Verb};
+
+const EVERY: Duration = Duration::from_secs(10);
+/// Seconds after which the lease of a server that is gone is removed.
+const LIFE: i64 = 3600;
+const NAMESPACE: &str = "kube-system";
+const IDENTITY: &str = "apiserver.kubernetes.io/identity";
+
+/// Renews this server's lease until the server ends.
+pub(super) async fn keep(client: Loopback) {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    let digest: String = Sha256::digest(&host).iter().take(13).map(|byte| format!("{byte:02x}")).collect();
+    let name = format!("apiserver-{digest}");
+    let holder = format!("{name}_{}", uuid::Uuid::new_v4());
+    loop {
+        if let Err(why) = renew(&client, &name, &host, &holder).await {
+            warn!(%why, "cannot renew this server's lease");
+        }
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+async fn renew(client: &Loopback, name: &str, host: &str, holder: &str) -> Result<(), Error> {
+    let resource = builtin("coordination.k8s.io", "v1", "leases");
+    let now = Timestamp::now();
+    let time = now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
+    let leases = client.caches.cache(resource).await?.list(NAMESPACE);
+    let Some(own) = leases.iter().find(|lease| *lease.name == *name) else {
+        let labels = json!({IDENTITY: "kube-apiserver", "kubernetes.io/hostname": host});
+        let lease = json!({"metadata": {"name": name, "namespace": NAMESPACE, "labels": labels},
+            "spec": {"holderIdentity": holder, "leaseDurationSeconds": LIFE, "renewTime": time}});
+        return client.ensure(resource, &lease).await;
+    };
+    let mut lease = own.value();
+    lease["spec"]["holderIdentity"] = holder.into();
+    lease["spec"]["renewTime"] = time.into();
+    client.try_send(&Request::own(Verb::Update, resource, NAMESPACE, name, &lease)).await?;
+    for lease in leases.iter().filter(|lease| is_over(&lease.value(), now)) {
+        client.try_send(&Request::own(Verb::Delete, resource, NAMESPACE, &lease.name, &Value::Null)).await?;
+    }
+    Ok(())
+}
+
+fn is_over(lease: &Value, now: Timestamp) -> bool {
+    let renewed = lease["spec"]["renewTime"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
+    lease["metadata"]["labels"][IDENTITY] == "kube-apiserver"
+        && renewed.is_none_or(|renewed| renewed + SignedDuration::from_secs(LIFE) < now)
+}

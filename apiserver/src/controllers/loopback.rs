@@ -1,0 +1,68 @@
+//! The server as its own client: writes pass admission and validation, but no filter.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Resource;
+use serde_json::Value;
+use tracing::warn;
+
+use crate::error::Error;
+use crate::flowcontrol::bootstrap;
+use crate::handlers::{self, Handlers};
+use crate::request::{Request, Verb};
+use crate::scheme::Scheme;
+use crate::storage::{Cache, Caches, Store};
+
+/// Reads from the caches and writes through the handlers.
+#[derive(Clone)]
+pub(crate) struct Loopback {
+    pub(crate) handlers: Arc<Handlers>,
+    pub(crate) scheme: Arc<Scheme>,
+    pub(crate) caches: Arc<Caches>,
+    /// For keys that are no objects, and for changes that nobody is to own.
+    pub(crate) store: Store,
+}
+
+impl Loopback {
+    pub(super) async fn send(&self, request: &Request) -> Result<(), Error> {
+        handlers::run(&self.handlers, request).await.map(drop)
+    }
+
+    /// Sends a write that another server may have made first.
+    pub(super) async fn try_send(&self, request: &Request) -> Result<(), Error> {
+        match self.send(request).await {
+            Err(Error::Conflict { .. } | Error::NotFound { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Creates an object unless it exists.
+    pub(super) async fn ensure(&self, resource: &Arc<Resource>, object: &Value) -> Result<(), Error> {
+        let metadata = &object["metadata"];
+        let namespace = metadata["namespace"].as_str().unwrap_or_default();
+        let name = metadata["name"].as_str().unwrap_or_default();
+        if self.caches.cache(resource).await?.get(namespace, name).is_some() {
+            return Ok(());
+        }
+        let mut request = Request::own(Verb::Create, resource, namespace, "", object);
+        if resource.group == bootstrap::GROUP {
+            bootstrap::MANAGER.clone_into(&mut request.options.field_manager);
+        }
+        match self.send(&request).await {
+            Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The cache of a built-in resource, however many tries that takes.
+    pub(super) async fn cache(&self, group: &str, plural: &str, retry: Duration) -> Arc<Cache> {
+        loop {
+            match self.caches.of(group, plural).await {
+                Ok(cache) => return cache,
+                Err(why) => warn!(%why, "cannot read the {plural}"),
+            }
+            tokio::time::sleep(retry).await;
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! What a cluster has from the beginning, and what each API server keeps up while it runs.
+
+mod apiservices;
+mod authentication_trust;
+mod compaction;
+mod crd;
+pub(crate) mod endpoints;
+mod flow_schemas;
+mod identity;
+mod loopback;
+mod retired_roles;
+mod roles;
+mod service_ranges;
+mod store_check;
+mod system_objects;
+
+pub(crate) use loopback::Loopback;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Resource;
+use process::{Drain, Health};
+use tracing::{info, warn};
+
+use crate::auth::Authenticator;
+use crate::egress::Egress;
+use crate::error::Error;
+use crate::flowcontrol::Flows;
+use crate::registry::Registry;
+use crate::scheme::EXTENSION_CHECKS;
+use crate::settings::Settings;
+
+/// The post-start hooks, and the parts that they hand to each controller.
+pub(crate) struct Controllers {
+    pub(crate) settings: Settings,
+    pub(crate) client: Loopback,
+    pub(crate) endpoints: Arc<endpoints::Reconciler>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) flows: Arc<Flows>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) egress: Arc<Egress>,
+    pub(crate) health: Health,
+}
+
+impl Controllers {
+    /// Creates what is missing, then reports ready and starts the controllers.
+    pub(crate) async fn run(self, drain: Drain) {
+        let Self { settings, client, endpoints, registry, flows, authenticator, egress, health } = self;
+        let members = settings.store.etcd_servers.len();
+        drain.spawn_until_drain(
+            "store check",
+            store_check::keep(client.clone(), health.check("etcd"), members),
+        );
+        let ready = health.check("poststarthook/start-system-objects");
+        let [kinds_known, groups_known] = EXTENSION_CHECKS.map(|name| health.check(name));
+        while let Err(why) = begin(&client).await {
+            warn!(%why, "cannot set up the cluster's first objects; trying again");
+            ready.fail(why.to_string());
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        retired_roles::start(&client, &drain).await;
+        endpoints::refresh(&endpoints).await;
+        info!("ready");
+        ready.pass();
+        drain.spawn_until_drain("service addresses", service_ranges::keep(client.clone(), registry));
+        drain.spawn_until_drain("endpoints", endpoints::keep(endpoints));
+        drain.spawn_until_drain("identity", identity::keep(client.clone()));
+        drain.spawn_until_drain("custom kinds", crd::run(client.clone(), kinds_known));
+        let flags = settings.authentication.clone();
+        drain.spawn_until_drain("issuers", async move { authenticator.issuers.watch(&flags).await });
+        drain.spawn_until_drain("flows", flow_schemas::run(client.clone(), flows));
+        drain.spawn_until_drain("flow objects", flow_schemas::keep(client.clone()));
+        let aggregation = apiservices::run(client.clone(), egress, settings.aggregation, groups_known);
+        drain.spawn_until_drain("aggregation", aggregation);
+        drain.spawn_until_drain("trust", authentication_trust::keep(client.clone(), settings.authentication));
+        drain.spawn_until_drain(
+            "compaction",
+            compaction::keep(client, settings.store.etcd_compaction_interval),
+        );
+    }
+}
+
+async fn begin(client: &Loopback) -> Result<(), Error> {
+    client.caches.fresh().await?;
+    system_objects::create(client).await?;
+    flow_schemas::create(client).await?;
+    roles::reconcile(client).await
+}
+
+fn builtin(group: &str, version: &str, plural: &str) -> &'static Arc<Resource> {
+    api::resource::find(group, version, plural).expect("the resource is built in")
+}

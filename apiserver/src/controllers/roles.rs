@@ -1,0 +1,70 @@
+//! The roles and bindings of `auth::policy`: created, and brought up to date where an older server left them.
+
+use serde_json::Value;
+
+use super::{Loopback, builtin};
+use crate::auth::policy;
+use crate::error::Error;
+use crate::request::{Request, Verb};
+
+pub(super) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+
+/// Creates missing objects, and adds missing rules and subjects to those that allow it.
+pub(super) async fn reconcile(client: &Loopback) -> Result<(), Error> {
+    for wanted in policy::objects() {
+        let plural = match wanted["kind"].as_str() {
+            Some("ClusterRole") => "clusterroles",
+            Some("Role") => "roles",
+            Some("ClusterRoleBinding") => "clusterrolebindings",
+            _ => "rolebindings",
+        };
+        let resource = builtin("rbac.authorization.k8s.io", "v1", plural);
+        let text = |field: &str| wanted["metadata"][field].as_str().unwrap_or_default();
+        let known = client.caches.cache(resource).await?.get(text("namespace"), text("name"));
+        let Some(known) = known else {
+            client.ensure(resource, &wanted).await?;
+            continue;
+        };
+        let mut object = known.value();
+        if object["metadata"]["annotations"][AUTO_UPDATE] == "false" || !merge(&mut object, &wanted) {
+            continue;
+        }
+        match client
+            .send(&Request::own(Verb::Update, resource, text("namespace"), text("name"), &object))
+            .await
+        {
+            // Another server does the same at the same time.
+            Ok(_) | Err(Error::Conflict { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Whether something was missing.
+fn merge(object: &mut Value, wanted: &Value) -> bool {
+    let mut changed = false;
+    // The rules of a sum of roles are made by its controller.
+    let lists: &[&str] = if wanted["aggregationRule"].is_null() { &["rules", "subjects"] } else { &[] };
+    for list in lists {
+        for item in wanted[list].as_array().into_iter().flatten() {
+            let known = object[list].as_array().is_some_and(|known| known.contains(item));
+            if !known {
+                if !object[list].is_array() {
+                    object[list] = Value::Array(Vec::new());
+                }
+                object[list].as_array_mut().expect("it was just made a list").push(item.clone());
+                changed = true;
+            }
+        }
+    }
+    for labels in ["labels", "annotations"] {
+        for (key, value) in wanted["metadata"][labels].as_object().into_iter().flatten() {
+            if object["metadata"][labels][key].is_null() {
+                object["metadata"][labels][key] = value.clone();
+                changed = true;
+            }
+        }
+    }
+    changed
+}

@@ -1,0 +1,59 @@
+//! Publishes the server's service ranges, and repairs the allocation of cluster IPs and node ports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use serde_json::json;
+use tracing::warn;
+
+use super::Loopback;
+use crate::clock;
+use crate::error::Error;
+use crate::registry::{Registry, Repair};
+use crate::request::{Request, Verb};
+
+const EVERY: Duration = Duration::from_secs(180);
+
+/// Repairs now and then, until the server ends.
+pub(super) async fn keep(client: Loopback, registry: Arc<Registry>) {
+    let mut repair = Repair::default();
+    loop {
+        let repaired = async {
+            publish_ranges(&client, &registry.services.service_cluster_ip_range).await?;
+            repair.run(&registry).await
+        };
+        if let Err(error) = repaired.await {
+            warn!(%error, "cannot compare services with their addresses and ports; trying again");
+        }
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+/// The server's own ranges as the ServiceCIDR `kubernetes`.
+async fn publish_ranges(client: &Loopback, ranges: &[IpNet]) -> Result<(), Error> {
+    let Some(resource) = api::resource::find("networking.k8s.io", "v1", "servicecidrs") else {
+        return Ok(());
+    };
+    if client.store.get(resource, "", "kubernetes").await?.is_some() {
+        return Ok(());
+    }
+    let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
+    let object = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": ranges}});
+    match client.send(&Request::own(Verb::Create, resource, "", "", &object)).await {
+        Ok(_) | Err(Error::AlreadyExists { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    let status = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": "kubernetes"},
+    "status": {"conditions": [{
+        "type": "Ready",
+        "status": "True",
+        "message": "Kubernetes default Service CIDR is ready",
+        "lastTransitionTime": clock::now(),
+    }]}});
+    let mut ready = Request::own(Verb::Patch, resource, "", "kubernetes", &status);
+    ready.subresource = "status".to_owned();
+    ready.content_type = "application/apply-patch+yaml".to_owned();
+    ready.options.field_manager = "kubernetes-service-cidr-controller".to_owned();
+    client.send(&ready).await
+}

@@ -1,0 +1,58 @@
+//! The readiness check `etcd`. Its reads also make an idle server notice that its member hangs.
+//!
+//! It outlasts an election, and a store that is only slow: all servers would fail together, and leave a load balancer
+//! nowhere to go.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use process::health::Check;
+use tokio::time::sleep;
+
+use super::Loopback;
+use crate::storage::sleep_awake;
+
+/// Between two reads. With a single member there is no other to change to in time.
+const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL_SINGLE: Duration = Duration::from_secs(1);
+/// After this long without a consistent read the member is asked whether it has a leader.
+const ELECTION: Duration = Duration::from_millis(1500);
+/// How long it has for that, and how often it is asked.
+const QUESTION: Duration = Duration::from_secs(1);
+/// How often it may say yes and still serve no read.
+const ASSURANCES: usize = 5;
+
+/// Keeps the check up to date until the server ends.
+pub(super) async fn keep(client: Loopback, check: Check, members: usize) {
+    let interval = if members > 1 { INTERVAL } else { INTERVAL_SINGLE };
+    loop {
+        let read = async {
+            while client.caches.fresh().await.is_err() {
+                sleep(INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = read => check.pass(),
+            never = judge_delay(&client, &check) => match never {},
+        }
+        sleep(interval).await;
+    }
+}
+
+async fn judge_delay(client: &Loopback, check: &Check) -> Infallible {
+    sleep_awake(ELECTION).await;
+    let mut assurances = 0;
+    loop {
+        tokio::select! {
+            biased;
+            leader = client.store.kv.check_leader() => match leader {
+                Ok(()) if assurances < ASSURANCES => assurances += 1,
+                Ok(()) => check.fail("the store has a leader, but no consistent read succeeds"),
+                Err(error) => check.fail(error.to_string()),
+            },
+            () = sleep_awake(QUESTION) => check.fail("the store does not respond"),
+        }
+        sleep_awake(QUESTION).await;
+    }
+}

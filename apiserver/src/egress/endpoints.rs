@@ -1,0 +1,78 @@
+//! Where the pods behind a service are reached.
+
+use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+
+use crate::error::Error;
+use crate::storage::Caches;
+
+/// Which endpoints may be taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Who {
+    Anybody,
+    /// Who may write endpoints must not reach through us what only we can reach.
+    Pods,
+}
+
+/// The address and port of a ready endpoint, any of them. `wanted` is the name or number of a port of the
+/// service; empty takes the first.
+pub(crate) async fn pick(
+    caches: &Caches,
+    namespace: &str,
+    name: &str,
+    wanted: &str,
+    who: Who,
+) -> Result<(String, u16), Error> {
+    let cache = caches.of("", "services").await?;
+    let absent = || Error::not_found(&*cache.resource, name);
+    let service =
+        cache.get(namespace, name).and_then(|object| object.typed::<Service>()).ok_or_else(absent)?;
+    let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+    let is_wanted = |port: &&ServicePort| {
+        wanted.is_empty() || port.name.as_deref() == Some(wanted) || port.port.to_string() == wanted
+    };
+    let port_name = match ports.iter().find(is_wanted) {
+        Some(port) => port.name.as_deref().unwrap_or_default(),
+        None if wanted.parse::<i64>().is_ok() => {
+            return Err(Error::Unavailable(format!("no service port {wanted} found for service {name:?}")));
+        }
+        None => wanted,
+    };
+    let slices = caches.of("discovery.k8s.io", "endpointslices").await?.list(namespace);
+    let slices = slices.iter().filter_map(|object| object.typed::<EndpointSlice>());
+    let slices: Vec<_> = slices.filter(|slice| belongs_to(slice, name)).collect();
+    if slices.is_empty() && who == Who::Pods {
+        return Err(absent());
+    }
+    let pods = caches.of("", "pods").await?;
+    let is_pod = |endpoint: &Endpoint| {
+        let reference = endpoint.target_ref.as_ref().filter(|one| one.kind.as_deref() == Some("Pod"));
+        let pod = reference.and_then(|one| pods.get(namespace, one.name.as_deref()?)?.typed::<Pod>());
+        let status = pod.as_ref().and_then(|pod| pod.status.as_ref());
+        let mut addresses = status.and_then(|status| status.pod_ips.as_ref()).into_iter().flatten();
+        addresses.any(|own| endpoint.addresses.first() == Some(&own.ip))
+    };
+    let mut places = Vec::new();
+    for slice in slices {
+        let port =
+            slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
+        let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
+        let ready = slice.endpoints.iter().flatten().filter(|endpoint| {
+            endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
+        });
+        let allowed = ready.filter(|endpoint| who == Who::Anybody || is_pod(endpoint));
+        places.extend(
+            allowed.filter_map(|endpoint| endpoint.addresses.first().map(|address| (address.clone(), port))),
+        );
+    }
+    if places.is_empty() {
+        return Err(Error::Unavailable(format!("no endpoints available for service {name:?}")));
+    }
+    Ok(places.swap_remove(rand::random_range(0..places.len())))
+}
+
+/// Whether the slice holds endpoints of that service of its namespace.
+pub(crate) fn belongs_to(slice: &EndpointSlice, service: &str) -> bool {
+    let labels = slice.metadata.labels.as_ref();
+    labels.and_then(|labels| labels.get("kubernetes.io/service-name")).is_some_and(|name| name == service)
+}

@@ -1,0 +1,141 @@
+//! A server that takes audit events or reviews, as a kubeconfig with one cluster and one user names it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Request, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use process::Reloading;
+use serde::Deserialize;
+
+use crate::tls::{self, HttpClient, unverified};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_MAX: usize = 1 << 20;
+
+#[derive(Deserialize)]
+struct Kubeconfig {
+    clusters: Vec<NamedCluster>,
+    #[serde(default)]
+    users: Vec<NamedUser>,
+}
+
+#[derive(Deserialize)]
+struct NamedCluster {
+    cluster: Cluster,
+}
+
+#[derive(Deserialize)]
+struct NamedUser {
+    #[serde(default)]
+    user: Credentials,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Cluster {
+    server: String,
+    certificate_authority: Option<PathBuf>,
+    certificate_authority_data: Option<String>,
+    #[serde(default)]
+    insecure_skip_tls_verify: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
+struct Credentials {
+    client_certificate: Option<PathBuf>,
+    client_certificate_data: Option<String>,
+    client_key: Option<PathBuf>,
+    client_key_data: Option<String>,
+    token: Option<String>,
+}
+
+/// A server and how to speak to it.
+pub(crate) struct Remote(Reloading<Arc<Server>>);
+
+struct Server {
+    server: Uri,
+    client: HttpClient,
+    token: Option<String>,
+}
+
+impl Remote {
+    /// Sends JSON once; the body of a good response, or why there is none.
+    pub(crate) async fn post(&self, text: Bytes) -> Result<Bytes, String> {
+        let current = self.0.current();
+        let mut request =
+            Request::post(current.server.clone()).header(header::CONTENT_TYPE, "application/json");
+        if let Some(token) = &current.token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request.body(Full::from(text)).map_err(|error| error.to_string())?;
+        let exchange = async {
+            let response = current.client.request(request).await.map_err(|error| error.to_string())?;
+            if !response.status().is_success() {
+                return Err(response.status().to_string());
+            }
+            let body = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
+            body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
+        };
+        tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await.map_err(|_| "no response in time")?
+    }
+}
+
+/// Reads the kubeconfig, and again whenever it changes, or a file that it named at the start.
+pub(crate) fn read(path: &Path) -> anyhow::Result<Remote> {
+    let file = parse(path)?;
+    let users = file.users.iter().flat_map(|named| [&named.user.client_certificate, &named.user.client_key]);
+    let named = tls::paths(users.chain([&file.clusters[0].cluster.certificate_authority]));
+    let files = named.iter().map(|name| beside(path, name)).chain([path.to_owned()]).collect::<Vec<_>>();
+    let path = path.to_owned();
+    Ok(Remote(Reloading::new(files, move || connect(&path).map(Arc::new))?))
+}
+
+fn beside(kubeconfig: &Path, name: &Path) -> PathBuf {
+    kubeconfig.parent().unwrap_or(Path::new("")).join(name)
+}
+
+fn parse(path: &Path) -> anyhow::Result<Kubeconfig> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let file: Kubeconfig =
+        api::yaml::from_str(&text).with_context(|| format!("{} is no kubeconfig", path.display()))?;
+    ensure!(file.clusters.len() == 1, "{} must name one cluster", path.display());
+    Ok(file)
+}
+
+fn connect(path: &Path) -> anyhow::Result<Server> {
+    let file = parse(path)?;
+    let cluster = &file.clusters[0].cluster;
+    let load = |data: &Option<String>, name: &Option<PathBuf>| -> anyhow::Result<Option<Vec<u8>>> {
+        if let Some(data) = data {
+            return Ok(Some(STANDARD.decode(data)?));
+        }
+        let Some(name) = name else { return Ok(None) };
+        let name = beside(path, name);
+        let text = std::fs::read(&name).with_context(|| format!("cannot read {}", name.display()))?;
+        Ok(Some(text))
+    };
+    let none = Credentials::default();
+    let user = file.users.first().map_or(&none, |named| &named.user);
+    let certificate = load(&user.client_certificate_data, &user.client_certificate)?;
+    let key = load(&user.client_key_data, &user.client_key)?;
+    let identity = match (&certificate, &key) {
+        (Some(certificate), Some(key)) => Some((certificate.as_slice(), key.as_slice())),
+        (None, None) => None,
+        _ => return Err(anyhow!("{} must name both a client certificate and its key", path.display())),
+    };
+    let tls = if cluster.insecure_skip_tls_verify {
+        unverified(identity)?
+    } else {
+        let ca = load(&cluster.certificate_authority_data, &cluster.certificate_authority)?;
+        tls::client(&ca.unwrap_or_default(), identity)?
+    };
+    let server = cluster.server.parse().with_context(|| format!("{:?} is no URL", cluster.server))?;
+    Ok(Server { server, client: tls::http_client(tls), token: user.token.clone() })
+}

@@ -1,0 +1,81 @@
+//! Connections that the server makes: to kubelets, pods, services and webhooks.
+
+pub(crate) mod endpoints;
+pub(crate) mod kubeconfig;
+pub(crate) mod tunnel;
+pub(crate) mod webhook;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Node;
+use process::tls::{TlsError, client_config, read};
+use process::{Drain, Reloading};
+use rustls::ClientConfig;
+
+use self::tunnel::Target;
+use crate::error::Error;
+use crate::settings::KubeletArgs;
+use crate::storage::Caches;
+use crate::tls::{identity, paths, unverified};
+
+const KUBELET_PORT: u16 = 10_250;
+
+/// Resolves nodes and services, and owns the connections to them.
+pub(crate) struct Egress {
+    pub(crate) caches: Arc<Caches>,
+    /// Begins when open connections are to end.
+    pub(crate) drain: Drain,
+    /// For pods and services, whose certificates nobody can verify.
+    pub(crate) any_tls: Arc<ClientConfig>,
+    kubelet_tls: Reloading<Arc<ClientConfig>>,
+    kubelet_address_types: Vec<String>,
+}
+
+impl Egress {
+    /// Reads the certificates that the flags name.
+    pub(crate) fn new(flags: &KubeletArgs, caches: Arc<Caches>, drain: Drain) -> Result<Self, TlsError> {
+        let (kubelet_tls, any_tls) = (kubelet_client(flags)?, Arc::new(unverified(None)?));
+        let kubelet_address_types = flags.kubelet_preferred_address_types.clone();
+        Ok(Self { caches, drain, any_tls, kubelet_tls, kubelet_address_types })
+    }
+
+    /// The kubelet of a node.
+    pub(crate) async fn kubelet(&self, name: &str, path: String) -> Result<Target, Error> {
+        let cache = self.caches.of("", "nodes").await?;
+        let found =
+            cache.get("", name).and_then(|object| serde_json::from_slice::<Node>(&object.json()).ok());
+        let node = found.ok_or_else(|| Error::not_found(&*cache.resource, name))?;
+        let status = node.status.unwrap_or_default();
+        let addresses = status.addresses.unwrap_or_default();
+        let kinds = &self.kubelet_address_types;
+        let address = kinds.iter().find_map(|kind| addresses.iter().find(|address| address.type_ == *kind));
+        let host = address.ok_or_else(|| {
+            Error::internal(format!("no preferred addresses found; known addresses: {addresses:?}"))
+        })?;
+        let port = status
+            .daemon_endpoints
+            .and_then(|endpoints| endpoints.kubelet_endpoint)
+            .map(|endpoint| endpoint.port);
+        let port =
+            port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0).unwrap_or(KUBELET_PORT);
+        let (host, tls) = (host.address.clone(), Some(self.kubelet_tls.current()));
+        Ok(Target { host, port, path, tls, name: None, client_host: None })
+    }
+}
+
+fn kubelet_client(flags: &KubeletArgs) -> Result<Reloading<Arc<ClientConfig>>, TlsError> {
+    let KubeletArgs {
+        kubelet_client_certificate: certificate,
+        kubelet_client_key: key,
+        kubelet_certificate_authority: ca,
+        ..
+    } = flags.clone();
+    Reloading::new(paths([&certificate, &key, &ca]), move || {
+        let identity = identity(&certificate, &key)?;
+        let identity = identity.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
+        Ok(Arc::new(match &ca {
+            Some(ca) => client_config(&read(ca)?, identity)?,
+            None => unverified(identity)?,
+        }))
+    })
+}

@@ -1,0 +1,111 @@
+//! Passing a request on to a kubelet, a pod or a service, and its response back, byte for byte. An upgrade
+//! (WebSocket, SPDY) makes a plain pipe of the two connections.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::{HeaderValue, Request, StatusCode, Uri, header};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use process::Drain;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::error::{Error, Source};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where a request goes on to.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// With path and query.
+    pub(crate) path: String,
+    /// TLS to speak; `None` for plain HTTP.
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// The name that its certificate must have, if that is not the host.
+    pub(crate) name: Option<String>,
+    /// The host that the client named, if the backend is to see that instead of its own.
+    pub(crate) client_host: Option<String>,
+}
+
+/// Sends the request there and gives back the response as it comes.
+pub(crate) async fn pass(
+    drain: &Drain,
+    mut request: Request<Body>,
+    target: &Target,
+) -> Result<Response, Error> {
+    let upgrade = request.headers().get(header::UPGRADE).is_some();
+    let client = upgrade.then(|| hyper::upgrade::on(&mut request));
+    let unreachable =
+        |source: Source| Error::Unreachable { target: format!("{}:{}", target.host, target.port), source };
+    let stream =
+        tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((target.host.as_str(), target.port)));
+    let stream = stream
+        .await
+        .map_err(|error| unreachable(error.into()))?
+        .map_err(|error| unreachable(error.into()))?;
+    let _ = stream.set_nodelay(true);
+    let mut reply = match &target.tls {
+        None => send(drain, stream, request, target).await,
+        Some(config) => {
+            let name = target.name.as_ref().unwrap_or(&target.host).clone();
+            let name = ServerName::try_from(name).map_err(|error| unreachable(error.into()))?;
+            let stream = TlsConnector::from(config.clone()).connect(name, stream);
+            let stream = tokio::time::timeout(CONNECT_TIMEOUT, stream).await;
+            let stream = stream
+                .map_err(|error| unreachable(error.into()))?
+                .map_err(|error| unreachable(error.into()))?;
+            send(drain, stream, request, target).await
+        }
+    }
+    .map_err(|error| unreachable(error.into()))?;
+
+    if reply.status() == StatusCode::SWITCHING_PROTOCOLS
+        && let Some(client) = client
+    {
+        let server = hyper::upgrade::on(&mut reply);
+        drain.spawn_until_drain("tunnel", join(client, server));
+    }
+    let (parts, body) = reply.into_parts();
+    Ok(Response::from_parts(parts, Body::new(body)))
+}
+
+async fn join(client: hyper::upgrade::OnUpgrade, server: hyper::upgrade::OnUpgrade) {
+    let Ok((client, server)) = tokio::try_join!(client, server) else { return };
+    let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+    // Either side may end at any time; there is nobody to tell.
+    let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+}
+
+async fn send<S>(
+    drain: &Drain,
+    stream: S,
+    request: Request<Body>,
+    target: &Target,
+) -> hyper::Result<http::Response<hyper::body::Incoming>>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    drain.spawn_until_drain("proxied", async move {
+        let _ = connection.with_upgrades().await;
+    });
+    let (mut parts, body) = request.into_parts();
+    parts.uri = target.path.parse().unwrap_or_else(|_| Uri::from_static("/"));
+    parts.version = http::Version::HTTP_11;
+    let host = target.client_host.clone().unwrap_or_else(|| format!("{}:{}", target.host, target.port));
+    // Whom the client is to us is none of the backend's business.
+    parts.headers.remove(header::AUTHORIZATION);
+    if let Ok(host) = HeaderValue::from_str(&host) {
+        parts.headers.insert(header::HOST, host);
+    }
+    parts.extensions.clear();
+    sender.send_request(Request::from_parts(parts, body)).await
+}

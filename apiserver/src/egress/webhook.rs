@@ -1,0 +1,188 @@
+//! Calls of webhooks: JSON over HTTPS, connections kept for the next call.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
+use k8s_openapi::api::core::v1::Service;
+use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::Egress;
+use crate::tls;
+
+/// Larger responses are rejected.
+const RESPONSE_MAX: usize = 16 << 20;
+
+type Sender = http1::SendRequest<Full<Bytes>>;
+/// Host and port, and the CA that vouches for them.
+type Key = (String, Vec<u8>);
+
+/// Calls webhooks.
+#[derive(Default)]
+pub(crate) struct Client {
+    idle: Mutex<HashMap<Key, Vec<Sender>>>,
+}
+
+/// Where a webhook is.
+struct Place {
+    /// The name that its certificate must have.
+    host: String,
+    port: u16,
+    path: String,
+}
+
+impl Place {
+    fn of(config: &WebhookClientConfig) -> Result<Self, String> {
+        if let Some(service) = &config.service {
+            let host = format!("{}.{}.svc", service.name, service.namespace);
+            let port = service.port.and_then(|port| u16::try_from(port).ok()).unwrap_or(443);
+            let path = service.path.clone().unwrap_or_default();
+            return Ok(Self { host, port, path: format!("/{}", path.trim_start_matches('/')) });
+        }
+        let url = config.url.as_deref().ok_or("webhook configuration must have either service or URL")?;
+        let uri: Uri = url.parse().map_err(|error| format!("Unparsable URL: {error}"))?;
+        let host = uri.host().ok_or("Unparsable URL: it names no host")?.trim_matches(['[', ']']).to_owned();
+        Ok(Self { host, port: uri.port_u16().unwrap_or(443), path: uri.path().to_owned() })
+    }
+}
+
+impl Client {
+    /// Sends an object and gives back the response. Errors are described as upstream does.
+    pub(crate) async fn post(
+        &self,
+        egress: &Egress,
+        config: &WebhookClientConfig,
+        limit: Duration,
+        body: &Value,
+    ) -> Result<Value, String> {
+        let place = Place::of(config)?;
+        let path = format!("{}?timeout={}s", place.path, limit.as_secs());
+        let authority = match (&config.service, place.host.contains(':')) {
+            (None, _) if place.port == 443 => place.host.clone(),
+            (_, true) => format!("[{}]:{}", place.host, place.port),
+            _ => format!("{}:{}", place.host, place.port),
+        };
+        let request = || {
+            Request::post(&path)
+                .header(header::HOST, &authority)
+                .header(header::CONTENT_TYPE, "application/json")
+                .header(header::ACCEPT, "application/json, */*")
+                .header(header::USER_AGENT, "kube-apiserver-admission")
+                .body(Full::from(body.to_string()))
+                .map_err(|error| error.to_string())
+        };
+        let exchange = self.exchange(egress, config, &place, request);
+        let result = tokio::time::timeout(limit, exchange).await;
+        let result = result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
+        let (code, text) = result
+            .map_err(|why| format!("failed to call webhook: Post \"https://{authority}{path}\": {why}"))?;
+        if !code.is_success() {
+            let text = String::from_utf8_lossy(&text);
+            let why = format!("an error on the server ({text:?}) has prevented the request from succeeding");
+            return Err(format!("failed to call webhook: {why}"));
+        }
+        serde_json::from_slice(&text).map_err(|error| format!("failed to call webhook: {error}"))
+    }
+
+    async fn exchange(
+        &self,
+        egress: &Egress,
+        config: &WebhookClientConfig,
+        place: &Place,
+        request: impl Fn() -> Result<Request<Full<Bytes>>, String>,
+    ) -> Result<(http::StatusCode, Bytes), String> {
+        let text = |error: &dyn Display| error.to_string();
+        let ca = config.ca_bundle.as_ref().map(|ca| ca.0.clone()).unwrap_or_default();
+        let key = (format!("{}:{}", place.host, place.port), ca);
+        // A kept connection may have ended meanwhile: then a new one is tried.
+        let mut kept = self.take(&key);
+        let response = match &mut kept {
+            Some(sender) => sender.send_request(request()?).await.ok(),
+            None => None,
+        };
+        let (mut sender, response) = match (kept, response) {
+            (Some(sender), Some(response)) => (sender, response),
+            _ => {
+                let mut sender = connect(egress, config, place, &key.1).await?;
+                let response = sender.send_request(request()?).await.map_err(|error| text(&error))?;
+                (sender, response)
+            }
+        };
+        let code = response.status();
+        let body = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
+        let body = body.map_err(|error| text(&error))?.to_bytes();
+        if sender.ready().await.is_ok() {
+            self.idle.lock().entry(key).or_default().push(sender);
+        }
+        Ok((code, body))
+    }
+
+    fn take(&self, key: &Key) -> Option<Sender> {
+        let mut idle = self.idle.lock();
+        idle.retain(|_, senders| {
+            senders.retain(|sender| !sender.is_closed());
+            !senders.is_empty()
+        });
+        idle.get_mut(key)?.pop()
+    }
+}
+
+async fn connect(
+    egress: &Egress,
+    config: &WebhookClientConfig,
+    place: &Place,
+    ca: &[u8],
+) -> Result<Sender, String> {
+    let text = |error: &dyn Display| error.to_string();
+    let (host, port) = match &config.service {
+        Some(service) => address(egress, &service.namespace, &service.name, place.port).await?,
+        None => (place.host.clone(), place.port),
+    };
+    let mut tls = tls::client(ca, None).map_err(|error| text(&error))?;
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let name = ServerName::try_from(place.host.clone()).map_err(|error| text(&error))?;
+    let stream = TcpStream::connect((host.as_str(), port)).await;
+    let stream = stream.map_err(|error| match error.kind() {
+        ErrorKind::ConnectionRefused => format!("dial tcp {host}:{port}: connect: connection refused"),
+        _ => format!("dial tcp {host}:{port}: {error}"),
+    })?;
+    // Calls are small; a failure to set this costs time alone.
+    let _ = stream.set_nodelay(true);
+    let stream = TlsConnector::from(std::sync::Arc::new(tls)).connect(name, stream).await;
+    let stream = stream.map_err(|error| format!("tls: failed to verify certificate: {error}"))?;
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| text(&error))?;
+    // The sender learns of the end.
+    egress.drain.spawn_until_drain("webhook", async move {
+        let _ = connection.await;
+    });
+    Ok(sender)
+}
+
+/// Where a service's port is reached.
+async fn address(egress: &Egress, namespace: &str, name: &str, port: u16) -> Result<(String, u16), String> {
+    let cache = egress.caches.of("", "services").await.map_err(|error| error.to_string())?;
+    let service = cache.get(namespace, name).and_then(|object| object.typed::<Service>());
+    let spec = service.as_ref().and_then(|service| service.spec.as_ref());
+    let spec = spec.ok_or_else(|| format!("service {name:?} not found"))?;
+    if spec.type_.as_deref() == Some("ExternalName") {
+        return Ok((spec.external_name.clone().unwrap_or_default(), port));
+    }
+    if !spec.ports.iter().flatten().any(|own| own.port == i32::from(port)) {
+        return Err(format!("no service port {port} found for service {name:?}"));
+    }
+    match spec.cluster_ip.as_deref() {
+        None | Some("" | "None") => Err("cannot route to service with ClusterIP \"None\"".to_owned()),
+        Some(address) => Ok((address.to_owned(), port)),
+    }
+}

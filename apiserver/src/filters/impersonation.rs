@@ -1,0 +1,244 @@
+//! Acting as somebody else, with the `Impersonate-*` headers.
+//!
+//! The permission to do so may be bound to what is then done (KEP-5284): each [`Mode`] has verbs of its own.
+//! The plain permission `impersonate` comes last and allows everything.
+
+use std::collections::HashMap;
+
+use api::validation::{dns_label, dns_subdomain};
+use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
+
+use crate::audit::Trail;
+use crate::auth::Authorizer;
+use crate::error::Error;
+use crate::request::{Access, User, query};
+
+const EXTRA: &str = "impersonate-extra-";
+const AUTHENTICATION: &str = "authentication.k8s.io";
+
+/// A kind of impersonation with permissions of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// A service account acts as the node that its pod runs on.
+    AssociatedNode,
+    ArbitraryNode,
+    ServiceAccount,
+    UserInfo,
+    /// Unbound.
+    Legacy,
+}
+
+const MODES: [Mode; 5] =
+    [Mode::AssociatedNode, Mode::ArbitraryNode, Mode::ServiceAccount, Mode::UserInfo, Mode::Legacy];
+
+/// How many clients are remembered.
+const REMEMBERED: usize = 10_000;
+
+/// What kind worked last for a client. It is tried first the next time, and its rejection is the one that is told.
+#[derive(Default)]
+pub(crate) struct Habits(Mutex<HashMap<String, Mode>>);
+
+impl Habits {
+    fn modes(&self, requester: &User) -> impl Iterator<Item = Mode> {
+        let known = self.0.lock().get(&requester.name).copied();
+        known.into_iter().chain(MODES.into_iter().filter(move |mode| Some(*mode) != known))
+    }
+
+    fn keep(&self, requester: &User, mode: Mode) {
+        let mut known = self.0.lock();
+        if known.len() >= REMEMBERED {
+            known.clear();
+        }
+        known.insert(requester.name.clone(), mode);
+    }
+}
+
+/// The user that the headers name, if the client may act as that user in this request; else the client.
+pub(super) async fn impersonate(
+    authorizer: &Authorizer,
+    habits: &Habits,
+    requester: User,
+    headers: &HeaderMap,
+    request: &Access,
+    trail: &Trail,
+) -> Result<User, Error> {
+    let Some(mut wanted) = wanted(headers)? else { return Ok(requester) };
+    let mut first = None;
+    let modes: Vec<_> = habits.modes(&requester).filter(|mode| mode.applies(&wanted, &requester)).collect();
+    for mode in modes {
+        match permitted(authorizer, &requester, mode.permissions(&wanted, request)).await {
+            Ok(()) => {
+                habits.keep(&requester, mode);
+                if matches!(mode, Mode::AssociatedNode | Mode::ArbitraryNode) {
+                    wanted.groups = vec!["system:nodes".to_owned()];
+                }
+                first = None;
+                break;
+            }
+            Err(rejection) => first = first.or(Some(rejection)),
+        }
+    }
+    if let Some(rejection) = first {
+        return Err(rejection);
+    }
+    if let (Some((namespace, _)), true) = (account(&wanted.name), wanted.groups.is_empty()) {
+        wanted.groups =
+            vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];
+    }
+    let own =
+        if wanted.name == "system:anonymous" { "system:unauthenticated" } else { "system:authenticated" };
+    if !wanted.is_in(own) && !wanted.is_in("system:unauthenticated") {
+        wanted.groups.push(own.to_owned());
+    }
+    trail.impersonate(&wanted);
+    Ok(wanted)
+}
+
+/// A name may have any characters. One that cannot be read must not be passed over: the client would act as itself.
+fn text(value: &HeaderValue) -> Result<String, Error> {
+    let text = std::str::from_utf8(value.as_bytes());
+    text.map(str::to_owned)
+        .map_err(|_| Error::BadRequest("an Impersonate-* header is not valid UTF-8".to_owned()))
+}
+
+fn wanted(headers: &HeaderMap) -> Result<Option<User>, Error> {
+    let first = |name: &str| headers.get(name).map_or(Ok(String::new()), text);
+    let mut user = User {
+        name: first("impersonate-user")?,
+        uid: first("impersonate-uid")?,
+        groups: headers.get_all("impersonate-group").iter().map(text).collect::<Result<_, _>>()?,
+        ..User::default()
+    };
+    for (key, value) in headers {
+        if let Some(key) = key.as_str().strip_prefix(EXTRA) {
+            user.extra.entry(query::decode(key, false)).or_default().push(text(value)?);
+        }
+    }
+    if !user.name.is_empty() {
+        return Ok(Some(user));
+    }
+    if user == User::default() {
+        return Ok(None);
+    }
+    // Upstream prints its own structure; clients match this text.
+    let list = |items: &[String]| match items {
+        [] => "[]string(nil)".to_owned(),
+        _ => format!(
+            "[]string{{{}}}",
+            items.iter().map(|item| format!("{item:?}")).collect::<Vec<_>>().join(", ")
+        ),
+    };
+    let extra = match user.extra.is_empty() {
+        true => "map[string][]string(nil)".to_owned(),
+        false => {
+            let pairs = user.extra.iter().map(|(key, values)| format!("{key:?}:{}", list(values)));
+            format!("map[string][]string{{{}}}", pairs.collect::<Vec<_>>().join(", "))
+        }
+    };
+    let shown = format!(
+        "&user.DefaultInfo{{Name:\"\", UID:{:?}, Groups:{}, Extra:{extra}}}",
+        user.uid,
+        list(&user.groups)
+    );
+    Err(Error::BadRequest(format!("requested {shown} without impersonating a user name")))
+}
+
+/// Fails unless the client has all the permissions.
+async fn permitted(authorizer: &Authorizer, requester: &User, permissions: Vec<Access>) -> Result<(), Error> {
+    for access in permissions {
+        authorizer.require(requester, &access).await?;
+    }
+    Ok(())
+}
+
+fn account(name: &str) -> Option<(&str, &str)> {
+    let (namespace, name) = name.strip_prefix("system:serviceaccount:")?.split_once(':')?;
+    (dns_label(namespace).is_empty() && dns_subdomain(name).is_empty()).then_some((namespace, name))
+}
+
+impl Mode {
+    fn name(self) -> &'static str {
+        match self {
+            Self::AssociatedNode => "associated-node",
+            Self::ArbitraryNode => "arbitrary-node",
+            Self::ServiceAccount => "serviceaccount",
+            Self::UserInfo => "user-info",
+            Self::Legacy => "",
+        }
+    }
+
+    fn applies(self, wanted: &User, requester: &User) -> bool {
+        let name_alone = wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty();
+        let node = wanted.name.strip_prefix("system:node:");
+        match self {
+            Self::AssociatedNode => name_alone && node.is_some() && node == requester.associated_node(),
+            Self::ArbitraryNode => name_alone && node.is_some(),
+            Self::ServiceAccount => name_alone && account(&wanted.name).is_some(),
+            // Whoever could act as an administrator needs no bounds.
+            Self::UserInfo => {
+                node.is_none() && account(&wanted.name).is_none() && !wanted.is_in("system:masters")
+            }
+            Self::Legacy => true,
+        }
+    }
+
+    /// Everything the client must be allowed, in the order of the checks.
+    fn permissions(self, wanted: &User, request: &Access) -> Vec<Access> {
+        let (verb, group) = match self {
+            Self::Legacy => ("impersonate".to_owned(), ""),
+            _ => (format!("impersonate:{}", self.name()), AUTHENTICATION),
+        };
+        let permission = |group: &str, resource: &str, name: &str| Access {
+            verb: verb.clone().into(),
+            group: group.to_owned(),
+            version: "v1".to_owned(),
+            resource: resource.to_owned(),
+            name: name.to_owned(),
+            ..Access::default()
+        };
+        let mut permissions = Vec::new();
+        if self != Self::Legacy {
+            permissions.push(Access {
+                verb: format!("impersonate-on:{}:{}", self.name(), request.verb).into(),
+                ..request.clone()
+            });
+        }
+        let node = wanted.name.strip_prefix("system:node:").filter(|_| self != Self::Legacy);
+        permissions.push(match (account(&wanted.name), node) {
+            (Some((namespace, name)), _) => {
+                Access { namespace: namespace.to_owned(), ..permission(group, "serviceaccounts", name) }
+            }
+            (_, Some(_)) if self == Self::AssociatedNode => permission(group, "nodes", "*"),
+            (_, Some(node)) => permission(group, "nodes", node),
+            _ => permission(group, "users", &wanted.name),
+        });
+        if !wanted.uid.is_empty() {
+            permissions.push(permission(AUTHENTICATION, "uids", &wanted.uid));
+        }
+        permissions.extend(wanted.groups.iter().map(|name| permission(group, "groups", name)));
+        for (key, values) in &wanted.extra {
+            let part = |value: &String| Access {
+                subresource: key.clone(),
+                ..permission(AUTHENTICATION, "userextras", value)
+            };
+            permissions.extend(values.iter().map(part));
+        }
+        permissions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_acts_as_itself_because_a_name_is_strange() {
+        let named = |name: &[u8]| {
+            let value = HeaderValue::from_bytes(name).unwrap();
+            wanted(&HeaderMap::from_iter([("impersonate-user".parse().unwrap(), value)]))
+        };
+        assert_eq!(named("josé".as_bytes()).unwrap().unwrap().name, "josé");
+        assert!(named(b"\xff").is_err());
+    }
+}

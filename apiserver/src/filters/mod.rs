@@ -1,0 +1,169 @@
+//! The filter chain that every request passes, REST or gRPC: authentication, audit, impersonation, priority and
+//! fairness, authorization; and at its end, metrics.
+
+mod impersonation;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use http::{HeaderMap, Uri};
+use process::Health;
+use process::server::Peer;
+use tracing::{Span, debug, debug_span, field};
+
+use self::impersonation::{Habits, impersonate};
+use crate::audit::{Arrival, Audit, Trail};
+use crate::auth::{Authenticator, Authorizer};
+use crate::error::Error;
+use crate::flowcontrol::{Flow, Flows, InFlight};
+use crate::metrics;
+use crate::request::{Access, Query, User, Warnings};
+use crate::scheme::{EXTENSION_CHECKS, Scheme};
+use crate::storage::Caches;
+
+const OBJECTS_PER_SEAT: usize = 100;
+const WEIGHT_MAX: u32 = 10;
+
+/// The filters.
+pub(crate) struct Chain {
+    pub(crate) authenticator: Arc<Authenticator>,
+    /// `None` if nothing is to be recorded.
+    pub(crate) audit: Option<Arc<Audit>>,
+    pub(crate) impersonation: Habits,
+    pub(crate) flows: Arc<Flows>,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) scheme: Arc<Scheme>,
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) health: Health,
+}
+
+/// What the filters see of a request.
+pub(crate) struct Head<'a> {
+    pub(crate) peer: Option<&'a Peer>,
+    /// `None` for gRPC.
+    pub(crate) uri: Option<&'a Uri>,
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) access: &'a Access,
+    pub(crate) query: &'a Query,
+    /// Streams take no seat, as they last.
+    pub(crate) is_stream: bool,
+}
+
+/// What accompanies a request from its arrival to its response.
+pub(crate) struct Context {
+    /// The audit ID.
+    pub(crate) id: String,
+    pub(crate) warnings: Warnings,
+    pub(crate) trail: Trail,
+    /// Where priority and fairness put it.
+    pub(crate) flow: OnceLock<Flow>,
+    /// Enabled from `--v=4` on.
+    pub(crate) span: Span,
+    started: Instant,
+}
+
+impl Context {
+    /// For a request that arrives now; it gets a new audit ID unless it brings one.
+    pub(crate) fn new(id: Option<&str>, access: &Access) -> Self {
+        let id = id.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
+        let span = debug_span!("request", id, verb = &*access.verb, path = access.url(), user = field::Empty);
+        let (warnings, trail, flow) = Default::default();
+        Self { id, warnings, trail, flow, span, started: Instant::now() }
+    }
+
+    /// Logs a failure with its sources, and hands what admission noted to the audit log.
+    pub(crate) fn conclude(&self, failure: Option<&Error>) {
+        if let Some(error) = failure {
+            debug!(parent: &self.span, error = error as &dyn std::error::Error, "request failed");
+        }
+        self.warnings
+            .take_annotations()
+            .into_iter()
+            .for_each(|(key, value)| self.trail.annotate(&key, value));
+    }
+}
+
+impl Chain {
+    /// Runs the filters. Returns the user after impersonation, and the seat to hold while the request is served.
+    pub(crate) async fn enter(
+        &self,
+        head: Head<'_>,
+        context: &Context,
+    ) -> Result<(User, Option<InFlight>), Error> {
+        let (access, trail) = (head.access, &context.trail);
+        let user = self.authenticate(&head, context).await?;
+        let user =
+            impersonate(&self.authorizer, &self.impersonation, user, head.headers, access, trail).await?;
+        context.span.record("user", &user.name);
+        let seat = self.take_seat(&user, &head, context).await?;
+        let decision = self.authorizer.authorize(&user, access).await?;
+        trail.annotate("authorization.k8s.io/decision", if decision.allowed { "allow" } else { "forbid" });
+        trail.annotate("authorization.k8s.io/reason", decision.reason.as_str());
+        if !decision.allowed {
+            return Err(access.rejection(&user, &decision.reason));
+        }
+        self.check_known(access)?;
+        Ok((user, seat))
+    }
+
+    /// Counts a request that ended with that status code.
+    pub(crate) fn observe(&self, access: &Access, is_watch: bool, code: u16, context: &Context) {
+        let found = self.scheme.find(&access.group, &access.version, &access.resource);
+        let subresource = &access.subresource;
+        let is_served =
+            found.is_some_and(|it| subresource.is_empty() || it.subresource(subresource).is_some());
+        metrics::request(access, is_served, is_watch, context.started.elapsed(), code, &context.warnings);
+    }
+
+    /// Audit begins here, so that it records failed attempts too.
+    async fn authenticate(&self, head: &Head<'_>, context: &Context) -> Result<User, Error> {
+        let &Head { peer, uri, headers, access, .. } = head;
+        let peer = peer.ok_or_else(|| Error::internal("a request without a connection"))?;
+        let user = self.authenticator.user(peer, uri.map_or("", Uri::path), headers, &context.warnings).await;
+        if let Some(audit) = &self.audit {
+            let uri = uri.map_or_else(
+                || access.url(),
+                |uri| uri.path_and_query().map_or_else(String::new, ToString::to_string),
+            );
+            let asked = Arrival { id: &context.id, uri, access, headers, address: Some(peer.address.ip()) };
+            context.trail.begin(audit, user.as_ref().unwrap_or(&User::default()), &asked).await;
+        }
+        user
+    }
+
+    async fn take_seat(
+        &self,
+        user: &User,
+        head: &Head<'_>,
+        context: &Context,
+    ) -> Result<Option<InFlight>, Error> {
+        let flow = if head.is_stream { None } else { self.flows.classify(user, head.access) };
+        let Some(flow) = flow else { return Ok(None) };
+        let (flow, weight) = (context.flow.get_or_init(|| flow), self.weight(head.access, head.query));
+        self.flows.enter(flow, head.access, weight, &context.warnings).await.map(Some)
+    }
+
+    /// How many seats a request needs: a list of many objects is as much work as several other requests.
+    fn weight(&self, access: &Access, query: &Query) -> u32 {
+        if access.verb != "list" || !access.name.is_empty() {
+            return 1;
+        }
+        let resource = self.scheme.find(&access.group, &access.version, &access.resource);
+        let all = resource.map_or(0, |resource| self.caches.count(&resource));
+        let limit = query.text("limit").parse().ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        u32::try_from(all.min(limit) / OBJECTS_PER_SEAT).unwrap_or(u32::MAX).clamp(1, WEIGHT_MAX)
+    }
+
+    /// Rejects requests for CRDs and aggregated groups until those are known. "Not found" would have a garbage
+    /// collector delete what their objects own.
+    fn check_known(&self, access: &Access) -> Result<(), Error> {
+        let is_extension = match access.is_resource() {
+            true => !self.scheme.is_builtin(&access.group),
+            false => access.path.starts_with("/apis"),
+        };
+        if is_extension && EXTENSION_CHECKS.iter().any(|check| self.health.state_of(check) != Some(Ok(()))) {
+            return Err(Error::too_many("the server does not know all API groups yet".to_owned()));
+        }
+        Ok(())
+    }
+}

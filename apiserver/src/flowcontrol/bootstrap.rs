@@ -1,0 +1,158 @@
+//! The priority levels and flow schemas that a cluster begins with.
+
+use std::iter;
+
+use serde_json::{Value, json};
+
+pub(crate) const GROUP: &str = "flowcontrol.apiserver.k8s.io";
+/// Who owns the fields of these objects.
+pub(crate) const MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
+
+/// Name, shares, percent it lends, and its queues: how many, and how many of them one flow may use.
+type Level = (&'static str, i32, i32, Option<(i32, i32)>);
+
+const LEVELS: &[Level] = &[
+    ("catch-all", 5, 0, None),
+    ("system", 30, 33, Some((64, 6))),
+    ("node-high", 40, 25, Some((64, 6))),
+    ("leader-election", 10, 0, Some((16, 4))),
+    ("workload-high", 40, 50, Some((128, 6))),
+    ("workload-low", 100, 90, Some((128, 6))),
+    ("global-default", 20, 50, Some((128, 6))),
+];
+
+/// Who a schema is for.
+enum Who {
+    Groups(&'static [&'static str]),
+    User(&'static str),
+    /// All service accounts of kube-system.
+    System,
+    /// Those that elect leaders: two users and the accounts of kube-system.
+    Leaders,
+}
+
+/// Verbs, groups, resources, whether cluster-scoped objects count too.
+type Rule = (&'static [&'static str], &'static str, &'static [&'static str], bool);
+
+const ANYTHING: &[Rule] = &[(&["*"], "*", &["*"], true)];
+const EVERYBODY: Who = Who::Groups(&["system:unauthenticated", "system:authenticated"]);
+
+/// Name, level, precedence, what tells its flows apart, who, what; all other paths too if the rules are [`ANYTHING`].
+type Schema = (&'static str, &'static str, i32, &'static str, Who, &'static [Rule]);
+
+const SCHEMAS: &[Schema] = &[
+    ("exempt", "exempt", 1, "", Who::Groups(&["system:masters"]), ANYTHING),
+    ("probes", "exempt", 2, "", EVERYBODY, &[]),
+    (
+        "system-leader-election",
+        "leader-election",
+        100,
+        "ByUser",
+        Who::Leaders,
+        &[(&["get", "create", "update"], "coordination.k8s.io", &["leases"], false)],
+    ),
+    (
+        "system-node-high",
+        "node-high",
+        400,
+        "ByUser",
+        Who::Groups(&["system:nodes"]),
+        &[
+            (&["*"], "", &["nodes", "nodes/status"], true),
+            (&["*"], "coordination.k8s.io", &["leases"], false),
+        ],
+    ),
+    ("system-nodes", "system", 500, "ByUser", Who::Groups(&["system:nodes"]), ANYTHING),
+    (
+        "kube-controller-manager",
+        "workload-high",
+        800,
+        "ByNamespace",
+        Who::User("system:kube-controller-manager"),
+        ANYTHING,
+    ),
+    ("kube-scheduler", "workload-high", 800, "ByNamespace", Who::User("system:kube-scheduler"), ANYTHING),
+    ("kube-system-service-accounts", "workload-high", 900, "ByNamespace", Who::System, ANYTHING),
+    ("service-accounts", "workload-low", 9000, "ByUser", Who::Groups(&["system:serviceaccounts"]), ANYTHING),
+    ("global-default", "global-default", 9900, "ByUser", EVERYBODY, ANYTHING),
+    ("catch-all", "catch-all", 10000, "ByUser", EVERYBODY, ANYTHING),
+];
+
+/// The spec that one of them must have, if it may not be changed.
+pub(crate) fn fixed(plural: &str, name: &str) -> Option<Value> {
+    let mut fixed = objects().filter(|one| matches!(one.1, "exempt" | "catch-all"));
+    fixed.find(|one| (one.0, one.1) == (plural, name)).map(|(_, _, spec)| spec)
+}
+
+/// Resource, name and spec.
+type Object = (&'static str, &'static str, Value);
+
+/// All of them, the levels first.
+pub(crate) fn objects() -> impl Iterator<Item = Object> {
+    levels().chain(schemas())
+}
+
+fn levels() -> impl Iterator<Item = Object> {
+    let exempt = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
+    let limited = LEVELS.iter().map(|(name, shares, lends, queues)| {
+        let response = match queues {
+            None => json!({"type": "Reject"}),
+            Some((queues, hand)) => {
+                json!({"type": "Queue", "queuing": {"queues": queues, "handSize": hand, "queueLengthLimit": 50}})
+            }
+        };
+        let limited =
+            json!({"nominalConcurrencyShares": shares, "lendablePercent": lends, "limitResponse": response});
+        (*name, json!({"type": "Limited", "limited": limited}))
+    });
+    iter::once(("exempt", exempt))
+        .chain(limited)
+        .map(|(name, spec)| ("prioritylevelconfigurations", name, spec))
+}
+
+fn schemas() -> impl Iterator<Item = Object> {
+    SCHEMAS.iter().map(|(name, level, precedence, distinguisher, who, rules)| {
+        let mut spec = json!({"priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence,
+            "rules": [policy(who, rules)]});
+        if !distinguisher.is_empty() {
+            spec["distinguisherMethod"] = json!({"type": distinguisher});
+        }
+        ("flowschemas", *name, spec)
+    })
+}
+
+fn policy(who: &Who, rules: &[Rule]) -> Value {
+    let user = |name: &str| json!({"kind": "User", "user": {"name": name}});
+    let accounts =
+        || json!({"kind": "ServiceAccount", "serviceAccount": {"name": "*", "namespace": "kube-system"}});
+    let subjects = match who {
+        Who::Groups(names) => {
+            names.iter().map(|name| json!({"kind": "Group", "group": {"name": name}})).collect()
+        }
+        Who::User(name) => vec![user(name)],
+        Who::System => vec![accounts()],
+        Who::Leaders => {
+            vec![user("system:kube-controller-manager"), user("system:kube-scheduler"), accounts()]
+        }
+    };
+    let mut policy = json!({"subjects": subjects});
+    let resource = |(verbs, group, resources, cluster): &Rule| {
+        let mut rule =
+            json!({"verbs": verbs, "apiGroups": [group], "resources": resources, "namespaces": ["*"]});
+        if *cluster {
+            rule["clusterScope"] = true.into();
+        }
+        rule
+    };
+    match rules {
+        [] => {
+            policy["nonResourceRules"] =
+                json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}])
+        }
+        rules => policy["resourceRules"] = rules.iter().map(resource).collect(),
+    }
+    if rules.first().is_some_and(|rule| rule.1 == "*") {
+        policy["nonResourceRules"] = json!([{"verbs": ["*"], "nonResourceURLs": ["*"]}]);
+    }
+    policy
+}

@@ -1,0 +1,130 @@
+//! Which FlowSchema a request fits.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PolicyRulesWithSubjects, Subject};
+
+use crate::request::{Access, User};
+
+/// A FlowSchema whose priority level exists.
+#[derive(Debug)]
+pub(super) struct Schema {
+    pub(super) name: String,
+    pub(super) uid: String,
+    pub(super) level: Arc<str>,
+    pub(super) level_uid: String,
+    pub(super) precedence: i32,
+    /// `ByUser`, `ByNamespace` or nothing.
+    method: String,
+    rules: Vec<PolicyRulesWithSubjects>,
+}
+
+impl Schema {
+    pub(super) fn new(schema: &FlowSchema, level_uid: &str) -> Option<Self> {
+        let spec = schema.spec.as_ref()?;
+        Some(Self {
+            name: schema.metadata.name.clone()?,
+            uid: schema.metadata.uid.clone().unwrap_or_default(),
+            level: spec.priority_level_configuration.name.as_str().into(),
+            level_uid: level_uid.to_owned(),
+            precedence: spec.matching_precedence.unwrap_or(1000),
+            method: spec.distinguisher_method.as_ref().map(|method| method.type_.clone()).unwrap_or_default(),
+            rules: spec.rules.clone().unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn fits(&self, user: &User, access: &Access) -> bool {
+        self.rules.iter().any(|rule| {
+            rule.subjects.iter().any(|subject| is_subject(subject, user))
+                && if access.is_resource() { takes_resource(rule, access) } else { takes_path(rule, access) }
+        })
+    }
+
+    /// What tells the flows of the schema apart.
+    pub(super) fn distinguish<'a>(&self, user: &'a User, access: &'a Access) -> &'a str {
+        match self.method.as_str() {
+            "ByUser" => &user.name,
+            "ByNamespace" => &access.namespace,
+            _ => "",
+        }
+    }
+}
+
+fn is_subject(subject: &Subject, user: &User) -> bool {
+    if let Some(one) = &subject.user {
+        return one.name == "*" || one.name == user.name;
+    }
+    if let Some(group) = &subject.group {
+        return group.name == "*" || user.is_in(&group.name);
+    }
+    subject.service_account.as_ref().is_some_and(|account| {
+        let own = user.name.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
+        own.is_some_and(|(namespace, name)| {
+            namespace == account.namespace && (account.name == "*" || name == account.name)
+        })
+    })
+}
+
+fn has(list: &[String], one: &str) -> bool {
+    list.iter().any(|own| own == "*" || own == one)
+}
+
+fn takes_resource(rule: &PolicyRulesWithSubjects, access: &Access) -> bool {
+    rule.resource_rules.iter().flatten().any(|rule| {
+        has(&rule.verbs, &access.verb)
+            && has(&rule.resources, &access.combined())
+            && has(&rule.api_groups, &access.group)
+            && match access.namespace.as_str() {
+                "" => rule.cluster_scope == Some(true),
+                namespace => rule.namespaces.as_ref().is_some_and(|list| has(list, namespace)),
+            }
+    })
+}
+
+fn takes_path(rule: &PolicyRulesWithSubjects, access: &Access) -> bool {
+    let is_path = |pattern: &String| {
+        let begin = pattern.trim_end_matches('*').trim_end_matches('/');
+        pattern == "*"
+            || *pattern == access.path
+            || access.path.strip_prefix(begin).is_some_and(|rest| rest.starts_with('/'))
+    };
+    rule.non_resource_rules
+        .iter()
+        .flatten()
+        .any(|rule| has(&rule.verbs, &access.verb) && rule.non_resource_urls.iter().any(is_path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn subjects_and_what_they_do_decide() {
+        let schema: FlowSchema = serde_json::from_value(json!({"metadata": {"name": "s"}, "spec": {
+            "priorityLevelConfiguration": {"name": "l"}, "distinguisherMethod": {"type": "ByNamespace"},
+            "rules": [{"subjects": [{"kind": "ServiceAccount", "serviceAccount": {"namespace": "kube-system", "name": "*"}}],
+                "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["*"]}],
+                "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz"]}]}]}}))
+        .unwrap();
+        let schema = Schema::new(&schema, "u").unwrap();
+        let fits = |user: &str, path: &str, resource: &str, namespace: &str| {
+            let user = User { name: user.to_owned(), ..User::default() };
+            let access = Access {
+                verb: "get".into(),
+                path: path.to_owned(),
+                resource: resource.to_owned(),
+                namespace: namespace.to_owned(),
+                ..Access::default()
+            };
+            schema.fits(&user, &access).then(|| schema.distinguish(&user, &access).to_owned())
+        };
+        let account = "system:serviceaccount:kube-system:a";
+        assert_eq!(fits(account, "", "pods", "x").as_deref(), Some("x"));
+        assert_eq!(fits(account, "", "pods", ""), None, "cluster scope needs clusterScope");
+        assert_eq!(fits(account, "", "secrets", "x"), None);
+        assert_eq!(fits("system:serviceaccount:other:a", "", "pods", "x"), None);
+        assert!(fits(account, "/healthz/ping", "", "").is_some());
+        assert_eq!(fits(account, "/healthzz", "", ""), None);
+    }
+}

@@ -1,0 +1,59 @@
+//! Puts FlowSchemas and PriorityLevelConfigurations into effect.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
+
+use super::Flows;
+use super::classify::Schema;
+use super::seats::{Limits, Shape};
+use crate::storage::Object;
+
+/// Puts the configuration into effect; returns the uids of the levels by their names.
+pub(crate) fn configure(
+    flows: &Flows,
+    schemas: &[Arc<Object>],
+    levels: &[Arc<Object>],
+) -> BTreeMap<String, String> {
+    let (mut uids, mut shapes) = (BTreeMap::new(), BTreeMap::new());
+    for level in levels.iter().filter_map(|object| object.typed::<PriorityLevelConfiguration>()) {
+        let name = level.metadata.name.clone().unwrap_or_default();
+        shapes.insert(Arc::from(name.as_str()), shape(&level));
+        uids.insert(name, level.metadata.uid.clone().unwrap_or_default());
+    }
+    let mut all: Vec<Arc<Schema>> = schemas
+        .iter()
+        .filter_map(|object| object.typed::<FlowSchema>())
+        .filter_map(|schema| {
+            let uid = uids.get(&schema.spec.as_ref()?.priority_level_configuration.name)?;
+            Schema::new(&schema, uid).map(Arc::new)
+        })
+        .collect();
+    all.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
+    flows.seats.lock().configure(shapes);
+    flows.schemas.store(Arc::new(all));
+    uids
+}
+
+fn shape(level: &PriorityLevelConfiguration) -> Shape {
+    let number = |number: Option<i32>, otherwise: u32| {
+        number.and_then(|number| u32::try_from(number).ok()).unwrap_or(otherwise)
+    };
+    let limited =
+        level.spec.as_ref().filter(|spec| spec.type_ == "Limited").and_then(|spec| spec.limited.as_ref());
+    let limits = limited.map(|limited| {
+        let response = limited.limit_response.as_ref().filter(|response| response.type_ == "Queue");
+        let queuing = response.map(|response| response.queuing.clone().unwrap_or_default());
+        let part = |part: Option<i32>, otherwise: u32| number(part, otherwise) as usize;
+        Limits {
+            shares: number(limited.nominal_concurrency_shares, 30),
+            lends: number(limited.lendable_percent, 0),
+            borrows: limited.borrowing_limit_percent.map(|percent| number(Some(percent), 0)),
+            queues: queuing.as_ref().map_or(0, |queuing| part(queuing.queues, 64)),
+            hand: queuing.as_ref().map_or(0, |queuing| part(queuing.hand_size, 8)),
+            length: queuing.as_ref().map_or(0, |queuing| part(queuing.queue_length_limit, 50)),
+        }
+    });
+    Shape { limits }
+}

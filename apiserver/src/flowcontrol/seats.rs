@@ -1,0 +1,327 @@
+//! Seats: who is served, who waits, and whose turn is next. No clock and no task in here.
+//!
+//! Every level has seats of its own and lends out a part of them while they are free. Waiting requests stand in
+//! queues; a flow may use few of a level's queues, so that one busy flow cannot fill them all (shuffle sharding),
+//! and the queue that was given least is served next.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// What a level may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Shape {
+    /// `None`: its requests are never held up.
+    pub(super) limits: Option<Limits>,
+}
+
+/// Shares and queues of a level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Limits {
+    /// Its part of all seats, in relation to the shares of other levels.
+    pub(super) shares: u32,
+    /// Percent of its seats that others may use while they are free.
+    pub(super) lends: u32,
+    /// Percent of its seats that it may have on top, from others; `None` is no limit.
+    pub(super) borrows: Option<u32>,
+    /// None: requests without a seat are rejected at once.
+    pub(super) queues: usize,
+    /// How many of the queues one flow may use.
+    pub(super) hand: usize,
+    /// Requests in one queue.
+    pub(super) length: usize,
+}
+
+/// What becomes of a request that comes in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    Exempt,
+    /// It has so many seats.
+    Seated(u32),
+    Queued,
+    /// All queues that its flow may use are full.
+    Full,
+    NoQueue,
+}
+
+/// The levels; `W` is what waits.
+pub(super) struct Seats<W> {
+    total: u32,
+    /// Whether a level waits for seats of its own: then nobody borrows.
+    is_owed: bool,
+    levels: BTreeMap<Arc<str>, Level<W>>,
+}
+
+struct Level<W> {
+    shape: Shape,
+    /// Seats of its own, the part of them that it never lends, and the most that it may have.
+    own: u32,
+    least: u32,
+    most: u32,
+    taken: u32,
+    queues: Vec<Queue<W>>,
+    /// How much the queue served last had been given.
+    given: u64,
+}
+
+struct Queue<W> {
+    waiting: VecDeque<(u32, W)>,
+    /// Seats given to it so far.
+    given: u64,
+}
+
+/// A level, seats taken there, and the waiter who has them now.
+type Turn<W> = (Arc<str>, u32, W);
+
+impl<W> Seats<W> {
+    pub(super) fn new(total: u32) -> Self {
+        Self { total, is_owed: false, levels: BTreeMap::new() }
+    }
+
+    /// Changes the levels. One that is gone is kept until its last request is done.
+    pub(super) fn configure(&mut self, shapes: BTreeMap<Arc<str>, Shape>) {
+        let shares = |shape: &Shape| shape.limits.as_ref().map_or(0, |limits| u64::from(limits.shares));
+        let sum: u64 = shapes.values().map(shares).sum::<u64>().max(1);
+        self.levels.retain(|name, level| {
+            shapes.contains_key(name)
+                || level.taken > 0
+                || level.queues.iter().any(|queue| !queue.waiting.is_empty())
+        });
+        for (name, shape) in shapes {
+            let own = (u64::from(self.total) * shares(&shape)).div_ceil(sum);
+            let own = u32::try_from(own).unwrap_or(u32::MAX);
+            let part = |percent: u32| u32::try_from(u64::from(own) * u64::from(percent) / 100).unwrap_or(own);
+            let limits = shape.limits.as_ref();
+            let level = self.levels.entry(name).or_insert_with(|| Level {
+                shape: shape.clone(),
+                own,
+                least: 0,
+                most: 0,
+                taken: 0,
+                queues: Vec::new(),
+                given: 0,
+            });
+            level.own = own;
+            level.least = own - limits.map_or(0, |limits| part(limits.lends.min(100)));
+            level.most = limits
+                .and_then(|limits| limits.borrows)
+                .map_or(u32::MAX, |percent| own.saturating_add(part(percent)));
+            let wanted = limits.map_or(0, |limits| limits.queues);
+            while level.queues.len() < wanted {
+                level.queues.push(Queue { waiting: VecDeque::new(), given: level.given });
+            }
+            // Queues that are one too many stay until they are empty; nobody new is put there.
+            while level.queues.len() > wanted
+                && level.queues.last().is_some_and(|last| last.waiting.is_empty())
+            {
+                level.queues.pop();
+            }
+            level.shape = shape;
+        }
+    }
+
+    /// A request of a flow that weighs `count` seats; `waiter` is kept if it must wait, and forgotten once it
+    /// `is_alive` no more.
+    pub(super) fn enter(
+        &mut self,
+        name: &Arc<str>,
+        flow: u64,
+        count: u32,
+        waiter: W,
+        is_alive: impl Fn(&W) -> bool,
+    ) -> Entry {
+        let Some(level) = self.levels.get(name) else { return Entry::Exempt };
+        let Some(limits) = level.shape.limits.clone() else { return Entry::Exempt };
+        let count = count.clamp(1, (level.own / 6).max(1));
+        let is_first = level.queues.iter().all(|queue| queue.waiting.is_empty());
+        if is_first && self.has_room(name, count) {
+            self.level(name).taken += count;
+            return Entry::Seated(count);
+        }
+        if limits.queues == 0 {
+            return Entry::NoQueue;
+        }
+        let level = self.level(name);
+        let hand = deal(flow, limits.queues.min(level.queues.len()), limits.hand);
+        let Some(at) = hand.into_iter().min_by_key(|&at| level.queues[at].waiting.len()) else {
+            return Entry::NoQueue;
+        };
+        let given = level.given;
+        let queue = &mut level.queues[at];
+        if queue.waiting.len() >= limits.length {
+            queue.waiting.retain(|(_, waiter)| is_alive(waiter));
+        }
+        if queue.waiting.len() >= limits.length {
+            return Entry::Full;
+        }
+        if queue.waiting.is_empty() {
+            // Having asked for nothing so far gives no claim to more now.
+            queue.given = queue.given.max(given);
+        }
+        queue.waiting.push_back((count, waiter));
+        Entry::Queued
+    }
+
+    /// Gives seats back. Returns whose turn it is now; they have their seats already.
+    pub(super) fn leave(
+        &mut self,
+        name: &Arc<str>,
+        count: u32,
+        is_alive: impl Fn(&W) -> bool,
+    ) -> Vec<Turn<W>> {
+        if let Some(level) = self.levels.get_mut(name) {
+            level.taken = level.taken.saturating_sub(count);
+        }
+        let mut turns = Vec::new();
+        // Who has least of its share comes first: so lent seats come back.
+        let waiting = self
+            .levels
+            .iter()
+            .filter(|(_, level)| level.queues.iter().any(|queue| !queue.waiting.is_empty()));
+        let mut names: Vec<_> = waiting.map(|(name, _)| name.clone()).collect();
+        names.sort_by_cached_key(|name| {
+            u64::from(self.levels[name].taken) * 1_000 / u64::from(self.levels[name].own.max(1))
+        });
+        // Seats that come back one by one are saved up for a lender's request that needs several.
+        self.is_owed = false;
+        for name in names {
+            while let Some((at, count)) = self.next(&name, &is_alive) {
+                if !self.has_room(&name, count) {
+                    self.is_owed |= self.levels[&name].taken + count <= self.levels[&name].own;
+                    break;
+                }
+                let level = self.level(&name);
+                level.taken += count;
+                let queue = &mut level.queues[at];
+                queue.given += u64::from(count);
+                level.given = queue.given;
+                turns.extend(queue.waiting.pop_front().map(|(count, waiter)| (name.clone(), count, waiter)));
+            }
+        }
+        turns
+    }
+
+    fn level(&mut self, name: &Arc<str>) -> &mut Level<W> {
+        self.levels.get_mut(name).expect("the caller has seen the level")
+    }
+
+    /// The queue whose turn it is, and how many seats its first request needs.
+    fn next(&mut self, name: &Arc<str>, is_alive: impl Fn(&W) -> bool) -> Option<(usize, u32)> {
+        let level = self.levels.get_mut(name)?;
+        for queue in &mut level.queues {
+            while queue.waiting.front().is_some_and(|(_, waiter)| !is_alive(waiter)) {
+                queue.waiting.pop_front();
+            }
+        }
+        let waiting = level.queues.iter().enumerate();
+        let first = waiting.filter_map(|(at, queue)| Some((queue.given, at, queue.waiting.front()?.0)));
+        first.min().map(|(_, at, count)| (at, count))
+    }
+
+    /// Whether the level may take so many seats more: from those that are always its own, or from those that
+    /// nobody uses.
+    fn has_room(&self, name: &Arc<str>, count: u32) -> bool {
+        let level = &self.levels[name];
+        let wanted = level.taken.saturating_add(count);
+        if level.taken == 0 || wanted <= level.least {
+            return true;
+        }
+        let others =
+            self.levels.iter().filter(|(other, level)| *other != name && level.shape.limits.is_some());
+        let others: u32 = others.map(|(_, level)| level.taken.max(level.least)).sum();
+        let most = if self.is_owed { level.own } else { level.most };
+        wanted <= most && others.saturating_add(wanted) <= self.total
+    }
+}
+
+/// Some of the queues, always the same for a flow.
+fn deal(flow: u64, queues: usize, hand: usize) -> Vec<usize> {
+    let (mut rest, mut left): (u64, Vec<usize>) = (flow, (0..queues).collect());
+    let mut dealt = Vec::with_capacity(hand);
+    while dealt.len() < hand.max(1) && !left.is_empty() {
+        let count = left.len() as u64;
+        dealt.push(left.swap_remove(usize::try_from(rest % count).unwrap_or_default()));
+        rest /= count;
+    }
+    dealt
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits(shares: u32, lends: u32, queues: usize) -> Shape {
+        Shape { limits: Some(Limits { shares, lends, borrows: None, queues, hand: 1, length: 3 }) }
+    }
+
+    fn seats(total: u32, levels: &[(&str, Shape)]) -> Seats<&'static str> {
+        let mut seats = Seats::new(total);
+        seats.configure(levels.iter().map(|(name, shape)| (Arc::from(*name), shape.clone())).collect());
+        seats
+    }
+
+    fn alive(_: &&'static str) -> bool {
+        true
+    }
+
+    #[test]
+    fn free_seats_are_lent_and_come_back() {
+        let (a, b) = (Arc::from("a"), Arc::from("b"));
+        let mut seats =
+            seats(10, &[("a", limits(1, 40, 1)), ("b", limits(1, 0, 1)), ("x", Shape { limits: None })]);
+        assert_eq!(seats.enter(&Arc::from("x"), 0, 1, "x", alive), Entry::Exempt);
+        // b has five seats of its own and may borrow the two that a lends.
+        let entries: Vec<_> = (0..8).map(|_| seats.enter(&b, 0, 1, "b", alive)).collect();
+        assert_eq!(entries.iter().filter(|entry| **entry == Entry::Seated(1)).count(), 7);
+        assert_eq!(entries[7], Entry::Queued);
+        // a has the three that it never lends; then it must wait for its others to come back.
+        let entries: Vec<_> = (0..4).map(|_| seats.enter(&a, 0, 1, "a", alive)).collect();
+        assert_eq!(entries, [Entry::Seated(1), Entry::Seated(1), Entry::Seated(1), Entry::Queued]);
+        assert_eq!(seats.leave(&b, 1, alive), [(a, 1, "a")]);
+        assert_eq!(seats.leave(&b, 1, alive), [(b.clone(), 1, "b")]);
+    }
+
+    #[test]
+    fn lent_seats_are_saved_up_for_a_heavy_request() {
+        let (a, b) = (Arc::from("a"), Arc::from("b"));
+        let mut seats = seats(36, &[("a", limits(1, 100, 1)), ("b", limits(1, 0, 1))]);
+        seats.enter(&a, 0, 1, "a", alive);
+        while seats.enter(&b, 0, 1, "b", alive) != Entry::Full {}
+        assert_eq!(seats.enter(&a, 0, 3, "list", alive), Entry::Queued);
+        let turns: Vec<_> = (0..4).flat_map(|_| seats.leave(&b, 1, alive)).collect();
+        assert_eq!(turns, [(a, 3, "list"), (b, 1, "b")]);
+    }
+
+    #[test]
+    fn a_busy_flow_does_not_hold_up_a_quiet_one() {
+        let a = Arc::from("a");
+        let mut seats = seats(1, &[("a", limits(1, 0, 2))]);
+        assert_eq!(seats.enter(&a, 0, 1, "first", alive), Entry::Seated(1));
+        for _ in 0..3 {
+            assert_eq!(seats.enter(&a, 0, 1, "busy", alive), Entry::Queued);
+        }
+        assert_eq!(seats.enter(&a, 0, 1, "busy", alive), Entry::Full);
+        assert_eq!(seats.enter(&a, 1, 1, "quiet", alive), Entry::Queued);
+        let order: Vec<_> = (0..4).flat_map(|_| seats.leave(&a, 1, alive)).map(|(.., who)| who).collect();
+        assert_eq!(order, ["busy", "quiet", "busy", "busy"]);
+    }
+
+    #[test]
+    fn who_gave_up_is_passed_over_and_makes_room() {
+        let a = Arc::from("a");
+        let mut seats = seats(1, &[("a", limits(1, 0, 1))]);
+        for who in ["first", "gone", "gone", "stays"] {
+            seats.enter(&a, 0, 1, who, alive);
+        }
+        let is_alive = |who: &&'static str| *who != "gone";
+        assert_eq!(seats.enter(&a, 0, 1, "late", is_alive), Entry::Queued);
+        assert_eq!(seats.leave(&a, 1, is_alive), [(a.clone(), 1, "stays")]);
+    }
+
+    #[test]
+    fn without_queues_requests_are_rejected() {
+        let a = Arc::from("a");
+        let mut seats = seats(1, &[("a", limits(1, 0, 0))]);
+        assert_eq!(seats.enter(&a, 0, 5, "first", alive), Entry::Seated(1));
+        assert_eq!(seats.enter(&a, 0, 1, "second", alive), Entry::NoQueue);
+    }
+}

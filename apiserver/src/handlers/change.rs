@@ -1,0 +1,251 @@
+//! How the new state of an object comes about: from a whole object, a patch or an applied configuration.
+
+use std::sync::Arc;
+
+use api::apply::ApplyError;
+use api::decode::{self, DecodeError, FieldValidation};
+use api::patch::{self, Operations, PatchError};
+use api::{Schema, apply, defaults};
+use serde_json::Value;
+
+use super::body::{self, Expected};
+use super::create::{manager, track};
+use super::scale;
+use crate::clock;
+use crate::error::Error;
+use crate::registry::meta;
+use crate::request::Request;
+use crate::storage::is_custom;
+
+/// How the new state comes about.
+pub(super) enum Change {
+    /// The object in the body.
+    Replace(Value),
+    /// A patch of the present state; the errors are duplicate fields found in it.
+    Merge(Value, Vec<String>),
+    Strategic(Value, Vec<String>),
+    Json(Operations),
+    /// A configuration to apply, and what is wrong with its text.
+    Apply(Value, Option<String>),
+}
+
+/// Understands the body of a PATCH.
+pub(super) fn read(request: &Request) -> Result<Change, Error> {
+    let body = &request.body;
+    let parse = |prefix: &str| -> Result<(Value, Vec<String>), Error> {
+        let decoded =
+            decode::document(body).map_err(|error| Error::BadRequest(format!("{prefix}{error}")))?;
+        let errors = if request.options.field_validation == FieldValidation::Ignore {
+            Vec::new()
+        } else {
+            decoded.warnings
+        };
+        Ok((decoded.object, errors))
+    };
+    Ok(match request.content_type.as_str() {
+        "application/json-patch+json" => Change::Json(Operations::read(body).map_err(rejection)?),
+        "application/merge-patch+json" => {
+            let (patch, errors) = parse("error decoding patch: ")?;
+            patch::check_merge(&patch).map_err(rejection)?;
+            Change::Merge(patch, errors)
+        }
+        "application/strategic-merge-patch+json" if !is_custom(&request.resource) => {
+            parse("").map(|(patch, errors)| Change::Strategic(patch, errors))?
+        }
+        "application/apply-patch+yaml" => {
+            let malformed = |error: String| {
+                Error::BadRequest(format!("error decoding YAML: error converting YAML to JSON: {error}"))
+            };
+            let (config, problem) = api::yaml::read(body).map_err(|error| malformed(error.to_string()))?;
+            if !config.is_object() && !config.is_null() {
+                let why = patch::no_map(&config);
+                let why = format!("error decoding YAML: error unmarshaling JSON: while decoding JSON: {why}");
+                return Err(Error::BadRequest(why));
+            }
+            check_config(request, &config)?;
+            Change::Apply(config, problem)
+        }
+        _ if is_custom(&request.resource) => {
+            let known =
+                "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
+            return Err(Error::unknown_format(known));
+        }
+        _ => return Err(Error::UnsupportedMediaType("415: Unsupported Media Type".to_owned())),
+    })
+}
+
+/// An applied configuration must say what it is, and nothing of what the server keeps.
+fn check_config(request: &Request, config: &Value) -> Result<(), Error> {
+    let (group, version) = match request.subresource.as_str() {
+        "scale" => ("autoscaling", "v1"),
+        _ => (request.resource.group.as_str(), request.resource.version.as_str()),
+    };
+    let kind = if request.subresource == "scale" { "Scale" } else { request.resource.kind.as_str() };
+    let text = |field: &str| config[field].as_str().unwrap_or_default();
+    let own = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
+    if own != (group, version) || text("kind") != kind {
+        return Err(Error::BadRequest(format!(
+            "invalid object type: {}/{}, Kind={}",
+            own.0,
+            own.1,
+            text("kind")
+        )));
+    }
+    if !config["metadata"]["managedFields"].is_null() {
+        return Err(Error::BadRequest("metadata.managedFields must be nil".to_owned()));
+    }
+    Ok(())
+}
+
+/// The new state, before the server's own rules.
+pub(super) fn make(request: &Request, change: &Change, old: Option<&Value>) -> Result<Value, Error> {
+    let resource = &request.resource;
+    let Some(old) = old.filter(|_| request.subresource == "scale") else {
+        return make_from(request, Expected::resource(resource), change, old);
+    };
+    let paths = resource.schema.scale_paths();
+    let before = scale::owned_view(resource, &paths, old);
+    let mut scale = make_from(request, scale::expected(), change, Some(&before))?;
+    if let (Change::Apply(config, _), true) = (change, is_custom(resource)) {
+        let why = "request to convert CR to an invalid group/version: autoscaling/v1";
+        return Err(Error::Opaque(apply::misfit(config, why)));
+    }
+    if !matches!(change, Change::Apply(..)) {
+        track(request, scale::expected(), Some(&before), &mut scale);
+    }
+    scale::put(request, &paths, old, &scale)
+}
+
+fn make_from(
+    request: &Request,
+    expected: Expected<'_>,
+    change: &Change,
+    old: Option<&Value>,
+) -> Result<Value, Error> {
+    match change {
+        Change::Replace(object) => return Ok(object.clone()),
+        Change::Apply(config, problem) => return applied(request, expected, config, problem.as_deref(), old),
+        _ => {}
+    }
+    let old = old.ok_or_else(|| Error::not_found(&*request.resource, &request.name))?;
+    let mut new = finish(request, expected, change, old)?;
+    defaults::apply_to(expected.schema, &mut new);
+    Ok(new)
+}
+
+/// The object with a patch, as it comes.
+fn patched(change: &Change, old: &Value, schema: &Schema) -> Result<Value, Error> {
+    match change {
+        Change::Merge(patch, _) => Ok(patch::merge(old, patch)),
+        Change::Json(patch) => patch.apply(old).map_err(rejection),
+        Change::Strategic(patch, _) => patch::strategic(old, patch, schema).map_err(|error| match error {
+            PatchError::Unprocessable(why) => body::invalid_patch(&patch::printed(patch), &why),
+            error => rejection(error),
+        }),
+        Change::Replace(object) | Change::Apply(object, _) => Ok(object.clone()),
+    }
+}
+
+fn rejection(error: PatchError) -> Error {
+    match error {
+        PatchError::Malformed(why) => Error::BadRequest(why),
+        PatchError::TooLarge(..) => Error::TooLarge(error.to_string()),
+        PatchError::Failed(why) => Error::Opaque(why),
+        PatchError::Unprocessable(_) | PatchError::TestFailed(_) => Error::Unprocessable,
+    }
+}
+
+/// The state after applying a configuration; `problem` is what is wrong with its text.
+fn applied(
+    request: &Request,
+    expected: Expected<'_>,
+    config: &Value,
+    problem: Option<&str>,
+    old: Option<&Value>,
+) -> Result<Value, Error> {
+    let (schema, api_version, now) = (expected.schema, expected.api_version(), clock::now());
+    let manager = manager(request, &api_version, &now);
+    let applied = apply::apply(schema, old, config, &manager, request.options.force.unwrap_or_default());
+    let mut applied = applied.map_err(|error| match error {
+        ApplyError::Conflicts(conflicts) => Error::ApplyConflict(conflicts),
+        ApplyError::Invalid(why) => Error::Opaque(why),
+    })?;
+    match (problem, request.options.field_validation) {
+        (Some(problem), FieldValidation::Strict) => {
+            let text = format!("error strict decoding YAML: error converting YAML to JSON: {problem}");
+            return Err(Error::BadRequest(text));
+        }
+        (Some(problem), FieldValidation::Warn) => request.warnings.add_decoding_error(problem),
+        _ => {}
+    }
+    let unreadable = |error: DecodeError| Error::Opaque(apply::unreadable(config, &error.to_string()));
+    let (_, blanks) = decode::restore(&mut applied, schema).map_err(unreadable)?;
+    request.blanks.store(Arc::new(blanks));
+    apply::blank_lists(&mut applied, &schema.root);
+    defaults::apply_after_merge(schema, &mut applied);
+    Ok(applied)
+}
+
+/// A patch took the version away, without which nothing of the object can be read.
+fn versionless(request: &Request, expected: Expected<'_>, object: &Value) -> Error {
+    if expected.schema.source.is_some() {
+        let why = "Object 'apiVersion' is missing in 'object has no apiVersion field'";
+        return Error::internal(why.to_owned());
+    }
+    let unknown =
+        object.as_object().into_iter().flatten().map(|(name, _)| name).filter(|name| *name != "kind");
+    if request.options.field_validation == FieldValidation::Warn {
+        unknown.for_each(|name| request.warnings.add_decoding_error(&format!("unknown field {name:?}")));
+    }
+    meta::nameless(request)
+}
+
+/// The object with a patch in the form that decoding gives. Upstream describes what is wrong after a strategic merge
+/// patch in other words, and shows the patch instead of its result.
+fn finish(request: &Request, expected: Expected<'_>, change: &Change, old: &Value) -> Result<Value, Error> {
+    let mut object = patched(change, old, expected.schema)?;
+    let (errors, strategic) = match change {
+        Change::Strategic(patch, errors) => (errors.as_slice(), Some(patch)),
+        Change::Merge(_, errors) => (errors.as_slice(), None),
+        Change::Json(patch) => (patch.faults.as_slice(), None),
+        _ => Default::default(),
+    };
+    let reject = |why: &str| {
+        let result = || patched(change, old, expected.schema).map_or(String::new(), |new| new.to_string());
+        body::invalid_patch(&strategic.map_or_else(result, patch::printed_rest), why)
+    };
+    if strategic.is_none() {
+        let text = |name: &str| object[name].as_str().unwrap_or_default();
+        match (text("apiVersion"), text("kind")) {
+            ("", kind) if !kind.is_empty() || expected.schema.source.is_none() => {
+                return Err(versionless(request, expected, &object));
+            }
+            (_, "") if expected.schema.source.is_some() => {
+                return Err(reject(&format!("Object 'Kind' is missing in '{object}'")));
+            }
+            _ if expected.schema.source.is_some() => body::check_named(&expected, &object)?,
+            (version, kind) => expected.misfit(version, kind).map_or(Ok(()), |why| Err(reject(&why)))?,
+        }
+    }
+    let prune = if strategic.is_some() { decode::restore } else { decode::prune };
+    let (unknown, blanks) =
+        prune(&mut object, expected.schema).map_err(|error| reject(&error.to_string()))?;
+    if !object.is_object() {
+        return Err(reject("it leaves no object"));
+    }
+    request.blanks.store(Arc::new(blanks.of(&object)));
+    object["apiVersion"] = expected.api_version().into();
+    object["kind"] = expected.kind.into();
+    meta::of(&mut object);
+    let errors: Vec<_> = errors.iter().cloned().chain(unknown).collect();
+    match request.options.field_validation {
+        FieldValidation::Strict if !errors.is_empty() => {
+            return Err(reject(&DecodeError::Strict(errors).to_string()));
+        }
+        FieldValidation::Warn => {
+            errors.iter().for_each(|problem| request.warnings.add_decoding_error(problem))
+        }
+        _ => {}
+    }
+    Ok(object)
+}

@@ -1,0 +1,80 @@
+//! `componentstatuses`: how scheduler, controller manager and store say they are. Nothing of it is kept: whoever asks
+//! makes the server ask them, on its own machine and at the ports that they have unless told otherwise.
+
+use std::error::Error as _;
+use std::iter::successors;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::StatusCode;
+use serde_json::json;
+
+use super::Reply;
+use super::read::{List, selection};
+use crate::egress::Egress;
+use crate::error::Error;
+use crate::request::{Request, Verb};
+use crate::scheme::Scheme;
+use crate::storage::Object;
+use crate::tls::http_client;
+
+/// Name and port; the store has none, as its address is known.
+const COMPONENTS: [(&str, u16); 3] = [("scheduler", 10259), ("controller-manager", 10257), ("etcd-0", 0)];
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// GET of one or all of them.
+pub(super) async fn read(scheme: &Scheme, egress: &Egress, request: &Request) -> Result<Reply, Error> {
+    if request.verb == Verb::Get {
+        let known = COMPONENTS.iter().find(|(name, _)| *name == request.name);
+        let known = known.ok_or_else(|| Error::not_found(&*request.resource, &request.name))?;
+        return Ok(Reply::object(status(egress, *known).await?.json()));
+    }
+    let selection = selection(scheme, request)?;
+    let all = join_all(COMPONENTS.map(|component| status(egress, component))).await;
+    let mut objects = all.into_iter().collect::<Result<Vec<_>, _>>()?;
+    objects.retain(|object| selection.takes(object));
+    Ok(Reply::List(List { objects, revision: 0, continue_token: String::new(), remaining: None }))
+}
+
+async fn status(egress: &Egress, (name, port): (&str, u16)) -> Result<Arc<Object>, Error> {
+    let checked = async {
+        match port {
+            0 => egress.caches.fresh().await.map(|_| "ok".to_owned()).map_err(|error| error.to_string()),
+            port => ask(egress, port).await,
+        }
+    };
+    let late = |_| Err(format!("no response within {} seconds", TIMEOUT.as_secs()));
+    let checked = tokio::time::timeout(TIMEOUT, checked).await.unwrap_or_else(late);
+    let condition = match checked {
+        Ok(response) => json!({"type": "Healthy", "status": "True", "message": response}),
+        Err(why) if port == 0 => json!({"type": "Healthy", "status": "False", "error": why}),
+        Err(why) => json!({"type": "Healthy", "status": "False", "message": why}),
+    };
+    let object = json!({"kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name},
+        "conditions": [condition]});
+    Object::from_value(&object, 0).map(Arc::new)
+}
+
+/// Upstream's components speak TLS there, ours do not.
+async fn ask(egress: &Egress, port: u16) -> Result<String, String> {
+    let client = http_client((*egress.any_tls).clone());
+    let url = |scheme: &str| format!("{scheme}://127.0.0.1:{port}/healthz");
+    let get = async |url: String| client.get(url.parse().expect("the address is well formed")).await;
+    let response = match get(url("http")).await {
+        // So does Go reject those who speak no TLS.
+        Ok(response) if response.status() != StatusCode::BAD_REQUEST => Ok(response),
+        _ => get(url("https")).await,
+    };
+    let response = response.map_err(|error| {
+        let causes = successors(error.source(), |cause| (*cause).source()).map(|cause| format!(": {cause}"));
+        format!("Get {:?}{}", url("https"), causes.collect::<String>())
+    })?;
+    let code = response.status();
+    if code.is_success() {
+        Ok("ok".to_owned())
+    } else {
+        Err(format!("HTTP probe failed with statuscode: {}", code.as_u16()))
+    }
+}

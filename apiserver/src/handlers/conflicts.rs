@@ -1,0 +1,64 @@
+//! Whether a writer means the object as it is: optimistic concurrency.
+
+use api::Resource;
+use serde_json::Value;
+
+use crate::error::Error;
+use crate::registry::meta;
+use crate::request::{Request, Verb};
+use crate::storage::Store;
+
+/// The writer must mean the object as it is: by uid, and by resourceVersion if it names one.
+pub(super) fn check_versions(
+    store: &Store,
+    request: &Request,
+    new: &mut Value,
+    old: &Value,
+) -> Result<(), Error> {
+    let (resource, name) = (&request.resource, &request.name);
+    let (uid, own) = (meta::text(new, "uid"), meta::text(old, "uid"));
+    // A patch with another uid is an invalid change.
+    if !uid.is_empty() && uid != own && request.verb != Verb::Patch {
+        return Err(uid_conflict(store, request, resource, name, uid, own));
+    }
+    let version = meta::text(new, "resourceVersion");
+    if matches!(version, "" | "0") {
+        if resource.strategy.updates_unconditionally {
+            new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();
+            return Ok(());
+        }
+        let field_error = api::FieldError {
+            cause: api::Cause::Invalid,
+            field: "metadata.resourceVersion".to_owned(),
+            message: "Invalid value: 0: must be specified for an update".to_owned(),
+        };
+        let (group, kind) = (resource.group.clone(), resource.plural.clone());
+        return Err(Error::Invalid { group, kind, name: name.clone(), errors: vec![field_error] });
+    }
+    if version.parse::<u64>().is_err() {
+        return Err(Error::Opaque(format!("strconv.ParseUint: parsing {version:?}: invalid syntax")));
+    }
+    if version == meta::text(old, "resourceVersion") { Ok(()) } else { Err(overtaken(resource, name)) }
+}
+
+/// The writer means another object of the same name.
+pub(super) fn uid_conflict(
+    store: &Store,
+    request: &Request,
+    resource: &Resource,
+    name: &str,
+    uid: &str,
+    own: &str,
+) -> Error {
+    let key = store.key(resource, &request.namespace, name);
+    let why = format!(
+        "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, \
+         AdditionalErrorMsg: Precondition failed: UID in precondition: {uid}, UID in object meta: {own}"
+    );
+    Error::conflict(resource, name, why)
+}
+
+pub(super) fn overtaken(resource: &Resource, name: &str) -> Error {
+    let why = "the object has been modified; please apply your changes to the latest version and try again";
+    Error::conflict(resource, name, why)
+}

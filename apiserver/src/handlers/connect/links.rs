@@ -1,0 +1,193 @@
+//! Links in what comes through a proxy: those from the root of the backend must lead through the proxy again.
+
+use std::io::{Read, Write};
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use futures_util::{StreamExt, stream};
+use html5gum::emitters::callback::{CallbackEmitter, CallbackEvent};
+use html5gum::{Span, Tokenizer};
+use http::{HeaderMap, HeaderValue, header};
+use http_body_util::BodyExt;
+
+use crate::error::Error;
+
+/// Larger pages go out as they are.
+const PAGE_MAX: usize = 4 << 20;
+
+/// The attributes that hold links, and the elements that have them (HTML standard, "Attributes").
+const ATTRIBUTES: &[(&str, &[&str])] = &[
+    ("action", &["form"]),
+    ("background", &["body"]),
+    ("cite", &["blockquote", "del", "ins", "q"]),
+    ("classid", &["object"]),
+    ("codebase", &["applet", "object"]),
+    ("data", &["object"]),
+    ("formaction", &["button", "input"]),
+    ("href", &["a", "area", "base", "link"]),
+    ("icon", &["command"]),
+    ("longdesc", &["frame", "iframe", "img"]),
+    ("manifest", &["html"]),
+    ("poster", &["video"]),
+    ("profile", &["head"]),
+    ("src", &["audio", "embed", "frame", "iframe", "img", "input", "script", "source", "video"]),
+    ("usemap", &["img", "input", "object"]),
+];
+
+/// Where a client finds the root of a backend.
+pub(super) struct Front {
+    /// As `/api/v1/namespaces/default/pods/web/proxy`.
+    pub(super) path: String,
+    /// The names that backend and client have for that place.
+    pub(super) hosts: [Option<String>; 2],
+}
+
+impl Front {
+    /// Rewrites the links of a response.
+    pub(super) async fn rewrite(&self, mut reply: Response) -> Result<Response, Error> {
+        if let Some(place) = reply.headers().get(header::LOCATION) {
+            let place = place.to_str().ok().and_then(|link| self.lead(link));
+            if let Some(Ok(place)) = place.map(|place| HeaderValue::from_str(&place)) {
+                reply.headers_mut().insert(header::LOCATION, place);
+            }
+            return Ok(reply);
+        }
+        let Some(is_packed) = is_packed_page(reply.headers()) else { return Ok(reply) };
+        let (mut parts, body) = reply.into_parts();
+        let body = match gather(body).await? {
+            Err(long) => return Ok(Response::from_parts(parts, long)),
+            Ok(page) if is_packed => self.repack(&page).unwrap_or(page),
+            Ok(page) => self.page(&page),
+        };
+        parts.headers.remove(header::CONTENT_LENGTH);
+        Ok(Response::from_parts(parts, body.into()))
+    }
+
+    /// The link through the proxy; `None` if it need not change.
+    fn lead(&self, link: &str) -> Option<String> {
+        let absolute = link.split_once("://").map(|(_, rest)| rest).or_else(|| link.strip_prefix("//"));
+        let path = match absolute {
+            Some(rest) => {
+                let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+                self.hosts.iter().flatten().any(|known| known == host).then_some(path)?
+            }
+            None => link,
+        };
+        (path.starts_with('/') && !path.starts_with(&self.path)).then(|| format!("{}{path}", self.path))
+    }
+
+    fn repack(&self, page: &Bytes) -> Option<Bytes> {
+        let mut plain = Vec::new();
+        let most = u64::try_from(PAGE_MAX).ok()?;
+        GzDecoder::new(&page[..]).take(most).read_to_end(&mut plain).ok().filter(|size| *size < PAGE_MAX)?;
+        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+        packed.write_all(&self.page(&plain.into())).ok()?;
+        packed.finish().ok().map(Bytes::from)
+    }
+
+    fn page(&self, page: &Bytes) -> Bytes {
+        let (mut rewritten, mut copied) = (Vec::with_capacity(page.len() + 256), 0);
+        let (mut element, mut attribute) = (Vec::new(), Vec::new());
+        let mut emitter = CallbackEmitter::new(|event: CallbackEvent<'_>, span: Span<usize>| -> Option<()> {
+            match event {
+                CallbackEvent::OpenStartTag { name } => element = name.to_vec(),
+                CallbackEvent::AttributeName { name } => attribute = name.to_vec(),
+                CallbackEvent::AttributeValue { value } if holds_link(&element, &attribute) => {
+                    if let Some(link) = std::str::from_utf8(value).ok().and_then(|link| self.lead(link)) {
+                        rewritten.extend_from_slice(&page[copied..span.start]);
+                        rewritten
+                            .extend_from_slice(link.replace('&', "&amp;").replace('"', "&#34;").as_bytes());
+                        copied = span.end;
+                    }
+                }
+                _ => {}
+            }
+            None
+        });
+        // What stands in a script is no link.
+        emitter.naively_switch_states(true);
+        Tokenizer::new_with_emitter(&page[..], emitter).for_each(drop);
+        rewritten.extend_from_slice(&page[copied..]);
+        rewritten.into()
+    }
+}
+
+/// Whether it is a page of links, and if so, whether it is packed.
+fn is_packed_page(headers: &HeaderMap) -> Option<bool> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let media = text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim();
+    match text(header::CONTENT_ENCODING) {
+        _ if media != "text/html" => None,
+        "" => Some(false),
+        "gzip" => Some(true),
+        _ => None,
+    }
+}
+
+fn holds_link(element: &[u8], attribute: &[u8]) -> bool {
+    let found = ATTRIBUTES.iter().find(|(name, _)| name.as_bytes() == attribute);
+    found.is_some_and(|(_, elements)| elements.iter().any(|name| name.as_bytes() == element))
+}
+
+/// The whole page, or its body again if that is too long.
+async fn gather(mut body: Body) -> Result<Result<Bytes, Body>, Error> {
+    let mut page = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame
+            .map_err(|error| Error::Unreachable { target: "service".to_owned(), source: error.into() })?;
+        page.extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
+        if page.len() > PAGE_MAX {
+            let begin = stream::once(async { Ok(Bytes::from(page)) });
+            return Ok(Err(Body::from_stream(begin.chain(body.into_data_stream()))));
+        }
+    }
+    Ok(Ok(page.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn front() -> Front {
+        let hosts = [Some("10.0.0.7:80".to_owned()), Some("localhost:8001".to_owned())];
+        Front { path: "/pods/p/proxy".to_owned(), hosts }
+    }
+
+    #[test]
+    fn links_from_the_root_lead_through_the_proxy() {
+        for (link, expected) in [
+            ("/a?b=1#c", Some("/pods/p/proxy/a?b=1#c")),
+            ("/", Some("/pods/p/proxy/")),
+            ("http://10.0.0.7:80/a/", Some("/pods/p/proxy/a/")),
+            ("//localhost:8001/a", Some("/pods/p/proxy/a")),
+            ("/pods/p/proxy/a", None),
+            ("a/b", None),
+            ("", None),
+            ("https://example.com/a", None),
+            ("mailto:a@example.com", None),
+        ] {
+            assert_eq!(front().lead(link).as_deref(), expected, "{link}");
+        }
+    }
+
+    #[test]
+    fn only_links_of_a_page_change() {
+        let page = r#"<!DOCTYPE html><A class="/x" HREF="/a&amp;b">/a</A><img src=/i.png><p href="/p"><script>"<a href='/s'>"</script>"#;
+        let rewritten = r#"<!DOCTYPE html><A class="/x" HREF="/pods/p/proxy/a&amp;b">/a</A><img src=/pods/p/proxy/i.png><p href="/p"><script>"<a href='/s'>"</script>"#;
+        assert_eq!(front().page(&Bytes::from_static(page.as_bytes())), rewritten);
+    }
+
+    #[test]
+    fn packed_pages_are_rewritten_too() {
+        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+        packed.write_all(br#"<a href="/a">"#).unwrap();
+        let rewritten = front().repack(&packed.finish().unwrap().into()).unwrap();
+        let mut plain = String::new();
+        GzDecoder::new(&rewritten[..]).read_to_string(&mut plain).unwrap();
+        assert_eq!(plain, r#"<a href="/pods/p/proxy/a">"#);
+    }
+}

@@ -1,0 +1,259 @@
+//! Subresources that open a stream: logs, exec, attach and port-forward of pods, and proxies.
+
+mod links;
+mod proxy;
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use api::{Cause, FieldError, Resource};
+use axum::body::Body;
+use axum::response::Response;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+
+use super::Handlers;
+use crate::admission::{Attributes, Chain, Operation};
+use crate::egress::Egress;
+use crate::egress::tunnel::{self, Target};
+use crate::error::Error;
+use crate::request::{Access, Options, Query, User, Warnings};
+use crate::storage::Caches;
+
+/// What is shown of an error page of a backend.
+const ERROR_MAX: usize = 4_096;
+
+/// Subresources that open a stream.
+pub(crate) const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
+
+/// Whether the subresource is one of these.
+pub(crate) fn is_stream(resource: &Resource, subresource: &str) -> bool {
+    let has_streams = matches!(resource.kind.as_str(), "Pod" | "Node" | "Service");
+    resource.group.is_empty() && has_streams && STREAMS.contains(&subresource)
+}
+
+/// Connects the client with what it asks for.
+pub(crate) async fn connect(
+    handlers: &Handlers,
+    request: Request<Body>,
+    access: &Access,
+    resource: &Arc<Resource>,
+    user: User,
+    query: &Query,
+    warnings: &Warnings,
+) -> Result<Response, Error> {
+    let opens_session = matches!(access.subresource.as_str(), "exec" | "attach" | "portforward");
+    if opens_session && access.verb != "create" {
+        // A WebSocket begins with GET, but what it does to the pod needs the permission to create.
+        let create = Access { verb: "create".into(), ..access.clone() };
+        handlers.authorizer.require(&user, &create).await?;
+    }
+    admit(&handlers.admission, resource, access, &user, query, warnings).await?;
+    let target = match access.subresource.as_str() {
+        "proxy" => return proxy::connect(&handlers.egress, request, access).await,
+        "log" => match log_target(&handlers.egress, access, query).await? {
+            Some(target) => target,
+            None => return Ok(empty()),
+        },
+        _ => session_target(&handlers.egress, access, query).await?,
+    };
+    let reply = tunnel::pass(&handlers.egress.drain, request, &target).await?;
+    if reply.status().as_u16() < 400 {
+        return Ok(reply);
+    }
+    Err(rejection(reply).await)
+}
+
+/// An error page of the kubelet as a `Status`.
+async fn rejection(reply: Response) -> Error {
+    let code = reply.status();
+    let body = Limited::new(reply.into_body(), ERROR_MAX)
+        .collect()
+        .await
+        .map(|body| body.to_bytes())
+        .unwrap_or_default();
+    let text = String::from_utf8_lossy(&body).trim().to_owned();
+    match code {
+        StatusCode::BAD_REQUEST => Error::BadRequest(text),
+        StatusCode::NOT_FOUND => {
+            let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": text,
+                "reason": "NotFound", "code": 404});
+            Error::Status(Box::new(status))
+        }
+        _ => Error::internal(text),
+    }
+}
+
+fn empty() -> Response {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
+}
+
+/// Admission sees the options of the connection as an object.
+async fn admit(
+    admission: &Chain,
+    resource: &Arc<Resource>,
+    access: &Access,
+    user: &User,
+    query: &Query,
+    warnings: &Warnings,
+) -> Result<(), Error> {
+    let Some(part) = resource.subresource(&access.subresource).filter(|_| access.subresource != "log") else {
+        return Ok(());
+    };
+    let mut options = json!({"apiVersion": "v1", "kind": part.takes.2});
+    for flag in ["stdin", "stdout", "stderr", "tty"] {
+        if query.boolean(flag) == Some(true) {
+            options[flag] = true.into();
+        }
+    }
+    for (field, list) in [("command", query.all("command")), ("ports", query.all("ports"))] {
+        if !list.is_empty() {
+            options[field] = list.into();
+        }
+    }
+    if !query.text("container").is_empty() {
+        options["container"] = query.text("container").into();
+    }
+    let none = Options::default();
+    let attributes = Attributes {
+        resource,
+        subresource: &access.subresource,
+        operation: Operation::Connect,
+        namespace: &access.namespace,
+        name: &access.name,
+        user,
+        old: None,
+        dry_run: false,
+        options: &none,
+        warnings,
+    };
+    admission.mutate(&attributes, &mut options).await?;
+    admission.validate(&attributes, &options).await
+}
+
+/// The pod as it is now.
+async fn pod(caches: &Caches, namespace: &str, name: &str) -> Result<Arc<Pod>, Error> {
+    let cache = caches.of("", "pods").await?;
+    caches.fresh().await?;
+    let found = cache.get(namespace, name).and_then(|object| serde_json::from_slice(&object.json()).ok());
+    found.map(Arc::new).ok_or_else(|| Error::not_found(&*cache.resource, name))
+}
+
+async fn log_target(egress: &Egress, access: &Access, query: &Query) -> Result<Option<Target>, Error> {
+    let numbers = ["sinceSeconds", "tailLines", "limitBytes"]
+        .map(|name| query.integer(name).map(|value| (name, value)));
+    let since = query.text("sinceTime");
+    if let Some(field_error) = api::decode::time_fault(since).filter(|_| !since.is_empty()) {
+        return Err(Error::BadRequest(field_error));
+    }
+    let mut errors = Vec::new();
+    let mut parameters = Vec::new();
+    for number in numbers {
+        let (name, Some(value)) = number? else { continue };
+        let least = i64::from(name != "tailLines");
+        if value < least {
+            let message = format!(
+                "Invalid value: {value}: must be greater than {}",
+                if least == 0 { "or equal to 0" } else { "0" }
+            );
+            errors.push(FieldError { cause: Cause::Invalid, field: name.to_owned(), message });
+        }
+        parameters.push((name, value.to_string()));
+    }
+    if !query.text("sinceSeconds").is_empty() && !query.text("sinceTime").is_empty() {
+        let message = "Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified".to_owned();
+        errors.push(FieldError { cause: Cause::Forbidden, field: "[]".to_owned(), message });
+    }
+    if !query.all("stream").is_empty() {
+        let message = "Forbidden: may not be specified".to_owned();
+        errors.push(FieldError { cause: Cause::Forbidden, field: "stream".to_owned(), message });
+    }
+    if !errors.is_empty() {
+        let (group, kind) = (String::new(), "PodLogOptions".to_owned());
+        return Err(Error::Invalid { group, kind, name: access.name.clone(), errors });
+    }
+    let pod = pod(&egress.caches, &access.namespace, &access.name).await?;
+    let container = container(&pod, query.text("container"))?;
+    let Some(node) = node_of(&pod) else { return Ok(None) };
+    for flag in ["follow", "previous", "timestamps"] {
+        if query.boolean(flag) == Some(true) {
+            parameters.push((flag, "true".to_owned()));
+        }
+    }
+    if !since.is_empty() {
+        parameters.push(("sinceTime", since.to_owned()));
+    }
+    let path = format!("/containerLogs/{}/{}/{container}", access.namespace, access.name);
+    egress.kubelet(node, with_query(path, &parameters)).await.map(Some)
+}
+
+async fn session_target(egress: &Egress, access: &Access, query: &Query) -> Result<Target, Error> {
+    let pod = pod(&egress.caches, &access.namespace, &access.name).await?;
+    let mut parameters: Vec<(&str, String)> = Vec::new();
+    let mut path = match access.subresource.as_str() {
+        "portforward" => {
+            parameters.extend(query.all("ports").into_iter().map(|port| ("port", port)));
+            format!("/portForward/{}/{}", access.namespace, access.name)
+        }
+        kind => {
+            for (flag, name) in
+                [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")]
+            {
+                if query.boolean(flag) == Some(true) {
+                    parameters.push((name, "1".to_owned()));
+                }
+            }
+            parameters.extend(query.all("command").into_iter().map(|word| ("command", word)));
+            format!("/{kind}/{}/{}", access.namespace, access.name)
+        }
+    };
+    if access.subresource != "portforward" {
+        let _ = write!(path, "/{}", container(&pod, query.text("container"))?);
+    }
+    let node = node_of(&pod)
+        .ok_or_else(|| Error::BadRequest(format!("pod {} does not have a host assigned", access.name)))?;
+    egress.kubelet(node, with_query(path, &parameters)).await
+}
+
+fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
+}
+
+/// The container asked for, or the only one.
+fn container(pod: &Pod, wanted: &str) -> Result<String, Error> {
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let spec = pod.spec.clone().unwrap_or_default();
+    let names: Vec<_> = spec.containers.iter().map(|container| container.name.clone()).collect();
+    let init: Vec<_> =
+        spec.init_containers.iter().flatten().map(|container| container.name.clone()).collect();
+    let debug = spec.ephemeral_containers.iter().flatten().map(|container| container.name.clone());
+    if !wanted.is_empty() {
+        let known = names.iter().chain(&init).cloned().chain(debug).any(|one| one == wanted);
+        let reject = || Error::BadRequest(format!("container {wanted} is not valid for pod {name}"));
+        return known.then(|| wanted.to_owned()).ok_or_else(reject);
+    }
+    if let [only] = &names[..] {
+        return Ok(only.clone());
+    }
+    let mut text =
+        format!("a container name must be specified for pod {name}, choose one of: [{}]", names.join(" "));
+    if !init.is_empty() {
+        let _ = write!(text, " or one of the init containers: [{}]", init.join(" "));
+    }
+    Err(Error::BadRequest(text))
+}
+
+fn with_query(mut path: String, parameters: &[(&str, String)]) -> String {
+    for (at, (name, value)) in parameters.iter().enumerate() {
+        let _ = write!(path, "{}{name}=", if at == 0 { '?' } else { '&' });
+        for byte in value.bytes() {
+            let plain = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
+            let _ = if plain { write!(path, "{}", char::from(byte)) } else { write!(path, "%{byte:02X}") };
+        }
+    }
+    path
+}

@@ -1,0 +1,209 @@
+//! The `proxy` subresources: HTTP to a pod, a service or a node, as if the client stood beside it.
+
+use std::net::IpAddr;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use process::server::Peer;
+use tokio::net::lookup_host;
+
+use super::links::Front;
+use super::pod;
+use crate::egress::Egress;
+use crate::egress::endpoints::{self, Who};
+use crate::egress::tunnel::{self, Target};
+use crate::error::Error;
+use crate::request::Access;
+
+/// What the client's browser may do is for us to say, not for a backend.
+const CORS: [&str; 4] = [
+    "access-control-allow-credentials",
+    "access-control-allow-headers",
+    "access-control-allow-methods",
+    "access-control-allow-origin",
+];
+
+/// Passes a request on to the object that `access` names.
+pub(super) async fn connect(
+    egress: &Egress,
+    mut request: Request<Body>,
+    access: &Access,
+) -> Result<Response, Error> {
+    let (front, path) = split(access, request.uri());
+    let (front, path) = (front.to_owned(), path.map(str::to_owned));
+    let mut target = match access.resource.as_str() {
+        "pods" => pod_target(egress, access).await?,
+        "services" => service_target(egress, access).await?,
+        _ => node_target(egress, access).await?,
+    };
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let upgrades = request.headers().contains_key(header::UPGRADE);
+    if path.is_none() && !upgrades && matches!(*request.method(), Method::GET | Method::HEAD) {
+        // Relative links of the page would lose its last part.
+        return moved(&format!("{front}/{query}"));
+    }
+    let path = path.unwrap_or_default();
+    target.path = format!("/{path}{query}");
+    target.client_host =
+        request.uri().authority().map(ToString::to_string).or_else(|| host(request.headers()));
+    let backend = format!("{}:{}", target.host, target.port);
+    let front = Front { path: front, hosts: [Some(backend), target.client_host.clone()] };
+    introduce(&mut request, &format!("{}/{path}", front.path));
+    let mut reply = tunnel::pass(&egress.drain, request, &target).await?;
+    CORS.iter().for_each(|name| drop(reply.headers_mut().remove(*name)));
+    if reply.status() == StatusCode::SWITCHING_PROTOCOLS { Ok(reply) } else { front.rewrite(reply).await }
+}
+
+fn host(headers: &HeaderMap) -> Option<String> {
+    headers.get(header::HOST)?.to_str().ok().map(str::to_owned)
+}
+
+/// Tells the backend what the client asked for, and who that is.
+fn introduce(request: &mut Request<Body>, uri: &str) {
+    let requester = request.extensions().get::<Peer>().map(|peer| peer.address.ip().to_string());
+    let headers = request.headers_mut();
+    if let Ok(uri) = HeaderValue::from_str(uri) {
+        headers.insert("x-forwarded-uri", uri);
+    }
+    let before = headers.get("x-forwarded-for").and_then(|value| value.to_str().ok());
+    let all: Vec<_> = before.map(str::to_owned).into_iter().chain(requester).collect();
+    if let Ok(all) = HeaderValue::from_str(&all.join(", ")) {
+        headers.insert("x-forwarded-for", all);
+    }
+}
+
+fn moved(to: &str) -> Result<Response, Error> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+    let to = HeaderValue::from_str(to).map_err(|error| Error::BadRequest(error.to_string()))?;
+    response.headers_mut().insert(header::LOCATION, to);
+    Ok(response)
+}
+
+/// The URL's path up to and with `proxy`, and what follows after a slash, both as the client encoded them.
+fn split<'a>(access: &Access, uri: &'a Uri) -> (&'a str, Option<&'a str>) {
+    let path = uri.path();
+    // `/api/v1/nodes/NAME/proxy`, or with `namespaces/NAMESPACE` in it.
+    let parts = if access.namespace.is_empty() { 6 } else { 8 };
+    match path.match_indices('/').nth(parts - 1) {
+        Some((at, _)) => (&path[..at], Some(&path[at + 1..])),
+        None => (path, None),
+    }
+}
+
+/// `name`, `name:port` or `scheme:name:port`.
+struct Id {
+    https: bool,
+    name: String,
+    port: String,
+}
+
+impl Id {
+    fn parse(access: &Access) -> Result<Self, Error> {
+        let parts: Vec<&str> = access.name.split(':').collect();
+        let (scheme, name, port) = match parts[..] {
+            [name] => ("", name, ""),
+            [name, port] => ("", name, port),
+            [scheme, name, port] => (scheme, name, port),
+            _ => ("none", "", ""),
+        };
+        if !matches!(scheme, "" | "http" | "https") {
+            let kind = access.resource.trim_end_matches('s');
+            return Err(Error::BadRequest(format!("invalid {kind} request {:?}", access.name)));
+        }
+        Ok(Self { https: scheme == "https", name: name.to_owned(), port: port.to_owned() })
+    }
+
+    fn target(&self, egress: &Egress, host: String, port: u16) -> Target {
+        let tls = self.https.then(|| egress.any_tls.clone());
+        Target { host, port, path: String::new(), tls, name: None, client_host: None }
+    }
+}
+
+/// Clients must not reach through us what only this machine should: itself, or the metadata of a cloud.
+fn check(address: &str) -> Result<(), Error> {
+    let is_public = |address: IpAddr| match address {
+        IpAddr::V4(v4) => !v4.is_link_local() && !v4.is_broadcast(),
+        IpAddr::V6(v6) => !v6.is_unicast_link_local(),
+    };
+    let special = |address: &IpAddr| {
+        address.is_loopback() || address.is_unspecified() || address.is_multicast() || !is_public(*address)
+    };
+    match address.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(address) if !special(&address) => Ok(()),
+        _ => Err(Error::BadRequest("address not allowed".to_owned())),
+    }
+}
+
+async fn pod_target(egress: &Egress, access: &Access) -> Result<Target, Error> {
+    let id = Id::parse(access)?;
+    let pod = pod(&egress.caches, &access.namespace, &id.name).await?;
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default();
+    check(&address)?;
+    let ports = pod.spec.iter().flat_map(|spec| &spec.containers).flat_map(|one| one.ports.iter().flatten());
+    let first = ports.map(|port| port.container_port).next().and_then(|port| u16::try_from(port).ok());
+    let port = id.port.parse().ok().or(first).unwrap_or(if id.https { 443 } else { 80 });
+    Ok(id.target(egress, address, port))
+}
+
+/// A ready pod of a service, by one of its ports.
+async fn service_target(egress: &Egress, access: &Access) -> Result<Target, Error> {
+    let id = Id::parse(access)?;
+    let (host, port) =
+        endpoints::pick(&egress.caches, &access.namespace, &id.name, &id.port, Who::Pods).await?;
+    check(&host)?;
+    Ok(id.target(egress, host, port))
+}
+
+/// The kubelet of a node, or another port of it.
+async fn node_target(egress: &Egress, access: &Access) -> Result<Target, Error> {
+    let id = Id::parse(access)?;
+    let mut kubelet = egress.kubelet(&id.name, String::new()).await?;
+    if kubelet.host.parse::<IpAddr>().is_err() {
+        // What is checked is what is reached, whatever the name leads to the next time.
+        let found = lookup_host((kubelet.host.as_str(), kubelet.port)).await;
+        let found = found.ok().and_then(|mut found| found.next()).map(|found| found.ip().to_string());
+        kubelet.name = Some(std::mem::replace(&mut kubelet.host, found.unwrap_or_default()));
+    }
+    check(&kubelet.host)?;
+    match id.port.parse() {
+        Ok(port) if port != kubelet.port => Ok(id.target(egress, kubelet.host, port)),
+        _ => Ok(kubelet),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_of_others_are_reached() {
+        for address in ["10.244.1.7", "192.168.0.1", "2001:db8::7", "fd00::1"] {
+            assert!(check(address).is_ok(), "{address}");
+        }
+        for address in
+            ["", "127.0.0.1", "169.254.169.254", "0.0.0.0", "224.0.0.1", "::1", "fe80::1", "::ffff:127.0.0.1"]
+        {
+            assert!(check(address).is_err(), "{address}");
+        }
+    }
+
+    #[test]
+    fn paths_are_split_as_they_were_written() {
+        let pod = Access { namespace: "default".to_owned(), ..Access::default() };
+        for (access, url, front, path) in [
+            (&pod, "/api/v1/namespaces/a/pods/p/proxy", "/api/v1/namespaces/a/pods/p/proxy", None),
+            (&pod, "/api/v1/namespaces/a/pods/p/proxy/", "/api/v1/namespaces/a/pods/p/proxy", Some("")),
+            (
+                &pod,
+                "/api/v1/namespaces/a/pods/p/proxy/x%2Fy//z?q",
+                "/api/v1/namespaces/a/pods/p/proxy",
+                Some("x%2Fy//z"),
+            ),
+            (&Access::default(), "/api/v1/nodes/n/proxy/x", "/api/v1/nodes/n/proxy", Some("x")),
+        ] {
+            assert_eq!(split(access, &url.parse().unwrap()), (front, path), "{url}");
+        }
+    }
+}

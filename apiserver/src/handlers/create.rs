@@ -1,0 +1,163 @@
+//! Creating an object.
+
+use std::sync::Arc;
+
+use api::apply::Manager;
+use api::{apply, defaults, validation};
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::body::{self, Expected};
+use super::{Handlers, Reply};
+use crate::admission::{Attributes, Operation};
+use crate::clock;
+use crate::error::Error;
+use crate::registry::{meta, strategy, subresources};
+use crate::request::Request;
+use crate::scheme::{Scheme, versions};
+use crate::storage::{Object, Write};
+
+/// How often another suffix is tried when a generated name is taken.
+const NAME_TRIES: usize = 8;
+
+/// Creates the object in the body.
+pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    let resource = &request.resource;
+    let mut object = body::read(request, Expected::resource(resource))?;
+    defaults::apply(resource, &mut object);
+    meta::wipe(&mut object);
+    meta::match_namespace(resource, request, &mut object)?;
+    meta::dedup_owners(request, &mut object, false);
+    subresources::keep_apart(resource, "", &mut object, None);
+    track(request, Expected::resource(resource), None, &mut object);
+    Ok(Reply::Object { json: store_new(handlers, request, object).await?, created: true })
+}
+
+/// Notes in managedFields what the request changes.
+pub(super) fn track(request: &Request, of: Expected<'_>, old: Option<&Value>, new: &mut Value) {
+    let (api_version, now) = (of.api_version(), clock::now());
+    apply::track_update(of.schema, old, new, &manager(request, &api_version, &now));
+}
+
+/// Admits, validates and stores a new object, however it came about. Returns it in the request's version.
+pub(super) async fn store_new(
+    handlers: &Handlers,
+    request: &Request,
+    mut object: Value,
+) -> Result<Bytes, Error> {
+    let name = meta::text(&object, "name").to_owned();
+    let attributes = attributes(request, Operation::Create, &name);
+    check_defined(&handlers.scheme, request, &name)?;
+    handlers.admission.mutate(&attributes, &mut object).await?;
+    meta::dedup_owners(request, &mut object, true);
+    let has_prefix = !meta::text(&object, "generateName").is_empty();
+    let mut tries = 1;
+    loop {
+        let result = attempt(handlers, request, object.clone()).await;
+        match result {
+            Err(Error::AlreadyExists { .. }) if has_prefix && name.is_empty() && tries < NAME_TRIES => {
+                tries += 1;
+            }
+            Err(taken @ Error::AlreadyExists { .. }) if has_prefix => return Err(taken.for_want_of_names()),
+            result => return result,
+        }
+    }
+}
+
+async fn attempt(handlers: &Handlers, request: &Request, mut object: Value) -> Result<Bytes, Error> {
+    let resource = &request.resource;
+    let dry_run = request.options.dry_run;
+    meta::fill(&mut object);
+    if resource.strategy.has_generation {
+        meta::of(&mut object).insert("generation".to_owned(), 1.into());
+    }
+    let claim = handlers.registry.begin(request, &mut object, None).await?;
+    let result = check_and_put(handlers, request, object).await;
+    claim.settle(result.as_ref().map(|_| !dry_run)).await;
+    result
+}
+
+async fn check_and_put(handlers: &Handlers, request: &Request, mut object: Value) -> Result<Bytes, Error> {
+    let resource = &request.resource;
+    defaults::drop_disabled(&resource.schema, &mut object);
+    (strategy(resource).prepare_create)(request, &mut object);
+    let mut errors = request.check(&mut object, |object| validation::validate(resource, "", object, None));
+    let warn = &mut |warning| request.warnings.add(warning);
+    errors.extend(validation::custom::check(resource, "", &object, None, warn));
+    errors.extend(handlers.admission.check_privileged(resource, "", &object));
+    if !errors.is_empty() {
+        // As upstream, by the group that the kind is stored in.
+        return Err(Error::invalid(&handlers.scheme.stored(resource), meta::text(&object, "name"), errors));
+    }
+    (resource.strategy.warnings)(&object, None).into_iter().for_each(|warning| request.warnings.add(warning));
+    // What the server has set may have defaults in turn.
+    defaults::apply(resource, &mut object);
+    let name = meta::text(&object, "name").to_owned();
+    let attributes = attributes(request, Operation::Create, &name);
+    handlers.admission.validate(&attributes, &object).await?;
+    let stored = handlers.scheme.stored(resource);
+    let object = versions::store(&handlers.scheme, resource, object).await?;
+    let exists = |old: &Object| {
+        let is_going = !old.value()["metadata"]["deletionTimestamp"].is_null();
+        let taken = Error::AlreadyExists { on: (&**resource).into(), name: name.clone() };
+        if is_going { taken.being_deleted() } else { taken }
+    };
+    // Once more: the CRD may have been deleted while webhooks were asked.
+    check_defined(&handlers.scheme, request, &name)?;
+    if request.options.dry_run {
+        return match handlers.store.get(&stored, meta::text(&object, "namespace"), &name).await? {
+            Some(old) => Err(exists(&old)),
+            // Upstream gives back even a resourceVersion.
+            None => {
+                let object = versions::read(&handlers.scheme, resource, object).await?;
+                Ok(serde_json::to_vec(&object).expect("memory takes every value").into())
+            }
+        };
+    }
+    if !matches!(meta::text(&object, "resourceVersion"), "" | "0") && request.name.is_empty() {
+        return Err(Error::Opaque("resourceVersion should not be set on objects to be created".to_owned()));
+    }
+    match handlers.admission.commit(&attributes, &stored, &object, None).await? {
+        Write::Done(object) => {
+            Ok(versions::serve(&handlers.scheme, resource, Arc::new(object)).await?.json())
+        }
+        Write::Stale(Some(old)) => Err(exists(&old)),
+        Write::Stale(None) => {
+            Err(Error::Unavailable("the store rejected to create an object that it does not have".to_owned()))
+        }
+    }
+}
+
+fn check_defined(scheme: &Scheme, request: &Request, name: &str) -> Result<(), Error> {
+    if scheme.is_terminating(&request.resource) {
+        let why = "create not allowed while custom resource definition is terminating";
+        return Err(Error::forbidden(&*request.resource, name, why));
+    }
+    Ok(())
+}
+
+/// A write as admission sees it.
+pub(super) fn attributes<'a>(request: &'a Request, operation: Operation, name: &'a str) -> Attributes<'a> {
+    Attributes {
+        resource: &request.resource,
+        subresource: &request.subresource,
+        operation,
+        namespace: if strategy(&request.resource).is_namespace { name } else { &request.namespace },
+        name,
+        old: None,
+        user: &request.user,
+        dry_run: request.options.dry_run,
+        options: &request.options,
+        warnings: &request.warnings,
+    }
+}
+
+/// Who writes, for managedFields.
+pub(super) fn manager<'a>(request: &'a Request, api_version: &'a str, now: &'a str) -> Manager<'a> {
+    Manager {
+        name: &request.options.field_manager,
+        api_version,
+        subresource: &request.subresource,
+        time: now,
+    }
+}

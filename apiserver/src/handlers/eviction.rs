@@ -1,0 +1,227 @@
+//! Evicting a pod: deleting it if its disruption budget has room.
+
+use std::sync::Arc;
+
+use api::selector::Labels;
+use api::{Cause, FieldError};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use serde_json::{Value, json};
+
+use super::create::attributes;
+use super::subresource::{read_as, set_condition, success};
+use super::{Handlers, Reply, delete};
+use crate::admission::Operation;
+use crate::clock;
+use crate::error::{Error, GroupResource};
+use crate::registry::{deletion, meta};
+use crate::request::Request;
+use crate::storage::{Caches, Store};
+
+/// Evictions that the controller has not yet seen.
+const DISRUPTED_MAX: usize = 2_000;
+
+/// POST of an `Eviction`.
+pub(super) async fn evict(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    let eviction = read_as(request, "policy", "v1", "Eviction")?;
+    let name = request.name.as_str();
+    if meta::text(&eviction, "name") != name {
+        return Err(Error::BadRequest("name in URL does not match name in Eviction object".to_owned()));
+    }
+    let mut options: DeleteOptions =
+        serde_json::from_value(eviction["deleteOptions"].clone()).unwrap_or_default();
+    if options.ignore_store_read_error_with_cluster_breaking_potential == Some(true) {
+        let why = "can not be set for pod eviction, try after removing the option";
+        let field = "deleteOptions.ignoreStoreReadErrorWithClusterBreakingPotential";
+        let errors = vec![FieldError::new(Cause::Invalid, field, Some(&json!(true)), why)];
+        let (group, kind) = ("policy".to_owned(), "Eviction".to_owned());
+        return Err(Error::Invalid { group, kind, name: name.to_owned(), errors });
+    }
+    let own_dry_run = options.dry_run.as_deref().unwrap_or_default();
+    if request.options.dry_run && !own_dry_run.is_empty() && own_dry_run != ["All"] {
+        let why = "Non-matching dry-run options in request and content";
+        return Err(Error::Opaque(format!("{why}: [All] and [{}]", own_dry_run.join(" "))));
+    }
+    let dry_run = request.options.dry_run || !own_dry_run.is_empty();
+    let mut object = eviction;
+    let attributes = attributes(request, Operation::Create, name);
+    handlers.admission.mutate(&attributes, &mut object).await?;
+    handlers.admission.validate(&attributes, &object).await?;
+
+    let present = handlers.store.get(&request.resource, &request.namespace, name).await?;
+    let pod = present.ok_or_else(|| Error::not_found(&*request.resource, name))?.value();
+    deletion::check_options(&options)?;
+    let is_ready = has_condition(&pod, "Ready");
+    let phase = pod["status"]["phase"].as_str().unwrap_or_default();
+    let counts = !matches!(phase, "Succeeded" | "Failed" | "Pending")
+        && pod["metadata"]["deletionTimestamp"].is_null();
+    if counts {
+        let budgets = budgets(&handlers.caches, request, &pod).await?;
+        match &budgets[..] {
+            [] => {}
+            [budget] if !is_ready && spares_unready(budget) => {
+                // The pod must not become ready between this look and its deletion.
+                let conditions = options.preconditions.get_or_insert_with(Preconditions::default);
+                conditions
+                    .resource_version
+                    .get_or_insert_with(|| meta::text(&pod, "resourceVersion").to_owned());
+            }
+            [budget] => use_up(&handlers.store, request, budget, dry_run).await?,
+            _ => {
+                let text = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
+                return Err(Error::Opaque(text.to_owned()));
+            }
+        }
+    }
+    if !dry_run {
+        mark(&handlers.store, request, &mut options).await?;
+    }
+    let mut removal = request.for_object(name);
+    removal.options.delete = options;
+    removal.options.dry_run = dry_run;
+    delete::remove(handlers, &removal, name).await?;
+    Ok(success())
+}
+
+/// Says in the pod's status why it goes.
+async fn mark(store: &Store, request: &Request, options: &mut DeleteOptions) -> Result<(), Error> {
+    let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
+        "message": "Eviction API: evicting"});
+    let edited = store.edit(&request.resource, &request.namespace, &request.name, |pod| {
+        deletion::check_preconditions(&request.resource, pod, options)?;
+        set_condition(pod, condition.clone());
+        Ok(())
+    });
+    let marked = edited.await?.ok_or_else(|| Error::not_found(&*request.resource, &request.name))?;
+    if let Some(version) =
+        options.preconditions.as_mut().and_then(|conditions| conditions.resource_version.as_mut())
+    {
+        *version = marked.revision.to_string();
+    }
+    Ok(())
+}
+
+fn has_condition(object: &Value, kind: &str) -> bool {
+    let conditions = object["status"]["conditions"].as_array();
+    conditions
+        .into_iter()
+        .flatten()
+        .any(|condition| condition["type"] == kind && condition["status"] == "True")
+}
+
+async fn budgets(
+    caches: &Caches,
+    request: &Request,
+    pod: &Value,
+) -> Result<Vec<Arc<PodDisruptionBudget>>, Error> {
+    let cache = caches.of("policy", "poddisruptionbudgets").await?;
+    caches.fresh().await?;
+    let all =
+        cache.list(&request.namespace).into_iter().filter_map(|object| object.typed::<PodDisruptionBudget>());
+    let selects = |budget: &Arc<PodDisruptionBudget>| {
+        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        selector
+            .and_then(|selector| Labels::from_object(selector).ok())
+            .is_some_and(|labels| labels.matches_object(pod))
+    };
+    Ok(all.filter(selects).collect())
+}
+
+/// Whether a pod that is not ready may go without using up the budget.
+fn spares_unready(budget: &PodDisruptionBudget) -> bool {
+    let policy = budget.spec.as_ref().and_then(|spec| spec.unhealthy_pod_eviction_policy.as_deref());
+    let is_met = budget
+        .status
+        .as_ref()
+        .is_some_and(|s| s.current_healthy >= s.desired_healthy && s.desired_healthy > Some(0));
+    policy == Some("AlwaysAllow") || is_met
+}
+
+/// Takes one disruption from the budget, or says that there is none left.
+async fn use_up(
+    store: &Store,
+    request: &Request,
+    budget: &PodDisruptionBudget,
+    dry_run: bool,
+) -> Result<(), Error> {
+    let name = budget.metadata.name.as_deref().unwrap_or_default();
+    let resource = api::resource::find("policy", "v1", "poddisruptionbudgets").expect("budgets are built in");
+    let take = |object: &mut Value| {
+        check_room(object, name)?;
+        let left = object["status"]["disruptionsAllowed"].as_i64().unwrap_or_default() - 1;
+        object["status"]["disruptionsAllowed"] = left.into();
+        if left == 0 {
+            set_disallowed(object);
+        }
+        object["status"]["disruptedPods"][request.name.as_str()] = clock::now().into();
+        Ok(())
+    };
+    if dry_run {
+        let present = store.get(resource, &request.namespace, name).await?;
+        return present.map_or(Ok(()), |object| take(&mut object.value()));
+    }
+    store.edit_as_client(resource, "status", &request.namespace, name, take).await.map(drop)
+}
+
+fn check_room(budget: &Value, name: &str) -> Result<(), Error> {
+    let number = |part: &str, field: &str| budget[part][field].as_i64().unwrap_or_default();
+    let reject = |retry_after, why: String| {
+        let message = "Cannot evict pod as it would violate the pod's disruption budget.".to_owned();
+        Err(Error::TooManyRequests {
+            message,
+            retry_after,
+            causes: vec![json!({"reason": "DisruptionBudget", "message": why})],
+        })
+    };
+    let forbid = |why: &str| {
+        let on = GroupResource { group: "policy".to_owned(), resource: "poddisruptionbudget".to_owned() };
+        Err(Error::Forbidden { on, name: name.to_owned(), why: why.to_owned() })
+    };
+    if number("status", "observedGeneration") < number("metadata", "generation") {
+        return reject(10, format!("The disruption budget {name} is still being processed by the server."));
+    }
+    if number("status", "disruptionsAllowed") < 0 {
+        return forbid("pdb disruptions allowed is negative");
+    }
+    if budget["status"]["disruptedPods"].as_object().is_some_and(|pods| pods.len() > DISRUPTED_MAX) {
+        return forbid("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
+    }
+    if number("status", "disruptionsAllowed") > 0 {
+        return Ok(());
+    }
+    let conditions = budget["status"]["conditions"].as_array().into_iter().flatten();
+    let condition =
+        conditions.into_iter().find(|one| one["type"] == "DisruptionAllowed" && one["status"] == "False");
+    let text = |field: &str| condition.and_then(|one| one[field].as_str()).unwrap_or_default();
+    let (desired, current) = (number("status", "desiredHealthy"), number("status", "currentHealthy"));
+    let (reason, message) = (text("reason"), text("message"));
+    let why = match () {
+        () if reason == "SyncFailed" && !message.is_empty() => {
+            format!(
+                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {message}"
+            )
+        }
+        () if current <= desired => {
+            format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently")
+        }
+        () if !message.is_empty() => {
+            format!(
+                "The disruption budget {name} does not allow evicting pods currently ({reason}): {message}"
+            )
+        }
+        () => format!("The disruption budget {name} does not allow evicting pods currently"),
+    };
+    reject(0, why)
+}
+
+fn set_disallowed(budget: &mut Value) {
+    let generation = budget["status"]["observedGeneration"].clone();
+    let condition = json!({"type": "DisruptionAllowed", "status": "False", "observedGeneration": generation,
+        "lastTransitionTime": clock::now(), "reason": "InsufficientPods", "message": ""});
+    let mut conditions = budget["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    match conditions.iter_mut().find(|one| one["type"] == "DisruptionAllowed") {
+        Some(known) => *known = condition,
+        None => conditions.push(condition),
+    }
+    budget["status"]["conditions"] = conditions.into();
+}

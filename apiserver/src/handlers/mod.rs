@@ -1,0 +1,159 @@
+//! What is done about a request once it has passed the filters: the same for REST and gRPC.
+
+mod body;
+mod change;
+mod component_status;
+mod conflicts;
+pub(crate) mod connect;
+mod create;
+mod delete;
+mod eviction;
+mod limits;
+
+mod continue_token;
+
+mod read;
+mod review;
+mod scale;
+mod subresource;
+mod token;
+mod update;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Resource;
+use bytes::Bytes;
+use serde_json::Value;
+
+pub(crate) use limits::{BODY_MAX, BODY_TIMEOUT, PerUser, Place, run_limited};
+
+pub(crate) use read::List;
+pub(crate) use watch::{Stream, StreamEvent};
+
+use self::watch::Watches;
+use crate::admission;
+use crate::auth::{Authenticator, Authorizer};
+use crate::egress::Egress;
+use crate::error::Error;
+use crate::registry::{Endpoint, Registry, strategy};
+use crate::request::{Request, Verb};
+use crate::scheme::Scheme;
+use crate::settings::ServingArgs;
+use crate::storage::{Caches, Store};
+
+/// The layers below the handlers. Those above cannot reach them through it.
+pub(crate) struct Handlers {
+    admission: admission::Chain,
+    registry: Arc<Registry>,
+    scheme: Arc<Scheme>,
+    store: Store,
+    caches: Arc<Caches>,
+    authenticator: Arc<Authenticator>,
+    authorizer: Arc<Authorizer>,
+    egress: Arc<Egress>,
+    watches: Watches,
+    request_timeout: Duration,
+}
+
+impl Handlers {
+    /// Handlers for the store of `registry`.
+    pub(crate) fn new(
+        flags: &ServingArgs,
+        admission: admission::Chain,
+        registry: Arc<Registry>,
+        scheme: Arc<Scheme>,
+        authenticator: Arc<Authenticator>,
+        egress: Arc<Egress>,
+    ) -> Self {
+        Self {
+            store: registry.store.clone(),
+            caches: registry.caches.clone(),
+            authorizer: registry.authorizer.clone(),
+            watches: Watches {
+                open: Arc::default(),
+                max_per_user: flags.max_watches_per_user,
+                min_timeout: flags.min_request_timeout,
+                drain: egress.drain.clone(),
+            },
+            request_timeout: flags.request_timeout,
+            admission,
+            registry,
+            scheme,
+            authenticator,
+            egress,
+        }
+    }
+}
+
+/// The result of a request.
+pub(crate) enum Reply {
+    /// An object or a `Status` as JSON. `created` makes it 201.
+    Object {
+        json: Bytes,
+        created: bool,
+    },
+    List(List),
+    Watch(Box<Stream>),
+}
+
+impl Reply {
+    fn value(value: &Value, created: bool) -> Self {
+        Self::Object { json: serde_json::to_vec(value).expect("a tree has string keys only").into(), created }
+    }
+
+    fn object(json: Bytes) -> Self {
+        Self::Object { json, created: false }
+    }
+}
+
+/// Dispatches an authorized request to its verb's handler.
+pub(crate) async fn run(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    if !serves(&request.resource, request) {
+        return Err(Error::MethodNotAllowed);
+    }
+    if let Some(why) = handlers.scheme.deprecation(&request.resource) {
+        request.warnings.add(why);
+    }
+    if !request.subresource.is_empty() {
+        return subresource::run(handlers, request).await;
+    }
+    let Handlers { scheme, caches, .. } = handlers;
+    match request.verb {
+        Verb::Get | Verb::List if strategy(&request.resource).endpoint == Endpoint::ComponentStatus => {
+            component_status::read(scheme, &handlers.egress, request).await
+        }
+        Verb::Get => read::get(scheme, caches, request).await,
+        Verb::List => read::list(scheme, caches, request).await,
+        Verb::Watch => watch::watch(scheme, caches, &handlers.watches, request).await,
+        Verb::Create => match strategy(&request.resource).endpoint {
+            Endpoint::Binding => subresource::bind(handlers, request, "").await,
+            Endpoint::Review(review) => review::run(handlers, request, review).await,
+            Endpoint::Stored | Endpoint::ComponentStatus => create::create(handlers, request).await,
+        },
+        Verb::Update => update::replace(handlers, request).await,
+        Verb::Patch => update::patch(handlers, request).await,
+        Verb::Delete => delete::delete(handlers, request).await,
+        Verb::DeleteCollection => delete::delete_collection(handlers, request).await,
+    }
+}
+
+/// Whether the resource has the verb, for the collection or for an object.
+fn serves(resource: &Resource, request: &Request) -> bool {
+    let verbs = match request.subresource.as_str() {
+        "" => &resource.verbs,
+        name => match resource.subresource(name) {
+            Some(part) => &part.verbs,
+            None => return false,
+        },
+    };
+    let on_object = !request.name.is_empty();
+    let fits = match request.verb {
+        Verb::Get | Verb::Update | Verb::Patch | Verb::Delete => on_object,
+        Verb::Create => !on_object || !request.subresource.is_empty(),
+        Verb::List | Verb::Watch => true,
+        Verb::DeleteCollection => !on_object,
+    };
+    fits && verbs.iter().any(|verb| verb == request.verb.name())
+}

@@ -1,0 +1,212 @@
+//! Reading: one object, a list or a page of it.
+
+use std::sync::Arc;
+
+use api::selector::{Fields, Labels};
+use api::{Cause, FieldError};
+
+use super::Reply;
+use super::continue_token::{expired, read_token, write_token};
+use crate::error::Error;
+use crate::registry::strategy;
+use crate::request::Request;
+use crate::scheme::{Scheme, versions};
+use crate::storage::{Caches, Object, Page, Scope, Selection};
+
+/// Objects looked at at once when selectors leave most of them out.
+const SCAN: usize = 10_000;
+
+/// A list, or a page of one.
+#[derive(Debug)]
+pub(crate) struct List {
+    pub(crate) objects: Vec<Arc<Object>>,
+    pub(crate) revision: i64,
+    /// Empty at the end.
+    pub(crate) continue_token: String,
+    /// How many objects follow this page, if that is known.
+    pub(crate) remaining: Option<usize>,
+}
+
+/// GET of one object.
+pub(super) async fn get(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<Reply, Error> {
+    let resource = &request.resource;
+    let cache = caches.cache(&scheme.stored(resource)).await?;
+    match request.parameter("resourceVersion") {
+        "" => caches.fresh().await?,
+        "0" => 0,
+        version => caches.at_least(parse_version(version)?).await?,
+    };
+    let Some(object) = cache.get(&request.namespace, &request.name) else {
+        cache.check_readable(&request.namespace, &request.name)?;
+        return Err(Error::not_found(&**resource, &request.name));
+    };
+    let object = if request.as_stored { object } else { versions::serve(scheme, resource, object).await? };
+    Ok(Reply::object(object.json()))
+}
+
+/// GET of a collection.
+pub(super) async fn list(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<Reply, Error> {
+    select(scheme, caches, request).await.map(Reply::List)
+}
+
+/// What a list with the request's selectors and options shows.
+pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<List, Error> {
+    check_list(request)?;
+    let resource = &request.resource;
+    let selection = selection(scheme, request)?;
+    let cache = caches.cache(&scheme.stored(resource)).await?;
+    let (version, token) = (request.parameter("resourceVersion"), request.parameter("continue"));
+    let limit = page_size(request, &selection)?;
+
+    let (mut after, mut at) = (None, None);
+    let known = if !token.is_empty() {
+        if !matches!(version, "" | "0") {
+            return Err(Error::BadRequest(
+                "specifying resource version is not allowed when using continue".to_owned(),
+            ));
+        }
+        let token = read_token(token)?;
+        after = Some(format!("{}{}", selection.scope.prefix, token.start));
+        at = (token.rv > 0).then_some(token.rv);
+        if !caches.has_reached(token.rv).await? {
+            return Err(expired(&after, &selection.scope, true));
+        }
+        caches.applied()
+    } else {
+        let invalid = |error: Error| match error {
+            Error::Opaque(why) => Error::BadRequest(format!("invalid resource version: {why}")),
+            other => other,
+        };
+        match version {
+            "" => caches.fresh().await?,
+            "0" => caches.applied(),
+            version => {
+                let wanted = parse_version(version).map_err(invalid)?;
+                at = (request.parameter("resourceVersionMatch") == "Exact").then_some(wanted);
+                caches.at_least(wanted).await?
+            }
+        }
+    };
+
+    let mut found: Vec<Arc<Object>> = Vec::new();
+    let take = limit.unwrap_or(usize::MAX);
+    let (revision, remaining, last) = loop {
+        let size = if selection.is_filter() && limit.is_some() { SCAN } else { take };
+        let page = at
+            .is_none_or(|at| at >= caches.forgotten())
+            .then(|| cache.page(&selection, after.as_deref(), size, at, known));
+        let Some(Page { objects, revision, remaining }) = page.flatten() else {
+            return Err(expired(&after, &selection.scope, !token.is_empty()));
+        };
+        at = Some(revision);
+        let objects =
+            if selection.is_late { versions::serve_all(scheme, resource, objects).await? } else { objects };
+        let last = objects.last().map(|object| key(object));
+        let seen = objects.len();
+        let mut used = 0;
+        for object in objects {
+            used += 1;
+            if selection.takes(&object) {
+                found.push(object);
+                if found.len() == take {
+                    break;
+                }
+            }
+        }
+        let remaining = remaining + seen - used;
+        if found.len() == take || remaining == 0 {
+            break (revision, remaining, found.last().map(|object| key(object)));
+        }
+        after = last;
+    };
+    cache.check_readable(&request.namespace, selection.fields.exact("metadata.name").unwrap_or_default())?;
+    let continue_token = match last {
+        Some(last) if remaining > 0 => write_token(&last, &selection.scope, revision),
+        _ => String::new(),
+    };
+    let remaining = Some(remaining).filter(|count| *count > 0 && !selection.is_filter());
+    let objects =
+        if request.as_stored { found } else { versions::serve_all(scheme, resource, found).await? };
+    Ok(List { objects, revision, continue_token, remaining })
+}
+
+/// `None` for an unpaged list: one that takes any revision, or names a single object.
+fn page_size(request: &Request, selection: &Selection) -> Result<Option<usize>, Error> {
+    let is_single = request.parameter("continue").is_empty()
+        && selection.fields.exact("metadata.name").is_some()
+        && (!request.resource.namespaced || !request.namespace.is_empty());
+    let limit = usize::try_from(request.integer("limit")?.unwrap_or_default()).ok();
+    Ok(limit.filter(|limit| *limit > 0 && request.parameter("resourceVersion") != "0" && !is_single))
+}
+
+pub(super) fn selection(scheme: &Scheme, request: &Request) -> Result<Selection, Error> {
+    let resource = &request.resource;
+    let reject = |error: api::selector::SelectorError| Error::BadRequest(error.to_string());
+    let labels = Labels::parse(request.parameter("labelSelector")).map_err(reject)?;
+    let mut fields = Fields::parse(request.parameter("fieldSelector")).map_err(reject)?;
+    let selectable = resource.selectable_fields.clone();
+    // Kinds with fields of their own know that they are in no namespace.
+    let has_namespace = resource.namespaced || selectable.is_empty();
+    let is_known = |path: &&str| match *path {
+        "metadata.name" => true,
+        "metadata.namespace" => has_namespace,
+        other => selectable.iter().any(|field| field == other),
+    };
+    if let Some(path) = fields.paths().find(|path| !is_known(path)) {
+        return Err(Error::BadRequest((strategy(resource).unsupported_field)(resource, path)));
+    }
+    if !request.name.is_empty() && fields.exact("metadata.name") != Some(&request.name) {
+        if !fields.is_empty() {
+            return Err(Error::BadRequest(
+                "fieldSelector metadata.name doesn't match requested name".to_owned(),
+            ));
+        }
+        fields = Fields::parse(&format!("metadata.name={}", request.name)).map_err(reject)?;
+    }
+    let is_late = !fields.is_empty() && scheme.stored(resource).api_version() != resource.api_version();
+    Ok(Selection { scope: Scope::namespace(&request.namespace), labels, fields, selectable, is_late })
+}
+
+pub(super) fn parse_version(text: &str) -> Result<i64, Error> {
+    let invalid = || {
+        Error::Opaque(format!(
+            "resourceVersion: Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax"
+        ))
+    };
+    text.parse::<u64>().ok().and_then(|version| i64::try_from(version).ok()).ok_or_else(invalid)
+}
+
+fn key(object: &Object) -> String {
+    if object.namespace.is_empty() {
+        object.name.to_string()
+    } else {
+        format!("{}/{}", object.namespace, object.name)
+    }
+}
+
+fn check_list(request: &Request) -> Result<(), Error> {
+    const MATCH: &str = "resourceVersionMatch";
+    let (version, kind) = (request.parameter("resourceVersion"), request.parameter(MATCH));
+    let forbidden =
+        |field: &str, when: &str| FieldError::new(Cause::Forbidden, field, None, &format!("{field} {when}"));
+    let mut errors = Vec::new();
+    if !kind.is_empty() && version.is_empty() {
+        errors.push(forbidden(MATCH, "is forbidden unless resourceVersion is provided"));
+    }
+    if !kind.is_empty() && !request.parameter("continue").is_empty() {
+        errors.push(forbidden(MATCH, "is forbidden when continue is provided"));
+    }
+    if !matches!(kind, "" | "Exact" | "NotOlderThan") {
+        let message =
+            format!("Unsupported value: {kind:?}: supported values: \"Exact\", \"NotOlderThan\", \"\"");
+        errors.push(FieldError { cause: Cause::NotSupported, field: MATCH.to_owned(), message });
+    }
+    if kind == "Exact" && version == "0" {
+        errors.push(forbidden(MATCH, "\"exact\" is forbidden for resourceVersion \"0\""));
+    }
+    if request.boolean("sendInitialEvents").is_some() {
+        errors.push(forbidden("sendInitialEvents", "is forbidden for list"));
+    }
+    request.integer("timeoutSeconds")?;
+    if errors.is_empty() { Ok(()) } else { Err(Error::invalid_options("ListOptions", errors)) }
+}

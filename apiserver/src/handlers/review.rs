@@ -1,0 +1,160 @@
+//! Questions put as objects: who is this, and what may they do? Nothing is stored.
+
+use api::selector::{Fields, Labels};
+use k8s_openapi::api::rbac::v1::PolicyRule;
+use serde_json::{Value, json};
+
+use super::body::Expected;
+use super::create::{attributes, track};
+use super::subresource::read_as;
+use super::{Handlers, Reply};
+use crate::admission::Operation;
+use crate::auth::{Authenticator, Authorizer};
+use crate::clock;
+use crate::error::Error;
+use crate::registry::{Review, meta};
+use crate::request::{Access, Request, User};
+
+/// Evaluates the review.
+pub(super) async fn run(handlers: &Handlers, request: &Request, review: Review) -> Result<Reply, Error> {
+    let resource = &request.resource;
+    let mut object = read_as(request, &resource.group, &resource.version, &resource.kind)?;
+    meta::wipe(&mut object);
+    track(request, Expected::resource(&request.resource), None, &mut object);
+    let attributes = attributes(request, Operation::Create, "");
+    handlers.admission.mutate(&attributes, &mut object).await?;
+    let status = match review {
+        Review::WhoAmI => {
+            object["metadata"] = json!({"creationTimestamp": clock::now()});
+            json!({"userInfo": request.user.info()})
+        }
+        Review::Token => token(&handlers.authenticator, &object).await?,
+        Review::SelfRules => {
+            let status = rules(&handlers.authorizer, request, &object).await?;
+            (object["metadata"], object["spec"]) = (json!({}), json!({}));
+            status
+        }
+        Review::Access | Review::SelfAccess => access(&handlers.authorizer, request, review, &object).await?,
+    };
+    handlers.admission.validate(&attributes, &object).await?;
+    object["status"] = status;
+    Ok(Reply::value(&object, true))
+}
+
+async fn token(authenticator: &Authenticator, object: &Value) -> Result<Value, Error> {
+    let token = object["spec"]["token"].as_str().unwrap_or_default();
+    if token.is_empty() {
+        return Err(Error::BadRequest("token is required for TokenReview in authentication".to_owned()));
+    }
+    let asked: Vec<String> = serde_json::from_value(object["spec"]["audiences"].clone()).unwrap_or_default();
+    let audiences = if asked.is_empty() { authenticator.audiences.to_vec() } else { asked };
+    Ok(match authenticator.token(token, &audiences).await {
+        Ok((user, audiences)) => json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
+        Err(why) => json!({"user": {}, "error": why}),
+    })
+}
+
+async fn access(
+    authorizer: &Authorizer,
+    request: &Request,
+    review: Review,
+    object: &Value,
+) -> Result<Value, Error> {
+    let spec = &object["spec"];
+    let mut errors = Vec::new();
+    (request.resource.strategy.validate)("", object, None, &mut errors);
+    if !errors.is_empty() {
+        let group = request.resource.group.clone();
+        return Err(Error::Invalid { group, kind: String::new(), name: String::new(), errors });
+    }
+    let list = |value: &Value| serde_json::from_value(value.clone()).unwrap_or_default();
+    let user = match review {
+        Review::SelfAccess => (*request.user).clone(),
+        _ => User {
+            name: spec["user"].as_str().unwrap_or_default().to_owned(),
+            uid: spec["uid"].as_str().unwrap_or_default().to_owned(),
+            groups: list(&spec["groups"]),
+            extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
+        },
+    };
+    let decision = authorizer.authorize(&user, &wanted(spec)).await?;
+    let mut status = json!({"allowed": decision.allowed});
+    if decision.denied {
+        status["denied"] = true.into();
+    }
+    if !decision.reason.is_empty() {
+        status["reason"] = decision.reason.into();
+    }
+    let ignored = ignored(&spec["resourceAttributes"]);
+    if !ignored.is_empty() {
+        status["evaluationError"] = ignored.into();
+    }
+    Ok(status)
+}
+
+fn wanted(spec: &Value) -> Access {
+    let (on, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    if !path.is_null() {
+        return Access { verb: text(&path["verb"]).into(), path: text(&path["path"]), ..Access::default() };
+    }
+    let requirements = on["fieldSelector"]["requirements"].as_array().into_iter().flatten();
+    let fields = requirements
+        .filter(|one| one["operator"] == "In")
+        .map(|one| format!("{}={}", text(&one["key"]), text(&one["values"][0])));
+    Access {
+        verb: text(&on["verb"]).into(),
+        path: String::new(),
+        group: text(&on["group"]),
+        version: text(&on["version"]),
+        resource: text(&on["resource"]),
+        subresource: text(&on["subresource"]),
+        namespace: text(&on["namespace"]),
+        name: text(&on["name"]),
+        fields: fields.collect::<Vec<_>>().join(","),
+    }
+}
+
+/// Why a selector in the question is not looked at, or not all of it.
+fn ignored(on: &Value) -> String {
+    let part = |name: &str| {
+        let (raw, requirements) = (&on[name]["rawSelector"], &on[name]["requirements"]);
+        let (is_fields, raw) = (name == "fieldSelector", raw.as_str().unwrap_or_default());
+        let is_known = |one: &&Value| match one["operator"].as_str() {
+            Some("In" | "NotIn") => !is_fields || one["values"].as_array().is_some_and(|all| all.len() == 1),
+            Some("Exists" | "DoesNotExist") => !is_fields,
+            _ => false,
+        };
+        let all = requirements.as_array().map(Vec::as_slice).unwrap_or_default();
+        let known = all.iter().filter(is_known).count();
+        let is_malformed = if is_fields { Fields::parse(raw).is_err() } else { Labels::parse(raw).is_err() };
+        let how = match () {
+            () if all.is_empty() && is_malformed => "ignored",
+            () if all.len() == known => return None,
+            () if known == 0 => "ignored",
+            () => "partially ignored",
+        };
+        Some(format!("spec.resourceAttributes.{name} {how} due to parse error"))
+    };
+    ["fieldSelector", "labelSelector"].into_iter().filter_map(part).collect::<Vec<_>>().join("; ")
+}
+
+async fn rules(authorizer: &Authorizer, request: &Request, object: &Value) -> Result<Value, Error> {
+    let namespace = object["spec"]["namespace"].as_str().unwrap_or_default();
+    if namespace.is_empty() {
+        return Err(Error::BadRequest("no namespace on request".to_owned()));
+    }
+    let is_node = request.user.node().is_some();
+    let all = authorizer.rules(&request.user, namespace).await?;
+    let value = |rule: &PolicyRule| serde_json::to_value(rule).unwrap_or_default();
+    let (resources, others): (Vec<_>, Vec<_>) = all.iter().partition(|rule| rule.non_resource_urls.is_none());
+    let mut status = json!({
+        "resourceRules": resources.into_iter().map(value).collect::<Vec<_>>(),
+        "nonResourceRules": others.into_iter().map(value).collect::<Vec<_>>(),
+        "incomplete": is_node,
+    });
+    if is_node {
+        status["evaluationError"] = "node authorizer does not support user rule resolution".into();
+    }
+    Ok(status)
+}

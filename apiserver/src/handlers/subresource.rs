@@ -1,0 +1,160 @@
+//! Parts of objects with a path of their own.
+
+use api::{Cause, FieldError, schema, validation};
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::body::{self, Expected};
+use super::create::attributes;
+use super::{Handlers, Reply, conflicts, eviction, read, scale, token, update};
+use crate::admission::Operation;
+use crate::clock;
+use crate::error::{Error, GroupResource};
+use crate::registry::meta;
+use crate::request::{Request, Verb};
+
+/// Parts that are read and written through the object itself. Each has rules for what it may change.
+const OF_OBJECT: [&str; 6] = ["status", "scale", "finalize", "approval", "ephemeralcontainers", "resize"];
+
+/// Does what is asked of a subresource, unless it opens a stream.
+pub(super) async fn run(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    match (request.subresource.as_str(), request.verb) {
+        ("binding", _) => bind(handlers, request, &request.name).await,
+        ("eviction", _) => eviction::evict(handlers, request).await,
+        ("token", _) => token::create(handlers, request).await,
+        ("scale", Verb::Get) => match read::get(&handlers.scheme, &handlers.caches, request).await? {
+            Reply::Object { json, .. } => {
+                scale::view_json(&request.resource, &request.resource.schema.scale_paths(), &json)
+                    .map(Reply::object)
+            }
+            other => Ok(other),
+        },
+        (part, _) if !OF_OBJECT.contains(&part) => {
+            Err(Error::BadRequest("streams need HTTP: use the REST API".to_owned()))
+        }
+        (_, Verb::Get) => read::get(&handlers.scheme, &handlers.caches, request).await,
+        (_, Verb::Update) => update::replace(handlers, request).await,
+        (_, Verb::Patch) => update::patch(handlers, request).await,
+        _ => Err(Error::MethodNotAllowed),
+    }
+}
+
+/// Reads a body that is not of the resource's own kind.
+pub(super) fn read_as(request: &Request, group: &str, version: &str, kind: &str) -> Result<Value, Error> {
+    let schema = schema::builtin(group, version, kind)
+        .ok_or_else(|| Error::internal(format!("{kind} has no schema")))?;
+    let mut object = body::read(request, Expected { group, version, kind, schema: &schema })?;
+    api::defaults::apply_to(&schema, &mut object);
+    meta::match_namespace(&request.resource, request, &mut object)?;
+    meta::dedup_owners(request, &mut object, false);
+    Ok(object)
+}
+
+/// The response to a write that has no object to show.
+pub(super) fn success() -> Reply {
+    let status = br#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Success","code":201}"#;
+    Reply::Object { json: Bytes::from_static(status), created: true }
+}
+
+/// POST of a `Binding`: assigns a pod to a node. `name` is empty for the old path `/bindings`.
+pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> Result<Reply, Error> {
+    let binding = read_as(request, "", "v1", "Binding")?;
+    let pod = meta::text(&binding, "name");
+    if !name.is_empty() && name != pod {
+        return Err(Error::BadRequest("name in URL does not match name in Binding object".to_owned()));
+    }
+    let target = &binding["target"];
+    let kind = target["kind"].as_str().unwrap_or_default();
+    let node = target["name"].as_str().unwrap_or_default();
+    let mut errors = Vec::new();
+    if !matches!(kind, "" | "Node") {
+        errors.push(
+            FieldError::not_supported("target.kind", &target["kind"], &["Node", "<empty>"]).to_string(),
+        );
+    }
+    if node.is_empty() {
+        errors.push(FieldError::new(Cause::Required, "target.name", None, "").to_string());
+    }
+    match &errors[..] {
+        [] => {}
+        [problem] => return Err(Error::Opaque(problem.clone())),
+        errors => return Err(Error::Opaque(format!("[{}]", errors.join(", ")))),
+    }
+    if pod.is_empty() {
+        return Err(Error::BadRequest("Name parameter required.".to_owned()));
+    }
+    let errors = validation::path_segment(pod);
+    if !errors.is_empty() {
+        return Err(Error::BadRequest(format!("Name parameter invalid: {pod:?}: {}", errors.join(";"))));
+    }
+    let attributes = attributes(request, Operation::Create, pod);
+    let mut admitted = binding.clone();
+    handlers.admission.mutate(&attributes, &mut admitted).await?;
+    handlers.admission.validate(&attributes, &admitted).await?;
+
+    let pods = api::resource::find("", "v1", "pods").expect("pods are built in");
+    let reject = |why: String| {
+        let on = GroupResource { group: String::new(), resource: "pods/binding".to_owned() };
+        Err(Error::Conflict { on, name: pod.to_owned(), why })
+    };
+    let assign = |object: &mut Value| {
+        let uid = meta::text(&binding, "uid");
+        if !uid.is_empty() && uid != meta::text(object, "uid") {
+            return Err(conflicts::uid_conflict(
+                &handlers.store,
+                request,
+                pods,
+                pod,
+                uid,
+                meta::text(object, "uid"),
+            ));
+        }
+        if !object["metadata"]["deletionTimestamp"].is_null() {
+            return reject(format!("pod {pod} is being deleted, cannot be assigned to a host"));
+        }
+        if let Some(other) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
+            return reject(format!("pod {pod} is already assigned to node {other:?}"));
+        }
+        if object["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
+            return reject(format!("pod {pod} has non-empty .spec.schedulingGates"));
+        }
+        object["spec"]["nodeName"] = node.into();
+        for field in ["annotations", "labels"] {
+            for (key, value) in admitted["metadata"][field].as_object().into_iter().flatten() {
+                object["metadata"][field][key] = value.clone();
+            }
+        }
+        set_condition(object, json!({"type": "PodScheduled", "status": "True"}));
+        Ok(())
+    };
+    if request.options.dry_run {
+        let present = handlers
+            .store
+            .get(pods, &request.namespace, pod)
+            .await?
+            .ok_or_else(|| Error::not_found(&**pods, pod))?;
+        assign(&mut present.value())?;
+        return Ok(success());
+    }
+    let written = handlers.store.edit(pods, &request.namespace, pod, assign).await?;
+    written.map(|_| success()).ok_or_else(|| Error::not_found(&**pods, pod))
+}
+
+/// Sets a condition of a pod; its time moves only if its status changes.
+pub(super) fn set_condition(pod: &mut Value, mut condition: Value) {
+    condition["lastProbeTime"] = Value::Null;
+    condition["lastTransitionTime"] = clock::now().into();
+    if !pod["status"]["conditions"].is_array() {
+        pod["status"]["conditions"] = json!([]);
+    }
+    let conditions = pod["status"]["conditions"].as_array_mut().expect("it was just made a list");
+    match conditions.iter_mut().find(|known| known["type"] == condition["type"]) {
+        Some(known) => {
+            if known["status"] == condition["status"] {
+                condition["lastTransitionTime"] = known["lastTransitionTime"].take();
+            }
+            *known = condition;
+        }
+        None => conditions.push(condition),
+    }
+}

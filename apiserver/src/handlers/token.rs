@@ -1,0 +1,181 @@
+//! Tokens for service accounts.
+
+use api::apply::track_update;
+use api::{Cause, FieldError, schema};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+use super::create::{attributes, manager};
+use super::subresource::read_as;
+use super::{Handlers, Reply};
+use crate::admission::Operation;
+use crate::auth::{Bound, Claims, Reference};
+use crate::clock;
+use crate::error::{Error, GroupResource};
+use crate::registry::meta;
+use crate::request::Request;
+use crate::storage::Store;
+
+const SHORTEST: i64 = 600;
+const LONGEST: i64 = 1 << 32;
+/// What kubelets ask for on behalf of pods: such a token lives for a year, and its use is noted after an hour.
+const PROJECTED: i64 = 3607;
+const EXTENDED: i64 = 365 * 24 * 3600;
+
+/// POST of a `TokenRequest`.
+pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    let mut wanted = read_as(request, "authentication.k8s.io", "v1", "TokenRequest")?;
+    let own = meta::text(&wanted, "name");
+    if !own.is_empty() && own != request.name {
+        let why = "must match the service account name if specified";
+        let field_error = FieldError::new(Cause::Invalid, "metadata.name", Some(&own.into()), why);
+        return Err(invalid(&request.name, field_error));
+    }
+    let account = find(&handlers.store, "serviceaccounts", &request.namespace, &request.name).await?;
+    let uid = meta::text(&account, "uid").to_owned();
+    let given = meta::text(&wanted, "uid");
+    if !given.is_empty() && given != uid {
+        let on =
+            GroupResource { group: "authentication.k8s.io".to_owned(), resource: "TokenRequest".to_owned() };
+        let why = format!(
+            "the UID in the token request ({given}) does not match the UID of the service account ({uid})"
+        );
+        return Err(Error::Conflict { on, name: request.name.clone(), why });
+    }
+    let (schema, now) = (schema::builtin("authentication.k8s.io", "v1", "TokenRequest"), clock::now());
+    if let Some(schema) = schema {
+        track_update(&schema, None, &mut wanted, &manager(request, "authentication.k8s.io/v1", &now));
+    }
+    let attributes = attributes(request, Operation::Create, &request.name);
+    handlers.admission.mutate(&attributes, &mut wanted).await?;
+    if wanted["spec"]["audiences"].as_array().is_none_or(Vec::is_empty) {
+        wanted["spec"]["audiences"] = json!(handlers.authenticator.audiences);
+    }
+    let metadata = json!({"name": request.name, "namespace": request.namespace, "uid": uid, "creationTimestamp": clock::now()});
+    for (field, value) in metadata.as_object().into_iter().flatten() {
+        wanted["metadata"][field] = value.clone();
+    }
+    check_life(&wanted)?;
+    handlers.admission.validate(&attributes, &wanted).await?;
+
+    let mut bound = Bound {
+        namespace: request.namespace.clone(),
+        serviceaccount: Reference { name: request.name.clone(), uid },
+        ..Bound::default()
+    };
+    bind(handlers, request, &wanted["spec"]["boundObjectRef"], &mut bound).await?;
+
+    let mut seconds = wanted["spec"]["expirationSeconds"].as_i64().unwrap_or(3600);
+    let limit = handlers.authenticator.tokens.max_expiration;
+    if limit > 0 && seconds > limit {
+        request
+            .warnings
+            .add(format!("requested expiration of {seconds} seconds shortened to {limit} seconds"));
+        seconds = limit;
+        wanted["spec"]["expirationSeconds"] = limit.into();
+    }
+    let now = Timestamp::now();
+    let audiences: Vec<String> =
+        serde_json::from_value(wanted["spec"]["audiences"].clone()).unwrap_or_default();
+    let for_us = audiences.iter().all(|one| handlers.authenticator.audiences.contains(one));
+    let mut life = seconds;
+    if bound.pod.is_some() && seconds == PROJECTED && for_us {
+        bound.warnafter = Some(now.as_second() + seconds);
+        life = EXTENDED;
+    }
+    let claims = Claims {
+        aud: audiences,
+        exp: now.as_second() + life,
+        iat: now.as_second(),
+        nbf: now.as_second(),
+        iss: handlers.authenticator.tokens.issuers[0].clone(),
+        jti: uuid::Uuid::new_v4().to_string(),
+        sub: format!("system:serviceaccount:{}:{}", request.namespace, request.name),
+        bound,
+    };
+    let token = handlers.authenticator.tokens.sign(&claims);
+    let token =
+        token.ok_or_else(|| Error::internal("failed to generate token: this server has no signing key"))?;
+    let expires = clock::format(now + SignedDuration::from_secs(seconds));
+    wanted["status"] = json!({"token": token, "expirationTimestamp": expires});
+    Ok(Reply::value(&wanted, true))
+}
+
+fn check_life(wanted: &Value) -> Result<(), Error> {
+    let seconds = wanted["spec"]["expirationSeconds"].as_i64().unwrap_or(3600);
+    let why = match seconds {
+        ..SHORTEST => "may not specify a duration less than 10 minutes",
+        LONGEST.. if seconds > LONGEST => "may not specify a duration larger than 2^32 seconds",
+        _ => return Ok(()),
+    };
+    let field_error = FieldError::new(Cause::Invalid, "spec.expirationSeconds", Some(&seconds.into()), why);
+    Err(invalid("", field_error))
+}
+
+fn invalid(name: &str, field_error: FieldError) -> Error {
+    let (group, kind) = ("authentication.k8s.io".to_owned(), "TokenRequest".to_owned());
+    Error::Invalid { group, kind, name: name.to_owned(), errors: vec![field_error] }
+}
+
+/// The token dies with the object that the request names.
+async fn bind(
+    handlers: &Handlers,
+    request: &Request,
+    wanted: &Value,
+    bound: &mut Bound,
+) -> Result<(), Error> {
+    if wanted.is_null() {
+        return Ok(());
+    }
+    let text = |field: &str| wanted[field].as_str().unwrap_or_default();
+    let (version, kind, name) = (text("apiVersion"), text("kind"), text("name"));
+    let (plural, namespace) = match (version, kind) {
+        ("v1" | "", "Pod") => ("pods", request.namespace.as_str()),
+        ("v1" | "", "Secret") => ("secrets", request.namespace.as_str()),
+        ("v1" | "", "Node") => ("nodes", ""),
+        _ => {
+            let shown = if version.contains('/') { version.to_owned() } else { format!("/{version}") };
+            return Err(Error::BadRequest(format!(
+                "cannot bind token to object of type {shown}, Kind={kind}"
+            )));
+        }
+    };
+    let object = find(&handlers.store, plural, namespace, name).await?;
+    let reference = Reference { name: name.to_owned(), uid: meta::text(&object, "uid").to_owned() };
+    if !text("uid").is_empty() && text("uid") != reference.uid {
+        let on = GroupResource { group: String::new(), resource: kind.to_owned() };
+        let why = format!(
+            "the UID in the bound object reference ({}) does not match the UID in record. The object might have been deleted and then recreated",
+            text("uid")
+        );
+        return Err(Error::Conflict { on, name: name.to_owned(), why });
+    }
+    match kind {
+        "Pod" => {
+            if object["spec"]["serviceAccountName"] != request.name.as_str() {
+                let account = &request.name;
+                return Err(Error::BadRequest(format!(
+                    "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
+                )));
+            }
+            if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
+                let known = handlers.caches.of("", "nodes").await?.get("", node);
+                let uid = known.map(|node| meta::text(&node.value(), "uid").to_owned()).unwrap_or_default();
+                bound.node = Some(Reference { name: node.to_owned(), uid });
+            }
+            bound.pod = Some(reference);
+        }
+        "Secret" => bound.secret = Some(reference),
+        _ => bound.node = Some(reference),
+    }
+    Ok(())
+}
+
+async fn find(store: &Store, plural: &str, namespace: &str, name: &str) -> Result<Value, Error> {
+    let resource = api::resource::find("", "v1", plural).expect("core resources are built in");
+    if name.is_empty() {
+        return Err(Error::BadRequest("Name parameter required.".to_owned()));
+    }
+    let found = store.get(resource, namespace, name).await?;
+    found.map(|object| object.value()).ok_or_else(|| Error::not_found(&**resource, name))
+}

@@ -1,0 +1,257 @@
+//! Changing an object: replace, patch, apply.
+//!
+//! The new state is made from the present one, checked, and stored if the object is still the one it was
+//! made from; else all of it is done again. The first try trusts the cache, which costs the store one
+//! round trip for the whole request; what fails on a cached state is tried once more on the newest.
+
+use std::sync::Arc;
+
+use api::decode::Blanks;
+use api::{defaults, validation};
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::body::{self, Expected};
+use super::change::{self, Change};
+use super::conflicts::{check_versions, overtaken};
+use super::create::{attributes, store_new, track};
+use super::{Handlers, Reply, scale};
+use crate::admission::{Attributes, Operation};
+use crate::error::Error;
+use crate::registry::{self, deletion, meta, subresources};
+use crate::request::{Access, Request};
+use crate::scheme::versions;
+use crate::storage::{Object, Write};
+
+/// How often a write is tried that others keep overtaking.
+const TRIES: usize = 100;
+
+/// PUT.
+pub(super) async fn replace(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    let resource = &request.resource;
+    let expected = match request.subresource.as_str() {
+        "scale" => scale::expected(),
+        _ => Expected::resource(resource),
+    };
+    let mut object = body::read(request, expected)?;
+    defaults::apply_to(expected.schema, &mut object);
+    meta::match_namespace(resource, request, &mut object)?;
+    meta::match_name(request, &object)?;
+    meta::dedup_owners(request, &mut object, false);
+    change(handlers, request, &Change::Replace(object)).await
+}
+
+/// PATCH.
+pub(super) async fn patch(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
+    let change_of = change::read(request);
+    // What is wrong with a patch is told only where there is something to patch.
+    let needs_object = request.content_type != "application/apply-patch+yaml";
+    if needs_object && matches!(change_of, Err(Error::BadRequest(_))) {
+        let stored = handlers.scheme.stored(&request.resource);
+        if handlers.store.get(&stored, &request.namespace, &request.name).await?.is_none() {
+            return Err(Error::not_found(&*request.resource, &request.name));
+        }
+    }
+    change(handlers, request, &change_of?).await
+}
+
+/// Makes the change. Returns the object as it then is.
+pub(super) async fn change(handlers: &Handlers, request: &Request, change: &Change) -> Result<Reply, Error> {
+    let stored = handlers.scheme.stored(&request.resource);
+    let cache = handlers.caches.cache(&stored).await?;
+    let mut present = cache.get(&request.namespace, &request.name);
+    let mut is_newest = false;
+    for _ in 0..TRIES {
+        match attempt(handlers, request, change, present.clone()).await {
+            Ok(Tried::Done(json, created)) => {
+                let is_scale = request.subresource == "scale";
+                let paths = || request.resource.schema.scale_paths();
+                let json =
+                    if is_scale { scale::view_json(&request.resource, &paths(), &json)? } else { json };
+                return Ok(Reply::Object { json, created });
+            }
+            Ok(Tried::Overtaken(newest)) => (present, is_newest) = (newest, true),
+            // The newer state may be this very write, and a patch must not be made twice.
+            Err(error) if error.is_uncertain() => return Err(error),
+            Err(error) if is_newest && !matches!(error, Error::AlreadyExists { .. }) => return Err(error),
+            Err(error) => {
+                let newest = handlers.store.get(&stored, &request.namespace, &request.name).await?;
+                let revision = |object: Option<&Object>| object.map(|object| object.revision);
+                if revision(newest.as_ref()) == revision(present.as_deref()) {
+                    return Err(error);
+                }
+                (present, is_newest) = (newest.map(Arc::new), true);
+            }
+        }
+    }
+    Err(overtaken(&request.resource, &request.name))
+}
+
+enum Tried {
+    /// The object's new text, and whether it was created.
+    Done(Bytes, bool),
+    /// Somebody else was faster; this is what the store has now.
+    Overtaken(Option<Arc<Object>>),
+}
+
+async fn attempt(
+    handlers: &Handlers,
+    request: &Request,
+    change: &Change,
+    present: Option<Arc<Object>>,
+) -> Result<Tried, Error> {
+    let resource = &request.resource;
+    let Some(present) = present else {
+        return Ok(Tried::Done(create_instead(handlers, request, change).await?, true));
+    };
+    let old = versions::read(&handlers.scheme, resource, present.value()).await?;
+    let mut new = change::make(request, change, Some(&old))?;
+    meta::match_namespace(resource, request, &mut new)?;
+    meta::match_name(request, &new)?;
+    // Whoever names a field here owns it, even if this path cannot change it.
+    let tracks_all = matches!(request.subresource.as_str(), "resize" | "ephemeralcontainers");
+    if !tracks_all {
+        subresources::keep_apart(resource, &request.subresource, &mut new, Some(&old));
+    }
+    if !matches!(change, Change::Apply(..)) && request.subresource != "scale" {
+        track(request, Expected::resource(resource), Some(&old), &mut new);
+        versions::disown_misfits(&handlers.scheme, resource, &mut new);
+    }
+    if tracks_all {
+        subresources::keep_apart(resource, &request.subresource, &mut new, Some(&old));
+    }
+
+    let attributes = attributes(request, Operation::Update, &request.name);
+    if request.subresource == "scale" {
+        let [mut wanted, before] = [&new, &old].map(|object| scale::admitted(resource, object));
+        handlers.admission.mutate(&Attributes { old: Some(&before), ..attributes }, &mut wanted).await?;
+        scale::take_replicas(resource, &mut new, &wanted);
+    } else {
+        handlers.admission.mutate(&Attributes { old: Some(&old), ..attributes }, &mut new).await?;
+    }
+    meta::dedup_owners(request, &mut new, true);
+    check_versions(&handlers.store, request, &mut new, &old)?;
+    let claim = handlers.registry.begin(request, &mut new, Some(&old)).await?;
+    let result = check_and_put(handlers, request, new, &old, &present).await;
+    claim
+        .settle(result.as_ref().map(|tried| matches!(tried, Tried::Done(..)) && !request.options.dry_run))
+        .await;
+    result
+}
+
+async fn check_and_put(
+    handlers: &Handlers,
+    request: &Request,
+    mut new: Value,
+    old: &Value,
+    present: &Arc<Object>,
+) -> Result<Tried, Error> {
+    let (resource, subresource) = (&request.resource, request.subresource.as_str());
+    meta::keep_system_fields(&mut new, old);
+    defaults::drop_disabled(&resource.schema, &mut new);
+    if resource.strategy.has_generation && subresource != "status" {
+        meta::count_generation(resource, &mut new, old);
+    }
+    (resource.strategy.prepare)(subresource, &mut new, Some(old));
+    let mut errors =
+        request.check(&mut new, |new| validation::validate(resource, subresource, new, Some(old)));
+    let warn = &mut |warning| request.warnings.add(warning);
+    errors.extend(validation::custom::check(resource, subresource, &new, Some(old), warn));
+    errors.extend(handlers.admission.check_privileged(resource, subresource, &new));
+    errors.splice(..0, registry::check_claim_status(&handlers.authorizer, request, &new, old).await);
+    if !errors.is_empty() {
+        return Err(Error::invalid(&handlers.scheme.stored(resource), &request.name, errors));
+    }
+    if matches!(subresource, "" | "scale") {
+        (resource.strategy.warnings)(&new, Some(old))
+            .into_iter()
+            .for_each(|warning| request.warnings.add(warning));
+    }
+    meta::keep_times(&mut new, old);
+    let attributes = attributes(request, Operation::Update, &request.name);
+    let scales =
+        (subresource == "scale").then(|| [&new, old].map(|object| scale::admitted(resource, object)));
+    let [wanted, before] = scales.as_ref().map_or([&new, old], |scales| scales.each_ref());
+    handlers.admission.validate(&Attributes { old: Some(before), ..attributes }, wanted).await?;
+
+    let is_freed = deletion::is_freed(resource, &new, old);
+    let stored = handlers.scheme.stored(resource);
+    if !is_freed && !present.is_stale && meta::is_same(&new, old) {
+        // Nothing to write, if what we compared with is the newest there is.
+        let newest = handlers.store.get(&stored, &request.namespace, &request.name).await?;
+        // A KMS plugin may have changed its key since the cache read it.
+        if newest.as_ref().is_none_or(|newest| newest.revision != present.revision || newest.is_stale) {
+            return Ok(Tried::Overtaken(newest.map(Arc::new)));
+        }
+        return Ok(Tried::Done(
+            versions::serve(&handlers.scheme, resource, present.clone()).await?.json(),
+            false,
+        ));
+    }
+    let object = versions::store(&handlers.scheme, resource, new).await?;
+    if request.options.dry_run || is_freed {
+        let json = versions::serve(
+            &handlers.scheme,
+            resource,
+            Object::from_value(&object, present.revision).map(Arc::new)?,
+        )
+        .await?
+        .json();
+        if !request.options.dry_run
+            && let Write::Stale(Some(newer)) = handlers.store.delete(&stored, present).await?
+        {
+            return Ok(Tried::Overtaken(Some(Arc::new(newer))));
+        }
+        if is_freed && !request.options.dry_run {
+            handlers.registry.deleted(resource, old).await;
+        }
+        return Ok(Tried::Done(json, false));
+    }
+    let replaced = Some((old, present.revision));
+    Ok(match handlers.admission.commit(&attributes, &stored, &object, replaced).await? {
+        Write::Done(object) => {
+            Tried::Done(versions::serve(&handlers.scheme, resource, Arc::new(object)).await?.json(), false)
+        }
+        Write::Stale(newest) => Tried::Overtaken(newest.map(Arc::new)),
+    })
+}
+
+/// There is no such object: some kinds, and every apply, create it then.
+async fn create_instead(handlers: &Handlers, request: &Request, change: &Change) -> Result<Bytes, Error> {
+    let resource = &request.resource;
+    let may = matches!(change, Change::Apply(..)) || resource.strategy.creates_on_update;
+    if !may || !request.subresource.is_empty() {
+        return Err(Error::not_found(&**resource, &request.name));
+    }
+    if !resource.verbs.iter().any(|verb| verb == "create") {
+        return Err(Error::MethodNotAllowed);
+    }
+    let mut object = change::make(request, change, None)?;
+    if let Change::Apply(config, _) = change {
+        request.blanks.store(Arc::new(Blanks::clone(&request.blanks.load()).of(config)));
+    }
+    let uid = meta::text(&object, "uid");
+    if !uid.is_empty() {
+        let why = format!(
+            "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+        );
+        return Err(Error::conflict(&**resource, &request.name, why));
+    }
+    meta::match_namespace(resource, request, &mut object)?;
+    meta::match_name(request, &object)?;
+    subresources::keep_apart(resource, "", &mut object, None);
+    if !matches!(change, Change::Apply(..)) {
+        track(request, Expected::resource(resource), None, &mut object);
+    }
+    let access = Access {
+        verb: "create".into(),
+        group: resource.group.clone(),
+        version: resource.version.clone(),
+        resource: resource.plural.clone(),
+        namespace: request.namespace.clone(),
+        name: request.name.clone(),
+        ..Access::default()
+    };
+    handlers.authorizer.require(&request.user, &access).await?;
+    store_new(handlers, request, object).await
+}

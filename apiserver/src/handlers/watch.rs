@@ -1,0 +1,337 @@
+//! Watches: what changes, as it changes.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{Cause, FieldError, Resource};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use process::Drain;
+use rand::Rng;
+use serde_json::json;
+use tokio::time::{Instant, sleep_until};
+
+use super::Reply;
+use super::limits::{PerUser, Place};
+use super::read::{parse_version, selection};
+use crate::error::Error;
+use crate::metrics::Counted;
+use crate::request::Request;
+use crate::scheme::{Scheme, versions};
+use crate::storage::{Caches, Event, Object, Seen, Watcher};
+
+/// A watch that asks for bookmarks gets one this often, and one shortly before its end.
+const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
+
+/// The open watches, and their limits.
+pub(super) struct Watches {
+    pub(super) open: Arc<PerUser>,
+    pub(super) max_per_user: usize,
+    /// In seconds.
+    pub(super) min_timeout: u64,
+    pub(super) drain: Drain,
+}
+
+/// GET with `watch=true`.
+pub(super) async fn watch(
+    scheme: &Arc<Scheme>,
+    caches: &Arc<Caches>,
+    watches: &Watches,
+    request: &Request,
+) -> Result<Reply, Error> {
+    check_watch(request)?;
+    let selection = selection(scheme, request)?;
+    let cache = caches.cache(&scheme.stored(&request.resource)).await?;
+    let place = watches.open.enter(&request.user.name, "watches", watches.max_per_user)?;
+    let mut redefined = cache.redefined.subscribe();
+    if *redefined.borrow() || scheme.is_outdated(&request.resource) {
+        redefined.mark_changed();
+    }
+    let version = request.parameter("resourceVersion");
+    let with_state = request.boolean("sendInitialEvents");
+    let bookmarks = request.boolean("allowWatchBookmarks").unwrap_or_default();
+    let from = match version {
+        "" | "0" => 0,
+        version => parse_version(version)?,
+    };
+    let (initial, watcher) = if with_state == Some(true) || (from == 0 && with_state.is_none()) {
+        let known = if version.is_empty() { caches.fresh().await? } else { caches.at_least(from).await? };
+        let (objects, watcher) = Watcher::from_now(cache.clone(), selection, known);
+        (objects, Ok(watcher))
+    } else {
+        let from = if from == 0 { caches.fresh().await? } else { from };
+        let is_known = caches.has_reached(from).await?;
+        (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).filter(|_| is_known).ok_or(from))
+    };
+    cache.check_readable(&request.namespace, &request.name)?;
+    let shortest = watches.min_timeout;
+    let random = || shortest + rand::rng().random_range(0..=shortest);
+    let seconds = request
+        .integer("timeoutSeconds")?
+        .and_then(|seconds| u64::try_from(seconds).ok())
+        .filter(|seconds| *seconds > 0)
+        .map(|seconds| seconds.min(LONGEST));
+    let now = Instant::now();
+    let end = now + Duration::from_secs(seconds.unwrap_or_else(random));
+    let bookmark = bookmarks.then(|| next_bookmark(now, end));
+    let (seldom, drain) = (FuturesUnordered::new(), watches.drain.clone());
+    seldom.push(alarm(bookmark.unwrap_or(end)));
+    seldom.push(Box::pin(async move { drain.begun().await }.map(|()| Seldom::End)) as Awaited);
+    seldom.push(Box::pin(async move { redefined.changed().await }.map(|_| Seldom::End)) as Awaited);
+    Ok(Reply::Watch(Box::new(Stream {
+        scheme: scheme.clone(),
+        caches: caches.clone(),
+        resource: request.resource.clone(),
+        as_stored: request.as_stored,
+        initial: Some(initial),
+        ends_initial: with_state == Some(true) && bookmarks,
+        pending: Vec::new(),
+        watcher: watcher.map_err(Some),
+        bookmarks,
+        seldom,
+        end,
+        _place: place,
+        _running: Counted::watch(&request.resource),
+    })))
+}
+
+/// No watch lasts longer, in seconds: a year.
+const LONGEST: u64 = 31_536_000;
+
+/// A watch under way.
+pub(crate) struct Stream {
+    scheme: Arc<Scheme>,
+    caches: Arc<Caches>,
+    pub(crate) resource: Arc<Resource>,
+    as_stored: bool,
+    initial: Option<Vec<Arc<Object>>>,
+    ends_initial: bool,
+    /// Noticed, but not yet shown.
+    pending: Vec<Event>,
+    /// The error is the revision that is too old, `None` once it was told.
+    watcher: Result<Watcher, Option<i64>>,
+    bookmarks: bool,
+    /// Looked at only when it happens, not with every event.
+    seldom: FuturesUnordered<Awaited>,
+    end: Instant,
+    _place: Place,
+    _running: Counted,
+}
+
+/// What happens to a watch besides events.
+enum Seldom {
+    /// The next bookmark is due, or the end.
+    Alarm,
+    /// The server goes down, or the kind is no longer the same.
+    End,
+}
+
+type Awaited = Pin<Box<dyn Future<Output = Seldom> + Send + Sync>>;
+
+fn alarm(at: Instant) -> Awaited {
+    Box::pin(sleep_until(at).map(|()| Seldom::Alarm))
+}
+
+/// An event in the version that was asked for.
+#[derive(Clone, Debug)]
+pub(crate) enum StreamEvent {
+    Object(Seen),
+    /// The object of a bookmark, as JSON.
+    Bookmark(Bytes),
+    /// A `Status`, as JSON. Nothing follows.
+    Error(Bytes),
+}
+
+impl Stream {
+    /// The next events; `None` at the end. May be dropped and called again.
+    pub(crate) async fn next(&mut self) -> Option<Vec<StreamEvent>> {
+        loop {
+            let events = self.look().await?;
+            if !events.is_empty() {
+                return Some(events);
+            }
+        }
+    }
+
+    async fn look(&mut self) -> Option<Vec<StreamEvent>> {
+        if let Some(objects) = &self.initial
+            && (!objects.is_empty() || self.ends_initial)
+        {
+            let served = match self.stays_stored() {
+                true => Ok(objects.clone()),
+                false => versions::serve_all(&self.scheme, &self.resource, objects.clone()).await,
+            };
+            let objects = match served {
+                Ok(objects) => objects.into_iter(),
+                Err(error) => return Some(vec![self.fail(&error)]),
+            };
+            self.initial = None;
+            let watcher = self.watcher.as_ref().ok();
+            let objects =
+                objects.filter(|object| watcher.is_none_or(|watcher| watcher.selection().takes(object)));
+            let mut events: Vec<_> = objects.map(|object| StreamEvent::Object(Seen::Added(object))).collect();
+            if self.ends_initial {
+                events.extend(self.bookmark(true));
+            }
+            return Some(events);
+        }
+        if !self.pending.is_empty() {
+            return Some(self.show().await);
+        }
+        let watcher = match &mut self.watcher {
+            Ok(watcher) => watcher,
+            Err(told) => return told.take().map(|from| vec![too_old(from, self.caches.applied())]),
+        };
+        let noticed = tokio::select! {
+            biased;
+            noticed = watcher.next() => noticed,
+            seldom = self.seldom.select_next_some() => {
+                let now = Instant::now();
+                if matches!(seldom, Seldom::End) || now >= self.end {
+                    // The last changes may not have been announced yet, and a kind that is gone cannot be asked again.
+                    self.pending = watcher.next().now_or_never()??;
+                    self.seldom.push(Box::pin(std::future::ready(Seldom::End)));
+                    return Some(Vec::new());
+                }
+                let next = if self.bookmarks { next_bookmark(now, self.end) } else { self.end };
+                self.seldom.push(alarm(next));
+                return Some(if self.bookmarks { self.bookmark(false).into_iter().collect() } else { Vec::new() });
+            }
+        };
+        match noticed {
+            Some(events) => {
+                self.pending = events;
+                Some(self.show().await)
+            }
+            None => {
+                let from = watcher.revision();
+                self.watcher = Err(None);
+                Some(vec![too_old(from, self.caches.applied())])
+            }
+        }
+    }
+
+    /// The pending events in the version that was asked for. They stay pending until all are converted.
+    async fn show(&mut self) -> Vec<StreamEvent> {
+        let (mut events, mut failure) = (Vec::with_capacity(self.pending.len()), None);
+        for event in &self.pending {
+            match self.event(event).await {
+                Ok(event) => events.extend(event),
+                Err(error) => {
+                    failure = Some(error);
+                    break;
+                }
+            }
+        }
+        self.pending.clear();
+        events.extend(failure.map(|error| self.fail(&error)));
+        events
+    }
+
+    /// Ends the watch: objects that cannot be shown must not look as if they were not there.
+    fn fail(&mut self, error: &Error) -> StreamEvent {
+        (self.initial, self.watcher) = (None, Err(None));
+        self.pending.clear();
+        StreamEvent::Error(error.status().to_string().into())
+    }
+
+    /// The event as the watcher sees it; `None` if the version asked for shows that it is not selected.
+    async fn event(&self, event: &Event) -> Result<Option<StreamEvent>, Error> {
+        let serve = |object| versions::serve(&self.scheme, &self.resource, object);
+        let Ok(watcher) = &self.watcher else { return Ok(None) };
+        let seen = if watcher.selection().is_late {
+            let mut event = event.clone();
+            event.object = serve(event.object).await?;
+            if let Some(old) = event.old.take() {
+                event.old = Some(serve(old).await?);
+            }
+            watcher.selection().see(&event)
+        } else {
+            watcher.selection().see(event)
+        };
+        let Some(seen) = seen else { return Ok(None) };
+        if self.stays_stored() {
+            return Ok(Some(StreamEvent::Object(seen)));
+        }
+        Ok(Some(StreamEvent::Object(match seen {
+            Seen::Added(object) => Seen::Added(serve(object).await?),
+            Seen::Modified(object) => Seen::Modified(serve(object).await?),
+            Seen::Deleted(object) => Seen::Deleted(serve(object).await?),
+        })))
+    }
+
+    /// Whether objects need no other version, neither to be selected nor to be shown.
+    fn stays_stored(&self) -> bool {
+        self.as_stored && self.watcher.as_ref().is_ok_and(|watcher| !watcher.selection().is_late)
+    }
+
+    fn bookmark(&mut self, ends_initial: bool) -> Option<StreamEvent> {
+        let watcher = self.watcher.as_mut().ok()?;
+        watcher.advance(self.caches.applied());
+        let mut metadata = json!({"resourceVersion": watcher.revision().to_string()});
+        if ends_initial {
+            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        }
+        let mut object = json!({"kind": self.resource.kind, "apiVersion": self.resource.api_version(), "metadata": metadata});
+        if !crate::storage::is_custom(&self.resource) {
+            let _ = api::decode::prune(&mut object, &self.resource.schema);
+        }
+        Some(StreamEvent::Bookmark(object.to_string().into()))
+    }
+}
+
+/// At each interval, and once more shortly before the end; then the end itself.
+fn next_bookmark(now: Instant, end: Instant) -> Instant {
+    let last = end - BOOKMARK_BEFORE_END.min(end - now);
+    let next = now + BOOKMARK_EVERY;
+    if last > now { next.min(last) } else { next.min(end) }
+}
+
+fn too_old(from: i64, current: i64) -> StreamEvent {
+    // 410 in both cases: it is the one code on which every client lists again.
+    let error = Error::Expired(if from > current {
+        format!("resource version {from} is ahead of the store ({current}), which may have been restored")
+    } else {
+        format!("too old resource version: {from} ({current})")
+    });
+    StreamEvent::Error(error.status().to_string().into())
+}
+
+fn check_watch(request: &Request) -> Result<(), Error> {
+    const MATCH: &str = "resourceVersionMatch";
+    let (kind, initial) = (request.parameter(MATCH), request.boolean("sendInitialEvents").is_some());
+    let mut errors = Vec::new();
+    let mut forbid = |why: &str| errors.push(FieldError::new(Cause::Forbidden, MATCH, None, why));
+    if initial && kind != "NotOlderThan" {
+        forbid("sendInitialEvents requires setting resourceVersionMatch to NotOlderThan");
+    }
+    if !kind.is_empty() && !initial {
+        forbid("resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided");
+    }
+    // Upstream adds a match of its own to a watch that begins with the present state.
+    let is_fresh = !initial && matches!(request.parameter("resourceVersion"), "" | "0");
+    if is_fresh && !request.parameter("continue").is_empty() {
+        forbid("resourceVersionMatch is forbidden when continue is provided");
+    }
+    if !matches!(kind, "" | "NotOlderThan") {
+        let message = format!("Unsupported value: {kind:?}: supported values: \"NotOlderThan\"");
+        errors.push(FieldError { cause: Cause::NotSupported, field: MATCH.to_owned(), message });
+    }
+    request.integer("limit")?;
+    if errors.is_empty() { Ok(()) } else { Err(Error::invalid_options("ListOptions", errors)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_bookmark_delays_the_end() {
+        let now = Instant::now();
+        let next = |seconds| next_bookmark(now, now + Duration::from_secs(seconds)) - now;
+        assert_eq!([1, 2, 3, 61, 600].map(next), [1, 2, 1, 59, 60].map(Duration::from_secs));
+    }
+}

@@ -1,0 +1,245 @@
+//! What a delete does to an object: it goes at once, after a grace period, or with its last finalizer.
+
+use api::{Cause, FieldError, Resource};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use serde_json::Value;
+
+use super::meta;
+use super::strategy::{GarbageCollection, strategy};
+use crate::clock;
+use crate::error::{Error, GroupResource};
+
+const ORPHAN: &str = "orphan";
+const FOREGROUND: &str = "foregroundDeletion";
+
+/// What is to be done about an object.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// It goes now.
+    Remove,
+    /// It stays for a while in this state.
+    Mark(Value),
+    /// Watchers see it in this state, then it goes.
+    Pass(Value),
+    /// It is going already and stays as it is.
+    Pending,
+}
+
+/// Whether an update sets the object free: a delete waited for the finalizers, and the last one is gone.
+pub(crate) fn is_freed(resource: &Resource, new: &Value, old: &Value) -> bool {
+    let metadata = &old["metadata"];
+    !has_finalizers(resource, new)
+        && !metadata["deletionTimestamp"].is_null()
+        && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or_default() == 0
+}
+
+pub(super) fn has_finalizers(resource: &Resource, object: &Value) -> bool {
+    let some = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
+    some(&object["metadata"]["finalizers"])
+        || (strategy(resource).is_namespace && some(&object["spec"]["finalizers"]))
+}
+
+/// Decides what a delete does to the object.
+pub(crate) fn judge(
+    resource: &Resource,
+    old: &Value,
+    options: &DeleteOptions,
+    now: Timestamp,
+) -> Result<Verdict, Error> {
+    check_preconditions(resource, old, options)?;
+    let strategy = strategy(resource);
+    if let Some(verdict) = (strategy.check_delete)(resource, old, now)? {
+        return Ok(verdict);
+    }
+    let (mut object, metadata) = (old.clone(), &old["metadata"]);
+    let grace = match (strategy.grace)(old, options, now) {
+        Some(Grace::Pending) => return Ok(Verdict::Pending),
+        Some(Grace::Seconds(seconds, until)) => Some((seconds, until)),
+        None => None,
+    };
+    let finalizers = finalizers(resource, old, options);
+    let waits = !finalizers.is_empty();
+    set_list(&mut object, "finalizers", finalizers);
+    let seconds = grace.map_or(0, |(seconds, _)| seconds);
+    if !waits && grace.is_none() {
+        return Ok(Verdict::Remove);
+    }
+    if metadata["deletionTimestamp"].is_null() {
+        meta::bump_generation(&mut object);
+    }
+    let until = grace.map_or(now, |(_, until)| until);
+    let known = metadata["deletionTimestamp"].as_str().and_then(|at| at.parse::<Timestamp>().ok());
+    let until = known.filter(|known| *known < until).unwrap_or(until);
+    let metadata = meta::of(&mut object);
+    metadata.insert("deletionTimestamp".to_owned(), clock::format(until).into());
+    metadata.insert("deletionGracePeriodSeconds".to_owned(), seconds.into());
+    Ok(match () {
+        () if object == *old => Verdict::Pending,
+        () if waits || seconds > 0 => Verdict::Mark(object),
+        () => Verdict::Pass(object),
+    })
+}
+
+/// What is left of a grace period.
+pub(super) enum Grace {
+    /// A delete with no longer grace is under way.
+    Pending,
+    /// The seconds, and when they end.
+    Seconds(i64, Timestamp),
+}
+
+/// The finalizers after the garbage collector's own are set as the options say.
+fn finalizers(resource: &Resource, old: &Value, options: &DeleteOptions) -> Vec<Value> {
+    let all = old["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let policy = strategy(resource).garbage_collection;
+    if policy == GarbageCollection::Unsupported {
+        return all;
+    }
+    let has = |name: &str| all.iter().any(|finalizer| finalizer == name);
+    let (orphan, foreground) = match (options.orphan_dependents, options.propagation_policy.as_deref()) {
+        (Some(orphan), _) => (orphan, false),
+        (_, Some("Orphan")) => (true, false),
+        (_, Some("Foreground")) => (false, true),
+        (_, Some(_)) => (false, false),
+        _ if has(ORPHAN) => (true, false),
+        _ if has(FOREGROUND) => (false, true),
+        _ => (policy == GarbageCollection::OrphanDependents, false),
+    };
+    let mut kept: Vec<_> =
+        all.into_iter().filter(|finalizer| finalizer != ORPHAN && finalizer != FOREGROUND).collect();
+    kept.extend(orphan.then(|| ORPHAN.into()));
+    kept.extend(foreground.then(|| FOREGROUND.into()));
+    kept
+}
+
+fn set_list(object: &mut Value, field: &str, list: Vec<Value>) {
+    let metadata = meta::of(object);
+    if list.is_empty() {
+        metadata.remove(field);
+    } else {
+        metadata.insert(field.to_owned(), list.into());
+    }
+}
+
+pub(crate) fn check_preconditions(
+    resource: &Resource,
+    old: &Value,
+    options: &DeleteOptions,
+) -> Result<(), Error> {
+    let Some(conditions) = &options.preconditions else { return Ok(()) };
+    let checks = [
+        ("UID", "uid", &conditions.uid, "deleted and then recreated"),
+        ("ResourceVersion", "resourceVersion", &conditions.resource_version, "modified"),
+    ];
+    for (title, field, wanted, why) in checks {
+        let own = meta::text(old, field);
+        if let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != own) {
+            if strategy(resource).has_storage_preconditions {
+                let text = format!(
+                    "Precondition failed: {title} in precondition: {wanted}, {title} in object meta: {own}"
+                );
+                return Err(Error::conflict(resource, meta::text(old, "name"), text));
+            }
+            let text = format!(
+                "the {title} in the precondition ({wanted}) does not match the {title} in record ({own}). The object might have been {why}"
+            );
+            let on = GroupResource { group: resource.group.clone(), resource: resource.kind.clone() };
+            return Err(Error::Conflict { on, name: meta::text(old, "name").to_owned(), why: text });
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn check_options(options: &DeleteOptions) -> Result<(), Error> {
+    let mut errors = Vec::new();
+    let mut field_error = |cause, message: String| {
+        errors.push(FieldError { cause, field: "propagationPolicy".to_owned(), message })
+    };
+    if let Some(policy) = options.propagation_policy.as_deref() {
+        if options.orphan_dependents.is_some() {
+            field_error(
+                Cause::Invalid,
+                format!(
+                    "Invalid value: {policy:?}: orphanDependents and deletionPropagation cannot be both set"
+                ),
+            );
+        } else if !matches!(policy, "Foreground" | "Background" | "Orphan") {
+            let known = "\"Foreground\", \"Background\", \"Orphan\", \"nil\"";
+            field_error(
+                Cause::NotSupported,
+                format!("Unsupported value: {policy:?}: supported values: {known}"),
+            );
+        }
+    }
+    if let Some(dry_run) = options.dry_run.as_ref().filter(|list| list.iter().any(|value| value != "All")) {
+        let list = serde_json::to_string(dry_run).unwrap_or_default();
+        let message = format!("Unsupported value: {list}: supported values: \"All\"");
+        errors.push(FieldError { cause: Cause::NotSupported, field: "dryRun".to_owned(), message });
+    }
+    if errors.is_empty() { Ok(()) } else { Err(Error::invalid_options("DeleteOptions", errors)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn verdict(kind: &str, object: &Value, options: Value, now: &str) -> Verdict {
+        let resource = api::builtin().iter().find(|resource| resource.kind == kind).unwrap();
+        judge(resource, object, &serde_json::from_value(options).unwrap(), now.parse().unwrap()).unwrap()
+    }
+
+    fn marked(verdict: Verdict) -> Value {
+        let Verdict::Mark(object) = verdict else { panic!("{verdict:?}") };
+        object["metadata"].clone()
+    }
+
+    #[test]
+    fn a_running_pod_gets_its_grace_which_may_only_become_shorter() {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "terminationGracePeriodSeconds": 30}});
+        let first = marked(verdict("Pod", &pod, json!({}), "2026-01-01T00:00:00Z"));
+        assert_eq!(first["deletionTimestamp"], "2026-01-01T00:00:30Z");
+        assert_eq!(first["deletionGracePeriodSeconds"], 30);
+
+        let going = json!({"metadata": first, "spec": pod["spec"]});
+        assert_eq!(
+            verdict("Pod", &going, json!({"gracePeriodSeconds": 60}), "2026-01-01T00:00:01Z"),
+            Verdict::Pending
+        );
+        let sooner = marked(verdict("Pod", &going, json!({"gracePeriodSeconds": 5}), "2026-01-01T00:00:01Z"));
+        assert_eq!(sooner["deletionTimestamp"], "2026-01-01T00:00:05Z");
+
+        // The kubelet is done with it.
+        assert!(matches!(
+            verdict("Pod", &going, json!({"gracePeriodSeconds": 0}), "2026-01-01T00:00:02Z"),
+            Verdict::Pass(_)
+        ));
+        let unscheduled = json!({"metadata": {"name": "p"}, "spec": {"terminationGracePeriodSeconds": 30}});
+        assert!(matches!(verdict("Pod", &unscheduled, json!({}), "2026-01-01T00:00:00Z"), Verdict::Pass(_)));
+    }
+
+    #[test]
+    fn finalizers_hold_an_object_and_the_policy_sets_those_of_the_garbage_collector() {
+        let now = "2026-01-01T00:00:00Z";
+        let plain = json!({"metadata": {"name": "a"}});
+        assert_eq!(verdict("ConfigMap", &plain, json!({}), now), Verdict::Remove);
+        let held = json!({"metadata": {"name": "a", "finalizers": ["example.com/own", "orphan"]}});
+        for (options, finalizers) in [
+            (json!({}), json!(["example.com/own", "orphan"])),
+            (json!({"propagationPolicy": "Background"}), json!(["example.com/own"])),
+            (json!({"propagationPolicy": "Foreground"}), json!(["example.com/own", "foregroundDeletion"])),
+            (json!({"orphanDependents": false}), json!(["example.com/own"])),
+        ] {
+            let metadata = marked(verdict("Deployment", &held, options, now));
+            assert_eq!(metadata["finalizers"], finalizers);
+            assert_eq!(
+                (&metadata["deletionTimestamp"], &metadata["deletionGracePeriodSeconds"]),
+                (&json!(now), &json!(0))
+            );
+        }
+        assert_eq!(marked(verdict("Job", &plain, json!({}), now))["finalizers"], json!(["orphan"]));
+        assert_eq!(verdict("Job", &plain, json!({"propagationPolicy": "Background"}), now), Verdict::Remove);
+    }
+}

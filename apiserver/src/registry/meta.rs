@@ -1,0 +1,203 @@
+//! The rules of `metadata` that hold for every kind.
+
+use api::Resource;
+use rand::Rng;
+use serde_json::{Map, Value};
+
+use crate::clock;
+use crate::error::Error;
+use crate::request::Request;
+use crate::storage::is_custom;
+
+/// Characters of generated names: no vowels, so that no words come out, and nothing that looks alike.
+const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+const SUFFIX: usize = 5;
+/// A name with its suffix fits into a DNS label.
+const GENERATED_MAX: usize = 63 - SUFFIX;
+
+/// The metadata of an object, which from now on has some even if its writer gave it none.
+pub(crate) fn of(object: &mut Value) -> &mut Map<String, Value> {
+    let metadata = &mut object["metadata"];
+    if !metadata.is_object() {
+        *metadata = Map::new().into();
+    }
+    metadata.as_object_mut().expect("it is an object now")
+}
+
+/// Text of a metadata field; empty if absent.
+pub(crate) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    object["metadata"][field].as_str().unwrap_or_default()
+}
+
+/// Drops what only the server sets.
+pub(crate) fn wipe(object: &mut Value) {
+    let metadata = of(object);
+    for field in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+        metadata.remove(field);
+    }
+}
+
+/// Sets what only the server sets, and makes the name if there is a prefix for it.
+pub(crate) fn fill(object: &mut Value) {
+    let name = match (text(object, "name"), text(object, "generateName")) {
+        ("", prefix) if !prefix.is_empty() => Some(generate_name(prefix)),
+        _ => None,
+    };
+    let metadata = of(object);
+    if let Some(name) = name {
+        metadata.insert("name".to_owned(), name.into());
+    }
+    metadata.insert("creationTimestamp".to_owned(), clock::now().into());
+    metadata.insert("uid".to_owned(), uuid::Uuid::new_v4().to_string().into());
+}
+
+pub(crate) fn generate_name(prefix: &str) -> String {
+    let mut end = prefix.len().min(GENERATED_MAX);
+    while !prefix.is_char_boundary(end) {
+        end -= 1;
+    }
+    let mut random = rand::rng();
+    let suffix: String =
+        (0..SUFFIX).map(|_| char::from(ALPHABET[random.random_range(0..ALPHABET.len())])).collect();
+    format!("{}{suffix}", &prefix[..end])
+}
+
+/// The object is in the namespace of the request, or gets it.
+pub(crate) fn match_namespace(
+    resource: &Resource,
+    request: &Request,
+    object: &mut Value,
+) -> Result<(), Error> {
+    let wanted = if resource.namespaced { request.namespace.as_str() } else { "" };
+    let own = text(object, "namespace");
+    if own == wanted {
+        return Ok(());
+    }
+    if !own.is_empty() && !wanted.is_empty() {
+        let text = "the namespace of the provided object does not match the namespace sent on the request";
+        return Err(Error::BadRequest(text.to_owned()));
+    }
+    let metadata = of(object);
+    if wanted.is_empty() {
+        metadata.remove("namespace");
+    } else {
+        metadata.insert("namespace".to_owned(), wanted.into());
+    }
+    Ok(())
+}
+
+/// The object in a body has no name.
+pub(crate) fn nameless(request: &Request) -> Error {
+    let wanted = &request.name;
+    Error::BadRequest(format!(
+        "the name of the object ({wanted} based on URL) was undeterminable: name must be provided"
+    ))
+}
+
+/// The object has the name of the path.
+pub(crate) fn match_name(request: &Request, object: &Value) -> Result<(), Error> {
+    let own = text(object, "name");
+    if own == request.name {
+        return Ok(());
+    }
+    let wanted = &request.name;
+    if own.is_empty() {
+        return Err(nameless(request));
+    }
+    Err(Error::BadRequest(format!(
+        "the name of the object ({own}) does not match the name on the URL ({wanted})"
+    )))
+}
+
+/// What an update can never change.
+pub(crate) fn keep_system_fields(new: &mut Value, old: &Value) {
+    let old = &old["metadata"];
+    let metadata = of(new);
+    metadata.remove("selfLink");
+    for field in ["creationTimestamp", "deletionTimestamp", "generation"] {
+        match old.get(field) {
+            Some(value) => metadata.insert(field.to_owned(), value.clone()),
+            None if field == "deletionTimestamp" => None,
+            None => metadata.remove(field),
+        };
+    }
+    for field in ["uid", "deletionGracePeriodSeconds"] {
+        if let (None, Some(value)) = (metadata.get(field), old.get(field)) {
+            metadata.insert(field.to_owned(), value.clone());
+        }
+    }
+}
+
+/// Counts a change of anything but metadata and the status; `status` is a field as any other where it has no
+/// path of its own.
+pub(crate) fn count_generation(resource: &Resource, new: &mut Value, old: &Value) {
+    let besides = if is_custom(resource) { &["metadata"][..] } else { &["metadata", "status"] };
+    if !is_same_besides(new, old, besides) {
+        bump_generation(new);
+    }
+}
+
+fn is_same_besides(new: &Value, old: &Value, besides: &[&str]) -> bool {
+    let fields = |object: &'_ Value| {
+        object.as_object().map(|map| map.iter().filter(|(name, _)| !besides.contains(&name.as_str())).count())
+    };
+    let matter = new.as_object().into_iter().flatten().filter(|(name, _)| !besides.contains(&name.as_str()));
+    fields(new) == fields(old) && matter.into_iter().all(|(name, value)| old.get(name) == Some(value))
+}
+
+/// One more, if the object has a generation at all.
+pub(crate) fn bump_generation(object: &mut Value) {
+    let metadata = of(object);
+    if let Some(generation) = metadata.get("generation").and_then(Value::as_i64) {
+        metadata.insert("generation".to_owned(), (generation + 1).into());
+    }
+}
+
+/// Owner references that stand there twice are dropped, with a warning.
+pub(crate) fn dedup_owners(request: &Request, object: &mut Value, after_admission: bool) {
+    let Some(owners) = of(object).get_mut("ownerReferences").and_then(Value::as_array_mut) else { return };
+    let mut twice = Vec::new();
+    let mut kept: Vec<Value> = Vec::with_capacity(owners.len());
+    for owner in owners.drain(..) {
+        if kept.contains(&owner) {
+            twice.push(owner["uid"].as_str().unwrap_or_default().to_owned());
+        } else {
+            kept.push(owner);
+        }
+    }
+    *owners = kept;
+    if !twice.is_empty() {
+        let when = if after_admission { " after mutating admission happens" } else { "" };
+        request.warnings.add(format!(
+            ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, \
+             and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+            twice.join(", ")
+        ));
+    }
+}
+
+/// If nothing changed but the times of managedFields, the old times stay: such a write changes nothing.
+pub(crate) fn keep_times(new: &mut Value, old: &Value) {
+    let entries =
+        |object: &Value| object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
+    let (mut mine, theirs) = (entries(new), entries(old));
+    if mine.len() != theirs.len() || mine == theirs {
+        return;
+    }
+    for (mine, theirs) in mine.iter_mut().zip(&theirs) {
+        mine["time"] = theirs["time"].clone();
+    }
+    if mine != theirs {
+        return;
+    }
+    let changed = std::mem::replace(&mut new["metadata"]["managedFields"], mine.into());
+    if !is_same(new, old) {
+        new["metadata"]["managedFields"] = changed;
+    }
+}
+
+/// Whether two states of an object differ in their resourceVersion at most.
+pub(crate) fn is_same(new: &Value, old: &Value) -> bool {
+    is_same_besides(new, old, &["metadata"])
+        && is_same_besides(&new["metadata"], &old["metadata"], &["resourceVersion"])
+}

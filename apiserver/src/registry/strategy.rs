@@ -1,0 +1,211 @@
+//! How each kind differs from the generic path, beyond the pure rules of its `api::resource::Strategy`.
+
+use api::Resource;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use serde_json::Value;
+
+use super::deletion::{Grace, Verdict, has_finalizers};
+use super::{Hook, admin_access, crd, flows, meta, pods, rbac, services, times};
+use crate::clock;
+use crate::error::Error;
+use crate::request::Request;
+
+/// The behaviour of a kind.
+pub(crate) struct Strategy {
+    pub(crate) endpoint: Endpoint,
+    /// Sets the computed fields of a new object, before validation.
+    pub(crate) prepare_create: fn(&Request, &mut Value),
+    /// Whether objects are their own namespace, and have finalizers in their spec too.
+    pub(crate) is_namespace: bool,
+    /// For a delete that names no propagation policy.
+    pub(crate) orphan_warning: Option<&'static str>,
+    /// The message for a field selector that the kind does not support.
+    pub(crate) unsupported_field: fn(&Resource, &str) -> String,
+    /// Whether `spec.selector` is a plain map of labels.
+    pub(crate) has_map_selector: bool,
+    pub(super) hook: Option<&'static dyn Hook>,
+    /// Whether a create keeps the status that the client sends.
+    pub(super) creates_with_status: bool,
+    /// Rejects a delete or decides it; `None` leaves it to grace period and finalizers.
+    pub(super) check_delete: fn(&Resource, &Value, Timestamp) -> Result<Option<Verdict>, Error>,
+    pub(super) grace: fn(&Value, &DeleteOptions, Timestamp) -> Option<Grace>,
+    pub(super) garbage_collection: GarbageCollection,
+    /// Whether a failed precondition of a delete reads as that of upstream's storage.
+    pub(super) has_storage_preconditions: bool,
+}
+
+/// Which handler serves a kind. Only the first kind of object is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Endpoint {
+    Stored,
+    Binding,
+    ComponentStatus,
+    Review(Review),
+}
+
+/// A kind that exists only as a question.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Review {
+    WhoAmI,
+    Token,
+    Access,
+    SelfAccess,
+    SelfRules,
+}
+
+/// What happens to dependents when a delete names no propagation policy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum GarbageCollection {
+    DeleteDependents,
+    OrphanDependents,
+    Unsupported,
+}
+
+const GENERIC: Strategy = Strategy {
+    endpoint: Endpoint::Stored,
+    prepare_create: prepare,
+    is_namespace: false,
+    orphan_warning: None,
+    unsupported_field,
+    has_map_selector: false,
+    hook: None,
+    creates_with_status: false,
+    check_delete: |_, _, _| Ok(None),
+    grace: |_, _, _| None,
+    garbage_collection: GarbageCollection::DeleteDependents,
+    has_storage_preconditions: false,
+};
+
+const JOB: Strategy = Strategy {
+    prepare_create: prepare_job,
+    garbage_collection: GarbageCollection::OrphanDependents,
+    orphan_warning: Some(
+        "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to \
+         remove them or set propagationPolicy=Orphan to suppress this warning",
+    ),
+    unsupported_field: |_, path| format!("field label {path:?} not supported for Job"),
+    ..GENERIC
+};
+
+/// The strategy of a kind, in any served version.
+pub(crate) fn strategy(resource: &Resource) -> Strategy {
+    let hooked = |hook: &'static dyn Hook| Strategy { hook: Some(hook), ..GENERIC };
+    let review = |review| Strategy { endpoint: Endpoint::Review(review), ..GENERIC };
+    match resource.builtin_kind() {
+        "Binding" => Strategy { endpoint: Endpoint::Binding, ..GENERIC },
+        "CertificateSigningRequest" => Strategy { prepare_create: prepare_csr, ..hooked(&times::Times) },
+        "ClusterRole" | "ClusterRoleBinding" | "Role" | "RoleBinding" => hooked(&rbac::Escalation),
+        "ComponentStatus" => Strategy { endpoint: Endpoint::ComponentStatus, ..GENERIC },
+        "CustomResourceDefinition" => {
+            Strategy { check_delete: delete_crd, has_storage_preconditions: true, ..GENERIC }
+        }
+        "Event" => Strategy { garbage_collection: GarbageCollection::Unsupported, ..GENERIC },
+        "FlowSchema" | "PriorityLevelConfiguration" => hooked(&flows::Flows),
+        "Job" => JOB,
+        "LimitRange" => Strategy { prepare_create: prepare_limit_range, ..GENERIC },
+        "LocalSubjectAccessReview" | "SubjectAccessReview" => review(Review::Access),
+        "Namespace" => Strategy {
+            is_namespace: true,
+            check_delete: delete_namespace,
+            has_storage_preconditions: true,
+            ..GENERIC
+        },
+        "Node" => Strategy { creates_with_status: true, ..GENERIC },
+        "PersistentVolume" => hooked(&times::Times),
+        "Pod" => Strategy { prepare_create: pods::prepare_create, grace: pods::grace, ..GENERIC },
+        "PriorityClass" => Strategy { check_delete: delete_priority_class, ..GENERIC },
+        "ReplicationController" => Strategy {
+            garbage_collection: GarbageCollection::OrphanDependents,
+            has_map_selector: true,
+            ..GENERIC
+        },
+        "ResourceClaim" | "ResourceClaimTemplate" => hooked(&admin_access::AdminAccess),
+        "ResourceSlice" => Strategy { unsupported_field: unsupported_slice_field, ..hooked(&times::Times) },
+        "SelfSubjectAccessReview" => review(Review::SelfAccess),
+        "SelfSubjectReview" => review(Review::WhoAmI),
+        "SelfSubjectRulesReview" => review(Review::SelfRules),
+        "Service" => hooked(&services::Services),
+        "TokenReview" => review(Review::Token),
+        _ => GENERIC,
+    }
+}
+
+pub(super) fn prepare(request: &Request, object: &mut Value) {
+    (request.resource.strategy.prepare)("", object, None);
+}
+
+/// A job that got its labels from its template gets those that the server adds there as well.
+fn prepare_job(request: &Request, job: &mut Value) {
+    let labels = &job["metadata"]["labels"];
+    let shares = request.lacks_labels()
+        && !labels.is_null()
+        && *labels == job["spec"]["template"]["metadata"]["labels"];
+    prepare(request, job);
+    if shares {
+        job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
+    }
+}
+
+fn prepare_limit_range(request: &Request, range: &mut Value) {
+    if meta::text(range, "name").is_empty() {
+        meta::of(range).insert("name".to_owned(), uuid::Uuid::new_v4().to_string().into());
+    }
+    prepare(request, range);
+}
+
+/// A signing request says who made it, whatever the client says.
+fn prepare_csr(request: &Request, csr: &mut Value) {
+    if let Some(spec) = csr.get_mut("spec").and_then(Value::as_object_mut) {
+        for (field, value) in request.user.fields() {
+            match value {
+                Some(value) => spec.insert(field.to_owned(), value),
+                None => spec.remove(field),
+            };
+        }
+    }
+    prepare(request, csr);
+}
+
+fn delete_namespace(resource: &Resource, old: &Value, now: Timestamp) -> Result<Option<Verdict>, Error> {
+    if !has_finalizers(resource, old) {
+        return Ok(None);
+    }
+    if !old["metadata"]["deletionTimestamp"].is_null() {
+        return Ok(Some(Verdict::Pending));
+    }
+    let mut namespace = old.clone();
+    meta::of(&mut namespace).insert("deletionTimestamp".to_owned(), clock::format(now).into());
+    namespace["status"]["phase"] = "Terminating".into();
+    Ok(Some(Verdict::Mark(namespace)))
+}
+
+fn delete_crd(_: &Resource, old: &Value, now: Timestamp) -> Result<Option<Verdict>, Error> {
+    Ok(old["metadata"]["deletionTimestamp"].is_null().then(|| {
+        let mut marked = old.clone();
+        crd::mark_deleted(&mut marked, &clock::format(now));
+        Verdict::Mark(marked)
+    }))
+}
+
+fn delete_priority_class(resource: &Resource, old: &Value, _: Timestamp) -> Result<Option<Verdict>, Error> {
+    match meta::text(old, "name") {
+        name @ ("system-node-critical" | "system-cluster-critical") => {
+            Err(Error::forbidden(resource, name, "this is a system priority class and cannot be deleted"))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn unsupported_field(resource: &Resource, path: &str) -> String {
+    if resource.selectable_fields.is_empty() && resource.schema.source.is_none() {
+        return format!(
+            "{path:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
+        );
+    }
+    format!("field label not supported: {path}")
+}
+
+fn unsupported_slice_field(resource: &Resource, path: &str) -> String {
+    format!("field label not supported for {}, Kind=ResourceSlice: {path}", resource.api_version())
+}

@@ -1,0 +1,171 @@
+//! A request as both transports make it: who asks for what, with which options.
+
+mod access;
+mod info;
+pub(crate) mod query;
+mod user;
+mod warnings;
+
+pub(crate) use access::Access;
+pub(crate) use info::RequestInfo;
+pub(crate) use query::Query;
+pub(crate) use user::User;
+pub(crate) use warnings::Warnings;
+
+use std::sync::Arc;
+
+use api::Resource;
+use api::decode::{Blanks, FieldValidation};
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use serde_json::Value;
+
+use crate::error::Error;
+
+/// What is asked of a resource, named as RBAC names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Verb {
+    Get,
+    List,
+    Watch,
+    Create,
+    Update,
+    Patch,
+    Delete,
+    DeleteCollection,
+}
+
+impl Verb {
+    /// The verb of that name in RBAC rules.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        use Verb::{Create, Delete, DeleteCollection, Get, List, Patch, Update, Watch};
+        [Get, List, Watch, Create, Update, Patch, Delete, DeleteCollection]
+            .into_iter()
+            .find(|verb| verb.name() == name)
+    }
+
+    /// As in RBAC rules.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::List => "list",
+            Self::Watch => "watch",
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Patch => "patch",
+            Self::Delete => "delete",
+            Self::DeleteCollection => "deletecollection",
+        }
+    }
+}
+
+/// The options of a write.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Options {
+    pub(crate) dry_run: bool,
+    /// Who owns the written fields.
+    pub(crate) field_manager: String,
+    pub(crate) field_validation: FieldValidation,
+    /// With server-side apply: take over fields that others own.
+    pub(crate) force: Option<bool>,
+    /// Of a delete; empty for other verbs.
+    pub(crate) delete: DeleteOptions,
+    /// The delete follows from that of the CRD: admission has no say, as its webhooks may be gone already.
+    pub(crate) is_crd_cleanup: bool,
+}
+
+/// A request on a resource, its client known.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) verb: Verb,
+    pub(crate) resource: Arc<Resource>,
+    /// Empty for cluster scope or all namespaces.
+    pub(crate) namespace: String,
+    /// Empty for the collection.
+    pub(crate) name: String,
+    /// Empty for the object itself.
+    pub(crate) subresource: String,
+    pub(crate) user: Arc<User>,
+    pub(crate) query: Query,
+    /// Whether reads of built-in kinds respond in the version that the store holds: tables and metadata are made of it.
+    pub(crate) as_stored: bool,
+    pub(crate) options: Options,
+    /// The media type of the body, without parameters.
+    pub(crate) content_type: String,
+    pub(crate) body: Bytes,
+    /// What the body leaves empty, once it is read; a patch that is tried again on a newer object tells it again.
+    pub(crate) blanks: ArcSwap<Blanks>,
+    pub(crate) warnings: Warnings,
+}
+
+impl Request {
+    /// A request of the server itself, with a JSON body.
+    pub(crate) fn own(
+        verb: Verb,
+        resource: &Arc<Resource>,
+        namespace: &str,
+        name: &str,
+        body: &Value,
+    ) -> Self {
+        Self {
+            verb,
+            resource: resource.clone(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            subresource: String::new(),
+            user: Arc::new(User::system()),
+            query: Query::default(),
+            as_stored: false,
+            options: Options { field_manager: "kube-apiserver".to_owned(), ..Options::default() },
+            content_type: "application/json".to_owned(),
+            body: body.to_string().into(),
+            blanks: Default::default(),
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Whether the writer gives the object no labels.
+    pub(crate) fn lacks_labels(&self) -> bool {
+        self.blanks.load().has_labels()
+    }
+
+    /// Checks an object as the writer sent it, with what is empty.
+    pub(crate) fn check<T>(&self, object: &mut Value, check: impl FnOnce(&Value) -> T) -> T {
+        self.blanks.load().within(object, check)
+    }
+
+    /// A query parameter; empty if absent.
+    pub(crate) fn parameter(&self, name: &str) -> &str {
+        self.query.text(name)
+    }
+
+    /// A query parameter that is a number.
+    pub(crate) fn integer(&self, name: &str) -> Result<Option<i64>, Error> {
+        self.query.integer(name)
+    }
+
+    /// A query parameter that is true or false.
+    pub(crate) fn boolean(&self, name: &str) -> Option<bool> {
+        self.query.boolean(name)
+    }
+
+    /// The same request about one object of the collection.
+    pub(crate) fn for_object(&self, name: &str) -> Self {
+        Self {
+            verb: Verb::Delete,
+            resource: self.resource.clone(),
+            namespace: self.namespace.clone(),
+            name: name.to_owned(),
+            subresource: String::new(),
+            user: self.user.clone(),
+            query: Query::default(),
+            as_stored: self.as_stored,
+            options: self.options.clone(),
+            content_type: String::new(),
+            body: Bytes::new(),
+            blanks: Default::default(),
+            warnings: Warnings::default(),
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! The query of a URL: parameters and the options of a write in them.
+
+use api::decode::FieldValidation;
+use api::{Cause, FieldError, protobuf};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+use serde_json::Value;
+
+use super::{Options, Verb};
+use crate::error::{Error, OBJECT_FORMATS};
+
+/// The longest name of a field manager.
+const MANAGER_MAX: usize = 128;
+
+/// Parameters in the order of the URL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Query(Vec<(String, String)>);
+
+impl Query {
+    /// Parses `a=1&b=%20`.
+    pub(crate) fn parse(text: &str) -> Self {
+        // Upstream passes over what is malformed.
+        let pairs = text.split('&').filter(|pair| !pair.is_empty() && is_encoded(pair));
+        Self(
+            pairs
+                .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+                .map(|(k, v)| (decode(k, true), decode(v, true)))
+                .collect(),
+        )
+    }
+
+    /// The same with more parameters; empty values count as absent.
+    pub(crate) fn with(mut self, more: Vec<(&'static str, String)>) -> Self {
+        self.0.extend(
+            more.into_iter()
+                .filter(|(_, value)| !value.is_empty())
+                .map(|(name, value)| (name.to_owned(), value)),
+        );
+        self
+    }
+
+    /// The first value of a parameter; empty if absent.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str()).unwrap_or_default()
+    }
+
+    /// The one object that the field selector is about; empty if there may be others.
+    pub(crate) fn selected_name(&self) -> String {
+        let fields = api::selector::Fields::parse(self.text("fieldSelector")).unwrap_or_default();
+        fields.exact("metadata.name").unwrap_or_default().to_owned()
+    }
+
+    /// All values of a parameter.
+    pub(crate) fn all(&self, name: &str) -> Vec<String> {
+        self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.clone()).collect()
+    }
+
+    /// A number, with upstream's message if it is none.
+    pub(crate) fn integer(&self, name: &str) -> Result<Option<i64>, Error> {
+        let text = self.text(name);
+        if text.is_empty() {
+            return Ok(None);
+        }
+        let reject = |_| Error::BadRequest(format!("strconv.ParseInt: parsing {text:?}: invalid syntax"));
+        text.parse().map(Some).map_err(reject)
+    }
+
+    /// Absent, or true unless it says `0` or `false`.
+    pub(crate) fn boolean(&self, name: &str) -> Option<bool> {
+        let (_, value) = self.0.iter().find(|(key, _)| key == name)?;
+        Some(!matches!(value.to_lowercase().as_str(), "0" | "false"))
+    }
+
+    /// The options of a write. `agent` names who writes if the query does not, except for an apply.
+    pub(crate) fn options(
+        &self,
+        verb: Verb,
+        agent: &str,
+        content_type: &str,
+        body: &[u8],
+    ) -> Result<Options, Error> {
+        let is_apply = content_type == "application/apply-patch+yaml";
+        let mut errors = Vec::new();
+        let dry_run = self.all("dryRun");
+        let is_dry = !dry_run.is_empty();
+        if dry_run.iter().any(|value| value != "All") {
+            let shown = serde_json::to_string(&dry_run).unwrap_or_default();
+            let message = format!("Unsupported value: {shown}: supported values: \"All\"");
+            errors.push(field_error(Cause::NotSupported, "dryRun", message));
+        }
+        let manager = self.text("fieldManager");
+        errors.extend(check_manager(manager));
+        let force = self.boolean("force");
+        if is_apply && manager.is_empty() {
+            let message = "Required value: is required for apply patch".to_owned();
+            errors.push(field_error(Cause::Required, "fieldManager", message));
+        }
+        if verb == Verb::Patch && !is_apply && force.is_some() {
+            let message = "Forbidden: may not be specified for non-apply patch".to_owned();
+            errors.push(field_error(Cause::Forbidden, "force", message));
+        }
+        let validation = self.text("fieldValidation");
+        let field_validation = match validation {
+            "" | "Warn" => FieldValidation::Warn,
+            "Strict" => FieldValidation::Strict,
+            "Ignore" => FieldValidation::Ignore,
+            _ => {
+                let known = "supported values: \"\", \"Ignore\", \"Strict\", \"Warn\"";
+                let message = format!("Unsupported value: {validation:?}: {known}");
+                errors.push(field_error(Cause::NotSupported, "fieldValidation", message));
+                FieldValidation::Warn
+            }
+        };
+        let kind = match verb {
+            Verb::Create => "CreateOptions",
+            Verb::Update => "UpdateOptions",
+            Verb::Patch => "PatchOptions",
+            _ => "DeleteOptions",
+        };
+        if !errors.is_empty() {
+            return Err(Error::invalid_options(kind, errors));
+        }
+        // Options in the body of a delete stand for all.
+        let (delete, is_dry) = if matches!(verb, Verb::Delete | Verb::DeleteCollection) {
+            let options = self.delete_options(content_type, body)?;
+            let is_dry = options.dry_run.as_ref().is_some_and(|list| !list.is_empty());
+            (options, is_dry)
+        } else {
+            (DeleteOptions::default(), is_dry)
+        };
+        let field_manager = if manager.is_empty() { manager_from_agent(agent) } else { manager.to_owned() };
+        Ok(Options { dry_run: is_dry, field_manager, field_validation, force, delete, is_crd_cleanup: false })
+    }
+
+    /// From the body if there is one, else from the query.
+    fn delete_options(&self, content_type: &str, body: &[u8]) -> Result<DeleteOptions, Error> {
+        if !body.is_empty() {
+            return read_delete_options(content_type, body);
+        }
+        let text = |name: &str| Some(self.text(name)).filter(|value| !value.is_empty()).map(str::to_owned);
+        let (uid, resource_version) = (text("preconditions.uid"), text("preconditions.resourceVersion"));
+        Ok(DeleteOptions {
+            grace_period_seconds: self.integer("gracePeriodSeconds")?,
+            propagation_policy: text("propagationPolicy"),
+            orphan_dependents: self.boolean("orphanDependents"),
+            dry_run: Some(self.all("dryRun")).filter(|list| !list.is_empty()),
+            preconditions: (uid.is_some() || resource_version.is_some())
+                .then_some(Preconditions { uid, resource_version }),
+            ..DeleteOptions::default()
+        })
+    }
+}
+
+fn read_delete_options(content_type: &str, body: &[u8]) -> Result<DeleteOptions, Error> {
+    let schema = api::schema::named("meta.v1", "DeleteOptions");
+    let schema = schema.ok_or_else(|| Error::internal("DeleteOptions has no schema"))?;
+    let reject = |error: &dyn std::fmt::Display| Error::BadRequest(error.to_string());
+    let check = |version: &str, kind: &str| match kind {
+        "" | "DeleteOptions" => Ok(()),
+        _ => Err(reject(&format!(
+            "no kind {kind:?} is registered for version {version:?} in scheme \"windlass\""
+        ))),
+    };
+    let mut options: Value = match content_type {
+        "application/vnd.kubernetes.protobuf" => {
+            let envelope = protobuf::open(body).map_err(|error| reject(&error))?;
+            check(&envelope.api_version, &envelope.kind)?;
+            protobuf::decode(envelope.raw, &schema).map_err(|error| reject(&error))?
+        }
+        "application/yaml" => {
+            let decoded = api::decode::yaml(body, &schema, FieldValidation::Ignore);
+            let object = decoded.map_err(|error| reject(&error))?.object;
+            let text = |name: &str| object[name].as_str().unwrap_or_default();
+            check(text("apiVersion"), text("kind"))?;
+            object
+        }
+        "" | "application/json" | "*/*" => {
+            let (version, kind) = api::decode::type_of(body);
+            check(&version, &kind)?;
+            let body = if body == b"null" { b"{}" } else { body };
+            let decoded = api::decode::json(body, &schema, FieldValidation::Ignore);
+            decoded.map_err(|error| reject(&error))?.object
+        }
+        _ => return Err(Error::unknown_format(OBJECT_FORMATS)),
+    };
+    // Typed options call it by the same name in every version.
+    options["apiVersion"] = "v1".into();
+    options["kind"] = "DeleteOptions".into();
+    serde_json::from_value(options).map_err(|error| reject(&error))
+}
+
+fn field_error(cause: Cause, field: &str, message: String) -> FieldError {
+    FieldError { cause, field: field.to_owned(), message }
+}
+
+fn check_manager(manager: &str) -> Option<FieldError> {
+    if manager.len() > MANAGER_MAX {
+        let message = format!("Too long: may not be more than {MANAGER_MAX} bytes");
+        return Some(field_error(Cause::TooLong, "fieldManager", message));
+    }
+    let (at, bad) = manager.char_indices().find(|(_, character)| character.is_control())?;
+    let message = format!(
+        "Invalid value: {}: invalid character U+{:04X} (at position {at})",
+        quoted(manager),
+        u32::from(bad)
+    );
+    Some(field_error(Cause::Invalid, "fieldManager", message))
+}
+
+/// A text in quotes, as upstream's messages show it.
+fn quoted(text: &str) -> String {
+    let mut shown = String::from("\"");
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => shown.extend(['\\', character]),
+            '\u{7}' => shown += "\\a",
+            '\u{8}' => shown += "\\b",
+            '\u{b}' => shown += "\\v",
+            '\u{c}' => shown += "\\f",
+            '\n' => shown += "\\n",
+            '\r' => shown += "\\r",
+            '\t' => shown += "\\t",
+            control if control.is_control() => shown += &format!("\\x{:02x}", u32::from(control)),
+            plain => shown.push(plain),
+        }
+    }
+    shown + "\""
+}
+
+/// Whether two digits follow each percent sign.
+pub(crate) fn is_encoded(text: &str) -> bool {
+    let digits = |rest: &str| rest.len() >= 2 && rest.bytes().take(2).all(|byte| byte.is_ascii_hexdigit());
+    text.split('%').skip(1).all(digits)
+}
+
+/// Undoes percent-encoding; in a query a plus is a space.
+pub(crate) fn decode(text: &str, plus_is_space: bool) -> String {
+    if !text.contains(['%', '+']) {
+        return text.to_owned();
+    }
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
+    while let Some((&first, tail)) = rest.split_first() {
+        let code =
+            tail.get(..2).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
+        match (first, code) {
+            (b'%', Some(code)) => {
+                bytes.push(code);
+                rest = &tail[2..];
+            }
+            (b'+', _) if plus_is_space => {
+                bytes.push(b' ');
+                rest = tail;
+            }
+            _ => {
+                bytes.push(first);
+                rest = tail;
+            }
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// The name of who writes if the request names no field manager: the user agent up to the slash.
+fn manager_from_agent(agent: &str) -> String {
+    let mut name = String::new();
+    for character in agent.split('/').next().unwrap_or_default().chars().filter(|c| !c.is_control()) {
+        if name.len() + character.len_utf8() > MANAGER_MAX {
+            break;
+        }
+        name.push(character);
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delete_options_come_in_every_encoding() {
+        let schema = api::schema::named("meta.v1", "DeleteOptions").unwrap();
+        let options = serde_json::json!({"gracePeriodSeconds": 7, "preconditions": {"uid": "u"}});
+        let (json, binary) = (options.to_string(), protobuf::encode(&options, &schema));
+        for (content_type, body) in [
+            ("application/json", json.as_bytes()),
+            ("application/yaml", json.as_bytes()),
+            ("application/vnd.kubernetes.protobuf", &binary),
+        ] {
+            let read = Query::default().options(Verb::Delete, "", content_type, body).unwrap().delete;
+            assert_eq!(read.grace_period_seconds, Some(7), "{content_type}");
+            assert_eq!(read.preconditions.unwrap().uid.as_deref(), Some("u"), "{content_type}");
+        }
+    }
+
+    #[test]
+    fn parameters_are_decoded_and_the_first_counts() {
+        let query = Query::parse("labelSelector=a%3Db%2Cc+in+(d)&limit=5&limit=6&watch");
+        assert_eq!(query.text("labelSelector"), "a=b,c in (d)");
+        assert_eq!(query.integer("limit").unwrap(), Some(5));
+        assert_eq!(query.boolean("watch"), Some(true));
+        assert_eq!(query.boolean("absent"), None);
+    }
+}

@@ -1,0 +1,65 @@
+//! The client of a request.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+/// Who calls, as authentication (or impersonation) found out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct User {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) groups: Vec<String>,
+    pub(crate) extra: BTreeMap<String, Vec<String>>,
+}
+
+impl User {
+    /// The server itself.
+    pub(crate) fn system() -> Self {
+        Self {
+            name: "system:apiserver".to_owned(),
+            groups: vec!["system:masters".to_owned()],
+            ..Self::default()
+        }
+    }
+
+    /// The fields of the user's `UserInfo`; those that are empty are `None`.
+    pub(crate) fn fields(&self) -> [(&'static str, Option<Value>); 4] {
+        [
+            ("username", (!self.name.is_empty()).then(|| json!(self.name))),
+            ("uid", (!self.uid.is_empty()).then(|| json!(self.uid))),
+            ("groups", (!self.groups.is_empty()).then(|| json!(self.groups))),
+            ("extra", (!self.extra.is_empty()).then(|| json!(self.extra))),
+        ]
+    }
+
+    /// As `UserInfo`, without empty fields.
+    pub(crate) fn info(&self) -> Value {
+        self.fields().into_iter().filter_map(|(field, value)| Some((field, value?))).collect()
+    }
+
+    /// The same for audit events and webhooks, which get a name even if it is empty.
+    pub(crate) fn named_info(&self) -> Value {
+        let mut info = self.info();
+        info["username"] = self.name.as_str().into();
+        info
+    }
+
+    /// Whether the user is in the group.
+    pub(crate) fn is_in(&self, group: &str) -> bool {
+        self.groups.iter().any(|own| own == group)
+    }
+
+    /// The node of the pod whose service account calls.
+    pub(crate) fn associated_node(&self) -> Option<&str> {
+        match self.extra.get("authentication.kubernetes.io/node-name")?.as_slice() {
+            [node] if self.name.starts_with("system:serviceaccount:") => Some(node),
+            _ => None,
+        }
+    }
+
+    /// The node's name if a kubelet calls (`system:node:NAME` in group `system:nodes`).
+    pub(crate) fn node(&self) -> Option<&str> {
+        self.name.strip_prefix("system:node:").filter(|_| self.is_in("system:nodes"))
+    }
+}

@@ -1,0 +1,214 @@
+//! The kinds this server serves: the built-in ones, those of CustomResourceDefinitions, and those of the servers
+//! behind it; and the conversion between their versions.
+
+pub(crate) mod versions;
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use api::{Resource, Schema};
+use arc_swap::ArcSwap;
+
+use self::versions::Conversion;
+use crate::aggregator::Delegate;
+use crate::egress::Egress;
+use crate::request::Access;
+use crate::resource_metrics;
+
+/// The checks that pass once custom kinds and aggregated groups are known.
+pub(crate) const EXTENSION_CHECKS: [&str; 2] =
+    ["poststarthook/crd-informer-synced", "poststarthook/apiservice-registration-controller"];
+
+/// A version of a custom kind.
+#[derive(Clone, Debug)]
+pub(crate) struct Custom {
+    pub(crate) resource: Arc<Resource>,
+    /// The version that the store holds.
+    pub(crate) stored: Arc<Resource>,
+    /// Its objects are being cleared away, and it gets no new ones.
+    pub(crate) is_terminating: bool,
+    /// As `WidgetList`.
+    pub(crate) list_kind: String,
+    /// What users of a deprecated version are told.
+    pub(crate) warning: Option<String>,
+    /// The webhook that converts objects, if their versions differ in more than their schema.
+    pub(crate) conversion: Option<Arc<Conversion>>,
+}
+
+/// Every served resource by its name.
+pub(crate) struct Scheme {
+    /// Both by their plural names.
+    builtin: HashMap<String, Vec<Arc<Resource>>>,
+    custom: ArcSwap<HashMap<String, Vec<Custom>>>,
+    delegates: ArcSwap<Vec<Arc<Delegate>>>,
+    generation: AtomicU64,
+    /// Reaches conversion webhooks.
+    egress: Arc<Egress>,
+    resource_metrics: bool,
+}
+
+impl Scheme {
+    /// The built-in kinds, and `metrics.k8s.io` if wanted.
+    pub(crate) fn new(resource_metrics: bool, egress: Arc<Egress>) -> Self {
+        let builtin = by_plural(api::builtin().to_vec(), |resource| resource);
+        Self {
+            builtin,
+            custom: ArcSwap::default(),
+            delegates: ArcSwap::default(),
+            generation: AtomicU64::new(0),
+            egress,
+            resource_metrics,
+        }
+    }
+
+    /// The resource with that group, version and plural name.
+    pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Resource>> {
+        let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.version == version;
+        let custom =
+            || self.custom.load().get(plural)?.iter().map(|custom| &custom.resource).find(is_it).cloned();
+        self.builtin.get(plural).and_then(|namesakes| namesakes.iter().find(is_it)).cloned().or_else(custom)
+    }
+
+    /// Something about a custom resource that is served.
+    fn about<T>(&self, resource: &Resource, pick: impl FnOnce(&Custom) -> T) -> Option<T> {
+        // Built-in kinds need no look.
+        resource.schema.source.as_ref()?;
+        let is_it =
+            |it: &&Custom| it.resource.group == resource.group && it.resource.version == resource.version;
+        self.custom.load().get(&resource.plural)?.iter().find(is_it).map(pick)
+    }
+
+    /// The resources of a kind, in any version; `kind` as `Deployment`.
+    pub(crate) fn of_kind(&self, group: &str, kind: &str) -> Vec<Arc<Resource>> {
+        let custom = self.custom();
+        let is_it = |resource: &&Arc<Resource>| resource.group == group && resource.kind == kind;
+        api::builtin().iter().chain(&custom).filter(is_it).cloned().collect()
+    }
+
+    /// The resource in the version that the store holds.
+    pub(crate) fn stored(&self, resource: &Arc<Resource>) -> Arc<Resource> {
+        self.about(resource, |custom| custom.stored.clone()).unwrap_or_else(|| versions::stored(resource))
+    }
+
+    /// Whether the CRD of a custom resource has changed or gone since it was found.
+    pub(crate) fn is_outdated(&self, resource: &Resource) -> bool {
+        let source = &resource.schema.source;
+        source.is_some() && self.about(resource, |now| now.resource.schema.source == *source) != Some(true)
+    }
+
+    /// Whether the CRD of a custom resource is deleted.
+    pub(crate) fn is_terminating(&self, resource: &Resource) -> bool {
+        resource.schema.source.is_some() && self.about(resource, |now| now.is_terminating) != Some(false)
+    }
+
+    /// The kind of a list of the resource.
+    pub(crate) fn list_kind(&self, resource: &Resource) -> String {
+        let custom = self.about(resource, |custom| custom.list_kind.clone());
+        custom.unwrap_or_else(|| format!("{}List", resource.kind))
+    }
+
+    /// Whether the group has built-in kinds.
+    pub(crate) fn is_builtin(&self, group: &str) -> bool {
+        api::builtin().iter().any(|own| own.group == group)
+    }
+
+    /// Whether that is the built-in `metrics.k8s.io`, which yields to an APIService or a CRD of its group.
+    pub(crate) fn is_resource_metrics(&self, group: &str, version: &str) -> bool {
+        self.resource_metrics
+            && (group, version) == (resource_metrics::GROUP, resource_metrics::VERSION)
+            && !self.delegates.load().iter().any(|one| one.group == group)
+            && !self.custom.load().values().flatten().any(|one| one.resource.group == group)
+    }
+
+    /// The webhook that converts the objects of a resource.
+    pub(crate) fn conversion(&self, resource: &Resource) -> Option<Arc<Conversion>> {
+        resource.schema.source.as_ref()?;
+        // Any version knows it: the stored one need not be served.
+        let is_kin = |it: &&Custom| it.resource.group == resource.group;
+        self.custom.load().get(&resource.plural)?.iter().find(is_kin)?.conversion.clone()
+    }
+
+    /// What users of a resource are told if it is deprecated.
+    pub(crate) fn deprecation(&self, resource: &Resource) -> Option<String> {
+        let built_in = resource.strategy.deprecated.map(str::to_owned);
+        built_in.or_else(|| self.about(resource, |custom| custom.warning.clone())?)
+    }
+
+    /// The custom resources, in no order.
+    pub(crate) fn custom(&self) -> Vec<Arc<Resource>> {
+        self.custom.load().values().flatten().map(|custom| custom.resource.clone()).collect()
+    }
+
+    /// The group versions that other servers serve.
+    pub(crate) fn delegates(&self) -> Arc<Vec<Arc<Delegate>>> {
+        self.delegates.load_full()
+    }
+
+    /// The server that a request is for, unless it is this one.
+    pub(crate) fn delegate(&self, access: &Access) -> Option<Arc<Delegate>> {
+        let delegates = self.delegates();
+        if delegates.is_empty() {
+            return None;
+        }
+        let parts: Vec<&str> = access.path.split('/').skip(1).collect();
+        let (group, version) = match &parts[..] {
+            _ if access.is_resource() => (access.group.as_str(), access.version.as_str()),
+            ["api", version, ..] => ("", *version),
+            ["apis", group, version, ..] => (*group, *version),
+            _ => return None,
+        };
+        delegates.iter().find(|one| one.group == group && one.version == version).cloned()
+    }
+
+    /// Replaces the delegates.
+    pub(crate) fn set_delegates(&self, mut all: Vec<Arc<Delegate>>) {
+        all.sort_by_key(|one| one.place());
+        let known = self.delegates.swap(Arc::new(all.clone()));
+        if known.len() != all.len() || !known.iter().zip(&all).all(|(old, new)| old.reads_as(new)) {
+            self.generation.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Grows whenever something else is served.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Replaces the custom resources.
+    pub(crate) fn set_custom(&self, all: Vec<Custom>) {
+        self.custom.store(Arc::new(by_plural(all, |custom| &custom.resource)));
+        self.generation.fetch_add(1, Ordering::Release);
+    }
+}
+
+fn by_plural<T>(all: Vec<T>, resource: fn(&T) -> &Resource) -> HashMap<String, Vec<T>> {
+    let mut found = HashMap::<_, Vec<_>>::new();
+    all.into_iter().for_each(|one| found.entry(resource(&one).plural.clone()).or_default().push(one));
+    found
+}
+
+/// Stable versions before beta before alpha, the newest first; then names of any other form.
+pub(crate) fn version_rank(version: &str) -> (u8, Reverse<u32>, Reverse<u32>, &str) {
+    let numbers = |text: &str| -> Option<(u8, u32, u32)> {
+        let text = text.strip_prefix('v')?;
+        let (level, major, minor) = match (text.split_once("beta"), text.split_once("alpha")) {
+            (Some((major, minor)), _) => (1, major, minor),
+            (_, Some((major, minor))) => (2, major, minor),
+            _ => (0, text, "0"),
+        };
+        Some((level, major.parse().ok()?, minor.parse().ok()?))
+    };
+    match numbers(version) {
+        Some((level, major, minor)) => (level, Reverse(major), Reverse(minor), ""),
+        None => (3, Reverse(0), Reverse(0), version),
+    }
+}
+
+/// The schema of a built-in kind, or of one that all groups share.
+pub(crate) fn protobuf_schema(api_version: &str, kind: &str) -> Option<Arc<Schema>> {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let built_in = api::schema::builtin(group, version, kind);
+    built_in.or_else(|| api::schema::named("meta.v1", kind).map(Arc::new))
+}

@@ -1,0 +1,173 @@
+//! Conversion webhooks: servers of the cluster's own that know the way between the versions of a custom kind.
+
+use std::fmt;
+use std::time::Duration;
+
+use api::Resource;
+use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::egress::Egress;
+use crate::egress::webhook::Client;
+use crate::error::Error;
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// How the objects of a CRD are converted.
+pub(crate) struct Conversion {
+    config: WebhookClientConfig,
+    /// Of `ConversionReview`, the preferred first.
+    versions: Vec<String>,
+    client: Client,
+}
+
+impl fmt::Debug for Conversion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Conversion").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+impl Conversion {
+    /// `None` if the versions of the CRD differ in their schema alone.
+    pub(crate) fn of(crd: &Value) -> Option<Self> {
+        let conversion = &crd["spec"]["conversion"];
+        if conversion["strategy"] != "Webhook" {
+            return None;
+        }
+        let webhook = &conversion["webhook"];
+        let versions = Vec::deserialize(&webhook["conversionReviewVersions"]).ok()?;
+        let config = WebhookClientConfig::deserialize(&webhook["clientConfig"]).ok()?;
+        Some(Self { config, versions, client: Client::default() })
+    }
+
+    /// The objects in the form of another version. All are of the same kind.
+    pub(super) async fn convert(
+        &self,
+        egress: &Egress,
+        to: &Resource,
+        objects: Vec<Value>,
+    ) -> Result<Vec<Value>, Error> {
+        let Some(first) = objects.first() else { return Ok(objects) };
+        let from = first["apiVersion"].as_str().unwrap_or_default();
+        let failure =
+            |why: String| Error::Opaque(format!("conversion webhook for {from}, Kind={} {why}", to.kind));
+        let version = self.versions.iter().find(|version| matches!(version.as_str(), "v1" | "v1beta1"));
+        let version =
+            version.ok_or_else(|| Error::Opaque("no supported conversion review versions".to_owned()))?;
+        let uid = uuid::Uuid::new_v4().to_string();
+        let question = json!({
+            "kind": "ConversionReview", "apiVersion": format!("apiextensions.k8s.io/{version}"),
+            "request": {"uid": uid, "desiredAPIVersion": to.api_version(), "objects": objects},
+        });
+        let reply = self.client.post(egress, &self.config, LIMIT, &question).await;
+        let converted = reply.and_then(|reply| converted(reply, &question)).map_err(|why| {
+            failure(format!("failed: {}", why.strip_prefix("failed to call webhook: ").unwrap_or(&why)))
+        })?;
+        if converted.len() != objects.len() {
+            let why = format!("returned {} objects, expected {}", converted.len(), objects.len());
+            return Err(failure(why));
+        }
+        let restored = objects.iter().zip(converted).map(|(old, new)| restore(old, new, &to.api_version()));
+        restored.collect::<Result<_, _>>().map_err(|why| failure(format!("returned invalid object: {why}")))
+    }
+}
+
+/// The objects in a response.
+fn converted(mut reply: Value, question: &Value) -> Result<Vec<Value>, String> {
+    if question["apiVersion"] == "apiextensions.k8s.io/v1" {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (version, kind) = (text(&reply["apiVersion"]), text(&reply["kind"]));
+        if (version.as_str(), kind.as_str()) != ("apiextensions.k8s.io/v1", "ConversionReview") {
+            let expected = "apiextensions.k8s.io/v1, Kind=ConversionReview";
+            return Err(format!("expected webhook response of {expected}, got {version}, Kind={kind}"));
+        }
+        let (wanted, uid) = (text(&question["request"]["uid"]), text(&reply["response"]["uid"]));
+        if reply["response"].is_object() && wanted != uid {
+            return Err(format!("expected response.uid={wanted:?}, got {uid:?}"));
+        }
+    }
+    let response = &mut reply["response"];
+    if !response.is_object() {
+        return Err("no response provided".to_owned());
+    }
+    let result = &response["result"];
+    let status = result["status"].as_str().unwrap_or_default();
+    if status != "Success" {
+        let message = result["message"].as_str().filter(|message| !message.is_empty());
+        return Err(message
+            .map_or_else(|| format!("response.result.status was '{status}', not 'Success'"), str::to_owned));
+    }
+    match response["convertedObjects"].take() {
+        Value::Array(objects) => Ok(objects),
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// A converted object. Of its metadata a webhook may change labels and annotations alone.
+fn restore(old: &Value, mut new: Value, api_version: &str) -> Result<Value, String> {
+    if new["apiVersion"] != api_version {
+        let got = new["apiVersion"].as_str().unwrap_or_default();
+        return Err(format!("invalid groupVersion (expected {api_version}, received {got})"));
+    }
+    for (name, old, new) in [
+        ("kind", &old["kind"], &new["kind"]),
+        ("name", &old["metadata"]["name"], &new["metadata"]["name"]),
+        ("namespace", &old["metadata"]["namespace"], &new["metadata"]["namespace"]),
+        ("UID", &old["metadata"]["uid"], &new["metadata"]["uid"]),
+    ] {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (old, new) = (text(old), text(new));
+        if old != new {
+            return Err(format!("must have the same {name}: {old} != {new}"));
+        }
+    }
+    let mut metadata = old["metadata"].clone();
+    if let Some(fields) = metadata.as_object_mut() {
+        for name in ["labels", "annotations"] {
+            match new["metadata"][name].take() {
+                Value::Null => fields.remove(name),
+                changed => fields.insert(name.to_owned(), changed),
+            };
+        }
+    }
+    new["metadata"] = metadata;
+    Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn webhooks_change_no_metadata_but_labels_and_annotations() {
+        let old = json!({"apiVersion": "e/v1", "kind": "K", "metadata": {"name": "a", "labels": {"a": "b"}, "generation": 3}});
+        let new = json!({"apiVersion": "e/v2", "kind": "K", "metadata": {"name": "a", "annotations": {"c": "d"}, "generation": 9}, "spec": 1});
+        let expected = json!({"apiVersion": "e/v2", "kind": "K", "metadata": {"name": "a", "annotations": {"c": "d"}, "generation": 3}, "spec": 1});
+        assert_eq!(restore(&old, new.clone(), "e/v2"), Ok(expected));
+        assert_eq!(
+            restore(&old, new, "e/v3").unwrap_err(),
+            "invalid groupVersion (expected e/v3, received e/v2)"
+        );
+        let renamed = json!({"apiVersion": "e/v2", "kind": "K", "metadata": {"name": "b"}});
+        assert_eq!(restore(&old, renamed, "e/v2").unwrap_err(), "must have the same name: a != b");
+    }
+
+    #[test]
+    fn responses_are_checked_as_upstream_does() {
+        let question = json!({"apiVersion": "apiextensions.k8s.io/v1", "request": {"uid": "u"}});
+        for (response, expected) in [
+            (json!(null), Err("no response provided")),
+            (json!({"uid": "x"}), Err("expected response.uid=\"u\", got \"x\"")),
+            (json!({"uid": "u"}), Err("response.result.status was '', not 'Success'")),
+            (json!({"uid": "u", "result": {"status": "Failure", "message": "no"}}), Err("no")),
+            (
+                json!({"uid": "u", "result": {"status": "Success"}, "convertedObjects": [1]}),
+                Ok(vec![json!(1)]),
+            ),
+        ] {
+            let reply = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response});
+            assert_eq!(converted(reply, &question), expected.map_err(str::to_owned));
+        }
+    }
+}

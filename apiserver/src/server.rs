@@ -1,0 +1,106 @@
+//! Start-up wiring: builds the layers from the bottom, and hands each the parts that it needs.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use axum::Router;
+use process::{Drain, Health};
+
+use crate::audit::Audit;
+use crate::auth::{Authenticator, Authorizer};
+use crate::controllers::{Controllers, Loopback, endpoints};
+use crate::egress::Egress;
+use crate::flowcontrol::Flows;
+use crate::handlers::Handlers;
+use crate::registry::Registry;
+use crate::resource_metrics::Collector;
+use crate::scheme::Scheme;
+use crate::settings::Settings;
+use crate::storage::{Caches, Encryption, Kv, Store};
+use crate::transport::{self, Rest, Routes};
+use crate::{admission, filters};
+
+/// What serves requests, and what runs beside it. `address` is the one to advertise.
+pub(crate) fn build(
+    settings: &Settings,
+    address: SocketAddr,
+    drain: &Drain,
+) -> anyhow::Result<(Router, Controllers)> {
+    let (health, store) = (Health::new(), store(settings)?);
+    store.encryption.start(&health, drain);
+    let caches = Caches::start(store.clone(), drain);
+    let egress = Arc::new(Egress::new(&settings.kubelet, caches.clone(), drain.clone())?);
+    let scheme = Arc::new(Scheme::new(settings.aggregation.resource_metrics, egress.clone()));
+    let authenticator = Arc::new(Authenticator::new(settings, store.clone(), caches.clone())?);
+    let authorizer = Arc::new(Authorizer::new(&settings.authorization, caches.clone())?);
+    let flows = Arc::new(Flows::new(&settings.serving));
+    let registry = Arc::new(Registry {
+        store: store.clone(),
+        caches: caches.clone(),
+        authorizer: authorizer.clone(),
+        services: settings.cluster.clone(),
+    });
+    let context = admission::Context {
+        store: store.clone(),
+        caches: caches.clone(),
+        scheme: scheme.clone(),
+        authorizer: authorizer.clone(),
+        egress: egress.clone(),
+        mounts_service_ca: settings.authorization.service_account_service_ca,
+    };
+    let admission = admission::Chain::new(&settings.authorization, context)?;
+    let handlers = Arc::new(Handlers::new(
+        &settings.serving,
+        admission,
+        registry.clone(),
+        scheme.clone(),
+        authenticator.clone(),
+        egress.clone(),
+    ));
+    let filters = Arc::new(filters::Chain {
+        authenticator: authenticator.clone(),
+        audit: Audit::start(&settings.audit, drain)?,
+        impersonation: Default::default(),
+        flows: flows.clone(),
+        authorizer,
+        scheme: scheme.clone(),
+        caches: caches.clone(),
+        health: health.clone(),
+    });
+    let routes = Routes {
+        scheme: scheme.clone(),
+        caches: caches.clone(),
+        authenticator: authenticator.clone(),
+        health: health.clone(),
+        documents: Default::default(),
+        address,
+        jwks_uri: settings.authentication.service_account_jwks_uri.clone(),
+    };
+    let client = Loopback { handlers: handlers.clone(), scheme: scheme.clone(), caches, store };
+    let resource_metrics = Collector::new(drain);
+    let router = transport::router(Rest {
+        filters,
+        handlers,
+        scheme,
+        egress: egress.clone(),
+        routes,
+        resource_metrics,
+    });
+    let endpoints = Arc::new(endpoints::Reconciler {
+        client: client.clone(),
+        address,
+        service_range: settings.cluster.service_cluster_ip_range[0],
+        is_withdrawn: Default::default(),
+    });
+    let settings = settings.clone();
+    Ok((router, Controllers { settings, client, endpoints, registry, flows, authenticator, egress, health }))
+}
+
+fn store(settings: &Settings) -> anyhow::Result<Store> {
+    let flags = &settings.store;
+    let kv = Kv::new(flags).context("--etcd-servers cannot be used")?;
+    let encryption = flags.encryption_provider_config.as_deref().map(Encryption::load).transpose()?;
+    let prefix = flags.etcd_prefix.trim_end_matches('/').to_owned();
+    Ok(Store { kv, prefix, encryption: Arc::new(encryption.unwrap_or_default()) })
+}

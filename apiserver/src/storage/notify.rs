@@ -1,0 +1,137 @@
+//! Waking those who wait for events.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+use tokio::task;
+
+/// From this many tasks on, a notifier pauses after it fires: for as long as waking each costs, up to a limit.
+const CROWD: usize = 100;
+const REST_EACH: Duration = Duration::from_micros(30);
+const REST_MAX: Duration = Duration::from_millis(100);
+
+/// Wakes all who listen, task by task: the watches of a client are served in one task, which then finds all of them
+/// ready and writes their events at once.
+///
+/// A crowd hears of the first change at once, and of those that follow closely together. A packet to each for every change
+/// would leave no time for anything else.
+#[derive(Default)]
+pub(super) struct Notifier(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    tasks: HashMap<Option<task::Id>, Arc<Notify>>,
+    is_resting: bool,
+    /// Whether it fires after its rest.
+    is_due: bool,
+}
+
+impl Notifier {
+    pub(super) fn notify(self: &Arc<Self>) {
+        let mut state = self.0.lock();
+        state.is_due = state.is_resting;
+        if state.is_resting {
+            return;
+        }
+        state.tasks.values().for_each(|task| task.notify_waiters());
+        if state.tasks.len() >= CROWD {
+            state.is_resting = true;
+            // One for each notifier at most, and soon over.
+            tokio::spawn(self.clone().rest(REST_MAX.min(REST_EACH * state.tasks.len() as u32)));
+        }
+    }
+
+    async fn rest(self: Arc<Self>, time: Duration) {
+        tokio::time::sleep(time).await;
+        let mut state = self.0.lock();
+        state.is_resting = false;
+        if state.is_due {
+            drop(state);
+            self.notify();
+        }
+    }
+}
+
+/// One who listens to a notifier, from the task that first asks on.
+pub(super) struct Listener {
+    notifier: Arc<Notifier>,
+    place: Option<(Option<task::Id>, Arc<Notify>)>,
+}
+
+impl Listener {
+    pub(super) fn new(notifier: Arc<Notifier>) -> Self {
+        Self { notifier, place: None }
+    }
+
+    /// Ready once the notifier fires after this call.
+    pub(super) fn rung(&mut self) -> Notified<'_> {
+        let (_, task) = self.place.get_or_insert_with(|| {
+            let id = task::try_id();
+            (id, self.notifier.0.lock().tasks.entry(id).or_default().clone())
+        });
+        task.notified()
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        let Some((id, task)) = self.place.take() else { return };
+        let tasks = &mut self.notifier.0.lock().tasks;
+        drop(task);
+        if tasks.get(&id).is_some_and(|task| Arc::strong_count(task) == 1) {
+            tasks.remove(&id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn those_who_remain_are_woken_and_nothing_is_left_of_the_others() {
+        let notifier = Arc::new(Notifier::default());
+        let [mut one, mut other] = [(); 2].map(|()| Listener::new(notifier.clone()));
+        let mut elsewhere = Listener::new(notifier.clone());
+        let elsewhere = tokio::spawn(async move { elsewhere.rung().await });
+        drop(one.rung());
+        let rung = other.rung();
+        drop(one);
+        while notifier.0.lock().tasks.len() < 2 {
+            tokio::task::yield_now().await;
+        }
+        notifier.notify();
+        rung.await;
+        elsewhere.await.unwrap();
+        assert!(other.rung().now_or_never().is_none(), "it rang before");
+        drop(other);
+        assert!(notifier.0.lock().tasks.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_hears_the_first_change_at_once_and_the_next_ones_together() {
+        let notifier = Arc::new(Notifier::default());
+        let listen = |mut listener: Listener| async move {
+            drop(listener.rung());
+            listener
+        };
+        let mut crowd = task::JoinSet::from_iter((0..CROWD).map(|_| listen(Listener::new(notifier.clone()))))
+            .join_all()
+            .await;
+        let mut is_heard_at_once = || {
+            let rung = crowd[0].rung();
+            notifier.notify();
+            rung.now_or_never().is_some()
+        };
+        assert_eq!([(); 3].map(|()| is_heard_at_once()), [true, false, false]);
+        assert!(tokio::time::timeout(REST_MAX, crowd[1].rung()).await.is_ok());
+        assert!(tokio::time::timeout(REST_MAX, crowd[1].rung()).await.is_err());
+        assert!(!notifier.0.lock().is_resting);
+    }
+}

@@ -1,0 +1,290 @@
+//! The Kubernetes API as gRPC: `proto/windlass.proto`.
+
+mod receive;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use api::Resource;
+use axum::Router;
+use axum::middleware::from_fn;
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use pb::api_server::{Api, ApiServer};
+use pb::watch_event::Type;
+use proto::windlass as pb;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+use tracing::Instrument;
+
+use super::is_misplaced;
+use crate::error::Error;
+use crate::filters::{Chain, Context, Head};
+use crate::handlers::{self, Handlers, List, Reply, StreamEvent};
+use crate::request::{Access, Query, Request as Work, Verb, Warnings};
+use crate::scheme::Scheme;
+use crate::storage::Seen;
+
+/// Text in one part of a list.
+const PART_BYTES: usize = 1 << 20;
+
+/// The paths of the calls.
+pub(super) fn routes(filters: Arc<Chain>, handlers: Arc<Handlers>, scheme: Arc<Scheme>) -> Router {
+    let authenticator = filters.authenticator.clone();
+    let receive = from_fn(move |request, next| receive::receive(authenticator.clone(), request, next));
+    Routes::new(ApiServer::new(Grpc { filters, handlers, scheme })).into_axum_router().route_layer(receive)
+}
+
+struct Grpc {
+    filters: Arc<Chain>,
+    handlers: Arc<Handlers>,
+    scheme: Arc<Scheme>,
+}
+
+type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+impl Grpc {
+    /// Runs a call through the chain.
+    async fn run<T>(
+        &self,
+        call: Request<T>,
+        verb: Verb,
+        parts: impl FnOnce(T) -> (Option<pb::Target>, Vec<(&'static str, String)>, String, String, Bytes),
+    ) -> Result<Response<Reply>, Status> {
+        let (metadata, extensions, message) = call.into_parts();
+        let headers = metadata.into_headers();
+        let (target, parameters, options, content_type, body) = parts(message);
+        let target = target.unwrap_or_default();
+        let query = Query::parse(&options).with(parameters);
+        let selects = target.name.is_empty() && matches!(verb, Verb::List | Verb::Watch);
+        let access = Access {
+            verb: verb.name().into(),
+            group: target.group,
+            version: target.version,
+            resource: target.resource,
+            subresource: target.subresource,
+            namespace: target.namespace,
+            name: if selects { query.selected_name() } else { target.name },
+            fields: query.text("fieldSelector").to_owned(),
+            path: String::new(),
+        };
+        let context = Context::new(None, &access);
+        let work = async {
+            let (peer, headers) = (extensions.get(), &headers);
+            let head = Head { peer, uri: None, headers, access: &access, query: &query, is_stream: false };
+            let (user, _seat) = self.filters.enter(head, &context).await?;
+            let resource = locate(&self.scheme, &access)?;
+            let agent = headers
+                .get(http::header::USER_AGENT)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default();
+            let work = Work {
+                verb,
+                namespace: if resource.namespaced { access.namespace.clone() } else { String::new() },
+                name: access.name.clone(),
+                subresource: access.subresource.clone(),
+                user: Arc::new(user),
+                options: query.options(verb, agent, &content_type, &body)?,
+                query,
+                as_stored: false,
+                content_type,
+                body,
+                blanks: Default::default(),
+                warnings: Warnings::default(),
+                resource,
+            };
+            context.trail.send(&work.body, &work.content_type);
+            handlers::run_limited(&self.handlers, &work, &context.warnings).await
+        };
+        let result: Result<Reply, Error> = work.instrument(context.span.clone()).await;
+        context.conclude(result.as_ref().err());
+        context.trail.finish_call(shown(&result)).await;
+        let code = result.as_ref().map_or_else(Error::code, |_| 200);
+        self.filters.observe(&access, verb == Verb::Watch, code, &context);
+        let mut response = Response::new(result?);
+        context.warnings.show(response.metadata_mut().as_mut());
+        Ok(response)
+    }
+}
+
+fn locate(scheme: &Scheme, access: &Access) -> Result<Arc<Resource>, Error> {
+    if scheme.delegate(access).is_some() {
+        return Err(Error::BadRequest(format!("another server has {}: use the REST API", access.group)));
+    }
+    let found = scheme.find(&access.group, &access.version, &access.resource);
+    found.filter(|resource| !is_misplaced(resource, access)).ok_or(Error::NoSuchPath)
+}
+
+/// What the audit log has of the response; lists and watches go there without their objects.
+fn shown(result: &Result<Reply, Error>) -> Result<&[u8], &Error> {
+    match result {
+        Ok(Reply::Object { json, .. }) => Ok(json),
+        Ok(_) => Ok(b""),
+        Err(error) => Err(error),
+    }
+}
+
+fn object(response: Response<Reply>) -> Result<Response<pb::Object>, Status> {
+    match response.into_parts() {
+        (metadata, Reply::Object { json, .. }, rest) => {
+            Ok(Response::from_parts(metadata, pb::Object { json }, rest))
+        }
+        _ => Err(Status::internal("this call returns one object")),
+    }
+}
+
+fn objects(response: Response<Reply>) -> Result<Response<Parts<pb::ListPart>>, Status> {
+    match response.into_parts() {
+        (metadata, Reply::List(list), rest) => {
+            Ok(Response::from_parts(metadata, Box::pin(parts(list)), rest))
+        }
+        _ => Err(Status::internal("this call returns a list")),
+    }
+}
+
+/// What a list is about, and its query.
+fn selection(list: pb::ListRequest) -> (Option<pb::Target>, Vec<(&'static str, String)>) {
+    let parameters = vec![
+        ("labelSelector", list.label_selector),
+        ("fieldSelector", list.field_selector),
+        ("resourceVersion", list.resource_version),
+        ("resourceVersionMatch", list.resource_version_match),
+        ("limit", if list.limit > 0 { list.limit.to_string() } else { String::new() }),
+        ("continue", list.r#continue),
+    ];
+    (list.target, parameters)
+}
+
+/// A part of a list for each megabyte of text.
+fn parts(list: List) -> impl Stream<Item = Result<pb::ListPart, Status>> {
+    let revision = list.revision.to_string();
+    let (token, remaining) =
+        (list.continue_token, list.remaining.and_then(|count| i64::try_from(count).ok()).unwrap_or_default());
+    let mut objects = list.objects.into_iter().peekable();
+    let mut is_first = true;
+    stream::iter(std::iter::from_fn(move || {
+        if objects.peek().is_none() && !std::mem::replace(&mut is_first, false) {
+            return None;
+        }
+        is_first = false;
+        let (mut items, mut size) = (Vec::new(), 0);
+        while size < PART_BYTES {
+            let Some(object) = objects.next() else { break };
+            size += object.size();
+            items.push(object.json());
+        }
+        let (resource_version, r#continue) = (revision.clone(), token.clone());
+        Some(Ok(pb::ListPart { items, resource_version, r#continue, remaining_item_count: remaining }))
+    }))
+}
+
+fn event(event: StreamEvent) -> pb::WatchEvent {
+    let (kind, json) = match event {
+        StreamEvent::Object(Seen::Added(object)) => (Type::Added, object.json()),
+        StreamEvent::Object(Seen::Modified(object)) => (Type::Modified, object.json()),
+        StreamEvent::Object(Seen::Deleted(object)) => (Type::Deleted, object.json()),
+        StreamEvent::Bookmark(json) => (Type::Bookmark, json),
+        StreamEvent::Error(json) => (Type::Error, json),
+    };
+    pb::WatchEvent { r#type: kind.into(), json }
+}
+
+#[tonic::async_trait]
+impl Api for Grpc {
+    type ListStream = Parts<pb::ListPart>;
+    type DeleteCollectionStream = Self::ListStream;
+    type WatchStream = Parts<pb::WatchEvent>;
+
+    async fn get(&self, call: Request<pb::GetRequest>) -> Result<Response<pb::Object>, Status> {
+        let reply = self.run(call, Verb::Get, |get| {
+            (
+                get.target,
+                vec![("resourceVersion", get.resource_version)],
+                String::new(),
+                String::new(),
+                Bytes::new(),
+            )
+        });
+        object(reply.await?)
+    }
+
+    async fn list(&self, call: Request<pb::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
+        let reply = self.run(call, Verb::List, |list| {
+            let (target, parameters) = selection(list);
+            (target, parameters, String::new(), String::new(), Bytes::new())
+        });
+        objects(reply.await?)
+    }
+
+    async fn delete_collection(
+        &self,
+        call: Request<pb::DeleteCollectionRequest>,
+    ) -> Result<Response<Self::ListStream>, Status> {
+        let reply = self.run(call, Verb::DeleteCollection, |delete| {
+            let (target, parameters) = selection(delete.list.unwrap_or_default());
+            (target, parameters, String::new(), "application/json".to_owned(), delete.options_json)
+        });
+        objects(reply.await?)
+    }
+
+    async fn watch(&self, call: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let reply = self.run(call, Verb::Watch, |watch| {
+            let mut parameters = vec![
+                ("labelSelector", watch.label_selector),
+                ("fieldSelector", watch.field_selector),
+                ("resourceVersion", watch.resource_version),
+            ];
+            if watch.allow_bookmarks {
+                parameters.push(("allowWatchBookmarks", "true".to_owned()));
+            }
+            if watch.send_initial_events {
+                parameters.push(("sendInitialEvents", "true".to_owned()));
+                parameters.push(("resourceVersionMatch", "NotOlderThan".to_owned()));
+            }
+            if watch.timeout_seconds > 0 {
+                parameters.push(("timeoutSeconds", watch.timeout_seconds.to_string()));
+            }
+            (watch.target, parameters, String::new(), String::new(), Bytes::new())
+        });
+        let (metadata, Reply::Watch(watch), rest) = reply.await?.into_parts() else {
+            return Err(Status::internal("this call returns a watch"));
+        };
+        let events = stream::unfold((watch, Vec::new().into_iter()), |(mut watch, mut waiting)| async move {
+            loop {
+                if let Some(next) = waiting.next() {
+                    return Some((Ok(event(next)), (watch, waiting)));
+                }
+                waiting = watch.next().await?.into_iter();
+            }
+        });
+        Ok(Response::from_parts(metadata, Box::pin(events), rest))
+    }
+
+    async fn create(&self, call: Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {
+        let reply = self.run(call, Verb::Create, |write| {
+            (write.target, Vec::new(), write.options, "application/json".to_owned(), write.json)
+        });
+        object(reply.await?)
+    }
+
+    async fn update(&self, call: Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {
+        let reply = self.run(call, Verb::Update, |write| {
+            (write.target, Vec::new(), write.options, "application/json".to_owned(), write.json)
+        });
+        object(reply.await?)
+    }
+
+    async fn patch(&self, call: Request<pb::PatchRequest>) -> Result<Response<pb::Object>, Status> {
+        let reply = self.run(call, Verb::Patch, |patch| {
+            (patch.target, Vec::new(), patch.options, patch.content_type, patch.patch)
+        });
+        object(reply.await?)
+    }
+
+    async fn delete(&self, call: Request<pb::DeleteRequest>) -> Result<Response<pb::Object>, Status> {
+        let reply = self.run(call, Verb::Delete, |delete| {
+            (delete.target, Vec::new(), String::new(), "application/json".to_owned(), delete.options_json)
+        });
+        object(reply.await?)
+    }
+}

@@ -1,0 +1,64 @@
+//! Taking in the message of a call. What a client wants stands in it, so it is read before any permission is looked at.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use futures_util::TryStreamExt;
+use http::request::Parts;
+use process::server::Peer;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::Status;
+
+use crate::auth::Authenticator;
+use crate::error::Error;
+use crate::handlers::{BODY_MAX, BODY_TIMEOUT, PerUser, Place};
+use crate::request::Warnings;
+
+/// Bytes that anybody may send.
+const SMALL: usize = 16 << 10;
+/// Larger messages that are on their way in at once, and those of one user.
+const LARGE_AT_ONCE: usize = 256;
+const LARGE_OF_ONE: usize = 64;
+
+/// Hands a call on once its message is whole.
+pub(super) async fn receive(authenticator: Arc<Authenticator>, request: Request, next: Next) -> Response {
+    let whole = tokio::time::timeout(BODY_TIMEOUT, whole(&authenticator, request)).await;
+    match whole.unwrap_or_else(|_| Err(Error::timed_out())) {
+        Ok(request) => next.run(request).await,
+        Err(error) => Status::from(error).into_http(),
+    }
+}
+
+async fn whole(authenticator: &Authenticator, request: Request) -> Result<Request, Error> {
+    let (parts, body) = request.into_parts();
+    let (mut pieces, mut message, mut place) = (body.into_data_stream(), Vec::new(), None);
+    while let Some(piece) = pieces.try_next().await.map_err(|error| Error::BadRequest(error.to_string()))? {
+        message.extend_from_slice(&piece);
+        if message.len() > BODY_MAX {
+            return Err(Error::TooLarge(format!("limit is {BODY_MAX}")));
+        }
+        if message.len() > SMALL && place.is_none() {
+            place = Some(Box::pin(place_for(authenticator, &parts)).await?);
+        }
+    }
+    Ok(Request::from_parts(parts, message.into()))
+}
+
+async fn place_for(
+    authenticator: &Authenticator,
+    parts: &Parts,
+) -> Result<(Place, SemaphorePermit<'static>), Error> {
+    static SENDERS: LazyLock<Arc<PerUser>> = LazyLock::new(Arc::default);
+    static PLACES: Semaphore = Semaphore::const_new(LARGE_AT_ONCE);
+    let peer = parts.extensions.get::<Peer>().ok_or(Error::Unauthorized)?;
+    let user = authenticator.user(peer, "", &parts.headers, &Warnings::default()).await?;
+    if !user.is_in("system:authenticated") {
+        return Err(Error::Unauthorized);
+    }
+    // Waiting would keep the window of the connection from those who have a place.
+    let place =
+        PLACES.try_acquire().map_err(|_| Error::too_many("too many large messages at once".to_owned()))?;
+    Ok((SENDERS.enter(&user.name, "large messages under way", LARGE_OF_ONE)?, place))
+}

@@ -1,0 +1,34 @@
+//! The wire: REST and gRPC on one TLS port. Both parse a request, pass it through the filters, call the handlers and
+//! encode the response.
+
+mod grpc;
+mod rest;
+pub(crate) mod serving;
+
+pub(crate) use rest::{Rest, Routes};
+
+use std::sync::Arc;
+
+use api::Resource;
+use axum::Router;
+use axum::extract::Request;
+
+use crate::request::Access;
+
+/// gRPC calls have their own paths; everything else is REST.
+pub(crate) fn router(rest: Rest) -> Router {
+    let (calls, rest) =
+        (grpc::routes(rest.filters.clone(), rest.handlers.clone(), rest.scheme.clone()), Arc::new(rest));
+    calls.fallback(move |request: Request| rest::serve(rest.clone(), request))
+}
+
+/// Whether the client names a namespace for what is in none, in which permissions must not count, or names none where
+/// there has to be one.
+fn is_misplaced(resource: &Resource, access: &Access) -> bool {
+    let is_namespace_itself = access.resource == "namespaces" && access.namespace == access.name;
+    if resource.namespaced {
+        access.namespace.is_empty() && !matches!(&*access.verb, "list" | "watch")
+    } else {
+        !access.namespace.is_empty() && !is_namespace_itself
+    }
+}

@@ -1,0 +1,199 @@
+//! What this server serves, for clients that ask: `/api`, `/apis` and below, plain and aggregated.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use api::Resource;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::resource_metrics as metrics;
+use crate::resource_metrics::documents;
+use crate::scheme::{Scheme, version_rank};
+use crate::storage::is_custom;
+
+/// The kind of an aggregated document.
+pub(super) const AGGREGATED: &str = "APIGroupDiscoveryList";
+
+/// Of groups with custom kinds, as upstream ranks them: see [`crate::aggregator::Delegate`].
+const CUSTOM_PRIORITIES: (i32, i32) = (1000, 100);
+
+/// The groups but the core one, in their order, each with its versions in their order.
+fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
+    let (custom, delegates) = (scheme.custom(), scheme.delegates());
+    let custom = custom.iter().map(|one| (one.group.as_str(), one.version.as_str(), CUSTOM_PRIORITIES));
+    let delegates = delegates.iter().map(|one| (one.group.as_str(), one.version.as_str(), one.priorities));
+    let mut others: Vec<_> = custom.chain(delegates).collect();
+    if scheme.is_resource_metrics(metrics::GROUP, metrics::VERSION) {
+        others.push((metrics::GROUP, metrics::VERSION, metrics::PRIORITIES));
+    }
+    let mut priorities: HashMap<&str, i32> = HashMap::new();
+    for (group, _, (priority, _)) in &others {
+        let highest = priorities.entry(group).or_default();
+        *highest = (*highest).max(*priority);
+    }
+    others.sort_by(|one, other| {
+        let [one, other] = [one, other].map(|(group, version, (_, priority))| {
+            (Reverse(priorities[group]), *group, Reverse(*priority), version_rank(version))
+        });
+        one.cmp(&other)
+    });
+    let builtin = api::builtin().iter().map(|one| (one.group.as_str(), one.version.as_str()));
+    let mut groups: Vec<(String, Vec<String>)> = Vec::new();
+    for (group, version) in builtin.chain(others.iter().map(|(group, version, _)| (*group, *version))) {
+        if group.is_empty() {
+            continue;
+        }
+        let at = groups.iter().position(|(name, _)| name == group).unwrap_or_else(|| {
+            groups.push((group.to_owned(), Vec::new()));
+            groups.len() - 1
+        });
+        if !groups[at].1.iter().any(|known| known == version) {
+            groups[at].1.push(version.to_owned());
+        }
+    }
+    groups
+}
+
+fn of_version(scheme: &Scheme, group: &str, version: &str) -> Vec<Arc<Resource>> {
+    let is_it = |resource: &Arc<Resource>| resource.group == group && resource.version == version;
+    let builtin = api::builtin().iter().filter(|resource| is_it(resource)).cloned();
+    let mut custom: Vec<_> = scheme.custom().into_iter().filter(is_it).collect();
+    custom.sort_by(|a, b| a.plural.cmp(&b.plural));
+    builtin.chain(custom).collect()
+}
+
+/// `/api`.
+pub(super) fn core_versions(address: &str) -> Value {
+    let servers = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": address}]);
+    json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": servers})
+}
+
+/// `/apis`.
+pub(super) fn group_list(scheme: &Scheme) -> Value {
+    let groups: Vec<_> =
+        groups(scheme).into_iter().map(|(name, versions)| group_value(&name, &versions)).collect();
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
+}
+
+/// `/apis/GROUP`.
+pub(super) fn group(scheme: &Scheme, name: &str) -> Option<Value> {
+    let (name, versions) = groups(scheme).into_iter().find(|(own, _)| own == name)?;
+    let mut group = group_value(&name, &versions);
+    group["kind"] = "APIGroup".into();
+    group["apiVersion"] = "v1".into();
+    Some(group)
+}
+
+fn group_value(name: &str, versions: &[String]) -> Value {
+    let version = |version: &String| json!({"groupVersion": format!("{name}/{version}"), "version": version});
+    let versions: Vec<_> = versions.iter().map(version).collect();
+    json!({"name": name, "versions": versions, "preferredVersion": versions[0]})
+}
+
+/// `/api/v1` and `/apis/GROUP/VERSION`: the resources and their parts, sorted by name.
+pub(super) fn resources(scheme: &Scheme, group: &str, version: &str) -> Option<Value> {
+    if scheme.is_resource_metrics(group, version) {
+        return Some(documents::resource_list());
+    }
+    let all = of_version(scheme, group, version);
+    let first = all.first()?;
+    let mut entries: Vec<Value> = Vec::new();
+    for resource in &all {
+        let mut entry = json!({"name": resource.plural, "singularName": resource.singular, "namespaced": resource.namespaced,
+            "kind": resource.kind, "verbs": verbs(scheme, resource)});
+        add_names(&mut entry, resource);
+        if resource.verbs.iter().any(|verb| verb == "watch") {
+            entry["storageVersionHash"] = storage_hash(scheme, resource).into();
+        }
+        entries.push(entry);
+        for part in &resource.subresources {
+            let name = format!("{}/{}", resource.plural, part.name);
+            let mut entry = json!({"name": name, "singularName": "", "namespaced": resource.namespaced,
+                "kind": part.takes.2, "verbs": part.verbs});
+            if (&part.takes.0, &part.takes.1) != (&resource.group, &resource.version) {
+                entry["group"] = part.takes.0.as_str().into();
+                entry["version"] = part.takes.1.as_str().into();
+            }
+            entries.push(entry);
+        }
+    }
+    if !is_custom(first) {
+        entries.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    }
+    let mut list =
+        json!({"kind": "APIResourceList", "groupVersion": first.api_version(), "resources": entries});
+    if !group.is_empty() {
+        list["apiVersion"] = "v1".into();
+    }
+    Some(list)
+}
+
+/// A kind that is going offers no writes, though it still takes those that remove finalizers.
+fn verbs<'a>(scheme: &Scheme, resource: &'a Resource) -> Vec<&'a String> {
+    let hidden: &[&str] = if scheme.is_terminating(resource) { &["create", "update", "patch"] } else { &[] };
+    resource.verbs.iter().filter(|verb| !hidden.contains(&verb.as_str())).collect()
+}
+
+/// Tells clients when the stored version of a kind changes.
+fn storage_hash(scheme: &Scheme, resource: &Arc<Resource>) -> String {
+    let stored = scheme.stored(resource);
+    let text = format!("{}/{}/{}", stored.group, stored.version, stored.kind);
+    STANDARD.encode(&Sha256::digest(text)[..8])
+}
+
+fn add_names(entry: &mut Value, resource: &Resource) {
+    for (field, names) in [("shortNames", &resource.short_names), ("categories", &resource.categories)] {
+        if !names.is_empty() {
+            entry[field] = names.clone().into();
+        }
+    }
+}
+
+/// `/api` (for the core group) or `/apis` with everything below in one document.
+pub(super) fn aggregated(scheme: &Scheme, core: bool) -> Value {
+    let groups = if core { vec![(String::new(), vec!["v1".to_owned()])] } else { groups(scheme) };
+    let items: Vec<_> =
+        groups.iter().map(|(name, versions)| aggregated_group(scheme, name, versions)).collect();
+    json!({"kind": AGGREGATED, "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items})
+}
+
+fn aggregated_group(scheme: &Scheme, name: &str, versions: &[String]) -> Value {
+    let metadata = if name.is_empty() { json!({}) } else { json!({"name": name}) };
+    let kind =
+        |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
+    let resource_value = |resource: &Arc<Resource>| {
+        // Custom kinds spell out what else goes without saying.
+        let own =
+            if is_custom(resource) { (resource.group.as_str(), resource.version.as_str()) } else { ("", "") };
+        let part_value = |part: &api::resource::Subresource| {
+            let (group, version, name) = &part.takes;
+            let is_own = (group, version) == (&resource.group, &resource.version);
+            let (group, version) = if is_own { own } else { (group.as_str(), version.as_str()) };
+            json!({"subresource": part.name, "responseKind": kind(group, version, name), "verbs": part.verbs})
+        };
+        let scope = if resource.namespaced { "Namespaced" } else { "Cluster" };
+        let mut entry = json!({"resource": resource.plural, "responseKind": kind(own.0, own.1, &resource.kind), "scope": scope,
+            "singularResource": resource.singular, "verbs": verbs(scheme, resource)});
+        add_names(&mut entry, resource);
+        if !resource.subresources.is_empty() {
+            entry["subresources"] = resource.subresources.iter().map(part_value).collect();
+        }
+        entry
+    };
+    let delegates = scheme.delegates();
+    let version_value = |version: &String| {
+        if let Some(other) = delegates.iter().find(|one| one.group == name && one.version == *version) {
+            return other.discovery();
+        }
+        if scheme.is_resource_metrics(name, version) {
+            return documents::aggregated();
+        }
+        let resources: Vec<_> = of_version(scheme, name, version).iter().map(resource_value).collect();
+        json!({"version": version, "resources": resources, "freshness": "Current"})
+    };
+    json!({"metadata": metadata, "versions": versions.iter().map(version_value).collect::<Vec<_>>()})
+}

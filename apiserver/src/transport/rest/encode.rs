@@ -1,0 +1,233 @@
+//! Replies as HTTP: JSON from the texts the cache holds, or YAML, tables and metadata made of them.
+
+use std::sync::Arc;
+
+use api::{Resource, printing};
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{StatusCode, header};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::negotiation::{Format, View, Wanted, not_served};
+use super::{lists, watch};
+use crate::error::Error;
+use crate::handlers::Reply;
+use crate::request::Query;
+use crate::scheme::{Scheme, protobuf_schema, versions};
+use crate::storage::is_custom;
+
+/// Turns a reply into a response.
+pub(super) fn encode(
+    scheme: &Arc<Scheme>,
+    resource: &Arc<Resource>,
+    reply: Reply,
+    wanted: &Wanted,
+    query: &Query,
+) -> Result<Response, Error> {
+    if wanted.format == Format::Protobuf && wanted.view == View::Whole && is_custom(resource) {
+        return Err(not_served(&["application/json", "application/yaml"]));
+    }
+    let is_plain = wanted.view == View::Whole && wanted.format == Format::Json && !wanted.pretty;
+    let (value, code) = match reply {
+        Reply::Watch(stream) => return watch::watch(scheme, *stream, wanted, query),
+        Reply::List(list) => return lists::encode(scheme, resource, list, wanted, query),
+        Reply::Object { json, created } => {
+            let code = if created { StatusCode::CREATED } else { StatusCode::OK };
+            if is_plain {
+                return Ok(json_response(code, json));
+            }
+            let object: Value = serde_json::from_slice(&json).map_err(Error::internal)?;
+            (view(scheme, resource, object, wanted, query)?, code)
+        }
+    };
+    Ok(value_response(code, &value, wanted))
+}
+
+/// A rejection, in the form that the client wants.
+pub(super) fn rejection(error: &Error, wanted: &Wanted) -> Response {
+    let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = value_response(code, &error.status(), wanted);
+    if let Some(seconds) = error.retry_after() {
+        response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+    }
+    response
+}
+
+/// A document that is no object: discovery, reviews of the server itself.
+pub(super) fn value_response(code: StatusCode, value: &Value, wanted: &Wanted) -> Response {
+    if wanted.format == Format::Yaml {
+        return respond(code, "application/yaml", api::yaml::print(value).into());
+    }
+    if let (Format::Protobuf, Some(binary)) = (wanted.format, protobuf(value)) {
+        return respond(code, "application/vnd.kubernetes.protobuf", binary.into());
+    }
+    let text = if wanted.pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
+    json_response(code, text.expect("a tree has string keys only").into())
+}
+
+/// The binary form of a built-in object, list or document; custom kinds have none.
+pub(super) fn protobuf(value: &Value) -> Option<Vec<u8>> {
+    let text = |name: &str| value[name].as_str().unwrap_or_default();
+    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    match (kind.strip_suffix("List"), value["items"].as_array()) {
+        (Some(item), Some(items)) => {
+            let schema = protobuf_schema(api_version, item)?;
+            Some(api::protobuf::encode_list(api_version, kind, &value["metadata"], items, &schema))
+        }
+        _ => Some(api::protobuf::encode(value, &*protobuf_schema(api_version, kind)?)),
+    }
+}
+
+pub(super) fn json_response(code: StatusCode, json: Bytes) -> Response {
+    respond(code, "application/json", json.into())
+}
+
+pub(super) fn respond(code: StatusCode, media: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(media));
+    response
+}
+
+/// What upstream's source calls the kind, as `core.Pod`.
+pub(super) fn go_type(resource: &Resource, suffix: &str) -> String {
+    if is_custom(resource) {
+        return format!("unstructured.Unstructured{suffix}");
+    }
+    let package = resource.group.split('.').next().filter(|name| !name.is_empty()).unwrap_or("core");
+    format!("{package}.{}{suffix}", resource.kind)
+}
+
+/// One object in the form that was asked for. A `Status` stays what it is.
+pub(super) fn view(
+    scheme: &Scheme,
+    resource: &Arc<Resource>,
+    object: Value,
+    wanted: &Wanted,
+    query: &Query,
+) -> Result<Value, Error> {
+    if object["kind"] == "Status" {
+        return Ok(object);
+    }
+    Ok(match &wanted.view {
+        View::Whole => object,
+        View::Metadata(kind) if kind == "PartialObjectMetadataList" => {
+            if is_custom(resource) {
+                return Err(Error::Opaque("content is not a list".to_owned()));
+            }
+            let object = go_type(resource, "");
+            let text = format!("you requested {kind}, but the requested object is not a list (*{object})");
+            return Err(Error::NotAcceptable(text));
+        }
+        View::Metadata(_) => {
+            let stored = stored_version(scheme, resource);
+            partial(versions::to_stored(resource, &stored, object), &wanted.version)
+        }
+        View::Table => {
+            let version = object["metadata"]["resourceVersion"].clone();
+            let rows = Rows::new(scheme, resource, wanted, query)?;
+            json!({
+                "kind": "Table", "apiVersion": wanted.version,
+                "metadata": if version.is_null() { json!({}) } else { json!({"resourceVersion": version}) },
+                "columnDefinitions": rows.columns(object["kind"] == "Scale"),
+                "rows": [rows.row(object)],
+            })
+        }
+    })
+}
+
+/// Tables and metadata are made of the version that the store holds, whichever was asked for; custom kinds have columns
+/// for each version.
+pub(super) fn stored_version(scheme: &Scheme, resource: &Arc<Resource>) -> Arc<Resource> {
+    if is_custom(resource) { resource.clone() } else { scheme.stored(resource) }
+}
+
+/// The metadata alone. Upstream takes it from a form of DaemonSets that keeps one annotation as a field.
+pub(super) fn partial(mut object: Value, version: &str) -> Value {
+    let mut metadata = object["metadata"].take();
+    if let Some(annotations) = metadata
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
+        .filter(|_| object["kind"] == "DaemonSet")
+    {
+        annotations.remove("deprecated.daemonset.template.generation");
+        if annotations.is_empty() {
+            metadata.as_object_mut().and_then(|metadata| metadata.remove("annotations"));
+        }
+    }
+    json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata})
+}
+
+/// Makes the rows of a table, whose cells and metadata are those of the version that the store holds.
+pub(super) struct Rows {
+    resource: Arc<Resource>,
+    pub(super) stored: Arc<Resource>,
+    pub(super) version: String,
+    include: Include,
+    pub(super) now: i64,
+}
+
+/// How much of an object comes with its row.
+#[derive(Clone, Copy)]
+pub(super) enum Include {
+    Nothing,
+    Metadata,
+    Object,
+}
+
+impl Include {
+    pub(super) fn parse(query: &Query) -> Result<Self, Error> {
+        Ok(match query.text("includeObject") {
+            "" | "Metadata" => Self::Metadata,
+            "Object" => Self::Object,
+            "None" => Self::Nothing,
+            other => {
+                return Err(Error::BadRequest(format!(
+                    "Unable to convert to Table as requested: includeObject: Invalid value: {other:?}: must be 'Metadata', 'Object', 'None', or empty"
+                )));
+            }
+        })
+    }
+}
+
+impl Rows {
+    pub(super) fn new(
+        scheme: &Scheme,
+        resource: &Arc<Resource>,
+        wanted: &Wanted,
+        query: &Query,
+    ) -> Result<Self, Error> {
+        let include = Include::parse(query)?;
+        Ok(Self {
+            resource: resource.clone(),
+            stored: stored_version(scheme, resource),
+            version: wanted.version.clone(),
+            include,
+            now: Timestamp::now().as_second(),
+        })
+    }
+
+    /// The definitions of the columns, for objects of the kind or for its `Scale`.
+    pub(super) fn columns(&self, of_scale: bool) -> Value {
+        printing::definitions(&self.stored, of_scale)
+    }
+
+    /// Whether rows come with the metadata of their objects, and no more.
+    pub(super) fn is_brief(&self) -> bool {
+        matches!(self.include, Include::Metadata)
+    }
+
+    pub(super) fn row(&self, object: Value) -> Value {
+        let whole = matches!(self.include, Include::Object).then(|| object.clone());
+        let shown = versions::to_stored(&self.resource, &self.stored, object);
+        let mut row = printing::row(&self.stored, &shown, Some(self.now));
+        row["object"] = match (self.include, whole) {
+            (Include::Metadata, _) => partial(shown, &self.version),
+            (_, Some(whole)) => versions::to_served(&self.resource, whole),
+            _ => Value::Null,
+        };
+        row
+    }
+}

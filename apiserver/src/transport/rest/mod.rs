@@ -1,0 +1,240 @@
+//! The Kubernetes REST API.
+
+mod discovery;
+mod encode;
+mod lists;
+mod negotiation;
+mod openapi;
+mod resource_metrics;
+mod routes;
+mod watch;
+mod websocket;
+
+pub(crate) use routes::Routes;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use api::Resource;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, header};
+use http_body_util::{BodyExt, Limited};
+use tracing::Instrument;
+
+use self::negotiation::{Offer, View, negotiate};
+use self::websocket::Socket;
+use super::is_misplaced;
+use crate::aggregator;
+use crate::egress::Egress;
+use crate::error::Error;
+use crate::filters::{Chain, Context, Head};
+use crate::handlers::{self, BODY_MAX, BODY_TIMEOUT, Handlers, connect};
+use crate::request::query::is_encoded;
+use crate::request::{Access, Query, Request, RequestInfo, Verb, Warnings};
+use crate::resource_metrics::Collector;
+use crate::scheme::Scheme;
+use crate::storage::is_custom;
+
+/// What serves REST.
+pub(crate) struct Rest {
+    pub(crate) filters: Arc<Chain>,
+    pub(crate) handlers: Arc<Handlers>,
+    pub(crate) scheme: Arc<Scheme>,
+    /// Reaches aggregated servers.
+    pub(crate) egress: Arc<Egress>,
+    pub(crate) routes: Routes,
+    pub(crate) resource_metrics: Arc<Collector>,
+}
+
+/// Serves one HTTP request.
+pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> Response {
+    let has_good_token = websocket::take_token(request.headers_mut());
+    let query = Query::parse(request.uri().query().unwrap_or_default());
+    let route = RequestInfo::parse(request.method(), request.uri().path(), &query);
+    let for_watch = route.is_watch;
+    let wanted = negotiate(request.headers(), &query, Offer::ANY).unwrap_or_default();
+    let context =
+        Context::new(request.headers().get("audit-id").and_then(|id| id.to_str().ok()), &route.access);
+    let socket = Socket::wanted(&mut request, &route);
+    let result = match has_good_token {
+        true => dispatch(&rest, request, &route, &query, &context).instrument(context.span.clone()).await,
+        false => Err(Error::Unauthorized),
+    };
+    context.conclude(result.as_ref().err());
+    let response = match (result, socket) {
+        (Ok(response), Some(socket)) if response.status().is_success() => {
+            socket.carry(&rest.egress.drain, response)
+        }
+        (result, _) => result.unwrap_or_else(|error| encode::rejection(&error, &wanted)),
+    };
+    let is_stream = for_watch || connect::STREAMS.contains(&route.access.subresource.as_str());
+    let mut response = context.trail.finish(response, is_stream).await;
+    rest.filters.observe(&route.access, for_watch, response.status().as_u16(), &context);
+    let headers = response.headers_mut();
+    context.warnings.show(headers);
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    if let Ok(id) = HeaderValue::from_str(&context.id) {
+        headers.insert("audit-id", id);
+    }
+    if let Some(flow) = context.flow.get() {
+        flow.show(headers);
+    }
+    response
+}
+
+async fn dispatch(
+    rest: &Rest,
+    request: http::Request<Body>,
+    route: &RequestInfo,
+    query: &Query,
+    context: &Context,
+) -> Result<Response, Error> {
+    if !is_encoded(request.uri().path()) {
+        return Err(Error::BadRequest("the path has an invalid escape".to_owned()));
+    }
+    let (parts, body) = request.into_parts();
+    let access = &route.access;
+    let is_stream = connect::STREAMS.contains(&access.subresource.as_str());
+    let (peer, uri, headers) = (parts.extensions.get(), Some(&parts.uri), &parts.headers);
+    let (user, _seat) =
+        rest.filters.enter(Head { peer, uri, headers, access, query, is_stream }, context).await?;
+    let mut request = http::Request::from_parts(parts, body);
+    if let Some(delegate) = rest.scheme.delegate(access) {
+        rest.filters.authenticator.certificates.strip(request.headers_mut());
+        return aggregator::forward(&rest.egress, request, &user, &delegate).await;
+    }
+    if !route.access.is_resource() {
+        return routes::serve(&rest.routes, request.method(), &route.access.path, query, request.headers());
+    }
+    if rest.scheme.is_resource_metrics(&access.group, &access.version) {
+        let headers = request.into_parts().0.headers;
+        let (collector, warnings) = (&rest.resource_metrics, &context.warnings);
+        let response = resource_metrics::respond(collector, &rest.egress, route, query, &headers, warnings);
+        return Box::pin(response).await;
+    }
+    let Some(resource) = locate(&rest.scheme, route, request.method())? else { return Ok(routes::no_page()) };
+    if connect::is_stream(&resource, &access.subresource) {
+        return connect::connect(&rest.handlers, request, access, &resource, user, query, &context.warnings)
+            .await;
+    }
+    let verb = Verb::parse(&access.verb).ok_or(Error::MethodNotAllowed)?;
+    let mut offer = Offer::objects(is_custom(&resource), verb == Verb::List, route.is_watch);
+    offer.has_table = resource.has_table(&access.subresource);
+    let wanted = negotiate(request.headers(), query, offer)?;
+    let (parts, body) = request.into_parts();
+    let body = if matches!(verb, Verb::Get | Verb::List | Verb::Watch) {
+        Bytes::new()
+    } else {
+        read_body(body).await?
+    };
+    let content_type = media_type(&parts.headers);
+    let body = if content_type.ends_with("json") { legible(body) } else { body };
+    let agent = text(&parts.headers, header::USER_AGENT);
+    // A custom object may be sent to its own path; its name is what it says itself.
+    let is_new = verb == Verb::Create && access.subresource.is_empty() && is_custom(&resource);
+    let names_object = route.on_object && !is_new;
+    let work = Request {
+        verb,
+        namespace: if resource.namespaced { access.namespace.clone() } else { String::new() },
+        name: if names_object { access.name.clone() } else { String::new() },
+        subresource: access.subresource.clone(),
+        user: Arc::new(user),
+        query: query.clone(),
+        as_stored: wanted.view != View::Whole && !is_custom(&resource),
+        options: query.options(verb, agent, &content_type, &body)?,
+        content_type,
+        body,
+        blanks: Default::default(),
+        warnings: Warnings::default(),
+        resource,
+    };
+    context.trail.send(&work.body, &work.content_type);
+    let reply = handlers::run_limited(&rest.handlers, &work, &context.warnings).await?;
+    encode::encode(&rest.scheme, &work.resource, reply, &wanted, query)
+}
+
+/// The resource that a path is about. `None` stands for the plain response where custom kinds could be.
+fn locate(scheme: &Scheme, route: &RequestInfo, method: &Method) -> Result<Option<Arc<Resource>>, Error> {
+    let access = &route.access;
+    let Some(resource) = scheme.find(&access.group, &access.version, &access.resource) else {
+        return if scheme.is_builtin(&access.group) { Err(Error::NoSuchPath) } else { Ok(None) };
+    };
+    // Proxies once had paths of their own.
+    if access.verb == "proxy" || route.rest.is_some() && access.subresource != "proxy" {
+        return Err(Error::NoSuchPath);
+    }
+    if is_misplaced(&resource, access) {
+        let is_collection = resource.namespaced && !route.on_object;
+        return match () {
+            () if is_custom(&resource) => Ok(None),
+            // The path is there to read the objects of all namespaces.
+            () if is_collection && resource.verbs.iter().any(|verb| verb == "list") => {
+                Err(Error::MethodNotAllowed)
+            }
+            () => Err(Error::NoSuchPath),
+        };
+    }
+    // No path watches a part of an object.
+    let is_part = resource.subresource(&access.subresource).is_some() && access.verb != "watch";
+    if !access.subresource.is_empty() && !is_part {
+        return Err(if is_custom(&resource) {
+            Error::not_found(&*resource, &access.name)
+        } else {
+            Error::NoSuchPath
+        });
+    }
+    if route.is_watch && access.verb != "watch" {
+        return Err(Error::MethodNotAllowed);
+    }
+    let changes_one = matches!(&*access.verb, "update" | "patch");
+    if is_custom(&resource) && changes_one && !route.on_object {
+        return Err(Error::BadRequest("name must be provided".to_owned()));
+    }
+    if takes_method(&resource, access, method) {
+        return Ok(Some(resource));
+    }
+    // What can only be created has no path for each object.
+    let is_nowhere = route.on_object
+        && access.subresource.is_empty()
+        && !resource.verbs.iter().any(|verb| matches!(&**verb, "get" | "update" | "patch" | "delete"));
+    Err(if is_nowhere { Error::NoSuchPath } else { Error::MethodNotAllowed })
+}
+
+/// Whether a path is for a method at all. Whatever a proxy leads to decides for itself.
+fn takes_method(resource: &Resource, access: &Access, method: &Method) -> bool {
+    let verbs = resource.subresource(&access.subresource).map_or(&resource.verbs, |part| &part.verbs);
+    access.subresource == "proxy"
+        || (method != Method::HEAD || is_custom(resource)) && verbs.iter().any(|verb| *verb == *access.verb)
+}
+
+fn text(headers: &HeaderMap, name: header::HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn media_type(headers: &HeaderMap) -> String {
+    let value = text(headers, header::CONTENT_TYPE);
+    value.split(';').next().unwrap_or_default().trim().to_owned()
+}
+
+async fn read_body(body: Body) -> Result<Bytes, Error> {
+    let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_MAX).collect())
+        .await
+        .map_err(|_| Error::timed_out())?;
+    match collected {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<http_body_util::LengthLimitError>() => {
+            Err(Error::TooLarge(format!("limit is {BODY_MAX}")))
+        }
+        Err(error) => Err(Error::BadRequest(format!("the body could not be read: {error}"))),
+    }
+}
+
+/// Upstream puts replacement characters where JSON is no UTF-8.
+fn legible(body: Bytes) -> Bytes {
+    match String::from_utf8_lossy(&body) {
+        Cow::Borrowed(_) => body,
+        Cow::Owned(text) => text.into(),
+    }
+}

@@ -1,0 +1,243 @@
+//! Which form of a response the client wants, among those that an endpoint offers.
+//!
+//! Upstream looks twice: routes know some media types, and only then is it asked how to write the response. The two
+//! reject in different words.
+
+use http::{HeaderMap, header};
+
+use crate::error::Error;
+use crate::request::Query;
+
+/// How objects are written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Format {
+    #[default]
+    Json,
+    Yaml,
+    /// Built-in objects only.
+    Protobuf,
+}
+
+/// What is shown of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum View {
+    /// All of it.
+    #[default]
+    Whole,
+    /// A `Table`.
+    Table,
+    /// `PartialObjectMetadata`; the text is the kind asked for.
+    Metadata(String),
+}
+
+/// The outcome of the negotiation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) format: Format,
+    pub(super) view: View,
+    /// The version of the view's kind.
+    pub(super) version: String,
+    /// Fit for human eyes.
+    pub(super) pretty: bool,
+}
+
+/// What an endpoint can respond with.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer {
+    /// Media types that the route knows; empty if it takes all requests.
+    routed: &'static [&'static str],
+    /// Whether there is more than whole objects: their metadata, and perhaps tables.
+    has_views: bool,
+    pub(super) has_table: bool,
+    is_watch: bool,
+}
+
+const PLAIN: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+const WITH_STREAMS: &[&str] = &[
+    PLAIN[0],
+    PLAIN[1],
+    PLAIN[2],
+    "application/json;stream=watch",
+    "application/vnd.kubernetes.protobuf;stream=watch",
+];
+
+impl Offer {
+    /// Documents about the API below a version.
+    pub(super) const DISCOVERY: Self =
+        Self { routed: PLAIN, has_views: false, has_table: false, is_watch: false };
+    /// Documents about groups; also rejections.
+    pub(super) const ANY: Self = Self { routed: &[], ..Self::DISCOVERY };
+
+    /// Objects, of a custom kind or not. `reads_many` if the request is for a list.
+    pub(super) fn objects(is_custom: bool, reads_many: bool, is_watch: bool) -> Self {
+        let routed = match (is_custom, reads_many || is_watch) {
+            (true, _) => &[],
+            (_, true) => WITH_STREAMS,
+            _ => PLAIN,
+        };
+        Self { routed, has_views: true, has_table: true, is_watch }
+    }
+}
+
+/// One range of an `Accept` header.
+pub(super) struct Range<'a> {
+    pub(super) media: &'a str,
+    parameters: Vec<(&'a str, &'a str)>,
+}
+
+impl Range<'_> {
+    pub(super) fn parameter(&self, name: &str) -> &str {
+        self.parameters.iter().find(|(key, _)| *key == name).map(|(_, value)| *value).unwrap_or_default()
+    }
+}
+
+/// The ranges of the header, the preferred first.
+pub(super) fn ranges(headers: &HeaderMap) -> Vec<Range<'_>> {
+    let mut found: Vec<(Range<'_>, f32)> =
+        text(headers, header::ACCEPT).split(',').filter_map(range).collect();
+    found.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    found.into_iter().map(|(range, _)| range).collect()
+}
+
+fn text(headers: &HeaderMap, name: header::HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn range(text: &str) -> Option<(Range<'_>, f32)> {
+    let mut parts = text.split(';').map(str::trim);
+    let media = parts.next().filter(|media| !media.is_empty())?;
+    let pairs = parts.filter_map(|part| part.split_once('='));
+    let parameters: Vec<_> = pairs.map(|(key, value)| (key.trim(), value.trim().trim_matches('"'))).collect();
+    let quality =
+        parameters.iter().find(|(key, _)| *key == "q").and_then(|(_, q)| q.parse().ok()).unwrap_or(1.0);
+    Some((Range { media, parameters }, quality))
+}
+
+/// Rejects a request that wants none of the media types that a route knows. None means any.
+pub(super) fn check_route(headers: &HeaderMap, routed: &[&str]) -> Result<(), Error> {
+    let ranges = ranges(headers);
+    let is_known = |range: &Range<'_>| range.media == "*/*" || routed.contains(&range.media);
+    if routed.is_empty() || ranges.is_empty() || ranges.iter().any(is_known) {
+        return Ok(());
+    }
+    let known = routed.join(", ");
+    Err(Error::NotAcceptable(format!("406: Not Acceptable\n\nAvailable representations: {known}")))
+}
+
+/// Finds the first range that can be served.
+pub(super) fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Wanted, Error> {
+    check_route(headers, offer.routed)?;
+    let ranges = ranges(headers);
+    let pretty = is_for_humans(headers, query);
+    let found = ranges.iter().find_map(|range| serve(range, offer));
+    let mut wanted = match found {
+        Some(wanted) => wanted,
+        None if ranges.is_empty() => Wanted::default(),
+        None => return Err(not_served(PLAIN)),
+    };
+    if offer.is_watch && wanted.format == Format::Yaml {
+        return Err(not_served(&WITH_STREAMS[PLAIN.len()..]));
+    }
+    wanted.pretty |= pretty;
+    Ok(wanted)
+}
+
+/// The rejection of all that is not among some media types.
+pub(super) fn not_served(known: &[&str]) -> Error {
+    Error::NotAcceptable(format!("only the following media types are accepted: {}", known.join(", ")))
+}
+
+fn serve(range: &Range<'_>, offer: Offer) -> Option<Wanted> {
+    let formats: &[Format] = match range.media {
+        "application/json" => &[Format::Json],
+        "application/yaml" => &[Format::Yaml],
+        "application/vnd.kubernetes.protobuf" => &[Format::Protobuf],
+        "*/*" | "application/*" => &[Format::Json, Format::Yaml, Format::Protobuf],
+        _ => return None,
+    };
+    let converts = ["as", "g", "v"].iter().any(|name| !range.parameter(name).is_empty());
+    let has_version =
+        range.parameter("g") == "meta.k8s.io" && matches!(range.parameter("v"), "v1" | "v1beta1");
+    let format = *formats.iter().find(|format| match range.parameter("stream") {
+        "" => true,
+        stream => stream == "watch" && **format != Format::Yaml,
+    })?;
+    let view = match range.parameter("as") {
+        _ if !converts => View::Whole,
+        _ if !offer.has_views || !has_version => return None,
+        "Table" if offer.has_table && format != Format::Protobuf => View::Table,
+        kind @ ("PartialObjectMetadata" | "PartialObjectMetadataList") => View::Metadata(kind.to_owned()),
+        _ => return None,
+    };
+    let version = format!("meta.k8s.io/{}", range.parameter("v"));
+    Some(Wanted { format, view, version, pretty: range.parameter("pretty") == "1" })
+}
+
+/// Browsers and their like have somebody before them.
+fn is_for_humans(headers: &HeaderMap, query: &Query) -> bool {
+    match query.text("pretty") {
+        "" => ["curl", "Wget", "Mozilla/5.0"]
+            .iter()
+            .any(|name| text(headers, header::USER_AGENT).starts_with(name)),
+        value => matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wanted(accept: &str, offer: Offer) -> Result<Wanted, String> {
+        let headers = [(header::ACCEPT, accept.parse().unwrap())].into_iter().collect();
+        negotiate(&headers, &Query::parse(""), offer).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_preferred_servable_range_wins() {
+        let objects = Offer::objects(false, false, false);
+        let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+        for (accept, offer, format, view) in [
+            ("", objects, Format::Json, View::Whole),
+            ("text/html, */*;q=0.5", objects, Format::Json, View::Whole),
+            ("application/json;q=0.1,application/yaml", objects, Format::Yaml, View::Whole),
+            (&format!("{table},application/json"), objects, Format::Json, View::Table),
+            (
+                "application/json;as=Table;v=v9;g=meta.k8s.io,application/json",
+                objects,
+                Format::Json,
+                View::Whole,
+            ),
+            (&format!("{table},*/*"), Offer::DISCOVERY, Format::Json, View::Whole),
+            ("application/*", Offer::objects(true, false, false), Format::Json, View::Whole),
+        ] {
+            let found = wanted(accept, offer).unwrap();
+            assert_eq!((found.format, found.view), (format, view), "{accept}");
+        }
+    }
+
+    #[test]
+    fn rejections_say_what_there_is() {
+        let (object, watch) = (Offer::objects(false, false, false), Offer::objects(false, true, true));
+        for (accept, offer, end) in [
+            (
+                "application/*",
+                object,
+                "Available representations: application/json, application/yaml, application/vnd.kubernetes.protobuf",
+            ),
+            ("text/html", watch, ";stream=watch"),
+            (
+                "application/json;as=Table",
+                object,
+                "only the following media types are accepted: application/json, application/yaml, application/vnd.kubernetes.protobuf",
+            ),
+            (
+                "application/yaml",
+                watch,
+                "accepted: application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch",
+            ),
+        ] {
+            let why = wanted(accept, offer).unwrap_err();
+            assert!(why.ends_with(end), "{accept}: {why}");
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Paths that are no resources: discovery, health, version, metrics, keys.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, Method, StatusCode, header};
+use process::Health;
+use serde_json::{Value, json};
+
+use super::discovery::{self, AGGREGATED};
+use super::encode::value_response;
+use super::negotiation::{Offer, Range, Wanted, check_route, negotiate, ranges};
+use super::openapi::Documents;
+use crate::auth::Authenticator;
+use crate::error::Error;
+use crate::metrics;
+use crate::request::Query;
+use crate::resource_metrics::{GROUP, VERSION};
+use crate::scheme::Scheme;
+use crate::storage::Caches;
+
+/// What those paths show.
+pub(crate) struct Routes {
+    pub(crate) scheme: Arc<Scheme>,
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) health: Health,
+    pub(crate) documents: Documents,
+    /// Where members of the cluster reach this server.
+    pub(crate) address: SocketAddr,
+    /// `--service-account-jwks-uri`.
+    pub(crate) jwks_uri: Option<String>,
+}
+
+/// Serves a path that is no resource.
+pub(super) fn serve(
+    routes: &Routes,
+    method: &Method,
+    path: &str,
+    query: &Query,
+    headers: &HeaderMap,
+) -> Result<Response, Error> {
+    let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
+    // The others treat any method alike.
+    let is_strict =
+        matches!(&parts[..], ["version"] | ["api", ..] | ["apis", _, _] | [".well-known" | "openid", ..]);
+    if is_strict && method != Method::GET {
+        return Err(Error::MethodNotAllowed);
+    }
+    let is_directory = path.len() > 1 && path.ends_with('/');
+    if is_directory && matches!(parts[0], "healthz" | "livez" | "readyz" | "metrics") {
+        return Ok(no_page());
+    }
+    let document = match &parts[..] {
+        [] => json!({"paths": paths(&routes.scheme)}),
+        ["version"] => version(),
+        ["version", ..] => return Err(Error::NoSuchPath),
+        ["api"] | ["apis"] => {
+            let core = parts[0] == "api";
+            if wants_aggregated(headers) {
+                return Ok(aggregated(&routes.scheme, core));
+            }
+            if core {
+                discovery::core_versions(&routes.address.to_string())
+            } else {
+                discovery::group_list(&routes.scheme)
+            }
+        }
+        ["api", version] => discovery::resources(&routes.scheme, "", version).ok_or(Error::NoSuchPath)?,
+        ["apis", group] => match discovery::group(&routes.scheme, group) {
+            Some(group) => group,
+            None => return Ok(no_page()),
+        },
+        ["apis", group, version] => match discovery::resources(&routes.scheme, group, version) {
+            Some(resources) => resources,
+            None if routes.scheme.is_builtin(group) => return Err(Error::NoSuchPath),
+            None => return Ok(no_page()),
+        },
+        ["openapi", ..] => {
+            let place = if is_directory { "" } else { &path["/openapi/".len().min(path.len())..] };
+            let nothing = || match parts.get(1) {
+                Some(&"v3") => StatusCode::NOT_FOUND.into_response(),
+                _ => no_page(),
+            };
+            return Ok(routes.documents.serve(&routes.scheme, place, headers)?.unwrap_or_else(nothing));
+        }
+        ["healthz" | "livez" | "readyz", ..] => return Ok(health(&routes.health, &parts, query)),
+        ["metrics"] => return Ok(metrics::all(|| routes.caches.counts())),
+        ["metrics", "slis"] => return Ok(process::slis(&routes.health)),
+        [".well-known", "openid-configuration"] => openid(routes),
+        ["openid", "v1", "jwks"] => {
+            check_route(headers, &["application/jwk-set+json"])?;
+            let keys = routes.authenticator.tokens.public_keys();
+            let mut response = value_response(StatusCode::OK, &json!({"keys": keys}), &Wanted::default());
+            response
+                .headers_mut()
+                .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/jwk-set+json"));
+            return Ok(response);
+        }
+        _ => return Ok(no_page()),
+    };
+    let wanted = match &parts[..] {
+        ["version"] => check_route(headers, &["application/json"]).map(|()| Wanted::default())?,
+        ["api", ..] | ["apis", _, _] => negotiate(headers, query, Offer::DISCOVERY)?,
+        ["apis", ..] => negotiate(headers, query, Offer::ANY)?,
+        _ => Wanted::default(),
+    };
+    Ok(value_response(StatusCode::OK, &document, &wanted))
+}
+
+/// As a plain web server responds.
+pub(super) fn no_page() -> Response {
+    let mut response = (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
+    response.headers_mut().insert("x-content-type-options", header::HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Whether the aggregated document is wanted, be it less than the plain one.
+fn wants_aggregated(headers: &HeaderMap) -> bool {
+    let is_wanted = |range: &Range<'_>| {
+        matches!(range.media, "application/json" | "*/*")
+            && [("as", AGGREGATED), ("g", "apidiscovery.k8s.io"), ("v", "v2")]
+                .iter()
+                .all(|(name, value)| range.parameter(name) == *value)
+    };
+    ranges(headers).iter().any(is_wanted)
+}
+
+fn aggregated(scheme: &Scheme, core: bool) -> Response {
+    let document = discovery::aggregated(scheme, core);
+    let mut response = value_response(StatusCode::OK, &document, &Wanted::default());
+    let media = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(media));
+    response.headers_mut().insert(header::VARY, header::HeaderValue::from_static("Accept"));
+    response
+}
+
+fn version() -> Value {
+    let [major, minor] = process::version();
+    json!({
+        "major": major, "minor": minor, "emulationMajor": major, "emulationMinor": minor,
+        "minCompatibilityMajor": "1", "minCompatibilityMinor": "35",
+        "gitVersion": process::VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": concat!("windlass-", env!("CARGO_PKG_VERSION")), "compiler": "rustc",
+        "platform": process::PLATFORM,
+    })
+}
+
+fn paths(scheme: &Scheme) -> Vec<String> {
+    let fixed = [
+        "/.well-known/openid-configuration",
+        "/api",
+        "/api/v1",
+        "/apis",
+        "/healthz",
+        "/livez",
+        "/metrics",
+        "/openapi/v2",
+        "/openapi/v3",
+        "/openid/v1/jwks",
+        "/readyz",
+        "/version",
+    ];
+    let mut paths: Vec<String> = fixed.iter().map(|&path| path.to_owned()).collect();
+    for resource in
+        api::builtin().iter().chain(&scheme.custom()).filter(|resource| !resource.group.is_empty())
+    {
+        paths.push(format!("/apis/{}", resource.group));
+        paths.push(format!("/apis/{}/{}", resource.group, resource.version));
+    }
+    for other in scheme.delegates().iter().filter(|one| !one.group.is_empty()) {
+        paths.push(format!("/apis/{}", other.group));
+        paths.push(format!("/{}", other.place()));
+    }
+    if scheme.is_resource_metrics(GROUP, VERSION) {
+        paths.extend([format!("/apis/{GROUP}"), format!("/apis/{GROUP}/{VERSION}")]);
+    }
+    paths.sort();
+    paths.dedup();
+    paths
+}
+
+fn health(health: &Health, parts: &[&str], query: &Query) -> Response {
+    let (endpoint, check) = (parts[0], parts[1..].join("/"));
+    match health.state_of(&check) {
+        Some(Ok(())) => return "ok".into_response(),
+        Some(Err(why)) => {
+            let text = format!("internal server error: {why}\n");
+            return (StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
+        }
+        None if check == "ping" => return "ok".into_response(),
+        None if parts.len() > 1 => return no_page(),
+        None => {}
+    }
+    let verbose = query.boolean("verbose").is_some();
+    if endpoint == "livez" && !verbose {
+        return "ok".into_response();
+    }
+    let (ready, text) = health.report(endpoint, verbose, &query.all("exclude"));
+    let code = if ready { StatusCode::OK } else { StatusCode::INTERNAL_SERVER_ERROR };
+    (code, text).into_response()
+}
+
+fn openid(routes: &Routes) -> Value {
+    let issuer = &routes.authenticator.tokens.issuers[0];
+    let keys = routes.jwks_uri.clone();
+    let keys = keys.unwrap_or_else(|| format!("https://{}/openid/v1/jwks", routes.address));
+    let public = routes.authenticator.tokens.public_keys();
+    let algorithms: BTreeSet<&str> = public.iter().filter_map(|key| key["alg"].as_str()).collect();
+    json!({"issuer": issuer, "jwks_uri": keys, "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": algorithms})
+}

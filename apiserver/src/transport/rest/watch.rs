@@ -1,0 +1,145 @@
+//! Watches as HTTP: the events one after another, each sent as it happens.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::vec;
+
+use api::Resource;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream;
+use http::StatusCode;
+use serde_json::Value;
+
+use super::encode::{Rows, partial, protobuf, respond, view};
+use super::negotiation::{Format, View, Wanted};
+use crate::error::Error;
+use crate::handlers::{Stream, StreamEvent};
+use crate::request::Query;
+use crate::scheme::Scheme;
+use crate::storage::{Object, Seen};
+
+/// Events are written out together up to this many bytes: a watcher that does not read holds no more.
+const CHUNK: usize = 32 << 10;
+
+/// Responds with a stream of events.
+pub(super) fn watch(
+    scheme: &Arc<Scheme>,
+    stream: Stream,
+    wanted: &Wanted,
+    query: &Query,
+) -> Result<Response, Error> {
+    if wanted.view == View::Table {
+        Rows::new(scheme, &stream.resource, wanted, query)?;
+    }
+    let writer =
+        Writer { scheme: scheme.clone(), wanted: wanted.clone(), query: query.clone(), is_first: true };
+    // In a box, as it is handed on with every event.
+    let sender = Box::new(Sender { stream, writer, waiting: Vec::new().into_iter() });
+    let events = stream::unfold(sender, |mut sender| async move {
+        let text = sender.next().await?;
+        Some((Ok::<_, Infallible>(text), sender))
+    });
+    let media = match wanted.format {
+        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
+        _ => "application/json",
+    };
+    Ok(respond(StatusCode::OK, media, Body::from_stream(events)))
+}
+
+struct Sender {
+    stream: Stream,
+    writer: Writer,
+    waiting: vec::IntoIter<StreamEvent>,
+}
+
+impl Sender {
+    /// What to send next: all that happened, up to [`CHUNK`].
+    async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            let Some(event) = self.waiting.next() else {
+                self.waiting = self.stream.next().await?.into_iter();
+                continue;
+            };
+            let mut text = self.writer.write(&self.stream.resource, &event);
+            if self.waiting.len() > 0 {
+                let mut several = Vec::from(text);
+                while several.len() < CHUNK
+                    && let Some(event) = self.waiting.next()
+                {
+                    several.extend_from_slice(&self.writer.write(&self.stream.resource, &event));
+                }
+                text = several.into();
+            }
+            if !text.is_empty() {
+                return Some(text);
+            }
+        }
+    }
+}
+
+struct Writer {
+    scheme: Arc<Scheme>,
+    wanted: Wanted,
+    query: Query,
+    /// Only the first table names its columns.
+    is_first: bool,
+}
+
+impl Writer {
+    fn write(&mut self, resource: &Arc<Resource>, event: &StreamEvent) -> Bytes {
+        let (kind, object): (&str, &Arc<Object>) = match event {
+            StreamEvent::Object(Seen::Added(object)) => ("ADDED", object),
+            StreamEvent::Object(Seen::Modified(object)) => ("MODIFIED", object),
+            StreamEvent::Object(Seen::Deleted(object)) => ("DELETED", object),
+            StreamEvent::Bookmark(json) => return self.bookmark(resource, json),
+            StreamEvent::Error(json) => return self.frame("ERROR", json),
+        };
+        match &self.wanted.view {
+            View::Whole if kind == "MODIFIED" && self.wanted.format == Format::Json => object.line(),
+            View::Whole if self.wanted.format == Format::Protobuf => {
+                let binary = object.binary(|object| protobuf(object).unwrap_or_default());
+                api::protobuf::event(kind, &binary).into()
+            }
+            View::Whole => self.frame(kind, &object.json()),
+            _ => {
+                let shown = view(&self.scheme, resource, object.value(), &self.wanted, &self.query);
+                let Ok(mut shown) = shown else { return Bytes::new() };
+                if self.wanted.view == View::Table && !std::mem::replace(&mut self.is_first, false) {
+                    shown["columnDefinitions"] = Value::Null;
+                }
+                self.frame(kind, shown.to_string().as_bytes())
+            }
+        }
+    }
+
+    fn bookmark(&self, resource: &Arc<Resource>, json: &Bytes) -> Bytes {
+        let object = || serde_json::from_slice::<Value>(json).unwrap_or_default();
+        match &self.wanted.view {
+            View::Whole => self.frame("BOOKMARK", json),
+            View::Metadata(_) => {
+                self.frame("BOOKMARK", partial(object(), &self.wanted.version).to_string().as_bytes())
+            }
+            View::Table => {
+                let shown = view(&self.scheme, resource, object(), &self.wanted, &self.query);
+                let mut shown = shown.unwrap_or_default();
+                shown["columnDefinitions"] = Value::Null;
+                self.frame("BOOKMARK", shown.to_string().as_bytes())
+            }
+        }
+    }
+
+    /// One event: a line of JSON, or a message after its length.
+    fn frame(&self, kind: &str, json: &[u8]) -> Bytes {
+        if self.wanted.format == Format::Protobuf {
+            let object = serde_json::from_slice(json).ok().and_then(|object| protobuf(&object));
+            return api::protobuf::event(kind, &object.unwrap_or_default()).into();
+        }
+        let mut line = Vec::with_capacity(json.len() + 40);
+        line.extend_from_slice(format!("{{\"type\":\"{kind}\",\"object\":").as_bytes());
+        line.extend_from_slice(json);
+        line.extend_from_slice(b"}\n");
+        line.into()
+    }
+}

@@ -1,0 +1,166 @@
+//! WebSockets of browsers: watches and logs come as messages, and the token as a protocol, for want of headers.
+
+use axum::body::Body;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use futures_util::{SinkExt, StreamExt};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use process::{Drain, contained};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+use crate::request::RequestInfo;
+
+/// What follows is the token, in the alphabet of URLs.
+const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// Bytes of the longest message that a client may send.
+const SAID: usize = 4 << 10;
+
+/// A client that wants a response as messages.
+pub(super) struct Socket {
+    upgrade: OnUpgrade,
+    accept: String,
+    /// The one of the client's protocols that we speak: a browser insists on one if it names any.
+    protocol: Option<HeaderValue>,
+    form: Form,
+}
+
+/// How a piece of the response becomes a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    /// Events of a watch, one or more lines.
+    Text,
+    Binary,
+    Base64,
+}
+
+/// Makes an `Authorization` header of a token that came as a protocol. False if that cannot be: then nobody may go on,
+/// as somebody else, with the token.
+pub(super) fn take_token(headers: &mut HeaderMap) -> bool {
+    let offered: Vec<_> = protocols(headers).map(str::to_owned).collect();
+    let (tokens, others): (Vec<_>, Vec<_>) = offered.iter().partition(|name| name.starts_with(BEARER));
+    let ([token], false) = (&tokens[..], others.is_empty()) else {
+        // Without another one there is none to confirm.
+        return tokens.is_empty();
+    };
+    let token = URL_SAFE_NO_PAD.decode(&token[BEARER.len()..]).unwrap_or_default();
+    let value = HeaderValue::from_bytes(&[b"Bearer ", &token[..]].concat());
+    let rest = HeaderValue::from_str(&others.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", "));
+    let (Ok(value), Ok(rest)) = (value, rest) else { return false };
+    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, rest);
+    headers.entry(header::AUTHORIZATION).or_insert(value);
+    true
+}
+
+fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
+    lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')).map(str::trim)
+}
+
+impl Socket {
+    /// Whether the client wants a watch or a log so. All other WebSockets are for those behind us.
+    pub(super) fn wanted(request: &mut Request<Body>, route: &RequestInfo) -> Option<Self> {
+        let headers = request.headers();
+        let is_socket = headers
+            .get(header::UPGRADE)
+            .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
+        let is_log = route.access.resource == "pods" && route.access.subresource == "log";
+        let key =
+            headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_socket && (is_log || route.is_watch))?;
+        let accept = derive_accept_key(key.as_bytes());
+        let known = |name: &&str| route.is_watch || matches!(*name, "binary.k8s.io" | "base64.binary.k8s.io");
+        let protocol = protocols(headers).find(known);
+        let form = match protocol {
+            _ if route.is_watch => Form::Text,
+            Some("base64.binary.k8s.io") => Form::Base64,
+            _ => Form::Binary,
+        };
+        let protocol = protocol.and_then(|name| HeaderValue::from_str(name).ok());
+        let upgrade = hyper::upgrade::on(&mut *request);
+        for name in [header::UPGRADE, header::CONNECTION, header::SEC_WEBSOCKET_KEY] {
+            request.headers_mut().remove(name);
+        }
+        Some(Self { upgrade, accept, protocol, form })
+    }
+
+    /// Sends the body of a response as messages.
+    pub(super) fn carry(self, drain: &Drain, reply: Response) -> Response {
+        let mut switch = Response::new(Body::empty());
+        *switch.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        let headers = switch.headers_mut();
+        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+        if let Ok(accept) = HeaderValue::from_str(&self.accept) {
+            headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+        }
+        if let Some(protocol) = self.protocol {
+            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
+        }
+        drain.spawn_until_drain("socket", async move {
+            let _ = contained(send(self.upgrade, self.form, reply.into_body())).await;
+        });
+        switch
+    }
+}
+
+async fn send(upgrade: OnUpgrade, form: Form, body: Body) {
+    let Ok(connection) = upgrade.await else { return };
+    // The client has nothing to say.
+    let limits = WebSocketConfig::default().max_message_size(Some(SAID)).max_frame_size(Some(SAID));
+    let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(limits)).await;
+    let (mut sink, mut client) = socket.split();
+    let mut pieces = body.into_data_stream();
+    loop {
+        let piece = tokio::select! {
+            piece = pieces.next() => piece,
+            // It says nothing that matters, except that it ends.
+            said = client.next() => match said {
+                Some(Ok(message)) if !message.is_close() => continue,
+                _ => break,
+            },
+        };
+        let Some(Ok(piece)) = piece else { break };
+        let message = match form {
+            Form::Text => Message::text(String::from_utf8_lossy(&piece).into_owned()),
+            Form::Binary => Message::binary(piece),
+            Form::Base64 => Message::text(STANDARD.encode(&piece)),
+        };
+        if sink.send(message).await.is_err() {
+            return;
+        }
+    }
+    let _ = sink.close().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn offered(names: &str) -> HeaderMap {
+        [(header::SEC_WEBSOCKET_PROTOCOL, names.parse().unwrap())].into_iter().collect()
+    }
+
+    #[test]
+    fn a_token_may_come_as_a_protocol() {
+        let mut headers = offered("base64url.bearer.authorization.k8s.io.c2VjcmV0, binary.k8s.io");
+        assert!(take_token(&mut headers));
+        assert_eq!(headers[header::AUTHORIZATION], "Bearer secret");
+        assert_eq!(headers[header::SEC_WEBSOCKET_PROTOCOL], "binary.k8s.io");
+        let twice = "base64url.bearer.authorization.k8s.io.YQ, base64url.bearer.authorization.k8s.io.YQ, x";
+        for (names, is_good) in [
+            ("binary.k8s.io", true),
+            ("base64url.bearer.authorization.k8s.io.c2VjcmV0", false),
+            (twice, false),
+        ] {
+            let mut headers = offered(names);
+            assert_eq!(take_token(&mut headers), is_good, "{names}");
+            assert!(!headers.contains_key(header::AUTHORIZATION), "{names}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! TLS of the server and towards kubelets, and the address that others use.
+
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use process::Reloading;
+use process::tls::{self, read};
+use rustls::ServerConfig;
+
+use crate::settings::Settings;
+use crate::tls::{identity, paths};
+
+/// The address to tell others: the flag, the one we listen on, or the one that the default route uses.
+pub(crate) fn address(settings: &Settings) -> IpAddr {
+    let serving = &settings.serving;
+    let bound =
+        Some(serving.bind_address).filter(|address| !address.is_unspecified() && !address.is_loopback());
+    serving.advertise_address.or(bound).or_else(routed).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+}
+
+fn routed() -> Option<IpAddr> {
+    // Connecting a UDP socket sends nothing; it only picks a source address.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((Ipv4Addr::new(10, 255, 255, 255), 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_unspecified())
+}
+
+/// What the server shows, and whom it lets show certificates.
+pub(crate) fn server(settings: &Settings, address: IpAddr) -> anyhow::Result<Reloading<Arc<ServerConfig>>> {
+    let (serving, flags) = (settings.serving.clone(), &settings.authentication);
+    let cas = paths([&flags.client_ca_file, &flags.requestheader_client_ca_file]);
+    let own = paths([&serving.tls_cert_file, &serving.tls_private_key_file]);
+    Reloading::new([own, cas.clone()].concat(), move || {
+        let (certificate, key) = match identity(&serving.tls_cert_file, &serving.tls_private_key_file)? {
+            Some(given) => given,
+            None => self_signed(&serving.cert_dir, address)?,
+        };
+        let texts = cas.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
+        let ca = (!texts.is_empty()).then(|| texts.join(&b'\n'));
+        Ok(tls::server_config(&certificate, &key, ca.as_deref())?)
+    })
+}
+
+fn self_signed(directory: &Path, address: IpAddr) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
+    let (certificate, key) = (directory.join("apiserver.crt"), directory.join("apiserver.key"));
+    if let (Ok(certificate), Ok(key)) = (std::fs::read(&certificate), std::fs::read(&key)) {
+        return Ok((certificate, key));
+    }
+    let names = [
+        "localhost",
+        "127.0.0.1",
+        "kubernetes",
+        "kubernetes.default",
+        "kubernetes.default.svc",
+        "kubernetes.default.svc.cluster.local",
+    ];
+    let names: Vec<_> = names.iter().map(|&name| name.to_owned()).chain([address.to_string()]).collect();
+    let made = rcgen::generate_simple_self_signed(names)?;
+    let (text, secret) = (made.cert.pem().into_bytes(), made.signing_key.serialize_pem().into_bytes());
+    if let Err(error) = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&certificate, &text))
+    {
+        tracing::warn!(%error, "the self-signed certificate is not kept");
+        return Ok((text, secret));
+    }
+    write_secret(&key, &secret).with_context(|| format!("cannot write {}", key.display()))?;
+    Ok((text, secret))
+}
+
+fn write_secret(path: &Path, text: &[u8]) -> std::io::Result<()> {
+    use std::io::Write;
+    use std::os::unix::fs::OpenOptionsExt;
+    std::fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(text)
+}
