@@ -128,12 +128,8 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
         Ok(())
     };
     if request.options.dry_run {
-        let present = handlers
-            .store
-            .get(pods, &request.namespace, pod)
-            .await?
-            .ok_or_else(|| Error::not_found(&**pods, pod))?;
-        assign(&mut present.value())?;
+        let present = handlers.store.get(pods, &request.namespace, pod).await?;
+        assign(&mut present.ok_or_else(|| Error::not_found(&**pods, pod))?.value())?;
         return Ok(success());
     }
     let written = handlers.store.edit(pods, &request.namespace, pod, assign).await?;

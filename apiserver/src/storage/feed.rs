@@ -390,12 +390,8 @@ async fn notify_readers(
 }
 
 fn too_large(wanted: i64, current: i64) -> Error {
-    Error::Timeout {
-        source: None,
-        message: format!("Too large resource version: {wanted}, current: {current}"),
-        retry_after: 1,
-        causes: vec![
-            serde_json::json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}),
-        ],
-    }
+    let cause =
+        serde_json::json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
+    let message = format!("Too large resource version: {wanted}, current: {current}");
+    Error::Timeout { message, retry_after: 1, causes: vec![cause], source: None }
 }
