@@ -1,0 +1,159 @@
+//! The columns of built-in kinds, read from `columns.txt`.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use serde_json::Value;
+
+use super::text::Now;
+use super::{Cell, Column, cells};
+use crate::descriptions;
+
+/// A function of what stands at a path.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    function: cells::Function,
+    /// Names and indices with dots between; empty for the whole object.
+    path: &'static str,
+    /// What stands in the cell if the function has nothing to say.
+    otherwise: &'static str,
+}
+
+const TABLE: &str = include_str!("columns.txt");
+const NAME: &str = "meta.v1.ObjectMeta.name";
+const CREATED: &str = "meta.v1.ObjectMeta.creationTimestamp";
+
+static DESCRIPTIONS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
+    let fields = TABLE.lines().filter_map(|line| line.split(" | ").nth(2));
+    descriptions::of_fields(fields.chain([NAME, CREATED]))
+});
+
+static BUILTIN: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| {
+    let mut kinds: HashMap<&str, Vec<Column>> = HashMap::new();
+    let mut kind = "";
+    for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match line.strip_prefix("  ") {
+            None => kind = line,
+            Some(line) => kinds.entry(kind).or_default().push(column(line)),
+        }
+    }
+    kinds
+});
+
+static PLAIN: LazyLock<[Column; 2]> = LazyLock::new(|| {
+    let created = source("value(metadata.creationTimestamp)");
+    [name(), Column { kind: "date".into(), ..shown("Created At", created, CREATED) }]
+});
+
+/// The columns of a built-in kind.
+pub(crate) fn of(kind: &str) -> &'static [Column] {
+    BUILTIN.get(kind).map(Vec::as_slice).unwrap_or_default()
+}
+
+/// For kinds without columns of their own.
+pub(crate) fn plain() -> &'static [Column] {
+    &*PLAIN
+}
+
+pub(super) fn name() -> Column {
+    Column { format: "name".into(), ..shown("Name", source("text(metadata.name)"), NAME) }
+}
+
+fn description(field: &str) -> &'static str {
+    DESCRIPTIONS.get(field).map_or("", String::as_str)
+}
+
+fn shown(name: &'static str, source: Source, field: &'static str) -> Column {
+    Column {
+        name: name.into(),
+        kind: "string".into(),
+        format: "".into(),
+        description: description(field).into(),
+        priority: 0,
+        cell: Cell::Computed(source),
+    }
+}
+
+/// `+Heading:type | function(path) or text | group.version.Type.field`.
+fn column(line: &'static str) -> Column {
+    let mut parts = line.splitn(3, " | ");
+    let heading = parts.next().unwrap_or_default();
+    let own = parts.next().map(source);
+    let field = parts.next().unwrap_or_default();
+    let (wide, heading) = heading.strip_prefix('+').map_or((false, heading), |rest| (true, rest));
+    let (heading, kind) = heading.split_once(':').unwrap_or((heading, "string"));
+    let age = || source("age(metadata.creationTimestamp) or <unknown>");
+    let mut column = match heading {
+        "Name" => name(),
+        "Age" => shown("Age", age(), CREATED),
+        // Upstream gives the age of an IPAddress, but no column for it.
+        "-Age" => shown("", age(), ""),
+        _ => shown(heading, age(), ""),
+    };
+    if let Some(own) = own {
+        column.cell = Cell::Computed(own);
+    }
+    if !field.is_empty() {
+        column.description = description(field).into();
+    }
+    match kind {
+        "name" => column.format = "name".into(),
+        "text" => column.format = "".into(),
+        _ => column.kind = kind.into(),
+    }
+    column.priority = i32::from(wide);
+    column
+}
+
+fn source(text: &'static str) -> Source {
+    let (call, otherwise) = text.split_once(") or ").unwrap_or((text.trim_end_matches(')'), ""));
+    let (function, path) = call.split_once('(').unwrap_or((call, ""));
+    Source { function: cells::function(function), path, otherwise }
+}
+
+impl Source {
+    pub(super) fn cell(&self, object: &Value, now: Now) -> Value {
+        let steps = self.path.split('.').filter(|step| !step.is_empty());
+        let found = steps.fold(object, |value, step| match step.parse::<usize>() {
+            Ok(index) => &value[index],
+            Err(_) => &value[step],
+        });
+        match (self.function)(found, now) {
+            Value::Null => match self.otherwise {
+                "true" => true.into(),
+                text => text.into(),
+            },
+            cell => cell,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_column_has_the_description_of_its_field() {
+        for (kind, columns) in &*BUILTIN {
+            for column in columns {
+                assert_eq!(column.name.is_empty(), column.description.is_empty(), "{kind}: {}", column.name);
+            }
+        }
+        let spec = schemars::schema_for!(k8s_openapi::api::core::v1::PodSpec).to_value();
+        let node = of("Pod").iter().find(|column| column.name == "Node").unwrap();
+        assert_eq!(spec["properties"]["nodeName"]["description"], *node.description);
+    }
+
+    #[test]
+    fn every_source_is_a_function() {
+        let unknown = cells::function("");
+        for (kind, columns) in &*BUILTIN {
+            let is_known = *kind == "Scale" || crate::builtin().iter().any(|known| known.kind == *kind);
+            assert!(is_known, "no kind {kind}");
+            for column in columns {
+                let Cell::Computed(source) = &column.cell else { continue };
+                assert!(!std::ptr::fn_addr_eq(source.function, unknown), "{kind}: {}", column.name);
+            }
+        }
+    }
+}
