@@ -1,10 +1,8 @@
 //! What kinds the server has, and which of them a user means by `deploy` or `pods.v1`.
 
 use anyhow::{Result, bail};
+use client::discovery::{Discovery, Resource};
 use client::{Client, Error, Target};
-use serde::Deserialize;
-
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A kind the server serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,71 +58,9 @@ impl Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct Kinds(pub(crate) Vec<Kind>);
 
-#[derive(Deserialize)]
-struct Groups {
-    items: Vec<Group>,
-}
-
-#[derive(Deserialize)]
-struct Group {
-    #[serde(default)]
-    metadata: Meta,
-    #[serde(default)]
-    versions: Vec<Version>,
-}
-
-#[derive(Default, Deserialize)]
-struct Meta {
-    #[serde(default)]
-    name: String,
-}
-
-#[derive(Deserialize)]
-struct Version {
-    version: String,
-    #[serde(default)]
-    resources: Vec<Resource>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Resource {
-    resource: String,
-    response_kind: ResponseKind,
-    scope: String,
-    #[serde(default)]
-    singular_resource: String,
-    #[serde(default)]
-    short_names: Vec<String>,
-    #[serde(default)]
-    categories: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct ResponseKind {
-    #[serde(default)]
-    kind: String,
-}
-
 impl Kinds {
     pub(crate) async fn discover(client: &Client) -> Result<Self, Error> {
-        let (core, groups) = tokio::try_join!(
-            client.rest().document("/api", AGGREGATED),
-            client.rest().document("/apis", AGGREGATED)
-        )?;
-        let mut kinds = Vec::new();
-        for document in [core, groups] {
-            let groups: Groups =
-                serde_json::from_slice(&document).map_err(|error| Error::Protocol(error.to_string()))?;
-            for group in groups.items {
-                let name = &group.metadata.name;
-                kinds.extend(group.versions.into_iter().flat_map(|version| {
-                    let (group, version_name) = (name.clone(), version.version);
-                    version.resources.into_iter().map(move |resource| kind(&group, &version_name, resource))
-                }));
-            }
-        }
-        Ok(Self(kinds))
+        Ok(Self(Discovery::read(client).await?.resources.into_iter().map(kind).collect()))
     }
 
     /// The kinds a word stands for: one, or all of a category.
@@ -156,16 +92,16 @@ impl Kinds {
     }
 }
 
-fn kind(group: &str, version: &str, resource: Resource) -> Kind {
+fn kind(resource: Resource) -> Kind {
     Kind {
-        group: group.to_owned(),
-        version: version.to_owned(),
-        kind: resource.response_kind.kind,
-        singular: resource.singular_resource,
-        plural: resource.resource,
+        group: resource.api.group,
+        version: resource.api.version,
+        kind: resource.api.kind,
+        plural: resource.api.plural,
+        singular: resource.singular,
         short_names: resource.short_names,
         categories: resource.categories,
-        is_namespaced: resource.scope == "Namespaced",
+        is_namespaced: resource.namespaced,
     }
 }
 

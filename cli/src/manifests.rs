@@ -14,10 +14,10 @@ use crate::session::Session;
 /// `-f` and its company.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct FileArgs {
-    /// Files or folders with manifests in YAML or JSON; - is standard input.
+    /// Files or directories with manifests in YAML or JSON; - is standard input.
     #[arg(short, long = "filename", value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Look into the folders below folders, too.
+    /// Process directories recursively.
     #[arg(short = 'R', long)]
     recursive: bool,
 }

@@ -4,36 +4,20 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use parking_lot::RwLock;
 use process::Drain;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-use crate::contents::Contents;
+use crate::contents::{Change, Contents};
 use crate::typed::decode;
 use crate::watcher::{Step, follow_with};
-use crate::{Client, Key, ListOptions, Object, Raw, RawKind, Target};
+use crate::{Api, Client, Error, Key, ListOptions, Object, Raw, RawKind, Target};
 
 /// How long a missed deletion waits to be reported. After a restore every new object looks like one until the
 /// watch has listed again, and reporting those at once would have controllers create in a loop.
 const MISSED_DELAY: Duration = Duration::from_secs(30);
-
-/// What happened to one object. Both sides are there for an update; after a re-list an update may
-/// stand for several. Both have the same UID: a recreated object is a deletion, then an addition.
-#[derive(Clone, Debug)]
-pub struct Change<K> {
-    /// The state before; `None` for a new object.
-    pub old: Option<Arc<K>>,
-    /// The state now; `None` for a deleted object.
-    pub new: Option<Arc<K>>,
-}
-
-impl<K> Change<K> {
-    /// The newest known state.
-    pub fn object(&self) -> &Arc<K> {
-        self.new.as_ref().or(self.old.as_ref()).expect("a change has at least one side")
-    }
-}
 
 type Handler<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
 
@@ -178,6 +162,25 @@ impl<K: Object> Index<K> {
     /// The objects with this value, in the order of their keys.
     pub fn get(&self, value: &str) -> Vec<Arc<K>> {
         self.cache.0.contents.read().indexed(self.at, value)
+    }
+}
+
+impl<K: Object> Api<K> {
+    /// Deletes the object and shows that in the cache at once, so that the next decision knows.
+    pub async fn delete_cached(&self, cache: &Cache<K>, object: &K) -> Result<(), Error> {
+        let (key, uid) = (object.key(), object.uid());
+        let preconditions = Preconditions { uid: Some(uid.to_owned()), ..Default::default() };
+        let options = DeleteOptions { preconditions: Some(preconditions), ..Default::default() };
+        let answer = self.delete_raw(&key, options).await?;
+        // An object that lives on for a while is answered as it is now, else comes a `Status`.
+        match answer
+            .and_then(|json| decode::<K>(&json).ok())
+            .filter(|now| now.uid() == uid && now.is_terminating())
+        {
+            Some(terminating) => cache.observe(&terminating),
+            None => cache.observe_removal(&key, uid),
+        }
+        Ok(())
     }
 }
 

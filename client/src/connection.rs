@@ -3,97 +3,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use process::Reloading;
 
+use crate::fence::Fence;
 use crate::grpc::Grpc;
-use crate::leader::Fence;
 use crate::rest::{Pools, Rest};
 use crate::retry::{Effect, retry};
 use crate::transport::{Transport, Write};
-use crate::{Error, ListOptions, PatchKind, Target, WriteOptions};
-
-/// How to prove who we are.
-#[derive(Clone, Debug, Default)]
-pub struct Credentials {
-    /// Certificate and key, PEM.
-    pub certificate: Option<(Vec<u8>, Vec<u8>)>,
-    /// A bearer token.
-    pub token: Option<String>,
-    /// A file that holds the token and may change; read again for each connection or call.
-    pub token_file: Option<PathBuf>,
-}
-
-/// The wire between us and the server.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Protocol {
-    /// `proto/windlass.proto`, which Windlass' own API server speaks.
-    #[default]
-    Grpc,
-    /// Kubernetes REST, which every API server speaks.
-    Rest,
-}
-
-/// Everything a client needs to know.
-#[derive(Clone, Debug, Default)]
-pub struct Config {
-    /// As `https://10.0.0.1:6443`.
-    pub server: String,
-    /// The authority that signed the server's certificate, PEM.
-    pub ca: Vec<u8>,
-    /// Who calls.
-    pub credentials: Credentials,
-    /// The name that field ownership and audit logs show.
-    pub user_agent: String,
-    /// Which protocol to speak.
-    pub protocol: Protocol,
-    /// The namespace of the kubeconfig's context, `default` if it names none.
-    pub namespace: String,
-}
-
-/// One object as JSON.
-pub type Raw = Bytes;
-
-/// Part of a list, or all of it.
-#[derive(Clone, Debug, Default)]
-pub struct Page {
-    /// The objects, each with its kind and apiVersion.
-    pub items: Vec<Raw>,
-    /// The version of the snapshot: watch from here.
-    pub resource_version: String,
-    /// Token for the next page; empty at the end.
-    pub continue_token: String,
-}
-
-/// What happened to a watched object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RawKind {
-    /// It is new to this watch.
-    Added,
-    /// It changed.
-    Modified,
-    /// It is gone; the object is its last state.
-    Deleted,
-    /// Nothing, but the watch has come this far.
-    Bookmark,
-}
-
-/// An event of a watch. Errors of the server end the stream as [`Error::Api`].
-#[derive(Clone, Debug)]
-pub struct RawEvent {
-    /// What happened.
-    pub kind: RawKind,
-    /// The object as JSON.
-    pub object: Raw,
-}
-
-/// How to delete.
-#[derive(Clone, Debug, Default)]
-pub struct DeleteRequest {
-    /// A `DeleteOptions` object; `None` leaves everything to the server.
-    pub options: Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions>,
-}
+use crate::{
+    Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Protocol, Raw, RawEvent, Target,
+    WriteOptions,
+};
 
 /// A connection to the API server. Cheap to clone; reconnects by itself.
 #[derive(Clone, Debug)]
@@ -308,26 +229,5 @@ impl Client {
             }
         })
         .await
-    }
-}
-
-impl DeleteRequest {
-    pub(crate) fn body(&self) -> Bytes {
-        self.options.as_ref().map_or_else(Bytes::new, |options| {
-            serde_json::to_vec(options).expect("delete options have string keys only").into()
-        })
-    }
-}
-
-impl Credentials {
-    /// The bearer token of this moment.
-    pub(crate) fn bearer(&self) -> Result<Option<String>, Error> {
-        if let Some(path) = &self.token_file {
-            let text = std::fs::read_to_string(path).map_err(|error| {
-                Error::Config(format!("cannot read the token in {}: {error}", path.display()))
-            })?;
-            return Ok(Some(text.trim().to_owned()));
-        }
-        Ok(self.token.clone())
     }
 }

@@ -4,7 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::{Change, Key, Object};
+use crate::{Key, Object};
+
+/// What happened to one object. Both sides are there for an update; after a re-list an update may
+/// stand for several. Both have the same UID: a recreated object is a deletion, then an addition.
+#[derive(Clone, Debug)]
+pub struct Change<K> {
+    /// The state before; `None` for a new object.
+    pub old: Option<Arc<K>>,
+    /// The state now; `None` for a deleted object.
+    pub new: Option<Arc<K>>,
+}
+
+impl<K> Change<K> {
+    /// The newest known state.
+    pub fn object(&self) -> &Arc<K> {
+        self.new.as_ref().or(self.old.as_ref()).expect("a change has at least one side")
+    }
+}
 
 /// What an index files an object under; `None` leaves it out.
 pub(crate) type IndexBy<K> = fn(&K) -> Option<&str>;

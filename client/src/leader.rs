@@ -3,7 +3,6 @@
 
 mod args;
 mod candidate;
-mod fence;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +16,7 @@ use tracing::error;
 
 pub use self::args::{LeaderArgs, LeaseOptions};
 use self::candidate::Candidate;
-pub(crate) use self::fence::Fence;
+use crate::fence::Fence;
 use crate::{Client, Key};
 
 /// How long workers may go on writing after the drain has begun, and how often their end is checked.

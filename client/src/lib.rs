@@ -2,6 +2,7 @@
 //! Kubernetes REST, caches kept by watches, work queues, leader election, events.
 
 pub mod delegation;
+pub mod discovery;
 pub mod kubeadm;
 pub mod kubeconfig;
 pub mod leader;
@@ -9,15 +10,18 @@ pub mod rest;
 pub mod transport;
 
 mod cache;
+mod config;
 mod connection;
 mod contents;
 mod error;
 mod events;
+mod fence;
 mod grpc;
 #[cfg(test)]
 mod mock;
 mod queue;
 mod queue_metrics;
+mod raw;
 mod request_metrics;
 mod retry;
 mod secure_port;
@@ -25,12 +29,16 @@ mod service_accounts;
 mod target;
 mod typed;
 mod watcher;
+mod zero_times;
 
-pub use cache::{Cache, Change, Index, Informer};
-pub use connection::{Client, Config, Credentials, DeleteRequest, Page, Protocol, Raw, RawEvent, RawKind};
+pub use cache::{Cache, Index, Informer};
+pub use config::{Config, Credentials, Protocol};
+pub use connection::Client;
+pub use contents::Change;
 pub use error::Error;
 pub use events::{EventType, Recorder, reference};
 pub use queue::{Next, WorkQueue};
+pub use raw::{DeleteRequest, Page, Raw, RawEvent, RawKind};
 pub use service_accounts::ServiceAccounts;
 pub use target::{Key, ListOptions, PatchKind, Target, WriteOptions};
 pub use typed::{Api, Object};

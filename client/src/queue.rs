@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use process::Drain;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::{Instrument, debug, info_span, warn};
 
 use crate::Error;
 use crate::queue_metrics::QueueMetrics;
@@ -214,7 +214,8 @@ where
                         () = drain_begun.begun() => return,
                         key = queue.take() => key,
                     };
-                    let result = metrics.time(reconcile(key.clone())).await;
+                    let result =
+                        metrics.time(reconcile(key.clone())).instrument(info_span!("reconcile", %key)).await;
                     queue.settle(name, &key, result);
                 }
             });

@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 
 use crate::request_metrics::RequestMetrics;
 use crate::retry::{Effect, retry};
+pub use crate::target::escape;
 use crate::{
     Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Raw, RawEvent, RawKind, Target,
     WriteOptions,
@@ -235,19 +236,6 @@ impl Rest {
 async fn whole(body: Incoming) -> Result<Bytes, Error> {
     let body = body.collect().await.map_err(|error| Error::Unreachable(error.to_string()))?;
     Ok(body.to_bytes())
-}
-
-/// Escapes a value for a query string.
-pub fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
 }
 
 /// Splits a streamed body into its lines, without the line ends.

@@ -198,7 +198,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
 
     use super::*;
-    use crate::leader::Fence;
+    use crate::fence::Fence;
     use crate::mock::Mock;
 
     #[tokio::test(start_paused = true)]

@@ -80,7 +80,7 @@ impl Target {
     /// The request path, as `/apis/apps/v1/namespaces/default/deployments/web/scale`.
     pub fn path(&self) -> String {
         // RBAC names may hold nearly any character, and `a?b` must not address `a`.
-        let segment = |name: &str| crate::rest::escape(name).replace("%3A", ":");
+        let segment = |name: &str| escape(name).replace("%3A", ":");
         let mut path = if self.group.is_empty() {
             format!("/api/{}", self.version)
         } else {
@@ -132,7 +132,7 @@ impl WriteOptions<'_> {
     pub(crate) fn query(&self) -> String {
         let mut parts = Vec::new();
         if !self.field_manager.is_empty() {
-            parts.push(format!("fieldManager={}", crate::rest::escape(self.field_manager)));
+            parts.push(format!("fieldManager={}", escape(self.field_manager)));
         }
         if self.dry_run {
             parts.push("dryRun=All".to_owned());
@@ -170,6 +170,19 @@ impl PatchKind {
             Self::Apply => "application/apply-patch+yaml",
         }
     }
+}
+
+/// Escapes a value for a query string.
+pub fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]

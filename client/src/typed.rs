@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::optional;
-use crate::{Cache, Client, DeleteRequest, Error, Key, ListOptions, PatchKind, Raw, Target, WriteOptions};
+use crate::{Client, DeleteRequest, Error, Key, ListOptions, PatchKind, Raw, Target, WriteOptions};
 
 /// A built-in kind that has metadata: every type of `k8s-openapi` that can be listed.
 pub trait Object:
@@ -145,35 +145,48 @@ impl<K: Object> Api<K> {
             .await
     }
 
-    /// Deletes the object and shows that in the cache at once, so that the next decision knows.
-    pub async fn delete_cached(&self, cache: &Cache<K>, object: &K) -> Result<(), Error> {
-        let (key, uid) = (object.key(), object.uid());
-        let preconditions = Preconditions { uid: Some(uid.to_owned()), ..Default::default() };
-        let options = DeleteOptions { preconditions: Some(preconditions), ..Default::default() };
-        let request = DeleteRequest { options: Some(options) };
-        let answer = optional(self.client.delete(&Self::target(&key), &request).await)?;
-        // An object that lives on for a while is answered as it is now, else comes a `Status`.
-        match answer
-            .and_then(|json| decode::<K>(&json).ok())
-            .filter(|now| now.uid() == uid && now.is_terminating())
-        {
-            Some(terminating) => cache.observe(&terminating),
-            None => cache.observe_removal(&key, uid),
-        }
-        Ok(())
-    }
-
     /// Deletes the object as `options` say. One that is already gone is a success.
     pub async fn delete_with(&self, key: &Key, options: DeleteOptions) -> Result<(), Error> {
+        self.delete_raw(key, options).await.map(drop)
+    }
+
+    /// The response, or `None` if the object was already gone.
+    pub(crate) async fn delete_raw(&self, key: &Key, options: DeleteOptions) -> Result<Option<Raw>, Error> {
         let request = DeleteRequest { options: Some(options) };
-        optional(self.client.delete(&Self::target(key), &request).await).map(|_| ())
+        optional(self.client.delete(&Self::target(key), &request).await)
     }
 }
 
 pub(crate) fn decode<K: DeserializeOwned>(json: &Raw) -> Result<K, Error> {
-    serde_json::from_slice(json).map_err(|error| Error::Protocol(error.to_string()))
+    serde_json::from_slice(json)
+        .or_else(|error| serde_json::from_slice(&crate::zero_times::fill(json).ok_or(error)?))
+        .map_err(|error| Error::Protocol(error.to_string()))
 }
 
 pub(crate) fn encode<T: Serialize>(object: &T) -> Bytes {
     serde_json::to_vec(object).expect("API types have string keys only").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Service;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_condition_without_a_time_does_not_hide_its_object() {
+        let (zero, set) = ("0001-01-01T00:00:00Z", "2026-01-01T00:00:00Z");
+        let conditions = json!([
+            {"type": "Null", "lastTransitionTime": null},
+            {"type": "Absent"},
+            {"type": "Set", "lastTransitionTime": set},
+        ]);
+        let service: Service = decode(&encode(&json!({"status": {"conditions": conditions}}))).unwrap();
+        let conditions = service.status.unwrap().conditions.unwrap();
+        let times: Vec<_> = conditions.iter().map(|one| json!(one.last_transition_time)).collect();
+        assert_eq!(times, [zero, zero, set]);
+        let malformed = json!({"spec": {"ports": 1}, "status": {"conditions": [{"type": "Absent"}]}});
+        assert!(decode::<Service>(&encode(&malformed)).is_err());
+    }
 }

@@ -1,10 +1,8 @@
 //! Which resources the API server has, custom ones included.
 
-use client::{Client, Error, Target};
-use serde::Deserialize;
+use std::collections::HashSet;
 
-const AGGREGATED: &str =
-    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+use client::{Client, Error, Target};
 
 /// A resource in the version that its group prefers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,94 +36,26 @@ pub(crate) async fn resources(client: &Client) -> Result<Vec<ApiResource>, Error
 
 /// Reads the aggregated discovery documents.
 pub(crate) async fn discover(client: &Client) -> Result<Discovery, Error> {
-    let mut found = Discovery::default();
-    for path in ["/api", "/apis"] {
-        let document = client.document(path, AGGREGATED).await?;
-        let part =
-            parse(&document).map_err(|error| Error::Protocol(format!("discovery at {path}: {error}")))?;
-        found.resources.extend(part.resources);
-        found.stale.extend(part.stale);
-    }
-    Ok(found)
+    Ok(preferred(client::discovery::Discovery::read(client).await?))
 }
 
-#[derive(Deserialize)]
-struct Groups {
-    items: Vec<Group>,
+/// The preferred version comes first; later ones only add what it does not have.
+fn preferred(all: client::discovery::Discovery) -> Discovery {
+    let mut seen = HashSet::new();
+    let firsts =
+        all.resources.into_iter().filter(|one| seen.insert((one.api.group.clone(), one.api.plural.clone())));
+    let resources = firsts.map(|one| ApiResource {
+        target: one.target(),
+        kind: one.api.kind,
+        namespaced: one.namespaced,
+        verbs: one.verbs,
+    });
+    Discovery { resources: resources.collect(), stale: all.stale }
 }
 
-#[derive(Deserialize)]
-struct Group {
-    #[serde(default)]
-    metadata: Named,
-    #[serde(default)]
-    versions: Vec<Version>,
-}
-
-#[derive(Default, Deserialize)]
-struct Named {
-    #[serde(default)]
-    name: String,
-}
-
-#[derive(Deserialize)]
-struct Version {
-    version: String,
-    #[serde(default)]
-    freshness: String,
-    #[serde(default)]
-    resources: Vec<Resource>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Resource {
-    resource: String,
-    #[serde(default)]
-    response_kind: Kind,
-    scope: String,
-    #[serde(default)]
-    verbs: Vec<String>,
-}
-
-#[derive(Default, Deserialize)]
-struct Kind {
-    #[serde(default)]
-    kind: String,
-}
-
-fn parse(document: &[u8]) -> Result<Discovery, serde_json::Error> {
-    let groups: Groups = serde_json::from_slice(document)?;
-    let mut found = Vec::<ApiResource>::new();
-    let mut stale = Vec::new();
-    for group in groups.items {
-        let first = found.len();
-        // The preferred version comes first; later ones only add what it does not have.
-        for version in group.versions {
-            if version.freshness == "Stale" {
-                stale.push(format!("{}/{}", group.metadata.name, version.version));
-            }
-            for resource in version.resources {
-                if found[first..].iter().any(|known| known.target.resource == resource.resource) {
-                    continue;
-                }
-                let target = Target {
-                    group: group.metadata.name.clone(),
-                    version: version.version.clone(),
-                    resource: resource.resource,
-                    ..Target::default()
-                };
-                let namespaced = resource.scope == "Namespaced";
-                found.push(ApiResource {
-                    target,
-                    kind: resource.response_kind.kind,
-                    namespaced,
-                    verbs: resource.verbs,
-                });
-            }
-        }
-    }
-    Ok(Discovery { resources: found, stale })
+#[cfg(test)]
+fn parse(document: &[u8]) -> Result<Discovery, Error> {
+    client::discovery::Discovery::parse(&[document]).map(preferred)
 }
 
 #[cfg(test)]

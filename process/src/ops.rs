@@ -34,11 +34,11 @@ static BUILD: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!("kubernetes_build_info", help, &labels).expect("the name is used once")
 });
 
-/// Where a daemon answers operators. Plain HTTP, so it stays on loopback unless told otherwise, and
-/// numbers are for this machine alone: there is no telling who asks.
+/// A daemon's health and metrics endpoint. Plain HTTP, so it stays on loopback unless told otherwise, and
+/// metrics are served to local clients only, since there is no authentication.
 #[derive(Args, Clone, Debug)]
 pub struct OpsArgs {
-    /// Address of /healthz, /readyz and /metrics; metrics are answered to loopback only.
+    /// Address of /healthz, /readyz and /metrics; metrics are served to loopback only.
     #[arg(long, value_name = "IP:PORT")]
     pub ops_bind_address: Option<SocketAddr>,
 }

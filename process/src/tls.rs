@@ -1,5 +1,7 @@
 //! TLS configurations from PEM files or bytes. One crypto provider (ring) for the whole process.
 
+mod unverified;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,6 +11,8 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
 use yasna::models::ObjectIdentifier;
+
+pub use unverified::unverified_client_config;
 
 /// Why TLS could not be set up.
 #[derive(Debug, Error)]

@@ -28,7 +28,6 @@ pub use containers::{List, Map};
 pub use declare::Declared;
 pub use environment::Environment;
 pub(crate) use library::pattern::compile as compile_pattern;
-pub(crate) use library::time::parse_duration;
 pub use library::{Check, Decision, Subject, Thing};
 pub(crate) use library::{is_moment, is_uri};
 pub use run::{RunError, Variables};

@@ -64,7 +64,7 @@ impl<'a> Value<'a> {
                 let format = schema["format"].as_str().filter(|_| schema["type"] == "string");
                 let typed = match format {
                     Some("date" | "date-time") => time::parse(text).map(Self::Timestamp),
-                    Some("duration") => time::parse_duration(text).map(Self::Duration),
+                    Some("duration") => crate::duration::parse(text).map(Self::Duration),
                     Some("byte") => super::library::text::decode(text).map(|bytes| Self::Bytes(bytes.into())),
                     _ => None,
                 };

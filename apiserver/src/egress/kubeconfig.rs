@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use api::kubeconfig::{NamedCluster, NamedUser, User};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -23,37 +24,9 @@ struct Kubeconfig {
     clusters: Vec<NamedCluster>,
     #[serde(default)]
     users: Vec<NamedUser>,
-}
-
-#[derive(Deserialize)]
-struct NamedCluster {
-    cluster: Cluster,
-}
-
-#[derive(Deserialize)]
-struct NamedUser {
-    #[serde(default)]
-    user: Credentials,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Cluster {
-    server: String,
-    certificate_authority: Option<PathBuf>,
-    certificate_authority_data: Option<String>,
-    #[serde(default)]
-    insecure_skip_tls_verify: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "kebab-case", default)]
-struct Credentials {
-    client_certificate: Option<PathBuf>,
-    client_certificate_data: Option<String>,
-    client_key: Option<PathBuf>,
-    client_key_data: Option<String>,
-    token: Option<String>,
+    /// The cluster's `insecure-skip-tls-verify`.
+    #[serde(skip)]
+    is_unverified: bool,
 }
 
 /// A server and how to speak to it.
@@ -103,8 +76,10 @@ fn beside(kubeconfig: &Path, name: &Path) -> PathBuf {
 
 fn parse(path: &Path) -> anyhow::Result<Kubeconfig> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let file: Kubeconfig =
-        api::yaml::from_str(&text).with_context(|| format!("{} is no kubeconfig", path.display()))?;
+    let malformed = || format!("{} is no kubeconfig", path.display());
+    let mut file: Kubeconfig = api::yaml::from_str(&text).with_context(malformed)?;
+    let document: serde_json::Value = api::yaml::from_str(&text).with_context(malformed)?;
+    file.is_unverified = document["clusters"][0]["cluster"]["insecure-skip-tls-verify"] == true;
     ensure!(file.clusters.len() == 1, "{} must name one cluster", path.display());
     Ok(file)
 }
@@ -112,8 +87,8 @@ fn parse(path: &Path) -> anyhow::Result<Kubeconfig> {
 fn connect(path: &Path) -> anyhow::Result<Server> {
     let file = parse(path)?;
     let cluster = &file.clusters[0].cluster;
-    let load = |data: &Option<String>, name: &Option<PathBuf>| -> anyhow::Result<Option<Vec<u8>>> {
-        if let Some(data) = data {
+    let load = |data: &str, name: &Option<PathBuf>| -> anyhow::Result<Option<Vec<u8>>> {
+        if !data.is_empty() {
             return Ok(Some(STANDARD.decode(data)?));
         }
         let Some(name) = name else { return Ok(None) };
@@ -121,7 +96,7 @@ fn connect(path: &Path) -> anyhow::Result<Server> {
         let text = std::fs::read(&name).with_context(|| format!("cannot read {}", name.display()))?;
         Ok(Some(text))
     };
-    let none = Credentials::default();
+    let none = User::default();
     let user = file.users.first().map_or(&none, |named| &named.user);
     let certificate = load(&user.client_certificate_data, &user.client_certificate)?;
     let key = load(&user.client_key_data, &user.client_key)?;
@@ -130,7 +105,7 @@ fn connect(path: &Path) -> anyhow::Result<Server> {
         (None, None) => None,
         _ => return Err(anyhow!("{} must name both a client certificate and its key", path.display())),
     };
-    let tls = if cluster.insecure_skip_tls_verify {
+    let tls = if file.is_unverified {
         unverified(identity)?
     } else {
         let ca = load(&cluster.certificate_authority_data, &cluster.certificate_authority)?;

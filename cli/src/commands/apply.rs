@@ -35,7 +35,7 @@ pub(crate) struct ApplyArgs {
     /// What to do about unknown fields: strict, warn or ignore.
     #[arg(long, default_value = "strict", value_parser = ["true", "strict", "warn", "ignore", "false"])]
     validate: String,
-    /// Form of the answer: json, yaml, name ..
+    /// Output format: json, yaml, name ..
     #[arg(short, long, default_value = "", hide_default_value = true)]
     output: String,
 }

@@ -34,7 +34,7 @@ pub(crate) enum Command {
     Exec(exec::ExecArgs),
     /// Set the number of replicas.
     Scale(scale::ScaleArgs),
-    /// Follow and steer the replacement of pods.
+    /// Manage the rollout of a workload.
     #[command(subcommand)]
     Rollout(rollout::RolloutCommand),
     /// Wait until objects are as wanted.

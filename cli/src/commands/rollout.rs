@@ -23,7 +23,7 @@ const CAUSE: &str = "kubernetes.io/change-cause";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
-    /// Follow a rollout until it is complete.
+    /// Watch a rollout until it is complete.
     Status(StatusArgs),
     /// List the revisions, or show one.
     History(RevisionArgs),

@@ -68,7 +68,7 @@ pub(super) const FUNCTIONS: &[(&str, Function)] = &[
         value @ Value::Duration(_) => Ok(value.clone()),
         Value::Int(nanoseconds) => Ok(Value::Duration(SignedDuration::from_nanos(*nanoseconds))),
         Value::String(text) => {
-            time::parse_duration(text).map(Value::Duration).ok_or_else(|| mismatch(&args[0], "duration"))
+            crate::duration::parse(text).map(Value::Duration).ok_or_else(|| mismatch(&args[0], "duration"))
         }
         other => fault(other, "duration"),
     }),

@@ -75,44 +75,6 @@ pub(in crate::cel) fn parse(text: &str) -> Option<Timestamp> {
     text.parse().ok().or_else(|| text.parse().ok().filter(|_| text.len() == 10).and_then(midnight))
 }
 
-/// As Go writes one: `1h30m`, `1.5s`, `-2ms`.
-pub(crate) fn parse_duration(text: &str) -> Option<SignedDuration> {
-    const UNITS: [(&str, f64); 8] = [
-        ("ns", 1.0),
-        ("us", 1e3),
-        ("µs", 1e3),
-        ("μs", 1e3),
-        ("ms", 1e6),
-        ("s", 1e9),
-        ("m", 6e10),
-        ("h", 3.6e12),
-    ];
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(SignedDuration::ZERO);
-    }
-    let mut sum = 0i128;
-    while !rest.is_empty() {
-        let end = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
-        let (number, after) = rest.split_at(end);
-        let end = after.find(|letter: char| letter.is_ascii_digit() || letter == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(end);
-        let factor = UNITS.iter().find(|(name, _)| *name == unit)?.1;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        let fraction: f64 = if fraction.is_empty() { 0.0 } else { format!("0.{fraction}").parse().ok()? };
-        sum =
-            sum.checked_add(whole.checked_mul(factor as i128)?)?.checked_add((fraction * factor) as i128)?;
-        rest = after;
-    }
-    let is_empty = text.trim_start_matches(['+', '-']).is_empty();
-    let nanoseconds = i64::try_from(sum * sign).ok().filter(|_| !is_empty)?;
-    Some(SignedDuration::from_nanos(nanoseconds))
-}
-
 /// As `string()` gives it.
 pub(in crate::cel) fn show(time: Timestamp) -> String {
     time.to_string()

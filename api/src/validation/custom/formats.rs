@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 use super::super::formats::{dns_label, dns_subdomain};
-use crate::cel::{is_moment, is_uri, matches, parse_duration};
+use crate::cel::{is_moment, is_uri, matches};
 
 const HOSTNAME: &str = r"^([a-zA-Z0-9\p{S}\p{L}](-?[a-zA-Z0-9\p{S}\p{L}]*)?|([a-zA-Z0-9\p{S}\p{L}]([a-zA-Z0-9\-\p{S}\p{L}]*[a-zA-Z0-9\p{S}\p{L}])?\.)+[a-zA-Z\p{L}]{2,})$";
 /// Units of durations as words, in seconds.
@@ -100,7 +100,7 @@ fn check(format: &str, text: &str) -> Option<bool> {
         "isbn13" => isbn13(text),
         "date" => text.len() == 10 && is_moment(&format!("{text}T00:00:00Z")),
         "datetime" => text.len() > 10 && is_moment(text),
-        "duration" => parse_duration(text).is_some() || matches(UNITS, &text.to_lowercase()),
+        "duration" => crate::duration::parse(text).is_some() || matches(UNITS, &text.to_lowercase()),
         "k8sshortname" => dns_label(text).is_empty(),
         "k8slongname" => dns_subdomain(text).is_empty(),
         "password" => true,

@@ -25,12 +25,12 @@ impl Fence {
         self.0.lock().deadline = Some(deadline);
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.lock().deadline = None;
     }
 
     /// Whether the outcome of every write of the last `period` is known.
-    pub(super) fn is_settled(&self, period: Duration) -> bool {
+    pub(crate) fn is_settled(&self, period: Duration) -> bool {
         let state = self.0.lock();
         state.in_flight == 0 && state.unsettled.is_none_or(|when| when.elapsed() >= period)
     }

@@ -1,0 +1,56 @@
+//! Where the API server is and how to authenticate to it.
+
+use std::path::PathBuf;
+
+use crate::Error;
+
+/// How to prove who we are.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// Certificate and key, PEM.
+    pub certificate: Option<(Vec<u8>, Vec<u8>)>,
+    /// A bearer token.
+    pub token: Option<String>,
+    /// A file that holds the token and may change; read again for each connection or call.
+    pub token_file: Option<PathBuf>,
+}
+
+/// The wire between us and the server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Protocol {
+    /// `proto/windlass.proto`, which Windlass' own API server speaks.
+    #[default]
+    Grpc,
+    /// Kubernetes REST, which every API server speaks.
+    Rest,
+}
+
+/// Everything a client needs to know.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// As `https://10.0.0.1:6443`.
+    pub server: String,
+    /// The CA that signed the server's certificate, PEM.
+    pub ca: Vec<u8>,
+    /// Who calls.
+    pub credentials: Credentials,
+    /// The name that field ownership and audit logs show.
+    pub user_agent: String,
+    /// Which protocol to speak.
+    pub protocol: Protocol,
+    /// The namespace of the kubeconfig's context, `default` if it names none.
+    pub namespace: String,
+}
+
+impl Credentials {
+    /// The bearer token of this moment.
+    pub(crate) fn bearer(&self) -> Result<Option<String>, Error> {
+        if let Some(path) = &self.token_file {
+            let text = std::fs::read_to_string(path).map_err(|error| {
+                Error::Config(format!("cannot read the token in {}: {error}", path.display()))
+            })?;
+            return Ok(Some(text.trim().to_owned()));
+        }
+        Ok(self.token.clone())
+    }
+}

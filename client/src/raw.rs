@@ -1,0 +1,54 @@
+//! Requests and responses whose objects are JSON bytes.
+
+use bytes::Bytes;
+
+/// One object as JSON.
+pub type Raw = Bytes;
+
+/// Part of a list, or all of it.
+#[derive(Clone, Debug, Default)]
+pub struct Page {
+    /// The objects, each with its kind and apiVersion.
+    pub items: Vec<Raw>,
+    /// The version of the snapshot: watch from here.
+    pub resource_version: String,
+    /// Token for the next page; empty at the end.
+    pub continue_token: String,
+}
+
+/// What happened to a watched object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RawKind {
+    /// It is new to this watch.
+    Added,
+    /// It changed.
+    Modified,
+    /// It is gone; the object is its last state.
+    Deleted,
+    /// Nothing, but the watch has come this far.
+    Bookmark,
+}
+
+/// An event of a watch. Errors of the server end the stream as [`crate::Error::Api`].
+#[derive(Clone, Debug)]
+pub struct RawEvent {
+    /// What happened.
+    pub kind: RawKind,
+    /// The object as JSON.
+    pub object: Raw,
+}
+
+/// How to delete.
+#[derive(Clone, Debug, Default)]
+pub struct DeleteRequest {
+    /// A `DeleteOptions` object; `None` leaves everything to the server.
+    pub options: Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions>,
+}
+
+impl DeleteRequest {
+    pub(crate) fn body(&self) -> Bytes {
+        self.options.as_ref().map_or_else(Bytes::new, |options| {
+            serde_json::to_vec(options).expect("delete options have string keys only").into()
+        })
+    }
+}
