@@ -17,26 +17,16 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use self::limits::Limits;
-pub(crate) use self::limits::UNLIMITED;
 pub(crate) use self::stats::Group;
 use self::systemd::Systemd;
-use crate::container::resources;
+use crate::cri::config::Driver;
 use crate::cri::message::{HugepageLimit, LinuxContainerResources};
-use crate::metrics;
-use crate::pods::spec;
+use crate::resources::{self, UNLIMITED};
+use crate::{metrics, spec};
 
 const MOUNT: &str = "/sys/fs/cgroup";
 const HUGE_PAGES: &str = "/sys/kernel/mm/hugepages";
 const LEAST_SHARES: i64 = 2;
-
-/// Who makes cgroups. The kubelet and the runtime must agree on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Driver {
-    /// Each writes to the cgroup filesystem.
-    Cgroupfs,
-    /// Both ask systemd.
-    Systemd,
-}
 
 /// The trees of a machine.
 #[derive(Clone, Debug)]

@@ -9,8 +9,9 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, OwnerReference, Preconditions};
 use serde_json::Value;
+use tracing::warn;
 
-use crate::static_pods;
+use crate::mirror;
 
 /// An answer of the API server, in time.
 pub(crate) type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
@@ -85,12 +86,12 @@ impl Cluster for Client {
                 found => found?,
             };
             if let Some(found) = found {
-                if static_pods::mirrors(&found, pod) && !found.is_terminating() {
+                if mirror::mirrors(&found, pod) && !found.is_terminating() {
                     return Ok(found);
                 }
                 self.delete_pod(&pod.key(), found.uid()).await?;
             }
-            let mut mirror = static_pods::mirror_of(pod);
+            let mut mirror = mirror::mirror_of(pod);
             let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
             let owner = self.api::<Node>().get(&Key::new("", node)).await?;
             // A kubelet may not hold up the deletion of its node.
@@ -116,4 +117,27 @@ impl Cluster for Client {
 /// The key of an object in a pod's namespace.
 pub(crate) fn beside(pod: &Pod, name: &str) -> Key {
     Key::new(pod.namespace(), name)
+}
+
+const MIRROR_RETRY: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// Deletes the mirror of a pod that is gone, however long the API server is away.
+pub(crate) async fn delete_mirror(cluster: &dyn Cluster, mirror: &Pod) {
+    while let Err(error) = cluster.delete_pod(&mirror.key(), mirror.uid()).await {
+        warn!(pod = %mirror.key(), %error, "cannot delete the mirror of a static pod that is gone");
+        if !matches!(error, Error::Unreachable(_)) {
+            return;
+        }
+        tokio::time::sleep(MIRROR_RETRY).await;
+    }
+}
+
+/// What upstream says of a missing config map.
+pub(crate) fn no_config_map(name: &str) -> String {
+    format!("configmap {name:?} not found")
+}
+
+/// What upstream says of a missing secret.
+pub(crate) fn no_secret(name: &str) -> String {
+    format!("secret {name:?} not found")
 }

@@ -12,20 +12,23 @@ use tokio::sync::Notify;
 use tonic::Code;
 use tracing::{info, warn};
 
-use crate::cgroups::{Cgroups, Driver};
+use crate::cgroups::Cgroups;
 use crate::cluster::Cluster;
+use crate::cri::config::Driver;
 use crate::cri::message::{StatusRequest, VersionRequest};
 use crate::cri::{self, Remote, Runtime};
 use crate::devices::Devices;
 use crate::events::Events;
 use crate::images::Images;
-use crate::node::{Facts, Reporter, address, allocatable, keep_lease, machine, watch_runtime};
+use crate::node::{Facts, address, machine};
+use crate::node_status::lease::keep_lease;
+use crate::node_status::{Reporter, watch_runtime};
 use crate::pods::{Ledger, Pods, Shared, relist};
 use crate::settings::{OPS_ADDRESS, Settings};
-use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;
+use crate::volumes::{self, Volumes};
 use crate::{
-    certificates, eviction, housekeeping, metrics, oom, plugins, server, shutdown, static_pods, volumes,
+    allocatable, certificates, eviction, housekeeping, metrics, oom, plugins, server, shutdown, static_pods,
 };
 
 const RUNTIME_RETRY: Duration = Duration::from_millis(250);

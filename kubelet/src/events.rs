@@ -5,7 +5,7 @@ use std::sync::Arc;
 use client::{EventType, Recorder, reference};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 
-use crate::pods::spec::Role;
+use crate::spec::Role;
 
 type Sink = dyn Fn(ObjectReference, EventType, &str, String) + Send + Sync;
 

@@ -19,7 +19,7 @@ use crate::identity::{CONTAINER_NAME, POD_UID};
 use crate::images::collect::{Collector, Thresholds};
 use crate::logs::{self, rotate};
 use crate::pods::Pods;
-use crate::status::has_final_phase;
+use crate::spec::has_final_phase;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Rounds between looks at images.

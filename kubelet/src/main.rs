@@ -1,30 +1,44 @@
 //! The node agent: makes the pods of its node real through a container runtime, and reports how they are.
 
-mod admission;
+mod allocatable;
+mod allocation;
+mod back_off;
 mod certificates;
 mod cgroups;
+mod checkpoint;
 mod cluster;
 mod container;
 mod cri;
 mod daemon;
 mod devices;
+mod disk_usage;
+mod downward;
 mod events;
 mod eviction;
+mod eviction_order;
 mod housekeeping;
 mod identity;
 mod images;
 mod logs;
 mod metrics;
+mod mirror;
 mod node;
+mod node_status;
+mod observed;
 mod oom;
 mod plugins;
 mod pods;
 mod probes;
+mod rejection;
+mod resources;
 mod server;
 mod settings;
 mod shutdown;
+mod spec;
 mod static_pods;
 mod status;
+mod sysctls;
+mod thresholds;
 mod tool;
 mod volumes;
 

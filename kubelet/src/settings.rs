@@ -4,6 +4,7 @@ mod config_file;
 mod configz;
 mod fields;
 mod load;
+pub(crate) mod reservations;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,10 +18,8 @@ use process::OpsArgs;
 use process::flags::duration;
 use process::logging::LogArgs;
 
-use crate::admission::sysctls;
-use crate::cgroups::Driver;
-use crate::node::allocatable;
-use crate::{devices, eviction, images, volumes};
+use crate::cri::config::Driver;
+use crate::{devices, images, sysctls, thresholds, volumes};
 
 /// The default of `--ops-bind-address`.
 pub(crate) const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10248);
@@ -64,10 +63,10 @@ pub(crate) struct Settings {
     pub(crate) node_ip: Vec<IpAddr>,
     #[command(flatten)]
     pub(crate) cloud: crate::node::cloud::Args,
-    /// Folder for volumes and other files of pods.
+    /// Directory for volumes and other files of pods.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/kubelet")]
     pub(crate) root_dir: PathBuf,
-    /// Folder for the logs of containers.
+    /// Directory for the logs of containers.
     #[arg(long, value_name = "DIR", default_value = "/var/log/pods")]
     pub(crate) pod_logs_dir: PathBuf,
     /// Socket of the container runtime.
@@ -95,7 +94,7 @@ pub(crate) struct Settings {
     /// Key of that certificate.
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_private_key_file: Option<PathBuf>,
-    /// Authority whose client certificates the kubelet API accepts.
+    /// CA whose client certificates the kubelet API accepts.
     #[arg(long, value_name = "FILE")]
     pub(crate) client_ca_file: Option<PathBuf>,
     /// Labels that the node registers with.
@@ -122,7 +121,7 @@ pub(crate) struct Settings {
     /// How often the node's status is worked out.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) node_status_update_frequency: Duration,
-    /// Folder with manifests of pods that run without the API server.
+    /// Directory with manifests of pods that run without the API server.
     #[arg(long, value_name = "DIR")]
     pub(crate) pod_manifest_path: Option<PathBuf>,
     /// Pods that may run here at once.
@@ -169,9 +168,9 @@ pub(crate) struct Settings {
     )]
     pub(crate) enable_system_log_handler: bool,
     #[command(flatten)]
-    pub(crate) eviction: eviction::Flags,
+    pub(crate) eviction: thresholds::Flags,
     #[command(flatten)]
-    pub(crate) reservations: allocatable::Flags,
+    pub(crate) reservations: reservations::Flags,
     #[command(flatten)]
     pub(crate) volumes: volumes::Flags,
     #[command(flatten)]

@@ -9,68 +9,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use client::{Error, Object};
+use client::Object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use sha2::{Digest, Sha256};
 use tracing::{info, warn};
 
-use crate::cluster::Cluster;
-use crate::pods::{Pods, Wish};
+use crate::mirror::{HASH, MIRROR, SEEN, SOURCE};
+use crate::pods::Pods;
+use crate::spec::Wish;
 
 const LOOK: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_secs(10);
-/// Annotations that tell where a pod is from, and which one a mirror shows.
-const SOURCE: &str = "kubernetes.io/config.source";
-const HASH: &str = "kubernetes.io/config.hash";
-const SEEN: &str = "kubernetes.io/config.seen";
-const MIRROR: &str = "kubernetes.io/config.mirror";
-
-fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
-    pod.metadata.annotations.as_ref()?.get(name).map(String::as_str)
-}
-
-/// Whether the pod is from a manifest on this node. Anybody can set the annotation, but a pod from the API
-/// server also has a resourceVersion.
-pub(crate) fn is_static(pod: &Pod) -> bool {
-    annotation(pod, SOURCE) == Some("file") && !is_mirror(pod) && pod.metadata.resource_version.is_none()
-}
-
-/// Whether the UID is a manifest's hash. Those from the API server have dashes.
-pub(crate) fn is_static_uid(uid: &str) -> bool {
-    uid.len() == 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Whether the pod only shows a static one.
-pub(crate) fn is_mirror(pod: &Pod) -> bool {
-    annotation(pod, MIRROR).is_some()
-}
-
-/// Whether the mirror shows this very version of the static pod.
-pub(crate) fn mirrors(mirror: &Pod, pod: &Pod) -> bool {
-    annotation(mirror, MIRROR) == annotation(pod, HASH)
-}
-
-/// The mirror of a static pod, as it is to be created.
-pub(crate) fn mirror_of(pod: &Pod) -> Pod {
-    let mut mirror = pod.clone();
-    mirror.metadata.uid = None;
-    mirror.status = None;
-    let hash = annotation(pod, HASH).unwrap_or_default().to_owned();
-    mirror.metadata.annotations.get_or_insert_default().insert(MIRROR.to_owned(), hash);
-    mirror
-}
-
-/// Deletes the mirror of a pod that is gone, however long the API server is away.
-pub(crate) async fn delete_mirror(cluster: &dyn Cluster, mirror: &Pod) {
-    while let Err(error) = cluster.delete_pod(&mirror.key(), mirror.uid()).await {
-        warn!(pod = %mirror.key(), %error, "cannot delete the mirror of a static pod that is gone");
-        if !matches!(error, Error::Unreachable(_)) {
-            return;
-        }
-        tokio::time::sleep(RETRY).await;
-    }
-}
 
 /// Files with their modification time, size and inode; `None` for a link that leads nowhere.
 type Files = BTreeMap<PathBuf, Option<(SystemTime, u64, u64)>>;
@@ -263,6 +212,7 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mirror::{is_mirror, is_static, mirror_of, mirrors};
 
     #[test]
     fn a_manifest_becomes_a_pod_of_this_node() {

@@ -6,11 +6,8 @@ use api::pod::Amounts;
 use api::quantity::Quantity;
 
 use super::weight;
-use crate::container::resources::PERIOD;
 use crate::cri::message::{HugepageLimit, LinuxContainerResources};
-
-/// Lifts a limit, where 0 leaves it as it is.
-pub(crate) const UNLIMITED: i64 = -1;
+use crate::resources::{PERIOD, UNLIMITED};
 
 /// What to set in a cgroup. A number that is 0 is left alone.
 #[derive(Clone, Debug, Default, PartialEq)]

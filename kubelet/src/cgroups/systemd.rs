@@ -9,8 +9,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::process::Command;
 
-use super::{Limits, UNLIMITED, weight};
-use crate::container::resources::PERIOD;
+use super::{Limits, weight};
+use crate::resources::{PERIOD, UNLIMITED};
 use crate::tool;
 
 /// Where `systemctl set-property --runtime` keeps properties until the next boot.

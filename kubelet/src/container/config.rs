@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
 
-use super::downward::Surroundings;
 use super::environment::{self, Variables};
 use super::expansion::expand;
 use super::mounts::{self, Folders};
-use super::resources;
-use super::security::{self, ImageUser};
+use super::security;
 use crate::cgroups::Cgroups;
 use crate::cluster::Cluster;
 use crate::cri::message::{
     ContainerConfig, ContainerMetadata, ImageSpec, KeyValue, LinuxContainerConfig, LinuxContainerResources,
     NamespaceMode, Signal, UserNamespace,
 };
-use crate::pods::observed::{Life, Observed};
-use crate::pods::spec;
+use crate::downward::Surroundings;
+use crate::images::ImageUser;
+use crate::observed::{Life, Observed};
+use crate::settings::Settings;
 use crate::volumes::{self, Mounted, hosts};
-use crate::{identity, settings::Settings};
+use crate::{identity, resources, spec};
 
 /// Everything a container's configuration depends on beside its specification.
 pub(crate) struct Place<'a> {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Secret};
 
-use super::{Place, downward, env_file, expansion::expand, services};
-use crate::cluster::{Cluster, beside};
-use crate::pods::spec;
+use super::expansion::expand;
+use super::{Place, env_file, services};
+use crate::cluster::{Cluster, beside, no_config_map, no_secret};
+use crate::{downward, spec};
 
 /// Variables by name.
 pub(crate) type Variables = BTreeMap<String, String>;
@@ -163,14 +164,4 @@ async fn from_source(
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// What upstream says of a missing config map.
-pub(crate) fn no_config_map(name: &str) -> String {
-    format!("configmap {name:?} not found")
-}
-
-/// What upstream says of a missing secret.
-pub(crate) fn no_secret(name: &str) -> String {
-    format!("secret {name:?} not found")
 }

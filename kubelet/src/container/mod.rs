@@ -1,12 +1,11 @@
 //! Turns a container of a pod's specification into what the runtime needs to make it.
 
-pub(crate) mod downward;
 pub(crate) mod environment;
 pub(crate) mod expansion;
-pub(crate) mod resources;
 pub(crate) mod security;
 
 mod config;
+pub(crate) mod dns;
 mod env_file;
 mod mounts;
 mod services;

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use super::environment::Variables;
 use super::expansion::expand;
 use crate::cri::message::{ImageSpec, Mount, MountPropagation};
-use crate::pods::spec;
+use crate::spec;
 use crate::volumes::{Mounted, hosts, nested, subpath};
 
 const HOSTS: &str = "/etc/hosts";

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{
-    AppArmorProfile, Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile, SecurityContext,
+    AppArmorProfile, Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile,
 };
 
 use crate::cri::message::security_profile::ProfileType;
@@ -12,7 +12,8 @@ use crate::cri::message::{
     SecurityProfile, SupplementalGroupsPolicy,
 };
 use crate::identity::described;
-use crate::pods::spec;
+use crate::images::ImageUser;
+use crate::spec::{self, effective};
 
 /// Parts of /proc and /sys that show or change the machine, not the container.
 const MASKED: [&str; 12] = [
@@ -30,30 +31,6 @@ const MASKED: [&str; 12] = [
     "/sys/devices/virtual/powercap",
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
-
-/// The user that an image names: a number, or a name that only the image can resolve.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ImageUser {
-    /// Its number.
-    pub(crate) uid: Option<i64>,
-    /// Its name.
-    pub(crate) name: String,
-}
-
-/// The container's security context with the pod's where it says nothing.
-pub(crate) fn effective(pod: &Pod, container: &Container) -> SecurityContext {
-    let own = container.security_context.clone().unwrap_or_default();
-    let of_pod = spec::of(pod).security_context.clone().unwrap_or_default();
-    SecurityContext {
-        run_as_user: own.run_as_user.or(of_pod.run_as_user),
-        run_as_group: own.run_as_group.or(of_pod.run_as_group),
-        run_as_non_root: own.run_as_non_root.or(of_pod.run_as_non_root),
-        se_linux_options: own.se_linux_options.or(of_pod.se_linux_options),
-        seccomp_profile: own.seccomp_profile.or(of_pod.seccomp_profile),
-        app_armor_profile: own.app_armor_profile.or(of_pod.app_armor_profile),
-        ..own
-    }
-}
 
 /// The namespaces that a pod's containers share with each other or with the node.
 pub(crate) fn namespaces(pod: &Pod) -> NamespaceOption {

@@ -4,7 +4,6 @@ use serde_json::Value;
 
 use super::message::{self, RuntimeConfigRequest, StatusRequest};
 use super::{Runtime, RuntimeError};
-use crate::cgroups::Driver;
 
 /// The runtime's cgroup driver, from `RuntimeConfig` (KEP-4033) or else from containerd's verbose status.
 /// `None` if neither tells.
@@ -41,6 +40,15 @@ fn default_handlers_driver(config: &Value) -> Option<Driver> {
         _ => handler["options"]["SystemdCgroup"].as_bool()?,
     };
     Some(if is_systemd { Driver::Systemd } else { Driver::Cgroupfs })
+}
+
+/// Who makes cgroups. The kubelet and the runtime must agree on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Driver {
+    /// Each writes to the cgroup filesystem.
+    Cgroupfs,
+    /// Both ask systemd.
+    Systemd,
 }
 
 #[cfg(test)]

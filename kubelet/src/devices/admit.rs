@@ -10,9 +10,8 @@ use tokio::time::Instant;
 use super::checkpoint::{self, Allocation, Assignments, Record};
 use super::cpu::{self, CpuSet};
 use super::{Devices, dra};
-use crate::admission::Rejection;
-use crate::pods::spec;
-use crate::status::has_final_phase;
+use crate::rejection::Rejection;
+use crate::spec::{self, has_final_phase};
 
 /// How long a pod waits for a plugin that has not registered since the kubelet started, or for what a
 /// pod that is being removed still has. A rejection is final.

@@ -12,7 +12,7 @@ use tracing::warn;
 use super::cpu::CpuSet;
 use super::dra::Claim;
 use super::edits::Edits;
-use crate::pods::checkpoint::{load, save};
+use crate::checkpoint::{load, save};
 
 /// Its name in the kubelet's root directory.
 pub(super) const FILE: &str = "devices.json";

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use crate::cri::Runtime;
 use crate::node::{Facts, machine};
-use crate::pods::{Pods, spec};
+use crate::spec;
 use checkpoint::Checkpoint;
 use plugin::Inventory;
 
@@ -52,16 +52,6 @@ pub(crate) trait Workers: Send + Sync + 'static {
     fn list(&self) -> Vec<Arc<Pod>>;
     /// Has a pod's worker try again and report anew.
     fn wake(&self, uid: &str);
-}
-
-impl Workers for Pods {
-    fn list(&self) -> Vec<Arc<Pod>> {
-        Pods::list(self)
-    }
-
-    fn wake(&self, uid: &str) {
-        Pods::wake(self, uid);
-    }
 }
 
 /// The node's devices and CPUs, and who has them. Cheap to clone. The default has none and stores nothing.

@@ -13,8 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::checkpoint::Record;
 use super::{Devices, dra, sockets};
-use crate::pods::spec;
-use crate::status::has_final_phase;
+use crate::spec::{self, has_final_phase};
 
 impl Devices {
     pub(super) fn serve_pod_resources(&self) {

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceHealth, Reso
 
 use super::checkpoint::Record;
 use super::{Devices, dra};
-use crate::pods::spec;
+use crate::spec;
 
 impl Devices {
     /// Sets `allocatedResourcesStatus` of the pod's regular containers.

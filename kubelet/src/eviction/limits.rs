@@ -12,10 +12,10 @@ use tracing::debug;
 
 use super::signals::Sources;
 use super::{IMMEDIATE, evict};
-use crate::node::pressure::is_critical;
-use crate::node::storage::{ContainerStorage, PodStorage};
+use crate::disk_usage::{ContainerStorage, PodStorage};
 use crate::node::usage::{self, Use};
-use crate::pods::{Pods, spec};
+use crate::pods::Pods;
+use crate::spec::{self, is_critical};
 
 const STORAGE: &str = "ephemeral-storage";
 /// Bounds of the pause between two rounds. Within them, measuring takes a tenth of the time at most.
@@ -123,7 +123,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::node::storage::Disk;
+    use crate::node::usage::Disk;
 
     #[test]
     fn the_first_exceeded_limit_is_named() {

@@ -4,7 +4,6 @@ mod limits;
 mod rank;
 mod relief;
 mod signals;
-mod thresholds;
 mod tracker;
 
 use std::sync::Arc;
@@ -18,16 +17,15 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::metrics;
-use crate::node::{allocatable, usage};
-use crate::pods::{Eviction, Pods};
+use crate::eviction_order::Eviction;
+use crate::node::usage;
+use crate::pods::Pods;
+use crate::rejection::REASON;
+use crate::thresholds::Threshold;
+use crate::{allocatable, metrics};
 use signals::Sources;
-use thresholds::Threshold;
-pub(crate) use thresholds::{DEFAULT_HARD, Flags, Signal};
 use tracker::{Levels, Tracker};
 
-/// The reason of an evicted pod, and of one that is rejected under pressure.
-pub(crate) const REASON: &str = "Evicted";
 /// The grace period of a pod that must go now.
 const IMMEDIATE: Option<Duration> = Some(Duration::from_secs(1));
 /// How long a new kubelet waits for its pods before it reclaims without the API server.
@@ -149,8 +147,8 @@ fn evict(
 
 #[cfg(test)]
 mod tests {
-    use super::thresholds::tests::flags;
     use super::*;
+    use crate::thresholds::tests::flags;
 
     #[test]
     fn only_a_more_urgent_hard_threshold_overtakes_an_eviction() {

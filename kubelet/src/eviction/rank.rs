@@ -8,10 +8,9 @@ use api::quantity::{Notation, Quantity};
 use client::Object;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 
-use super::thresholds::{Amount, Resource, Threshold};
 use super::tracker::Level;
-use crate::node::pressure::is_critical;
-use crate::pods::spec;
+use crate::spec::{self, is_critical};
+use crate::thresholds::{Amount, Resource, Threshold};
 
 /// A pod and what it uses of the scarce resource.
 #[derive(Clone, Debug)]
@@ -87,8 +86,8 @@ fn text(amount: u64, notation: Notation) -> String {
 mod tests {
     use serde_json::{from_value, json};
 
-    use super::super::thresholds::tests::flags;
     use super::*;
+    use crate::thresholds::tests::flags;
 
     fn candidate(name: &str, priority: i32, request: u64, used: Option<u64>) -> Candidate {
         let requests = json!({"memory": request.to_string(), "ephemeral-storage": request.to_string()});

@@ -8,13 +8,12 @@ use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
 use super::rank::{self, Candidate};
-use super::thresholds::{Resource, Signal, Threshold};
 use super::{IMMEDIATE, Manager, evict};
 use crate::cri::RuntimeError;
-use crate::housekeeping;
-use crate::node::pressure::is_critical;
-use crate::node::storage::{self, Disk};
-use crate::node::usage;
+use crate::node::usage::{self, Disk};
+use crate::spec::is_critical;
+use crate::thresholds::{Resource, Signal, Threshold};
+use crate::{disk_usage as storage, housekeeping};
 
 /// How long kernel and runtime get to free what was removed, before the signal is believed again.
 pub(super) const SETTLE: Duration = Duration::from_secs(1);
@@ -128,8 +127,8 @@ fn grace(threshold: &Threshold, max_pod_grace_period: i64) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::thresholds::tests::flags;
     use super::*;
+    use crate::thresholds::tests::flags;
 
     #[test]
     fn only_a_soft_threshold_grants_a_grace_period() {

@@ -6,10 +6,10 @@ use std::sync::OnceLock;
 
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use super::thresholds::Signal;
 use super::tracker::Level;
 use crate::node::{machine, usage};
 use crate::pods::Shared;
+use crate::thresholds::Signal;
 
 /// What the signals need beside the kernel. Each part is set once it is known.
 #[derive(Debug, Default)]
@@ -63,8 +63,8 @@ fn counted(available: u64, capacity: u64) -> Level {
 
 #[cfg(test)]
 mod tests {
-    use super::super::thresholds::tests::flags;
     use super::*;
+    use crate::thresholds::tests::flags;
 
     #[test]
     fn a_filesystem_that_counts_no_inodes_has_enough() {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::thresholds::{Resource, Signal, Threshold};
 use crate::node::pressure::Conditions;
+use crate::thresholds::{Resource, Signal, Threshold};
 
 /// Bounds of the pause between two readings.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
@@ -103,8 +103,8 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
-    use super::super::thresholds::tests::flags;
     use super::*;
+    use crate::thresholds::tests::flags;
 
     fn tracker(text: &str) -> Tracker {
         let flags = flags(text).unwrap();

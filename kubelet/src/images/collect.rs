@@ -14,8 +14,7 @@ use crate::cri::message::{
 };
 use crate::cri::{Runtime, RuntimeError, config};
 use crate::node::usage::image_filesystem;
-use crate::pods::spec;
-use crate::status::has_final_phase;
+use crate::spec::{self, has_final_phase};
 
 /// An image is kept at least this long: the pod it was pulled for may be about to start.
 const YOUNG: SignedDuration = SignedDuration::from_mins(2);

@@ -18,15 +18,14 @@ use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::back_off::BackOff;
 use crate::cluster::{Cluster, beside};
-use crate::container::security::ImageUser;
 use crate::cri::message::{
     Image, ImageSpec, ImageStatusRequest, ListImagesRequest, PodSandboxConfig, PullImageRequest,
 };
 use crate::cri::{Runtime, RuntimeError};
 use crate::events::OfContainer;
-use crate::pods::back_off::BackOff;
-use crate::pods::spec;
+use crate::spec;
 use crate::status::Failure;
 
 use credentials::Credential;
@@ -328,4 +327,13 @@ fn short(duration: Duration) -> String {
     } else {
         format!("{}s", milliseconds as f64 / 1000.0)
     }
+}
+
+/// The user that an image names: a number, or a name that only the image can resolve.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ImageUser {
+    /// Its number.
+    pub(crate) uid: Option<i64>,
+    /// Its name.
+    pub(crate) name: String,
 }

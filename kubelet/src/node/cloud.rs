@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{NodeAddress, NodeSpec, NodeStatus, Taint};
 
 /// Tells that controller which of the machine's addresses `--node-ip` names.
-pub(super) const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
+pub(crate) const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 /// The flags about the cloud provider.
@@ -26,7 +26,7 @@ impl Args {
     }
 
     /// The spec that a new node registers with.
-    pub(super) fn spec(&self, taints: &[Taint]) -> NodeSpec {
+    pub(crate) fn spec(&self, taints: &[Taint]) -> NodeSpec {
         let mut taints = taints.to_vec();
         if self.is_external() && taints.iter().all(|taint| taint.key != UNINITIALIZED) {
             let (key, effect) = (UNINITIALIZED.to_owned(), "NoSchedule".to_owned());
@@ -40,14 +40,14 @@ impl Args {
     }
 
     /// The value of [`PROVIDED_IP`].
-    pub(super) fn provided_ip(&self, node_ip: &[IpAddr]) -> Option<String> {
+    pub(crate) fn provided_ip(&self, node_ip: &[IpAddr]) -> Option<String> {
         let is_named = node_ip.first().is_some_and(|address| !address.is_unspecified());
         let addresses: Vec<_> = node_ip.iter().map(ToString::to_string).collect();
         (self.is_external() && is_named).then(|| addresses.join(","))
     }
 
     /// The addresses to report. Those of `--node-ip` serve until the provider has set any.
-    pub(super) fn addresses(
+    pub(crate) fn addresses(
         &self,
         stored: &NodeStatus,
         node_ip: &[IpAddr],

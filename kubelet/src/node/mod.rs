@@ -1,16 +1,12 @@
 //! The node itself: what it has, how it is, and telling the API server.
 
 pub(crate) mod address;
-pub(crate) mod allocatable;
 pub(crate) mod cloud;
 pub(crate) mod machine;
-pub(crate) mod storage;
 pub(crate) mod usage;
 
-mod conditions;
-mod lease;
 pub(crate) mod pressure;
-mod report;
+pub(crate) mod shutdown;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +15,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::RwLock;
 
 use crate::cri::message::{RuntimeFeatures, RuntimeHandler, RuntimeHandlerFeatures, StatusResponse};
-use crate::shutdown::Shutdown;
-
-pub(crate) use lease::keep_lease;
-pub(crate) use report::{Reporter, watch_runtime};
+use shutdown::Shutdown;
 
 /// What workers must know of their node.
 #[derive(Clone, Debug, Default)]

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use parking_lot::RwLock;
 
-use crate::admission::Rejection;
-use crate::pods::spec;
-use crate::shutdown::CRITICAL;
-use crate::{eviction, static_pods};
+use crate::rejection::{self, Rejection};
+use crate::spec::{self, is_critical};
 
 /// The pressure conditions in force. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +28,7 @@ impl Pressure {
         if active.is_empty() || is_critical(pod) || (active == ["MemoryPressure"] && bears_memory_pressure) {
             return Ok(());
         }
-        Err(Rejection::new(eviction::REASON, format!("The node had condition: [{}]. ", active.join(" "))))
+        Err(Rejection::new(rejection::REASON, format!("The node had condition: [{}]. ", active.join(" "))))
     }
 
     /// The conditions at the moment.
@@ -42,11 +40,6 @@ impl Pressure {
     pub(crate) fn set(&self, conditions: Conditions) -> bool {
         std::mem::replace(&mut *self.0.write(), conditions) != conditions
     }
-}
-
-/// Whether the pod is static or has a system priority. Such a pod is never evicted.
-pub(crate) fn is_critical(pod: &Pod) -> bool {
-    static_pods::is_static(pod) || spec::of(pod).priority >= Some(CRITICAL)
 }
 
 impl Conditions {
@@ -72,6 +65,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::spec::CRITICAL;
 
     #[test]
     fn pressure_keeps_new_pods_off_the_node() {

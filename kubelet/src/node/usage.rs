@@ -1,14 +1,15 @@
 //! What the node and its containers use.
 
 use std::collections::HashMap;
+use std::ops::Add;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use tracing::debug;
 
 use super::machine;
-use super::storage::Disk;
 use crate::cgroups::Cgroups;
 use crate::cri::message::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, ContainerStats, ContainerStatsFilter,
@@ -16,6 +17,7 @@ use crate::cri::message::{
 };
 use crate::cri::{Runtime, RuntimeError};
 use crate::identity::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::volumes;
 
 /// A kernel tick: what /proc/stat counts in.
 const TICK_NANOS: u64 = 10_000_000;
@@ -203,6 +205,38 @@ pub(crate) fn node_cpu() -> u64 {
 pub(crate) fn node_memory() -> (u64, u64) {
     let (available, all) = machine::available_memory().unwrap_or_default();
     (all.saturating_sub(available), available)
+}
+
+/// Space and inodes in use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Disk {
+    /// Allocated bytes.
+    pub(crate) bytes: u64,
+    /// Files and directories.
+    pub(crate) inodes: u64,
+}
+
+impl Disk {
+    /// Walks a directory without crossing a mount.
+    pub(crate) async fn of(directory: PathBuf) -> Self {
+        let walk = move || {
+            let found = volumes::disk_usage(&directory);
+            found.inspect_err(|error| debug!(directory = %directory.display(), %error, "cannot measure")).ok()
+        };
+        let (bytes, inodes) = tokio::task::spawn_blocking(walk).await.ok().flatten().unwrap_or_default();
+        Self { bytes, inodes }
+    }
+}
+
+impl Add for Disk {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            inodes: self.inodes.saturating_add(other.inodes),
+        }
+    }
 }
 
 #[cfg(test)]

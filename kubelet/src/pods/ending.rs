@@ -9,16 +9,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::observed::Observed;
+use super::leftovers;
 use super::reporting::InFlight;
 use super::stop::{self, Manner};
 use super::worker::{Next, Worker};
-use super::{PREEMPTING, Wish, leftovers};
 use crate::cri::message::{
     RemoveContainerRequest, RemovePodSandboxRequest, StopContainerRequest, StopPodSandboxRequest,
 };
 use crate::cri::{RuntimeError, gone_is_fine};
+use crate::eviction_order::PREEMPTING;
 use crate::logs;
+use crate::observed::Observed;
+use crate::spec::{self, Wish};
 
 /// Seconds that a container gets whose pod nobody remembers.
 const ORPHAN_GRACE: i64 = 10;
@@ -28,7 +30,7 @@ async fn hurried(wishes: &mut watch::Receiver<Wish>, kill_at: Instant) -> Instan
     loop {
         if let Wish::Run(pod) | Wish::Remove(Some(pod)) = &*wishes.borrow_and_update()
             && pod.is_terminating()
-            && let sooner = Instant::now() + stop::grace(pod)
+            && let sooner = Instant::now() + spec::grace(pod)
             && sooner < kill_at
         {
             return sooner;
@@ -108,7 +110,7 @@ impl Worker {
         loop {
             let (now, first) = (Instant::now(), self.kill_at.is_none());
             let grace = orders.borrow_and_update().as_ref().map(|order| order.grace_of(pod));
-            let own = self.kill_at.unwrap_or(now + stop::grace(pod));
+            let own = self.kill_at.unwrap_or(now + spec::grace(pod));
             let own = grace.map_or(own, |grace| own.min(now + grace));
             let of_shutdown = shared.node.shutdown.deadline(pod);
             let kill_at = *self.kill_at.insert(of_shutdown.map_or(own, |deadline| deadline.min(own)));

@@ -3,8 +3,8 @@
 use super::fixture::*;
 use super::*;
 use crate::cri::message::{RuntimeHandler, RuntimeHandlerFeatures, StatusResponse};
-use crate::pods::Eviction;
-use crate::shutdown::CRITICAL;
+use crate::eviction_order::Eviction;
+use crate::spec::CRITICAL;
 
 fn evict(node: &Node, grace: Option<u64>) -> tokio::task::JoinHandle<bool> {
     let (message, disruption) = ("low on memory".to_owned(), Some("pressure".to_owned()));

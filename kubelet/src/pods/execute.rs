@@ -7,16 +7,16 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tracing::debug;
 
-use super::observed::{Life, Observed};
 use super::plan::{Plan, Start};
 use super::reporting::InFlight;
-use super::spec::{self, Role};
 use super::start::Home;
 use super::worker::Worker;
 use super::{sandbox, stop};
 use crate::cri::message::{PodSandboxConfig, RemoveContainerRequest};
 use crate::cri::{RuntimeError, gone_is_fine};
 use crate::identity::{container_hash, described};
+use crate::observed::{Life, Observed};
+use crate::spec::{self, Role};
 use crate::status::Failure;
 
 impl Worker {
@@ -35,7 +35,7 @@ impl Worker {
                 "SandboxChanged",
                 "Pod sandbox changed, it will be killed and re-created.",
             );
-            let manner = stop::Manner::within(stop::grace(pod));
+            let manner = stop::Manner::within(spec::grace(pod));
             self.while_reporting(&in_flight, stop::pod(&shared, pod, observed, manner)).await?;
         }
         for kill in &plan.kill {

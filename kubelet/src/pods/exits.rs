@@ -11,10 +11,10 @@ use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::observed::{Life, Observed};
 use super::process_end;
 use crate::cri::Runtime;
 use crate::cri::message::{ContainerState, ContainerStatusRequest};
+use crate::observed::{Life, Observed};
 
 /// The runtime hears of the end about when we do, and needs a moment to note it.
 const LOOK: Duration = Duration::from_millis(5);

@@ -6,8 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Mutex, watch};
 
-use super::{Eviction, Wish, spec};
-use crate::status::has_final_phase;
+use crate::eviction_order::Eviction;
+use crate::spec::{self, Wish, has_final_phase};
 
 /// Locked during runtime calls that must not be cancelled. A cancelled `RunPodSandbox` or
 /// `StartContainer` goes on in the runtime, and leaves a stray sandbox or a spurious `StartError`.

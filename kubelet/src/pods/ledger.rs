@@ -14,12 +14,13 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
-use super::{sandbox, spec};
-pub(crate) use crate::admission::Rejection;
-use crate::admission::{Allocation, preemption};
-use crate::node::pressure::is_critical;
-use crate::static_pods::is_mirror;
-use crate::status::is_final;
+use super::admission::preemption;
+use super::sandbox;
+use crate::allocation::Allocation;
+use crate::mirror::is_mirror;
+use crate::rejection::Rejection;
+use crate::resources::{self, requested};
+use crate::spec::{self, is_critical, is_final};
 
 /// How long new pods wait for a running pod that the runtime cannot describe.
 const RESTORE_LIMIT: Duration = Duration::from_secs(30);
@@ -174,18 +175,6 @@ impl Ledger {
     }
 }
 
-/// What the pod takes of a resource: millicores of CPU, else whole units.
-pub(crate) fn requested(pod: &Pod, resource: &str) -> i64 {
-    if resource == "pods" {
-        return 1;
-    }
-    total(spec::of(pod), Side::Requests).get(resource).map_or(0, |quantity| amount(resource, *quantity))
-}
-
-fn amount(resource: &str, quantity: api::quantity::Quantity) -> i64 {
-    if resource == "cpu" { quantity.milli() } else { quantity.value() }
-}
-
 /// A resource of which the node has too little for a pod.
 struct Shortage {
     resource: String,
@@ -217,7 +206,7 @@ fn shortages(pod: &Pod, others: &[&Arc<Pod>], allocatable: &Allocatable) -> Vec<
     let all = capacities.into_iter().filter_map(|(resource, capacity)| {
         let own = Some(requested(pod, &resource)).filter(|own| *own > 0)?;
         let used = others.iter().map(|other| requested(other, &resource)).fold(0, i64::saturating_add);
-        Some(Shortage { requested: own, used, capacity: amount(&resource, capacity), resource })
+        Some(Shortage { requested: own, used, capacity: resources::units(&resource, capacity), resource })
     });
     all.filter(|one| one.used.saturating_add(one.requested) > one.capacity).collect()
 }

@@ -1,12 +1,7 @@
 //! The pods of this node: one worker each.
 
-pub(crate) mod back_off;
-pub(crate) mod checkpoint;
 pub(crate) mod ledger;
-pub(crate) mod observed;
 pub(crate) mod plan;
-pub(crate) mod spec;
-pub(crate) mod termination_message;
 
 mod ending;
 mod eviction;
@@ -38,31 +33,23 @@ use process::Drain;
 use tokio::sync::{Notify, watch};
 
 use crate::cgroups::Cgroups;
-use crate::cluster::Cluster;
+use crate::cluster::{self, Cluster};
 use crate::cri::Runtime;
-use crate::devices::Devices;
+use crate::devices::{Devices, Workers};
 use crate::events::Events;
+use crate::eviction_order::Eviction;
 use crate::images::Images;
+use crate::mirror;
 use crate::node::Facts;
 use crate::settings::Settings;
-use crate::static_pods;
-use crate::status::has_final_phase;
+use crate::spec::{self, Wish, has_final_phase};
 use crate::status::publisher::Report;
 use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;
 
-pub(crate) use eviction::{Evicting, Eviction, Evictions, PREEMPTING};
+pub(crate) use eviction::{Evicting, Evictions};
 pub(crate) use ledger::Ledger;
 pub(crate) use relist::relist;
-
-/// What is wanted of a pod's worker.
-#[derive(Clone, Debug)]
-pub(crate) enum Wish {
-    /// To make the pod what its specification says; with a deletion timestamp, to end it.
-    Run(Arc<Pod>),
-    /// To leave nothing of it on this node. The pod as it was last known, if it ever was.
-    Remove(Option<Arc<Pod>>),
-}
 
 /// What all workers share.
 pub(crate) struct Shared {
@@ -120,7 +107,7 @@ impl Pods {
 
     /// Takes a change from the watch of our pods.
     pub(crate) fn changed(&self, change: &Change<Pod>) {
-        if static_pods::is_mirror(change.object()) {
+        if mirror::is_mirror(change.object()) {
             return self.mirror_changed(change);
         }
         match (&change.old, &change.new) {
@@ -149,7 +136,7 @@ impl Pods {
         } else if change.new.is_some() {
             let cluster = self.shared.cluster.clone();
             self.drain.spawn_until_drain("mirror", async move {
-                static_pods::delete_mirror(&*cluster, &mirror).await;
+                cluster::delete_mirror(&*cluster, &mirror).await;
             });
         }
     }
@@ -211,7 +198,7 @@ impl Pods {
     }
 
     fn spares(&self, uid: &str) -> bool {
-        static_pods::is_static_uid(uid) && self.spares_static_orphans.load(Ordering::SeqCst)
+        mirror::is_static_uid(uid) && self.spares_static_orphans.load(Ordering::SeqCst)
     }
 
     /// Whether the pod has a worker.
@@ -306,6 +293,17 @@ fn matters(old: &Wish, new: &Wish) -> bool {
         || (has_gates && conditions(old) != conditions(new))
 }
 
+pub(crate) mod admission;
 #[cfg(test)]
 #[path = "worker_tests.rs"]
 mod tests;
+
+impl Workers for Pods {
+    fn list(&self) -> Vec<Arc<Pod>> {
+        Pods::list(self)
+    }
+
+    fn wake(&self, uid: &str) {
+        Pods::wake(self, uid);
+    }
+}

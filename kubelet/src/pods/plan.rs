@@ -2,21 +2,10 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 
-use super::observed::{Instance, Life, Observed};
-use super::spec::{self, Role};
 use crate::identity::container_hash;
+use crate::observed::{Instance, Life, Observed, Verdicts, sandbox_needed};
+use crate::spec::{self, Role};
 use crate::status;
-
-/// What the probes of one running container have found; `None` while they have no verdict.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Verdicts {
-    /// Startup probe.
-    pub(crate) started: Option<bool>,
-    /// Liveness probe.
-    pub(crate) alive: Option<bool>,
-    /// Readiness probe.
-    pub(crate) ready: Option<bool>,
-}
 
 /// Why a container is ended; it decides the grace it gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,15 +65,6 @@ pub(crate) struct Situation<'a> {
     pub(crate) status: &'a PodStatus,
     /// What probes say of a container, by runtime id.
     pub(crate) verdicts: &'a dyn Fn(&str) -> Verdicts,
-}
-
-/// Whether the pod needs a new sandbox, and the attempt number that it would have.
-pub(crate) fn sandbox_needed(spec: &PodSpec, observed: &Observed) -> Option<u32> {
-    let Some(newest) = observed.sandboxes.first() else { return Some(0) };
-    let on_host = spec::on_host_network(spec);
-    let several = observed.sandboxes.iter().filter(|sandbox| sandbox.ready).count() > 1;
-    let usable = newest.ready && newest.host_network == on_host && (on_host || !newest.addresses.is_empty());
-    (several || !usable).then_some(newest.attempt + 1)
 }
 
 /// The next steps for a pod that is to run.

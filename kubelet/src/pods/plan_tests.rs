@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods::observed::Sandbox;
+use crate::observed::Sandbox;
 
 pub(crate) fn pod(spec: Value) -> Pod {
     let mut pod =

@@ -11,13 +11,14 @@ use process::Drain;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::{Pods, Wish, leftovers};
+use super::{Pods, leftovers};
 use crate::cri::RuntimeError;
 use crate::cri::message::{
     Container, ContainerState, ListContainersRequest, ListPodSandboxRequest, PodSandbox, PodSandboxState,
 };
 use crate::identity::POD_UID;
 use crate::metrics;
+use crate::spec::Wish;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Looks between sweeps for leftovers; the first look sweeps.

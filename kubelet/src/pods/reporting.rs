@@ -9,11 +9,12 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::observed::{Instance, Life, Observed};
+use super::interrupt;
 use super::worker::Worker;
-use super::{Wish, interrupt};
 use crate::cri::RuntimeError;
 use crate::metrics;
+use crate::observed::{Instance, Life, Observed};
+use crate::spec::Wish;
 use crate::status::publisher::Report;
 use crate::status::{self, terminations};
 

@@ -9,17 +9,17 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use tokio::time::Instant;
 
-use super::observed::{Life, Observed};
 use super::plan::{Cause, Kill, Plan, Start};
-use super::spec::{self, Role};
 use super::worker::Worker;
-use crate::admission::Lag;
-use crate::container::resources::{self, Size};
+use crate::allocation::lag::Lag;
 use crate::cri::message::{
     ContainerStatsFilter, LinuxContainerResources, ListContainerStatsRequest,
     UpdateContainerResourcesRequest, UpdatePodSandboxResourcesRequest,
 };
 use crate::node::usage::working_set;
+use crate::observed::{Life, Observed};
+use crate::resources::{self, Size};
+use crate::spec::{self, Role};
 
 /// After a resize could not be applied; doubles with each failure.
 const RETRY: Duration = Duration::from_secs(1);

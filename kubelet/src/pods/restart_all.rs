@@ -7,13 +7,13 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 
-use super::observed::{Instance, Observed};
-use super::spec::{self, Role};
 use super::stop::{self, Manner};
 use super::worker::Worker;
 use crate::cri::message::RemoveContainerRequest;
 use crate::cri::{RuntimeError, gone_is_fine};
 use crate::logs::rotate;
+use crate::observed::{Instance, Observed};
+use crate::spec::{self, Role};
 
 /// The least time between two restarts. Crash back-off does not apply to removed containers.
 const INTERVAL: Duration = Duration::from_secs(2);

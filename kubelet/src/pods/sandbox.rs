@@ -6,17 +6,17 @@ use client::Object;
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use tonic::Code;
 
-use super::{Shared, spec, user_namespace};
-use crate::admission::sysctls::dotted;
-use crate::container::{resources, security};
+use super::{Shared, user_namespace};
+use crate::container::{dns, security};
 use crate::cri::RuntimeError;
 use crate::cri::message::security_profile::ProfileType;
 use crate::cri::message::{
     Int64Value, LinuxPodSandboxConfig, LinuxSandboxSecurityContext, NamespaceOption, PodSandboxConfig,
     PodSandboxMetadata, PortMapping, Protocol, RunPodSandboxRequest, SecurityProfile, UserNamespace,
 };
-use crate::volumes::{dns, hosts};
-use crate::{identity, logs, metrics};
+use crate::sysctls::dotted;
+use crate::volumes::hosts;
+use crate::{identity, logs, metrics, resources, spec};
 
 /// The kernel's limit.
 const HOST_NAME_MAX: usize = 64;

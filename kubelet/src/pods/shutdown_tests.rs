@@ -4,7 +4,8 @@ use tokio::task::JoinHandle;
 
 use super::fixture::*;
 use super::*;
-use crate::shutdown::{CRITICAL, Manager};
+use crate::shutdown::Manager;
+use crate::spec::CRITICAL;
 
 fn shut_down(pods: &Pods) -> JoinHandle<()> {
     let manager = Manager { pods: pods.clone(), news: Arc::default() };

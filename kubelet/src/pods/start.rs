@@ -7,17 +7,17 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 use super::interrupt::Uninterruptible;
-use super::observed::Observed;
 use super::plan::{Cause, Kill};
-use super::spec::{self, Role};
 use super::{Shared, hooks, sandbox, stop, storage};
-use crate::container::downward::Surroundings;
 use crate::container::{Place, config, join_user_namespace, with_target};
 use crate::cri::message::{CreateContainerRequest, PodSandboxConfig, StartContainerRequest};
+use crate::downward::Surroundings;
 use crate::events::OfContainer;
-use crate::status::Failure;
+use crate::observed::Observed;
+use crate::spec::{self, Role};
+use crate::status::{self, Failure};
 use crate::volumes::Mounted;
-use crate::{cri, logs, metrics, static_pods, status};
+use crate::{cri, logs, metrics, mirror};
 
 /// How soon to try again what a user must mend, or the runtime refused.
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
@@ -118,7 +118,7 @@ impl Home<'_> {
     /// A container started earlier would lack `KUBERNETES_SERVICE_HOST` for life. A static pod does
     /// not wait: it may be the API server.
     async fn services_synced(&self) -> Result<(), String> {
-        if static_pods::is_static(self.pod) {
+        if mirror::is_static(self.pod) {
             return Ok(());
         }
         let synced = tokio::time::timeout(SERVICES_WAIT, self.shared.services.synced()).await;
@@ -191,7 +191,7 @@ impl Home<'_> {
         let mut observed = self.observed.clone();
         observed
             .containers
-            .insert(0, super::observed::Instance::just_started(id, &container.name, self.sandbox));
+            .insert(0, crate::observed::Instance::just_started(id, &container.name, self.sandbox));
         let kill = Kill {
             id: id.to_owned(),
             name: container.name.clone(),

@@ -10,17 +10,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::observed::{Instance, Life, Observed};
 use super::plan::{Cause, Kill};
-use super::spec::{self, Role};
 use super::{Shared, hooks};
 use crate::cri::message::{StopContainerRequest, StopPodSandboxRequest};
 use crate::cri::{RuntimeError, gone_is_fine};
-
-/// No container gets less: it might just be about to end.
-const LEAST_GRACE: Duration = Duration::from_secs(2);
-/// Longer than any container lives, and short enough to be added to any time.
-const MOST_GRACE: Duration = Duration::from_secs(100 * 365 * 86_400);
+use crate::observed::{Instance, Life, Observed};
+use crate::spec::{self, LEAST_GRACE, Role, bounded, grace};
 
 /// How to end the containers of a pod.
 #[derive(Clone, Copy, Debug)]
@@ -38,17 +33,6 @@ impl Manner {
     pub(crate) fn within(grace: Duration) -> Self {
         Self { grace, first: true, least: LEAST_GRACE }
     }
-}
-
-/// The grace period that the deletion, or else the pod itself, gives.
-pub(crate) fn grace(pod: &Pod) -> Duration {
-    let seconds =
-        pod.metadata.deletion_grace_period_seconds.or(spec::of(pod).termination_grace_period_seconds);
-    seconds.map_or(LEAST_GRACE, bounded)
-}
-
-fn bounded(seconds: i64) -> Duration {
-    Duration::from_secs(u64::try_from(seconds).unwrap_or_default()).min(MOST_GRACE)
 }
 
 /// Ends everything that runs in a pod, then its sandboxes.

@@ -8,12 +8,13 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::Notify;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use super::Shared;
 use super::start::Home;
-use super::{Shared, spec};
 use crate::cluster::beside;
-use crate::container::downward::Surroundings;
 use crate::cri::message::StatusRequest;
+use crate::downward::Surroundings;
 use crate::events::OfContainer;
+use crate::spec;
 use crate::status::Failure;
 use crate::volumes::watches::{Followed, Listener};
 use crate::volumes::{self, Fault, Mounted, Refresh, image};

@@ -12,8 +12,9 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::{Shared, checkpoint, spec};
+use super::Shared;
 use crate::cri::message::{IdMapping, NamespaceMode, UserNamespace};
+use crate::{checkpoint, spec};
 
 const FILE: &str = "userns";
 const IDS_PER_POD: u32 = 1 << 16;

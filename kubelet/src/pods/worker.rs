@@ -12,23 +12,24 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::back_off::BackOff;
-use super::eviction::Eviction;
+use super::admission::Admission;
 use super::exits::Exits;
 use super::interrupt::{self, Uninterruptible};
-use super::observed::{Observed, Observer};
 use super::plan::{Cause, Plan, Situation, plan};
 use super::resize::Retry;
 use super::storage::Storage;
-use super::{Shared, Wish, execute, spec};
-use crate::admission::Admission;
-use crate::container::downward::Surroundings;
+use super::{Shared, execute};
+use crate::back_off::BackOff;
 use crate::cri::RuntimeError;
+use crate::downward::Surroundings;
+use crate::eviction_order::Eviction;
 use crate::identity::container_hash;
+use crate::mirror;
+use crate::observed::{Observed, Observer};
 use crate::probes::Probes;
-use crate::static_pods;
+use crate::spec::{self, Wish, is_final};
 use crate::status::publisher::{Publisher, Report};
-use crate::status::{self, Failure, is_final};
+use crate::status::{self, Failure};
 
 /// After the runtime refused or did not answer; doubles with each failure in a row.
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
@@ -258,7 +259,7 @@ impl Worker {
     pub(super) fn take_eviction(&mut self, pod: &Pod) {
         let order = self.orders.borrow().clone();
         if let Some(order) = order.filter(|order| self.eviction.as_ref() != Some(order)) {
-            if !static_pods::is_static(pod) {
+            if !mirror::is_static(pod) {
                 order.save(&self.shared.settings.pod_folder(&self.uid));
             }
             self.eviction = Some(order);

@@ -27,15 +27,16 @@ use process::Drain;
 use serde_json::{Value, json};
 
 use super::storage::Storage;
-use super::{Ledger, Pods, Shared, Wish, relist};
+use super::{Ledger, Pods, Shared, relist};
 use crate::cgroups::Cgroups;
 use crate::cluster::{Answer, Cluster};
-use crate::container::downward::Surroundings;
 use crate::cri::fake::Fake;
+use crate::downward::Surroundings;
 use crate::events::Events;
 use crate::images::Images;
 use crate::node::Facts;
 use crate::settings::Settings;
+use crate::spec::Wish;
 use crate::static_pods;
 use crate::volumes::Volumes;
 use crate::volumes::watches::Watches;

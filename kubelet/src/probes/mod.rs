@@ -19,9 +19,8 @@ use tracing::{Instrument, info_span};
 
 use crate::cri::Runtime;
 use crate::events::Events;
-use crate::pods::observed::{Instance, Life, Observed};
-use crate::pods::plan::Verdicts;
-use crate::pods::spec::{self, Role};
+use crate::observed::{Instance, Life, Observed, Verdicts};
+use crate::spec::{self, Role};
 use crate::status::condition;
 
 use probe::Prober;

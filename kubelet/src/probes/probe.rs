@@ -18,7 +18,7 @@ use crate::cri::Runtime;
 use crate::cri::message::ExecSyncRequest;
 use crate::events::Events;
 use crate::metrics;
-use crate::pods::spec::Role;
+use crate::spec::Role;
 
 /// A container that is not ready yet is asked again this soon, then at doubling intervals up to its
 /// period: most servers listen within a moment.

@@ -23,8 +23,8 @@ use crate::cri::Runtime;
 use crate::cri::message::{ContainerState, ContainerStatusRequest};
 use crate::logs::line::Stream;
 use crate::logs::read::{Wanted, send};
-use crate::pods::observed::{Instance, Life, Observer};
-use crate::pods::spec::{self, Role};
+use crate::observed::{Instance, Life, Observer};
+use crate::spec::{self, Role};
 
 /// Parts of a log that wait for a slow reader.
 const PARTS: usize = 16;
@@ -91,7 +91,7 @@ fn chosen(pod: &Pod, all: Vec<Instance>, container: &str, previous: bool) -> Opt
         all.into_iter().filter(|one| one.name == container && one.life != Life::Created).peekable();
     let pod_spec = spec::of(pod);
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let may_restart = pod.metadata.deletion_timestamp.is_none() && !crate::status::is_final(phase);
+    let may_restart = pod.metadata.deletion_timestamp.is_none() && !crate::spec::is_final(phase);
     let is_replaced = |newest: &Instance| {
         let found = spec::find(pod_spec, container)
             .filter(|(role, _)| may_restart && *role != Role::Ephemeral && newest.life == Life::Exited);

@@ -30,8 +30,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::node::usage;
-use crate::pods::{Pods, spec};
+use crate::pods::Pods;
 use crate::settings::Settings;
+use crate::spec;
 
 /// What all handlers share.
 #[derive(Clone)]

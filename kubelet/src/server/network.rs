@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use crate::cgroups::Cgroups;
-use crate::pods::spec;
+use crate::spec;
 
 /// The node's ends of pods' links.
 const IGNORED: [&str; 3] = ["veth", "cali", "lxc"];

@@ -13,9 +13,9 @@ use nix::sys::statvfs::statvfs;
 use serde_json::{Value, json};
 
 use super::{Handlers, Refusal, network};
+use crate::disk_usage::PodStorage;
 use crate::node::machine;
-use crate::node::storage::{Disk, PodStorage};
-use crate::node::usage::{self, Use, node_memory};
+use crate::node::usage::{self, Disk, Use, node_memory};
 
 fn by_pod(all: Vec<Use>) -> BTreeMap<(String, String, String), Vec<Use>> {
     let mut pods = BTreeMap::<_, Vec<Use>>::new();

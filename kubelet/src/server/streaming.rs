@@ -13,7 +13,7 @@ use tracing::debug;
 use super::{Handlers, InPath, Refusal};
 use crate::cri::RuntimeError;
 use crate::cri::message::{AttachRequest, ExecRequest, ExecSyncRequest, PortForwardRequest};
-use crate::pods::observed::{Life, Observed, Observer};
+use crate::observed::{Life, Observed, Observer};
 
 type Parameters = Query<Vec<(String, String)>>;
 
@@ -97,7 +97,7 @@ pub(crate) async fn attach(
     let pod = path.container(&handlers.pods)?;
     let container_id = running(&handlers, &path).await?;
     // Whether it has a terminal was settled when it was made.
-    let found = crate::pods::spec::find(crate::pods::spec::of(&pod), &path.container);
+    let found = crate::spec::find(crate::spec::of(&pod), &path.container);
     let tty = found.is_some_and(|(_, container)| container.tty == Some(true));
     let wanted = AttachRequest { container_id, stdin, tty, stdout, stderr: stderr && !tty };
     let answer = handlers.pods.shared().runtime.attach(wanted).await.map_err(runtime_refusal)?;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 
 use super::Handlers;
-use crate::pods::spec;
+use crate::spec;
 use crate::volumes::{ClaimRef, Usage};
 
 type Gauge = (&'static str, &'static str, fn(&Usage) -> Option<u64>);

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::NO_RESOLV_CONF;
 use super::fields::{self, Form};
-use crate::eviction::{DEFAULT_HARD, Signal};
+use crate::thresholds::{DEFAULT_HARD, Signal};
 
 const TYPE: [(&str, &str); 2] =
     [("apiVersion", "kubelet.config.k8s.io/v1beta1"), ("kind", "KubeletConfiguration")];

@@ -9,67 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
-use crate::pods::{Pods, spec};
-use crate::static_pods;
-use crate::status::has_final_phase;
+use crate::mirror;
+use crate::node::shutdown::{Deadlines, Shutdown, is_critical};
+use crate::pods::Pods;
+use crate::spec::has_final_phase;
 
-/// The priority of `system-cluster-critical`.
-pub(crate) const CRITICAL: i32 = 2_000_000_000;
 /// How long the API server gets to store the last statuses; it may be down already.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 /// Pauses between tries to reach logind, doubling from the first to the second.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-
-/// When pods that still run are killed.
-#[derive(Clone, Copy, Debug)]
-struct Deadlines {
-    regular: Instant,
-    /// `None` until it is their turn.
-    critical: Option<Instant>,
-}
-
-/// Whether the node is shutting down, and how far that is. Clones share the state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Shutdown(watch::Sender<Option<Deadlines>>);
-
-impl Shutdown {
-    /// Whether the node is shutting down.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.0.borrow().is_some()
-    }
-
-    /// When the pod must be gone; `None` while it may run on.
-    pub(crate) fn deadline(&self, pod: &Pod) -> Option<Instant> {
-        let deadlines = (*self.0.borrow())?;
-        if is_critical(pod) { deadlines.critical } else { Some(deadlines.regular) }
-    }
-
-    /// Completes once the pod has a [`Self::deadline`], with it. Cancel-safe.
-    pub(crate) async fn due(&self, pod: &Pod) -> Instant {
-        let mut changes = self.0.subscribe();
-        loop {
-            if let Some(deadline) = self.deadline(pod) {
-                return deadline;
-            }
-            changes.changed().await.expect("`self` holds the sender");
-        }
-    }
-
-    /// Completes at the next change after this call.
-    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
-        let mut changes = self.0.subscribe();
-        async move { _ = changes.changed().await }
-    }
-}
-
-fn is_critical(pod: &Pod) -> bool {
-    spec::of(pod).priority >= Some(CRITICAL)
-}
 
 /// Follows logind and ends the pods when it announces a shutdown.
 pub(crate) struct Manager {
@@ -159,7 +112,7 @@ impl Manager {
 
     /// Waits until the API server shows the pods as ended and the node as not ready.
     async fn reported(&self) {
-        let is_stored = |pod: &Arc<Pod>| has_final_phase(pod) || static_pods::is_static(pod);
+        let is_stored = |pod: &Arc<Pod>| has_final_phase(pod) || mirror::is_static(pod);
         until(|| self.pods.list().iter().all(is_stored)).await;
         let shared = self.pods.shared();
         while let Ok(Some(node)) = shared.ledger.node(&shared.node.name).await {

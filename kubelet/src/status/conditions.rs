@@ -5,8 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec, Po
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{Facts, condition, of_container, restart_all};
-use crate::admission::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
-use crate::pods::spec;
+use crate::spec;
 
 /// There is a sandbox with an address, so containers can be started.
 pub(crate) const READY_TO_START: &str = "PodReadyToStartContainers";
@@ -190,3 +189,9 @@ fn initialized(facts: &Facts<'_>, status: &PodStatus) -> Verdict {
         no("ContainersNotInitialized", listed("incomplete", &incomplete))
     }
 }
+
+/// Condition of a pod whose cgroups do not have the allocated resources yet.
+pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+
+/// Condition of a pod whose spec asks for other resources than are allocated to it.
+pub(crate) const RESIZE_PENDING: &str = "PodResizePending";

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{Facts, find, resources, restart_all};
-use crate::pods::observed::{Instance, Life};
-use crate::pods::spec::{self, Role};
+use crate::observed::{Instance, Life};
+use crate::spec::{self, Role};
 
 /// Why a container could not be started.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{condition, conditions};
-use crate::pods::Eviction;
+use crate::eviction_order::Eviction;
 
 const CONDITION: &str = "DisruptionTarget";
 const BY_KUBELET: &str = "TerminationByKubelet";

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{conditions, disruption, find, is_final, restart_all};
-use crate::pods::spec::{self, Role};
-use crate::static_pods;
+use super::{conditions, disruption, find, restart_all};
+use crate::mirror;
+use crate::spec::{self, Role, is_final};
 
 /// The status to store. Conditions of other writers are theirs, as the API server has them; and
 /// while containers may still run, a pod does not take a final phase: resources that it holds would
@@ -28,7 +28,7 @@ pub(crate) fn merged(pod: &Pod, ours: &PodStatus, may_run: bool) -> PodStatus {
     status.resize.clone_from(&api.resize);
     status.start_time = api.start_time.or(status.start_time);
     let keeps_phase = if is_final(api.phase.as_deref()) {
-        status.phase != api.phase && !static_pods::is_mirror(pod)
+        status.phase != api.phase && !mirror::is_mirror(pod)
     } else {
         may_run && is_final(status.phase.as_deref())
     };

@@ -22,10 +22,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::admission::Lag;
-use crate::pods::observed::{Life, Observed};
-use crate::pods::plan::{Verdicts, sandbox_needed};
-use crate::pods::spec::{self, Role};
+use crate::allocation::lag::Lag;
+use crate::observed::{Life, Observed, Verdicts, sandbox_needed};
+use crate::spec::{self, Role, is_final};
 
 pub(crate) use containers::Failure;
 
@@ -51,16 +50,6 @@ pub(crate) struct Facts<'a> {
     pub(crate) ended: bool,
     /// The time.
     pub(crate) now: Timestamp,
-}
-
-/// Phases that a pod never leaves.
-pub(crate) fn is_final(phase: Option<&str>) -> bool {
-    matches!(phase, Some("Succeeded" | "Failed"))
-}
-
-/// Whether the stored pod has such a phase, whoever wrote it.
-pub(crate) fn has_final_phase(pod: &Pod) -> bool {
-    pod.status.as_ref().is_some_and(|status| is_final(status.phase.as_deref()))
 }
 
 /// The status of this moment.

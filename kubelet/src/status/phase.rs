@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, PodSpec, PodStatus};
 
 use super::{exit_of, of_container, restarts};
-use crate::pods::spec;
+use crate::spec;
 
 #[derive(Default)]
 struct Count {

@@ -13,10 +13,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 
-use super::{is_final, merge};
-use crate::cluster::Cluster;
-use crate::pods::Wish;
-use crate::static_pods;
+use super::merge;
+use crate::cluster::{self, Cluster};
+use crate::mirror;
+use crate::spec::{Wish, is_final};
 
 const RETRY: Duration = Duration::from_millis(200);
 const RETRY_MOST: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ impl Publisher {
         // A mirror goes with its static pod; other pods are gone already.
         let is_removed = matches!(*self.wish.borrow(), Wish::Remove(_));
         if let Some(mirror) = mirror.filter(|_| is_removed) {
-            static_pods::delete_mirror(&*self.cluster, &mirror).await;
+            cluster::delete_mirror(&*self.cluster, &mirror).await;
         }
     }
 
@@ -73,7 +73,7 @@ impl Publisher {
                 report.clone()
             };
             let Wish::Run(pod) = self.wish.borrow_and_update().clone() else { return };
-            let is_static = static_pods::is_static(&pod);
+            let is_static = mirror::is_static(&pod);
             written.take_if(|(_, expiry)| *expiry <= Instant::now());
             let own = written.as_ref().map(|(own, _)| &**own).filter(|own| own.revision() > pod.revision());
             let outcome = if is_static {

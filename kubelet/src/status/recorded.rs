@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::ContainerStatus;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods::observed::{Instance, Life, Sandbox};
+use crate::observed::{Instance, Life, Sandbox};
 
 fn recordings() -> Vec<(String, Vec<Value>)> {
     let root = PathBuf::from(std::env::var_os("WINDLASS_RECORDINGS").expect("WINDLASS_RECORDINGS is set"));

@@ -6,9 +6,10 @@ use api::pod::{Amounts, Side, total};
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use crate::admission::{Lag, corrected, set_amount};
-use crate::container::resources::{Size, pod_limits};
-use crate::pods::observed::{Instance, Life};
+use crate::allocation::lag::Lag;
+use crate::allocation::{corrected, set as set_amount};
+use crate::observed::{Instance, Life};
+use crate::resources::{Size, pod_limits};
 
 type Texts = BTreeMap<String, Quantity>;
 

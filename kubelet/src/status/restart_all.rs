@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{PodSpec, PodStatus};
 
 use super::{Facts, condition};
-use crate::pods::spec;
+use crate::spec;
 
 /// The condition that is true from the triggering exit until the last container is removed.
 pub(super) const CONDITION: &str = "AllContainersRestarting";

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodS
 
 use super::{containers_of, find};
 use crate::metrics;
-use crate::pods::spec::Role;
+use crate::spec::Role;
 
 /// Adds what `new` shows and `old` did not to `kubelet_terminated_containers_total`.
 pub(crate) fn count(old: &PodStatus, new: &PodStatus) {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::{Fault, Mounted, Volumes};
-use crate::container::downward::Surroundings;
+use crate::downward::Surroundings;
 
 /// The result of a refresh. It closes without one if the pod's volumes are mounted or released meanwhile.
 pub(crate) type Refresh = oneshot::Receiver<Result<Mounted, Vec<Fault>>>;

@@ -9,7 +9,7 @@ use super::source::{self, Claim, VolumeSource};
 use super::stats::Method;
 use super::{Purpose, Ready, Volumes, csi, folders, host_path, local, nfs, ownership, unmount};
 use crate::cluster::{Cluster, beside};
-use crate::pods::spec;
+use crate::spec;
 
 /// Keeps a claim that is being deleted until no pod uses it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";

@@ -7,7 +7,7 @@ use std::path::Path;
 use client::Object;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::pods::spec;
+use crate::spec;
 
 /// What the file tells of the pod.
 pub(crate) struct Names<'a> {

@@ -1,6 +1,5 @@
 //! Makes a pod's volumes, keeps their contents fresh, and takes them away.
 
-pub(crate) mod dns;
 pub(crate) mod hosts;
 pub(crate) mod image;
 pub(crate) mod nested;
@@ -40,9 +39,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use tracing::warn;
 
 use crate::cluster::Cluster;
-use crate::container::downward::Surroundings;
 use crate::cri::message::Device;
-use crate::pods::spec;
+use crate::downward::Surroundings;
+use crate::spec;
 
 use needs::{group, is_external, mounted_names, shows_what_changes};
 use source::{Projected, VolumeSource};

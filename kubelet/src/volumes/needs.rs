@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::Mounted;
 use super::watches::Source;
-use crate::pods::spec;
+use crate::spec;
 
 /// The objects that the pod's volumes show.
 pub(crate) fn sources(pod: &Pod) -> impl Iterator<Item = (Source, String)> {

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cri::message::Mount;
-use crate::pods::spec;
+use crate::spec;
 
 /// Creates the directories above the mount points in the named volume, which is at `path`. Done before its
 /// files are written: a directory among those is replaced with each update, and would take the mount along.

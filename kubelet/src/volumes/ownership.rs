@@ -11,7 +11,7 @@ use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use nix::unistd::{Gid, fchownat};
 
 use super::{blocking, group, tree};
-use crate::pods::spec;
+use crate::spec;
 
 const FILE_BITS: u32 = 0o660;
 const DIRECTORY_BITS: u32 = 0o2770;

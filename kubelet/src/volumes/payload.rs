@@ -9,10 +9,9 @@ use k8s_openapi::api::core::v1::{
 
 use super::source::Projected;
 use super::tokens::Tokens;
-use crate::cluster::{Cluster, beside};
-use crate::container::downward::{self, Surroundings};
-use crate::container::environment::{no_config_map, no_secret};
-use crate::pods::spec;
+use crate::cluster::{Cluster, beside, no_config_map, no_secret};
+use crate::downward::{self, Surroundings};
+use crate::spec;
 
 /// A file of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,8 +173,7 @@ impl Sources<'_> {
 
 /// The user that all containers of the pod run as, if its specification says so.
 fn single_user(pod: &Pod) -> Option<u32> {
-    let mut users =
-        spec::all(spec::of(pod)).map(|(_, one)| crate::container::security::effective(pod, &one).run_as_user);
+    let mut users = spec::all(spec::of(pod)).map(|(_, one)| crate::spec::effective(pod, &one).run_as_user);
     let first = users.next().flatten()?;
     users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok()).flatten()
 }

@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::source::{self, VolumeSource};
 use super::{Volumes, blocking, csi, folders, tree};
-use crate::pods::spec;
+use crate::spec;
 
 /// A measurement is used at least this long.
 const FRESH: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, beside};
-use crate::pods::spec;
+use crate::spec;
 
 /// Lifetime of a token that names none, in seconds.
 const LIFETIME: i64 = 3600;

@@ -19,7 +19,7 @@ use crate::cri::message::{
 };
 use crate::cri::{Runtime, RuntimeError};
 use crate::identity::{CONTAINER_NAME, POD_UID};
-use crate::pods::spec;
+use crate::spec;
 use topology::Topology;
 
 pub(super) use set::CpuSet;

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest, Po
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::{Deserialize, Serialize};
 
-use crate::pods::spec;
+use crate::spec;
 
 /// A claim that drivers were asked to prepare.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProject
 
 use super::config::{CacheType, TokenAttributes};
 use crate::cluster::beside;
-use crate::pods::spec;
+use crate::spec;
 use crate::volumes::tokens::Tokens;
 
 /// The shortest lifetime that the API server grants.

@@ -15,7 +15,7 @@ use crate::cri::message::{
 use crate::cri::{Answer, Runtime};
 use crate::events::Events;
 use crate::images::Images;
-use crate::pods::spec::Role;
+use crate::spec::Role;
 
 /// Every service account has two annotations, and a token is named after its pod and audience.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use crate::cgroups::Cgroups;
 use crate::cri::message::Container;
 use crate::identity::{CONTAINER_NAME, POD_UID};
 use crate::node::{machine, usage};
-use crate::pods::spec;
+use crate::spec;
 
 const LAST_SEEN: Family = ("container_last_seen", "When the cgroup was read, in seconds since the epoch.");
 const STARTED: Family = ("container_start_time_seconds", "When the container was created, since the epoch.");

@@ -16,7 +16,7 @@ use proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVo
 use super::driver::Capabilities;
 use super::record::{Record, sha256};
 use crate::cluster::beside;
-use crate::pods::spec;
+use crate::spec;
 
 /// A CSI volume as a pod wants it.
 #[derive(Clone, Debug)]

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::test_driver::{NAME, TestDriver};
-use crate::container::downward::Surroundings;
+use crate::downward::Surroundings;
 use crate::events::Events;
 use crate::plugins::Watcher;
 use crate::volumes::{Flags, Ready, Start, Volumes, unmount};

@@ -10,7 +10,7 @@ use tonic::Code;
 
 use super::test_driver::NAME;
 use super::test_node::{TestNode, eventually, pod};
-use crate::container::downward::Surroundings;
+use crate::downward::Surroundings;
 
 const IN_USE: &str = "kubernetes.io/csi/test.csi^h";
 const WHOLE_LIFE: [&str; 4] = ["Stage", "Publish", "Unpublish", "Unstage"];

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::node::pressure::is_critical;
-use crate::pods::ledger::requested;
-use crate::pods::spec;
+use crate::resources::requested;
+use crate::spec::{self, is_critical};
 
 /// How much is missing, by resource.
 pub(crate) type Shortages = Vec<(String, i64)>;
@@ -73,7 +72,7 @@ fn without<'a>(missing: &Shortages, pods: impl Iterator<Item = &'a Arc<Pod>> + C
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shutdown::CRITICAL;
+    use crate::spec::CRITICAL;
     use serde_json::json;
 
     fn pod(name: &str, qos: &str, milli: i64, priority: i32) -> Arc<Pod> {

@@ -1,5 +1,7 @@
 //! What the runtime has of a pod.
 
+pub(crate) mod termination_message;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -12,8 +14,7 @@ use crate::cri::message::{
     ListPodSandboxRequest, NamespaceMode, PodSandboxFilter, PodSandboxState, PodSandboxStatusRequest,
 };
 use crate::cri::{Runtime, RuntimeError};
-use crate::identity;
-use crate::pods::{spec, termination_message};
+use crate::{identity, spec};
 
 /// A sandbox of the pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,4 +301,24 @@ fn instance(status: ContainerStatus, sandbox: &str) -> Instance {
 
 fn timestamp(nanoseconds: i64) -> Timestamp {
     Timestamp::from_nanosecond(i128::from(nanoseconds)).unwrap_or_default()
+}
+
+/// What the probes of one running container have found; `None` while they have no verdict.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Verdicts {
+    /// Startup probe.
+    pub(crate) started: Option<bool>,
+    /// Liveness probe.
+    pub(crate) alive: Option<bool>,
+    /// Readiness probe.
+    pub(crate) ready: Option<bool>,
+}
+
+/// Whether the pod needs a new sandbox, and the attempt number that it would have.
+pub(crate) fn sandbox_needed(spec: &PodSpec, observed: &Observed) -> Option<u32> {
+    let Some(newest) = observed.sandboxes.first() else { return Some(0) };
+    let on_host = spec::on_host_network(spec);
+    let several = observed.sandboxes.iter().filter(|sandbox| sandbox.ready).count() > 1;
+    let usable = newest.ready && newest.host_network == on_host && (on_host || !newest.addresses.is_empty());
+    (several || !usable).then_some(newest.attempt + 1)
 }

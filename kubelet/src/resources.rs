@@ -2,12 +2,12 @@
 
 use api::pod::{Amounts, Side, total};
 use api::quantity::Quantity;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde::{Deserialize, Serialize};
 
-use crate::cgroups::UNLIMITED;
 use crate::cri::message::LinuxContainerResources;
-use crate::pods::spec;
+use crate::spec;
 
 /// Microseconds over which a CPU quota counts.
 pub(crate) const PERIOD: i64 = 100_000;
@@ -180,6 +180,22 @@ pub(crate) fn oom_score_adj(pod_spec: &PodSpec, qos: &str, container: &Container
     }
     own.clamp(BEST_EFFORT + GUARANTEED, BEST_EFFORT - 1)
 }
+
+/// What the pod takes of a resource: millicores of CPU, else whole units.
+pub(crate) fn requested(pod: &Pod, resource: &str) -> i64 {
+    if resource == "pods" {
+        return 1;
+    }
+    total(spec::of(pod), Side::Requests).get(resource).map_or(0, |quantity| units(resource, *quantity))
+}
+
+/// Millicores of CPU, and whole units of anything else.
+pub(crate) fn units(resource: &str, quantity: Quantity) -> i64 {
+    if resource == "cpu" { quantity.milli() } else { quantity.value() }
+}
+
+/// Lifts a limit, where 0 leaves it as it is.
+pub(crate) const UNLIMITED: i64 = -1;
 
 #[cfg(test)]
 mod tests {

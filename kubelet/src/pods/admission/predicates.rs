@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use client::Object;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
-use super::Rejection;
 use crate::container::security::groups_policy;
 use crate::cri::message::{StatusResponse, SupplementalGroupsPolicy};
-use crate::pods::spec;
+use crate::rejection::Rejection;
+use crate::spec;
 
 /// Rejects a pod that is not for Linux, by its label or its `os` field.
 pub(super) fn operating_system(pod: &Pod) -> Result<(), Rejection> {

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
 use serde::{Deserialize, Serialize};
 
-use crate::container::resources::Size;
-use crate::pods::observed::{Life, Observed};
-use crate::pods::spec;
+use crate::observed::{Life, Observed};
+use crate::resources::Size;
+use crate::spec;
 
 /// What a running container still has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl Lag {
     }
 
     /// Takes a change of the allocated resources.
-    pub(super) fn note(&mut self, before: &PodSpec, after: &PodSpec, observed: &Observed) {
+    pub(crate) fn note(&mut self, before: &PodSpec, after: &PodSpec, observed: &Observed) {
         if !observed.sandboxes.is_empty() {
             self.pod.get_or_insert_with(|| Size::of_pod(before));
         }
@@ -54,7 +54,7 @@ impl Lag {
     }
 
     /// Forgets the containers that have ended; true if there were any.
-    pub(super) fn retain_running(&mut self, observed: &Observed) -> bool {
+    pub(crate) fn retain_running(&mut self, observed: &Observed) -> bool {
         let before = self.containers.len();
         self.containers
             .retain(|id, _| observed.containers.iter().any(|one| one.id == *id && one.life != Life::Exited));

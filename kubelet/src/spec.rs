@@ -1,8 +1,13 @@
 //! Reading a pod's specification: its containers by role, and when they are to be started again.
 
 use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
 
+use k8s_openapi::api::core::v1::SecurityContext;
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
+
+use crate::mirror;
 
 /// The action of a restart rule that restarts the whole pod in place.
 pub(crate) const RESTART_ALL: &str = "RestartAllContainers";
@@ -121,6 +126,64 @@ pub(crate) fn matching_rule(container: &Container, exit_code: i32) -> Option<&st
 pub(crate) fn restarts_when_killed(container: &Container, spec: &PodSpec) -> bool {
     container.restart_policy.as_deref().or(spec.restart_policy.as_deref()) != Some("Never")
 }
+
+/// The priority of `system-cluster-critical`.
+pub(crate) const CRITICAL: i32 = 2_000_000_000;
+
+/// Whether the pod is static or has a system priority. Such a pod is never evicted.
+pub(crate) fn is_critical(pod: &Pod) -> bool {
+    mirror::is_static(pod) || of(pod).priority >= Some(CRITICAL)
+}
+
+/// Phases that a pod never leaves.
+pub(crate) fn is_final(phase: Option<&str>) -> bool {
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Whether the stored pod has such a phase, whoever wrote it.
+pub(crate) fn has_final_phase(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| is_final(status.phase.as_deref()))
+}
+
+/// What is wanted of a pod's worker.
+#[derive(Clone, Debug)]
+pub(crate) enum Wish {
+    /// To make the pod what its specification says; with a deletion timestamp, to end it.
+    Run(Arc<Pod>),
+    /// To leave nothing of it on this node. The pod as it was last known, if it ever was.
+    Remove(Option<Arc<Pod>>),
+}
+
+/// The container's security context with the pod's where it says nothing.
+pub(crate) fn effective(pod: &Pod, container: &Container) -> SecurityContext {
+    let own = container.security_context.clone().unwrap_or_default();
+    let of_pod = of(pod).security_context.clone().unwrap_or_default();
+    SecurityContext {
+        run_as_user: own.run_as_user.or(of_pod.run_as_user),
+        run_as_group: own.run_as_group.or(of_pod.run_as_group),
+        run_as_non_root: own.run_as_non_root.or(of_pod.run_as_non_root),
+        se_linux_options: own.se_linux_options.or(of_pod.se_linux_options),
+        seccomp_profile: own.seccomp_profile.or(of_pod.seccomp_profile),
+        app_armor_profile: own.app_armor_profile.or(of_pod.app_armor_profile),
+        ..own
+    }
+}
+
+/// The grace period that the deletion, or else the pod itself, gives.
+pub(crate) fn grace(pod: &Pod) -> Duration {
+    let seconds = pod.metadata.deletion_grace_period_seconds.or(of(pod).termination_grace_period_seconds);
+    seconds.map_or(LEAST_GRACE, bounded)
+}
+
+pub(crate) fn bounded(seconds: i64) -> Duration {
+    Duration::from_secs(u64::try_from(seconds).unwrap_or_default()).min(MOST_GRACE)
+}
+
+/// No container gets less: it might just be about to end.
+pub(crate) const LEAST_GRACE: Duration = Duration::from_secs(2);
+
+/// Longer than any container lives, and short enough to be added to any time.
+const MOST_GRACE: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 #[cfg(test)]
 mod tests {

@@ -12,17 +12,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::{Admission, Allocation};
-use crate::container::resources::Size;
+use super::Admission;
+use crate::allocation::Allocation;
+use crate::observed::Observed;
+use crate::pods::Shared;
 use crate::pods::ledger::Pending;
-use crate::pods::observed::Observed;
-use crate::pods::{Shared, spec};
-use crate::{static_pods, status};
+use crate::resources::Size;
+use crate::status::conditions::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use crate::{mirror, spec, status};
 
-/// Condition of a pod whose spec asks for other resources than are allocated to it.
-pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
-/// Condition of a pod whose cgroups do not have the allocated resources yet.
-pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 const DEFERRED: &str = "Deferred";
 
 /// The two conditions of a pod.
@@ -46,7 +44,7 @@ impl Admission {
         let conditions = status.conditions.get_or_insert_default();
         conditions
             .retain(|condition| ![RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&condition.type_.as_str()));
-        if !status::is_final(status.phase.as_deref()) {
+        if !spec::is_final(status.phase.as_deref()) {
             conditions.extend(self.resize.pending.iter().chain(&self.resize.in_progress).cloned());
         }
     }
@@ -131,7 +129,7 @@ impl Admission {
             let message = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
             return Err(Pending::Infeasible(message.to_owned()));
         }
-        if !static_pods::is_static(pod) {
+        if !mirror::is_static(pod) {
             // It must not take the place of a pod that is not counted yet.
             shared.ledger.restored().await;
         }

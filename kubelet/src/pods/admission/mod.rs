@@ -1,11 +1,8 @@
 //! Pod admission: whether this node runs a pod, with which resources, and what it cannot honour.
 
 pub(crate) mod preemption;
-pub(crate) mod sysctls;
 
-mod allocation;
 mod fields;
-mod lag;
 mod predicates;
 mod resize;
 
@@ -21,37 +18,21 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
+use crate::allocation::Allocation;
+use crate::allocation::lag::Lag;
 use crate::cri::message::StatusRequest;
-use crate::node::pressure::is_critical;
-use crate::pods::observed::Observed;
-use crate::pods::{Evicting, Eviction, PREEMPTING, Shared, spec};
-use crate::{static_pods, status};
-
-pub(crate) use allocation::{Allocation, corrected, set as set_amount};
-pub(crate) use lag::Lag;
-pub(crate) use resize::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use crate::eviction_order::{Eviction, PREEMPTING};
+use crate::observed::Observed;
+use crate::pods::{Evicting, Shared};
+use crate::rejection::Rejection;
+use crate::spec::{self, is_critical};
+use crate::{mirror, status, sysctls};
 
 const PREEMPTED: &str = "Preempted in order to admit critical pod";
 const RETRY: Duration = Duration::from_secs(1);
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a static pod waits for the Node: it may be the API server that would serve it.
 const STATIC_POD_WAIT: Duration = Duration::from_secs(2);
-
-/// Why the node does not run a pod.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rejection {
-    /// As `OutOfcpu`.
-    pub(crate) reason: String,
-    /// The details.
-    pub(crate) message: String,
-}
-
-impl Rejection {
-    /// A rejection with the reason that `status.reason` and the event will show.
-    pub(crate) fn new(reason: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { reason: reason.into(), message: message.into() }
-    }
-}
 
 /// The admission state of one pod.
 #[derive(Default)]
@@ -125,7 +106,7 @@ impl Admission {
         let allocation =
             Allocation::load(&directory).map_or_else(|_| Allocation::of(spec::of(pod)), |loaded| loaded.0);
         let published = pod.status.clone().unwrap_or_default();
-        if pod.is_terminating() || self.is_evicted || status::is_final(published.phase.as_deref()) {
+        if pod.is_terminating() || self.is_evicted || spec::is_final(published.phase.as_deref()) {
             return Ok(allocation);
         }
         if shared.node.shutdown.has_begun() {
@@ -141,12 +122,12 @@ impl Admission {
                 retry(shared, pod, || shared.runtime.status(StatusRequest { verbose: false })).await;
             predicates::strict_groups(&runtime)?;
         }
-        if published.start_time.is_none() && !static_pods::is_static(pod) {
+        if published.start_time.is_none() && !mirror::is_static(pod) {
             shared.ledger.restored().await;
         }
         let node = read_node(shared, pod).await;
         if let Some(node) = &node {
-            if static_pods::is_static(pod) {
+            if mirror::is_static(pod) {
                 predicates::static_placement(pod, node, shared.settings.labels())?;
             } else {
                 predicates::placement(pod, node)?;
@@ -210,7 +191,7 @@ async fn read_node(shared: &Shared, pod: &Pod) -> Option<Node> {
         node.unwrap_or_else(|_| Err("timed out".to_owned()))
             .map_err(|error| format!("cannot read the Node: {error}"))
     });
-    if !static_pods::is_static(pod) {
+    if !mirror::is_static(pod) {
         return read.await;
     }
     if spec::of(pod).node_selector.is_none() && spec::of(pod).affinity.is_none() {

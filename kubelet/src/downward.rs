@@ -7,7 +7,7 @@ use client::Object;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
-use crate::pods::spec;
+use crate::spec;
 
 /// What there is to know beside the pod itself.
 #[derive(Clone, Debug, Default)]

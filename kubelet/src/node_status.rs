@@ -1,5 +1,8 @@
 //! Registers the node and keeps its status true.
 
+pub(crate) mod conditions;
+pub(crate) mod lease;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +19,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::cloud::PROVIDED_IP;
-use super::conditions;
-use super::{Facts, RuntimeHealth, machine};
 use crate::cri::Runtime;
 use crate::cri::message::{
     ListImagesRequest, RuntimeCondition, RuntimeHandler, StatusRequest, VersionRequest,
 };
+use crate::node::cloud::PROVIDED_IP;
+use crate::node::{Facts, RuntimeHealth, machine};
 use crate::pods::Shared;
 use crate::status::merge;
 

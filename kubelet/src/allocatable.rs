@@ -8,72 +8,14 @@ use api::quantity::{Notation, Quantity, canonical};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use tracing::warn;
 
-use super::{machine, usage};
-use crate::eviction::Signal;
+use crate::node::{machine, usage};
 use crate::pods::Shared;
 use crate::settings::Settings;
+use crate::thresholds::Signal;
 
-const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 const RETRY: Duration = Duration::from_secs(60);
 
 type Resources = BTreeMap<String, Text>;
-
-/// Flags of reservations.
-#[derive(Clone, Debug, clap::Args)]
-#[group(id = "reservations")]
-pub(crate) struct Flags {
-    /// What pods leave to the kubelet and the runtime: cpu, memory, ephemeral-storage or pid.
-    #[arg(long, value_name = "RESOURCE=AMOUNT,..", value_delimiter = ',', value_parser = reservation)]
-    kube_reserved: Vec<Option<(String, Quantity)>>,
-    /// What pods leave to the rest of the system.
-    #[arg(long, value_name = "RESOURCE=AMOUNT,..", value_delimiter = ',', value_parser = reservation)]
-    system_reserved: Vec<Option<(String, Quantity)>>,
-    /// Whether the cgroup of all pods is limited to what the reservations leave.
-    #[arg(long, value_name = "pods|none", default_value = "pods", value_parser = enforcement,
-          action = clap::ArgAction::Set)]
-    enforce_node_allocatable: bool,
-}
-
-impl Flags {
-    /// Whether pods together are limited to less memory than the machine has.
-    pub(crate) fn limit_memory(&self) -> bool {
-        self.enforce_node_allocatable && !self.of("memory").is_zero()
-    }
-
-    fn of(&self, resource: &str) -> Quantity {
-        let named = |all: &[Option<(String, Quantity)>]| {
-            all.iter()
-                .flatten()
-                .rfind(|(name, _)| name == resource)
-                .map(|(_, amount)| *amount)
-                .unwrap_or_default()
-        };
-        named(&self.kube_reserved) + named(&self.system_reserved)
-    }
-}
-
-/// `None` for an empty value, which scripts pass for no reservation.
-fn reservation(text: &str) -> Result<Option<(String, Quantity)>, String> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let (name, amount) = text.split_once('=').ok_or("must be as RESOURCE=AMOUNT")?;
-    if !RESERVABLE.contains(&name) {
-        return Err(format!("{name:?} cannot be reserved, only {}", RESERVABLE.join(", ")));
-    }
-    match Quantity::parse(amount).map_err(|error| format!("{amount:?}: {error}"))? {
-        parsed if parsed < Quantity::default() => Err(format!("{amount} must not be negative")),
-        parsed => Ok(Some((name.to_owned(), parsed))),
-    }
-}
-
-fn enforcement(text: &str) -> Result<bool, String> {
-    match text.split(',').find(|name| !["pods", "none", ""].contains(name)) {
-        Some(name) => Err(format!("{name} is not supported, only pods or none")),
-        None if text.contains("pods") && text.contains("none") => Err("none must stand alone".to_owned()),
-        None => Ok(text.contains("pods")),
-    }
-}
 
 /// The Node's allocatable: capacity less reservations and hard eviction thresholds; memory also less huge pages.
 /// Fails if more is reserved than there is.

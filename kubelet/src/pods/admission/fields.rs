@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use crate::pods::Shared;
-use crate::pods::spec::{self, Role};
+use crate::spec::{self, Role};
 
 const NO_SELINUX: &str = "SELinux is not enabled on this node";
 const NO_WINDOWS: &str = "has no effect on Linux";

@@ -25,13 +25,13 @@ pub(crate) struct Flags {
     eviction_soft_grace_period: Vec<(Signal, Duration)>,
     /// Most time that a pod gets to end when a soft threshold evicts it; if negative, the pod's own.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
-    pub(super) eviction_max_pod_grace_period: i64,
+    pub(crate) eviction_max_pod_grace_period: i64,
     /// How far above its threshold a signal must rise before evictions stop.
     #[arg(long, value_name = "SIGNAL=AMOUNT,..", value_delimiter = ',', value_parser = minimum_reclaim)]
     eviction_minimum_reclaim: Vec<(Signal, Amount)>,
     /// How long a pressure condition stays after its thresholds were last met.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
-    pub(super) eviction_pressure_transition_period: Duration,
+    pub(crate) eviction_pressure_transition_period: Duration,
 }
 
 /// Something that a node can run out of.
@@ -65,7 +65,7 @@ const SIGNALS: [(Signal, &str); 7] = [
 
 /// What pods use of a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Resource {
+pub(crate) enum Resource {
     Memory,
     Storage,
     Inodes,
@@ -91,12 +91,12 @@ pub(crate) struct Thresholds {
 
 /// One threshold with all that the flags say about it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Threshold {
-    pub(super) signal: Signal,
-    pub(super) least: Amount,
+pub(crate) struct Threshold {
+    pub(crate) signal: Signal,
+    pub(crate) least: Amount,
     /// Zero for a hard threshold.
-    pub(super) grace: Duration,
-    pub(super) minimum_reclaim: Option<Amount>,
+    pub(crate) grace: Duration,
+    pub(crate) minimum_reclaim: Option<Amount>,
 }
 
 impl Flags {
@@ -122,7 +122,7 @@ impl Flags {
 
     /// All thresholds, the most urgent first. Where pods have less memory than the machine, the hard memory
     /// threshold applies to theirs too.
-    pub(super) fn thresholds(&self, has_reserved_memory: bool) -> Vec<Threshold> {
+    pub(crate) fn thresholds(&self, has_reserved_memory: bool) -> Vec<Threshold> {
         let threshold = |&(signal, least): &(Signal, Amount), grace| Threshold {
             signal,
             least,
@@ -148,22 +148,22 @@ fn last<T: Copy>(pairs: &[(Signal, T)], signal: Signal) -> Option<T> {
 }
 
 impl Threshold {
-    pub(super) fn is_hard(&self) -> bool {
+    pub(crate) fn is_hard(&self) -> bool {
         self.grace.is_zero()
     }
 
     /// Lower is more urgent: memory before the rest, and within each, hard before soft.
-    pub(super) fn urgency(&self) -> (bool, bool) {
+    pub(crate) fn urgency(&self) -> (bool, bool) {
         (self.signal.resource() != Resource::Memory, !self.is_hard())
     }
 }
 
 impl Signal {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         SIGNALS.iter().find(|(signal, _)| *signal == self).expect("every signal has a name").1
     }
 
-    pub(super) fn resource(self) -> Resource {
+    pub(crate) fn resource(self) -> Resource {
         match self {
             Self::Memory | Self::AllocatableMemory => Resource::Memory,
             Self::NodeFs | Self::ImageFs => Resource::Storage,
@@ -172,7 +172,7 @@ impl Signal {
         }
     }
 
-    pub(super) fn is_of_images(self) -> bool {
+    pub(crate) fn is_of_images(self) -> bool {
         matches!(self, Self::ImageFs | Self::ImageFsInodes)
     }
 }
@@ -189,7 +189,7 @@ impl FromStr for Signal {
 
 impl Resource {
     /// As messages and pods' requests name it.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
             Self::Storage => "ephemeral-storage",
@@ -198,7 +198,7 @@ impl Resource {
         }
     }
 
-    pub(super) fn is_disk(self) -> bool {
+    pub(crate) fn is_disk(self) -> bool {
         matches!(self, Self::Storage | Self::Inodes)
     }
 }
@@ -275,13 +275,13 @@ fn minimum_reclaim(text: &str) -> Result<(Signal, Amount), String> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use clap::Parser;
 
     use super::*;
     use crate::settings::Settings;
 
-    pub(in crate::eviction) fn flags(text: &str) -> Result<Flags, String> {
+    pub(crate) fn flags(text: &str) -> Result<Flags, String> {
         let arguments = ["kubelet"].into_iter().chain(text.split_whitespace());
         let flags = Settings::try_parse_from(arguments).map_err(|error| error.to_string())?.eviction;
         flags.validate().map(|()| flags)

@@ -2,25 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Add;
-use std::path::PathBuf;
 
 use client::Object;
 use k8s_openapi::api::core::v1::Pod;
-use tracing::debug;
 
-use super::usage::Use;
-use crate::logs;
-use crate::pods::{Shared, spec};
-use crate::volumes::{self, VolumeStats};
-
-/// Space and inodes in use.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Disk {
-    /// Allocated bytes.
-    pub(crate) bytes: u64,
-    /// Files and directories.
-    pub(crate) inodes: u64,
-}
+use crate::node::usage::{Disk, Use};
+use crate::pods::Shared;
+use crate::volumes::VolumeStats;
+use crate::{logs, spec};
 
 /// What one container keeps.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,29 +27,6 @@ pub(crate) struct PodStorage {
     pub(crate) containers: BTreeMap<String, ContainerStorage>,
     /// Its volumes of all kinds.
     pub(crate) volumes: Vec<VolumeStats>,
-}
-
-impl Disk {
-    /// Walks a directory without crossing a mount.
-    pub(crate) async fn of(directory: PathBuf) -> Self {
-        let walk = move || {
-            let found = volumes::disk_usage(&directory);
-            found.inspect_err(|error| debug!(directory = %directory.display(), %error, "cannot measure")).ok()
-        };
-        let (bytes, inodes) = tokio::task::spawn_blocking(walk).await.ok().flatten().unwrap_or_default();
-        Self { bytes, inodes }
-    }
-}
-
-impl Add for Disk {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self {
-            bytes: self.bytes.saturating_add(other.bytes),
-            inodes: self.inodes.saturating_add(other.inodes),
-        }
-    }
 }
 
 impl PodStorage {

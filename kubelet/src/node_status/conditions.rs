@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::RuntimeHealth;
-use super::pressure::Conditions;
+use crate::node::RuntimeHealth;
+use crate::node::pressure::Conditions;
 
 /// All conditions in upstream's order and words. Times of a condition that has not changed stay.
 pub(crate) fn all(
@@ -65,7 +65,7 @@ pub(crate) fn all(
 }
 
 /// The reasons of events that tell how the conditions have changed.
-pub(super) fn events(old: &NodeStatus, new: &NodeStatus) -> Vec<&'static str> {
+pub(crate) fn events(old: &NodeStatus, new: &NodeStatus) -> Vec<&'static str> {
     let of = |status: &NodeStatus, kind: &str| {
         let mut conditions = status.conditions.iter().flatten();
         conditions.find(|condition| condition.type_ == kind).map(|condition| condition.status.clone())

@@ -6,8 +6,8 @@ use client::Object;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cri::message::DnsConfig;
-use crate::pods::spec;
 use crate::settings::{NO_RESOLV_CONF, RESOLV_CONF, Settings};
+use crate::spec;
 
 /// What resolvers can take: name servers, search domains, characters of the search line.
 const SERVERS: usize = 3;

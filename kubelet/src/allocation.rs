@@ -1,5 +1,7 @@
 //! The resources allocated to a pod, which a resize of its spec does not change by itself.
 
+pub(crate) mod lag;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
@@ -14,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::warn;
 
-use super::Lag;
-use crate::container::resources::{self, Size};
-use crate::pods::observed::{Cgroup, Observed};
-use crate::pods::{checkpoint, spec};
+use crate::observed::{Cgroup, Observed};
+use crate::resources::{self, Size};
+use crate::{checkpoint, spec};
+use lag::Lag;
 
 /// The checkpoint in the pod's directory.
 const FILE: &str = "allocation.json";
@@ -38,7 +40,7 @@ impl Allocation {
 
     /// The spec's resources, corrected by those that the runtime reports. Exited containers count:
     /// after a power cut, which can tear the checkpoint, there are no others.
-    pub(super) fn observe(pod_spec: &PodSpec, observed: &Observed) -> Self {
+    pub(crate) fn observe(pod_spec: &PodSpec, observed: &Observed) -> Self {
         let mut allocation = Self::of(pod_spec);
         for container in containers(pod_spec) {
             if let Some(actual) = observed.latest(&container.name).and_then(|latest| latest.cgroup) {
@@ -60,7 +62,7 @@ impl Allocation {
     }
 
     /// The pod with these resources; borrowed if it has them already.
-    pub(super) fn apply<'a>(&self, pod: &'a Pod) -> Cow<'a, Pod> {
+    pub(crate) fn apply<'a>(&self, pod: &'a Pod) -> Cow<'a, Pod> {
         if *self == Self::of(spec::of(pod)) {
             return Cow::Borrowed(pod);
         }
@@ -76,7 +78,7 @@ impl Allocation {
     }
 
     /// Reads the checkpoint; one of another version fails with [`io::ErrorKind::Unsupported`].
-    pub(super) fn load(directory: &Path) -> io::Result<(Self, Lag)> {
+    pub(crate) fn load(directory: &Path) -> io::Result<(Self, Lag)> {
         let checkpoint = checkpoint::load(&directory.join(FILE))?;
         let lag = Option::<Lag>::deserialize(&checkpoint["lag"])?;
         Ok((Self::deserialize(&checkpoint["resources"])?, lag.unwrap_or_default()))
@@ -84,7 +86,7 @@ impl Allocation {
 
     /// Writes the checkpoint. A failure stops no pod, and only a resize is worth a `sync`: [`Self::observe`]
     /// stands in for a checkpoint that is missing or torn.
-    pub(super) fn save(&self, directory: &Path, lag: &Lag, sync: bool) {
+    pub(crate) fn save(&self, directory: &Path, lag: &Lag, sync: bool) {
         if let Err(error) =
             checkpoint::save(&directory.join(FILE), json!({"resources": self, "lag": lag}), sync)
         {
@@ -139,7 +141,7 @@ pub(crate) fn set(list: &mut Option<BTreeMap<String, Text>>, name: &str, amount:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pods::observed::{Instance, Life};
+    use crate::observed::{Instance, Life};
 
     fn sized(cpu: [&str; 2], memory: [&str; 2]) -> PodSpec {
         let [requests, limits] = [0, 1].map(|side| json!({"cpu": cpu[side], "memory": memory[side]}));

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-use super::Rejection;
+use crate::rejection::Rejection;
 
 /// Sysctls that cannot affect other pods or the node. All are namespaced since Linux 4.15.
 const SAFE: [&str; 12] = [
@@ -61,7 +61,7 @@ pub(crate) fn dotted(name: &str) -> String {
 }
 
 /// Rejects a sysctl that is not allowed, or that would be set in a namespace of the node.
-pub(super) fn check(pod_spec: &PodSpec, allowed: &[Pattern]) -> Result<(), Rejection> {
+pub(crate) fn check(pod_spec: &PodSpec, allowed: &[Pattern]) -> Result<(), Rejection> {
     for sysctl in pod_spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten()) {
         let name = dotted(&sysctl.name);
         let forbid =
