@@ -6,7 +6,7 @@ use api::selector::Labels;
 use client::{Api, Cache, Error, Object};
 use serde_json::json;
 
-use crate::controllers::live;
+use crate::live;
 
 /// What to do about the objects an owner might control.
 #[derive(Debug)]

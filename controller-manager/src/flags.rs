@@ -18,7 +18,7 @@ use process::flags::duration;
 use process::{OpsArgs, Reloading, logging::LogArgs};
 
 pub(crate) use self::horizontal_autoscaler::HorizontalAutoscalerArgs;
-use crate::controllers::token_secrets::Signer;
+use crate::token_signer::Signer;
 
 /// Runs the controllers that bring the cluster's state to what its objects ask for: workloads,
 /// endpoints, nodes, namespaces, garbage collection and the rest.
@@ -64,7 +64,7 @@ pub(crate) struct Flags {
     /// How long a node may be silent before it counts as unhealthy.
     #[arg(long, default_value = "40s", value_parser = duration)]
     pub(crate) node_monitor_grace_period: Duration,
-    /// Certificate authority that is published to every namespace for clients of the API server.
+    /// CA bundle that is published to every namespace for clients of the API server.
     /// Defaults to the kubeconfig's CA.
     #[arg(long = "root-ca-file", value_name = "FILE", value_parser = |path: &str| reloading(path, certificates))]
     root_ca: Option<Reloading<String>>,
@@ -73,10 +73,10 @@ pub(crate) struct Flags {
     #[arg(long = "service-account-private-key-file", value_name = "FILE")]
     #[arg(value_parser = |path: &str| reloading(path, Signer::read))]
     pub(crate) token_signer: Option<Reloading<Signer>>,
-    /// Certificate of the authority that signs approved certificate requests. Without it nobody signs.
+    /// Certificate of the CA that signs approved certificate requests. Without it nobody signs.
     #[arg(long, value_name = "FILE", requires = "cluster_signing_key_file")]
     cluster_signing_cert_file: Option<OsString>,
-    /// Private key of that authority.
+    /// Private key of that CA.
     #[arg(long, value_name = "FILE", requires = "cluster_signing_cert_file")]
     cluster_signing_key_file: Option<OsString>,
     /// How long signed certificates are valid; a request may ask for less.

@@ -11,9 +11,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
 
-use crate::controllers::live;
 use crate::setup::Caches;
-use crate::{claim, template_hash};
+use crate::{claim, live, template_hash};
 
 /// What an owner's present template is in terms of its history.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ mod discovery;
 mod fixtures;
 mod flags;
 mod history;
+mod live;
 mod nodes;
 mod pod_control;
 mod pods;
@@ -18,6 +19,7 @@ mod recording;
 mod setup;
 mod taints;
 mod template_hash;
+mod token_signer;
 
 use std::ffi::OsString;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::controllers::live;
+use crate::live;
 use crate::setup::{Caches, Setup};
 
 /// The pods of one controller's owners.

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::node::PKI;
+use crate::machine::PKI;
 use crate::pki::Pair;
 
 /// A kubeconfig with one cluster and one user. `name` names cluster and context.

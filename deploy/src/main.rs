@@ -12,9 +12,12 @@ mod format;
 mod image;
 mod kubeconfig;
 mod lab;
+mod machine;
+mod network;
 mod node;
 mod pki;
 mod progress;
+mod task;
 mod text;
 mod upgrade;
 
@@ -66,7 +69,7 @@ enum Command {
     Lab(lab::LabArgs),
     /// Build container images without a container engine, and load them.
     #[command(subcommand)]
-    Image(image::ImageCommand),
+    Image(commands::image::ImageCommand),
     /// Write an example application, with a README, into a directory.
     Example {
         /// The directory; it is created.
@@ -119,7 +122,7 @@ fn run(command: Command) -> Result<()> {
         Command::Node(command) => block_on(commands::node::run(command)),
         Command::Reset(args) => block_on(commands::reset::run(&args)),
         Command::Lab(args) => lab::run(args),
-        Command::Image(command) => image::run_command(command),
+        Command::Image(command) => commands::image::run_command(command),
         Command::Example { directory } => commands::example::run(&directory),
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Arguments::command(), "wladm", &mut std::io::stdout());

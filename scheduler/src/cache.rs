@@ -9,7 +9,6 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, Stor
 
 use crate::devices::{Devices, Effort};
 use crate::node::{NodeInfo, PodInfo};
-use crate::plugins::volumes::Reservation;
 
 /// The volumes side of the cluster.
 #[derive(Debug)]
@@ -281,4 +280,13 @@ pub(crate) fn offers_more(old: &Node, new: &Node) -> bool {
         || offer(old) != offer(new)
         || old.metadata.labels != new.metadata.labels
         || old.uid() != new.uid()
+}
+
+/// How a claim that waited for its first consumer gets a volume.
+#[derive(Clone, Debug)]
+pub(crate) struct Reservation {
+    pub(crate) claim: Arc<PersistentVolumeClaim>,
+    /// `None` if one is to be provisioned.
+    pub(crate) volume: Option<Arc<PersistentVolume>>,
+    pub(crate) node: String,
 }

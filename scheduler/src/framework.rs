@@ -6,7 +6,6 @@ use std::fmt::Write;
 
 use crate::cache::Snapshot;
 use crate::node::{NodeInfo, PodInfo};
-use crate::plugins::dynamic_resources;
 
 /// The highest score a node can get from one plugin.
 pub(crate) const BEST: i64 = 100;
@@ -129,7 +128,7 @@ pub(crate) struct Diagnosis {
 impl Diagnosis {
     /// Whether the attempt ended before resource claims were looked at.
     pub(crate) fn ended_early(&self) -> bool {
-        self.refusal.is_some() && !self.plugins.contains(dynamic_resources::NAME)
+        self.refusal.is_some() && !self.plugins.contains(DYNAMIC_RESOURCES)
     }
 
     /// The text of the `FailedScheduling` event, before what preemption has to say.
@@ -308,6 +307,8 @@ fn rescale(scores: &mut [i64], scale: Scale) {
         }
     }
 }
+
+pub(crate) const DYNAMIC_RESOURCES: &str = "DynamicResources";
 
 #[cfg(test)]
 mod tests {

@@ -10,7 +10,6 @@ mod plugins;
 mod preemption;
 mod queue;
 mod run;
-mod terms;
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,7 @@
 //! Pods and nodes in the form that decisions need: amounts as numbers, terms parsed once.
 
 mod requests;
+pub(crate) mod terms;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use api::pod::Amounts;
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Volume};
 
-use crate::terms::{Affinity, PodTerm};
+use terms::{Affinity, PodTerm};
 
 /// What upstream assumes of a container that asks for nothing, so that such pods spread as well.
 const ASSUMED_MILLICPU: i64 = 100;

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use process::{Drain, Health};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{Instrument, info, info_span};
 
 use self::bind_devices::ClaimLocks;
 use self::shared::Shared;
@@ -208,7 +208,8 @@ impl Scheduler {
             let begun = Instant::now();
             let snapshot = self.shared.cluster.lock().snapshot(&pod);
             ticket = ticket.wrapping_add(0x9E37_79B9_7F4A_7C15);
-            let decision = decide(&self.plugins, &pod, &snapshot, start, ticket >> 32);
+            let span = info_span!("schedule", pod = %pod.key);
+            let decision = span.in_scope(|| decide(&self.plugins, &pod, &snapshot, start, ticket >> 32));
             let result = match &decision {
                 Decision::Place { .. } => "scheduled",
                 Decision::Unfit(diagnosis) if diagnosis.error.is_some() => "error",
@@ -221,12 +222,12 @@ impl Scheduler {
             match decision {
                 Decision::Place { node, next } => {
                     start = next;
-                    self.assume_and_bind(pod, node, snapshot);
+                    span.in_scope(|| self.assume_and_bind(pod, node, snapshot));
                 }
                 Decision::Unfit(diagnosis) => {
                     let refusal = self.turn_down(&pod, &snapshot, diagnosis);
                     let teller = self.clone();
-                    drain.spawn("refuse", async move { teller.refuse(&pod, refusal).await });
+                    drain.spawn("refuse", async move { teller.refuse(&pod, refusal).await }.instrument(span));
                 }
             }
             // That work may need the thread that we run on.

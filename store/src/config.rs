@@ -78,7 +78,7 @@ pub struct Config {
     /// Whether the cluster is new or the member joins an existing one.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER_STATE", value_enum, default_value = "new")]
     pub initial_cluster_state: ClusterState,
-    /// Refuse changes of members after which too few of them would have been started.
+    /// Reject membership changes after which too few of them would have been started.
     #[arg(long, env = "ETCD_STRICT_RECONFIG_CHECK", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, value_name = "BOOL")]
     pub strict_reconfig_check: bool,
     /// Keeps clusters with the same members apart.
@@ -96,13 +96,13 @@ pub struct Config {
     /// Its key.
     #[arg(long, env = "ETCD_KEY_FILE", value_name = "PEM")]
     pub key_file: Option<PathBuf>,
-    /// CA that client certificates must come from. With it, clients without one are refused.
+    /// CA that client certificates must come from. With it, clients without one are rejected.
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE", value_name = "PEM")]
     pub trusted_ca_file: Option<PathBuf>,
     /// Take the common name of a client's certificate for its user. Needs --trusted-ca-file.
     #[arg(long, env = "ETCD_CLIENT_CERT_AUTH", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", action = clap::ArgAction::Set, value_name = "BOOL")]
     pub client_cert_auth: bool,
-    /// What callers get for their password: simple, or
+    /// Type of auth token: simple, or
     /// jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m, the same for all members.
     #[arg(long, env = "ETCD_AUTH_TOKEN", value_name = "KIND", default_value = "simple")]
     pub auth_token: TokenKind,
@@ -118,7 +118,7 @@ pub struct Config {
     /// Its key.
     #[arg(long, env = "ETCD_PEER_KEY_FILE", value_name = "PEM")]
     pub peer_key_file: Option<PathBuf>,
-    /// CA that members' certificates must come from. With it, members without one are refused.
+    /// CA that members' certificates must come from. With it, members without one are rejected.
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE", value_name = "PEM")]
     pub peer_trusted_ca_file: Option<PathBuf>,
     /// Do not start without --peer-trusted-ca-file.
@@ -131,7 +131,7 @@ pub struct Config {
     #[arg(long, env = "ETCD_CIPHER_SUITES", value_name = "NAME,..", value_delimiter = ',')]
     pub cipher_suites: Vec<String>,
 
-    /// Where /health and /metrics are answered besides the client URLs.
+    /// Where /health and /metrics are served besides the client URLs.
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_name = "URL,..", value_delimiter = ',')]
     pub listen_metrics_urls: Vec<Url>,
     /// With extensive, the time of each call is measured as well.
@@ -143,7 +143,7 @@ pub struct Config {
     /// Milliseconds without one until another member wants to lead.
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", value_name = "MS", default_value_t = 1000)]
     pub election_timeout: u64,
-    /// Let a leader answer reads without asking the others whether it still leads. They may then be stale after it was
+    /// Let a leader serve reads without asking the others whether it still leads. They may then be stale after it was
     /// paused or cut off.
     #[arg(long, env = "WINDLASS_STORE_LEASE_READS")]
     pub lease_reads: bool,

@@ -44,7 +44,7 @@ pub enum SnapshotCommand {
     Restore {
         /// The snapshot, or - for standard input.
         file: PathBuf,
-        /// Raise the revision by this much and compact it, so that every watcher has to list again. The same
+        /// Increase the revision by this much and compact it, so that every watcher has to relist. The same
         /// for all members.
         #[arg(long, value_name = "AMOUNT", value_parser = clap::value_parser!(i64).range(1..))]
         bump_revision: Option<i64>,

@@ -22,7 +22,7 @@ use servers::{Peer, Servers};
 /// What to compare, and how thoroughly.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Flags {
-    /// Folder of our programs, builds of the profile `production`.
+    /// Directory of the Windlass binaries, built with the profile `production`.
     #[arg(long, default_value = "target/production")]
     ours: PathBuf,
     /// The other API server.

@@ -13,9 +13,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use serde_json::{Value, json};
 use tracing::info;
 
-use crate::controllers::live;
 use crate::setup::Setup;
-use crate::{annotations, pods};
+use crate::{annotations, live, pods};
 
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 const TYPE: &str = "kubernetes.io/service-account-token";

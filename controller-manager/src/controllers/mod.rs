@@ -1,7 +1,6 @@
 //! One file or folder a controller: what it reads, a plain function that decides, a thin shell
 //! that acts.
 
-pub(crate) mod live;
 pub(crate) mod token_secrets;
 
 mod bootstrap_signer;

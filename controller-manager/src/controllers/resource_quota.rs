@@ -18,9 +18,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceQuotaSpec, ResourceQuotaStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
-use crate::controllers::live;
-use crate::discovery;
 use crate::setup::{Caches, Setup};
+use crate::{discovery, live};
 
 const NAME: &str = "resourcequota-controller";
 const WORKERS: usize = 5;

@@ -12,7 +12,7 @@ use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
-use crate::controllers::live;
+use crate::live;
 use crate::setup::Setup;
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";

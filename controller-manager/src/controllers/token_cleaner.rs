@@ -8,9 +8,8 @@ use client::{Api, Error, ListOptions, Object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
-use crate::batch;
-use crate::controllers::live;
 use crate::setup::Setup;
+use crate::{batch, live};
 
 const PERIOD: Duration = Duration::from_secs(60);
 pub(super) const TYPE: &str = "bootstrap.kubernetes.io/token";

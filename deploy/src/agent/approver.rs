@@ -11,11 +11,11 @@ use tracing::info;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension};
 
-use super::Current;
 use crate::cluster::csr::Signer;
 use crate::cluster::record::Cluster;
 use crate::node::leaves::PROXY_USER;
 use crate::pki::Subject;
+use crate::task::Current;
 
 /// Decides requests until the watch ends. Every control plane does; the first write wins.
 pub(super) async fn run(client: Client, current: Current) -> Result<()> {

@@ -15,10 +15,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::Current;
 use crate::cluster::connect;
 use crate::files;
-use crate::node::API_PORT;
+use crate::machine::API_PORT;
+use crate::node::leaves;
+use crate::task::Current;
 
 /// Between probes of the server in use. With [`HEAD_START`] it bounds the time to leave a frozen one.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -92,7 +93,7 @@ async fn select(
 
 async fn first_ready(current: &Current, servers: &[SocketAddr]) -> Result<(SocketAddr, Client)> {
     let host = current.borrow().clone();
-    connect::first_ready(servers, &files::read(&host.pki("ca.crt"))?, &connect::credentials(&host)?, PROBE)
+    connect::first_ready(servers, &files::read(&host.pki("ca.crt"))?, &leaves::credentials(&host)?, PROBE)
         .await
 }
 

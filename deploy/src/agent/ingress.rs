@@ -8,9 +8,9 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use tracing::debug;
 
-use super::Current;
 use crate::cluster;
 use crate::node::ingress;
+use crate::task::Current;
 
 const GATEWAY_CLASSES: &str = "metadata.name=gatewayclasses.gateway.networking.k8s.io";
 

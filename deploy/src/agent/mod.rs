@@ -15,13 +15,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::node::{ETC, Host, LOCAL_API};
-
-/// The host's state, with the newest cluster record that the agent has seen.
-pub(crate) type Current = watch::Receiver<Host>;
-
-const FIRST_DELAY: Duration = Duration::from_millis(200);
-const LONGEST_DELAY: Duration = Duration::from_secs(5);
+use crate::machine::{ETC, LOCAL_API};
+use crate::node::Host;
+use crate::task::keep;
 
 /// Runs until a signal.
 pub(crate) async fn run() -> Result<()> {
@@ -52,23 +48,4 @@ pub(crate) async fn run() -> Result<()> {
         keep(&drain, "approver", move || approver::run(client.clone(), current.clone()));
     }
     Ok(drain.until_signal(Duration::from_secs(1)).await?)
-}
-
-/// Runs `task` again whenever it ends, with a growing delay while it fails soon after its start.
-pub(crate) fn keep<F>(drain: &Drain, name: &'static str, task: impl Fn() -> F + Send + 'static)
-where
-    F: Future<Output = Result<()>> + Send + 'static,
-{
-    drain.spawn_until_drain(name, async move {
-        let mut delay = FIRST_DELAY;
-        loop {
-            let (begun, attempt) = (tokio::time::Instant::now(), task());
-            if let Err(error) = attempt.await {
-                warn!("{error:#}");
-            }
-            delay =
-                if begun.elapsed() > LONGEST_DELAY { FIRST_DELAY } else { (delay * 2).min(LONGEST_DELAY) };
-            tokio::time::sleep(delay.mul_f64(rand::random_range(1.0..1.5))).await;
-        }
-    });
 }

@@ -13,11 +13,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 
-use super::Current;
 use crate::cluster::{NAMESPACE, connect, record};
 use crate::command::run_words;
-use crate::files;
-use crate::node::{API_PORT, Host, network};
+use crate::machine::API_PORT;
+use crate::node::{Host, leaves};
+use crate::task::Current;
+use crate::{files, network};
 
 const LEASE: &str = "windlass-virtual-ip";
 const INTERVAL: Duration = Duration::from_millis(300);
@@ -37,7 +38,7 @@ pub(super) async fn run(mut current: Current) -> Result<()> {
         .with_context(|| format!("no interface of this host is on the subnet of the virtual IP {address}"))?;
     // Not through the balancer: the holder must be a host whose own API server works.
     let own = SocketAddr::new(host.machine.address, API_PORT).to_string();
-    let client = connect::client(&own, &files::read(&host.pki("ca.crt"))?, connect::credentials(&host)?)?;
+    let client = connect::client(&own, &files::read(&host.pki("ca.crt"))?, leaves::credentials(&host)?)?;
     let (holds, held) = watch::channel(false);
     let is_moved = |host: &Host| host.cluster.config.virtual_ip != Some(address);
     tokio::select! {

@@ -8,7 +8,8 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 
 use crate::config::Component;
-use crate::node::{Host, STORE_DATA, services};
+use crate::machine::STORE_DATA;
+use crate::node::{Host, services};
 
 const ASIDE: &str = "replaced-";
 

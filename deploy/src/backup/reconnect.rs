@@ -11,7 +11,8 @@ use crate::cluster::connect;
 use crate::cluster::record::Cluster;
 use crate::config::Component;
 use crate::files;
-use crate::node::{API_PORT, Host, LOCAL_API, services};
+use crate::machine::{API_PORT, LOCAL_API};
+use crate::node::{Host, leaves, services};
 use crate::progress::Progress;
 
 const PROBE: Duration = Duration::from_secs(10);
@@ -24,7 +25,7 @@ pub(super) async fn run(address: IpAddr, mut progress: Progress) -> Result<()> {
         "--reconnect is for workers. A control plane from before the restore needs `wladm reset --force`, \
          and then joins again"
     );
-    let (ca, credentials) = (files::read(&host.pki("ca.crt"))?, connect::credentials(&host)?);
+    let (ca, credentials) = (files::read(&host.pki("ca.crt"))?, leaves::credentials(&host)?);
     let server = [SocketAddr::new(address, API_PORT)];
     let fetch = async {
         let (_, client) = connect::first_ready(&server, &ca, &credentials, PROBE).await?;
@@ -34,9 +35,8 @@ pub(super) async fn run(address: IpAddr, mut progress: Progress) -> Result<()> {
         .step("Contacting the control plane", fetch)
         .await
         .with_context(|| format!("no control plane of this host's cluster responds at {address}"))?;
-    let client = connect::open(&host)
-        .await
-        .context("the control plane's record is stale: let its restore finish first")?;
+    let client =
+        host.connect().await.context("the control plane's record is stale: let its restore finish first")?;
     host.save_cluster()?;
     progress.show("Restarting the agent");
     host.supervisor.restart(services::AGENT)?;

@@ -17,8 +17,7 @@ use tokio::time::timeout;
 use super::archive::{self, Archive, Manifest};
 use super::catalog;
 use super::store_binary::{self, StoreBinary};
-use crate::cluster::members;
-use crate::node::Host;
+use crate::node::{Host, members};
 
 const PARTIAL: &str = ".wladm-backup-";
 /// For each part of a snapshot. The store writes a checkpoint before the first.

@@ -10,9 +10,10 @@ use tracing::{error, info, warn};
 
 use super::catalog::{self, SCHEDULED};
 use super::store_binary;
-use crate::agent::{self, Current};
 use crate::config::BuiltIn;
-use crate::node::{ETC, Host};
+use crate::machine::ETC;
+use crate::node::Host;
+use crate::task::{self, Current};
 
 /// From the setup of a host to its first backup, unless the interval is shorter.
 const FIRST: SignedDuration = SignedDuration::from_mins(10);
@@ -27,7 +28,7 @@ pub(crate) fn spawn(current: &Current, drain: &Drain) {
         return warn!("no scheduled backups: {error:#}");
     }
     let current = current.clone();
-    agent::keep(drain, "backup", move || run(current.clone()));
+    task::keep(drain, "backup", move || run(current.clone()));
 }
 
 /// When the next scheduled archive is due. Dates in the future, left by a wrong clock, do not postpone it.

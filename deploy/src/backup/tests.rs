@@ -16,7 +16,8 @@ use super::data_directory::DataDirectory;
 use super::save::Draft;
 use super::schedule::due;
 use crate::config::Component;
-use crate::node::{Host, PKI};
+use crate::machine::PKI;
+use crate::node::Host;
 use crate::pki::keys::Keys;
 
 fn host() -> (TempDir, Host) {

@@ -103,7 +103,7 @@ mod tests {
     use jiff::SignedDuration;
 
     use super::*;
-    use crate::node::PKI;
+    use crate::machine::PKI;
     use crate::pki::keys::Keys;
 
     #[test]

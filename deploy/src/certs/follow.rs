@@ -12,7 +12,8 @@ use tracing::info;
 
 use crate::cluster::{NAMESPACE, shared_keys};
 use crate::files;
-use crate::node::{Host, PKI};
+use crate::machine::PKI;
+use crate::node::Host;
 use crate::pki::keys::SEALING_KEY;
 
 /// Follows the Secret until the watch ends, and notifies `new_keys` when a file has changed.

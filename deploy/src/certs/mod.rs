@@ -15,8 +15,8 @@ use process::Drain;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::renew::repair;
-use crate::agent::{self, Current};
 use crate::pki::rotation::Rotation;
+use crate::task::{self, Current};
 
 /// What to do with certificates and keys.
 #[derive(Debug, Subcommand)]
@@ -57,9 +57,9 @@ pub(crate) fn spawn(client: &Client, current: &Current, drain: &Drain) {
     };
     drain.spawn_until_drain("certificates", renewer.run());
     let (own, name) = (client.clone(), host.machine.name.clone());
-    agent::keep(drain, "trust", move || report::run(own.clone(), name.clone(), reported.clone()));
+    task::keep(drain, "trust", move || report::run(own.clone(), name.clone(), reported.clone()));
     if host.machine.control_plane {
         let client = client.clone();
-        agent::keep(drain, "keys", move || follow::run(client.clone(), host.clone(), new_keys.clone()));
+        task::keep(drain, "keys", move || follow::run(client.clone(), host.clone(), new_keys.clone()));
     }
 }

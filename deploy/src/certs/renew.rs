@@ -14,11 +14,10 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::report;
-use crate::agent::Current;
-use crate::cluster::connect;
 use crate::node::leaves::{self, Defect, KUBELET_CLIENT, Leaf};
 use crate::node::{self, Host};
 use crate::progress::{Progress, Timeout};
+use crate::task::Current;
 use crate::{files, pki};
 
 /// Leaves are polled, not scheduled: the clock may jump, and files may vanish.
@@ -55,7 +54,7 @@ pub(super) async fn run(args: &RenewArgs) -> Result<()> {
         }
     } else {
         ensure_identity(&host)?;
-        let client = connect::open(&host).await?;
+        let client = host.connect().await?;
         for leaf in &all {
             let text = format!("Waiting for the certificate {}", leaf.name);
             if args.new_keys {
@@ -194,7 +193,7 @@ fn ensure_identity(host: &Host) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::PKI;
+    use crate::machine::PKI;
     use crate::pki::keys::Keys;
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::report;
 use crate::cluster::record::Cluster;
-use crate::cluster::{self, NAMESPACE, connect, shared_keys};
+use crate::cluster::{self, NAMESPACE, shared_keys};
 use crate::files;
 use crate::node::Host;
 use crate::pki::keys::{Keys, SEALING_KEY};
@@ -93,7 +93,7 @@ impl Run<'_> {
 
     /// On a new connection, as the agent replaces this host's certificate meanwhile.
     async fn observe(&self) -> Result<Observed> {
-        let client = connect::open(&self.host).await?;
+        let client = self.host.connect().await?;
         let (keys, cluster) = shared_keys::share_bundle(&client, &self.sealing_key).await?;
         let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
         Ok(Observed { client, keys, cluster, nodes })
@@ -219,7 +219,7 @@ fn summary(rotation: Rotation, finish: bool, began: Phase) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Machine;
+    use crate::machine::Machine;
 
     fn node(name: &str, ready: &str, state: Option<&str>) -> Node {
         let annotations = state.map(|state| json!({ "windlass.dev/trust": state }));

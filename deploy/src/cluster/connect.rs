@@ -8,12 +8,6 @@ use client::{Client, Config, Credentials, Protocol};
 use futures_util::future::select_ok;
 use tokio::time::timeout;
 
-use crate::files;
-use crate::node::{Host, leaves};
-
-/// For a command to find an API server.
-const PATIENCE: Duration = Duration::from_secs(10);
-
 /// A REST client for the API server at `authority`, a host and port.
 pub(crate) fn client(authority: &str, ca: &str, credentials: Credentials) -> Result<Client> {
     Ok(Client::new(&Config {
@@ -24,19 +18,6 @@ pub(crate) fn client(authority: &str, ca: &str, credentials: Credentials) -> Res
         protocol: Protocol::Rest,
         ..Config::default()
     })?)
-}
-
-/// The credentials of `host`: an administrator's on a control plane, the node's on a worker.
-pub(crate) fn credentials(host: &Host) -> Result<Credentials> {
-    let leaf = if host.machine.control_plane { leaves::ADMIN } else { leaves::KUBELET_CLIENT };
-    Ok(Credentials { certificate: Some(leaves::identity(host, leaf)?), ..Credentials::default() })
-}
-
-/// A client with the credentials of `host`, for the first API server that is ready.
-pub(crate) async fn open(host: &Host) -> Result<Client> {
-    let (ca, servers) = (files::read(&host.pki("ca.crt"))?, host.cluster.api_servers());
-    let found = first_ready(&servers, &ca, &credentials(host)?, PATIENCE).await;
-    Ok(found.context("no API server is ready; `wladm status` on the control planes shows why")?.1)
 }
 
 /// Asks all `servers` at once, and returns the first that is ready with the client that asked.

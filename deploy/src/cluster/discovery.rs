@@ -10,15 +10,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Credentials};
 use jiff::{SignedDuration, Timestamp};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::connect;
 use super::token::Token;
-use crate::node::API_PORT;
+use crate::machine::API_PORT;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Well inside the five minutes by which signed certificates are backdated.
@@ -71,16 +69,13 @@ fn split(address: &str) -> Result<(String, u16)> {
     }
     let (host, port) =
         address.split_once(':').map_or((address, Ok(API_PORT)), |(host, port)| (host, port.parse()));
-    let port = port.ok().filter(|_| crate::node::network::is_dns_name(&host.to_lowercase()));
+    let port = port.ok().filter(|_| crate::network::is_dns_name(&host.to_lowercase()));
     Ok((host.to_owned(), port.with_context(|| format!("{address:?} is not HOST or HOST:PORT"))?))
 }
 
 async fn handshake(host: &str, port: u16) -> Result<(IpAddr, Vec<CertificateDer<'static>>)> {
-    let config = ClientConfig::builder_with_provider(process::tls::provider())
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Unverified))
-        .with_no_client_auth();
+    // Nothing is sent on this connection, and the certificates that it shows are checked against the pin.
+    let config = process::tls::unverified_client_config(None)?;
     let socket = TcpStream::connect((host, port)).await?;
     let peer = socket.peer_addr()?.ip();
     let name = ServerName::try_from(host.to_owned())?;
@@ -101,45 +96,6 @@ async fn check_clock(client: &Client) -> Result<()> {
         "its clock says {theirs}, this host's {before:.0}: {SET_CLOCK}"
     );
     Ok(())
-}
-
-/// Accepts any server: nothing is sent on that connection, and what it shows is checked against the pin.
-#[derive(Debug)]
-struct Unverified;
-
-impl ServerCertVerifier for Unverified {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        process::tls::provider().signature_verification_algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ pub(crate) mod connect;
 pub(crate) mod csr;
 pub(crate) mod discovery;
 pub(crate) mod ingress;
-pub(crate) mod members;
 pub(crate) mod record;
 pub(crate) mod shared_keys;
 mod storage_class;
@@ -18,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::config::{BuiltIn, Component, Config};
-use crate::node::Machine;
+use crate::machine::Machine;
 
 /// The namespace of all that wladm stores.
 pub(crate) const NAMESPACE: &str = "kube-system";

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::NAMESPACE;
 use crate::config::Config;
 use crate::format::Format;
-use crate::node::{API_PORT, Machine};
+use crate::machine::{API_PORT, Machine};
 
 /// The name of the Secret.
 pub(crate) const NAME: &str = "windlass-cluster";

@@ -7,8 +7,8 @@ use anyhow::Result;
 use clap::Subcommand;
 
 use super::setup;
+use crate::cluster;
 use crate::cluster::record::Cluster;
-use crate::cluster::{self, connect};
 use crate::config::{BuiltIn, Component, Config};
 use crate::node::{self, Host, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
@@ -55,7 +55,7 @@ pub(crate) async fn run(command: ConfigCommand) -> Result<()> {
 
 /// A new configuration is stored only after this host has come up with it.
 async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -> Result<()> {
-    let client = match connect::open(host).await {
+    let client = match host.connect().await {
         // An earlier run may have been killed with this host's servers down. Its copy has the last good configuration.
         Err(_) if host.machine.control_plane => {
             let servers = [Component::Store, Component::Apiserver].map(|one| services::component(host, one));
@@ -80,7 +80,7 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
         anyhow::bail!("{failure}\nThe earlier configuration is in force again.");
     }
     if let Some(config) = new {
-        let client = connect::open(host).await?;
+        let client = host.connect().await?;
         let store = |cluster: &mut Cluster| {
             cluster.config = config.clone();
             Ok(())

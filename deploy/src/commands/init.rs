@@ -11,7 +11,8 @@ use crate::cluster::record::Cluster;
 use crate::cluster::token::{CONTROL_PLANE_TTL, Token, WORKER_TTL};
 use crate::cluster::{self, shared_keys};
 use crate::config::{Component, Config};
-use crate::node::{self, Host, PKI, StoreStart, leaves, preflight, services};
+use crate::machine::PKI;
+use crate::node::{self, Host, StoreStart, leaves, preflight, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
 

@@ -9,17 +9,18 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::setup::{self, HostArgs};
 use crate::cluster::discovery::{self, Contact};
-use crate::cluster::members::Store;
 use crate::cluster::record::{self, Cluster};
+use crate::cluster::shared_keys;
 use crate::cluster::token::Token;
-use crate::cluster::{connect, shared_keys};
 use crate::config::Component;
-use crate::files;
+use crate::machine::PKI;
 use crate::node::leaves::{self, KUBELET_CLIENT};
+use crate::node::members::Store;
 use crate::node::preflight::{self, Problems};
-use crate::node::{self, Host, PKI, services};
+use crate::node::{self, Host, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
+use crate::{files, network};
 
 /// Flags of `wladm join`.
 #[derive(Args, Debug)]
@@ -95,7 +96,7 @@ async fn readmit(host: &Host, args: &JoinArgs, token: &Token) -> Result<Option<A
     let admission = match admit(args, token).await {
         Ok(admission) => admission,
         Err(error) => {
-            let own = async { Cluster::fetch(&connect::open(host).await?).await };
+            let own = async { Cluster::fetch(&host.connect().await?).await };
             return match own.await {
                 Ok(cluster) if knows_ca => setup::ensure_still_member(host, &cluster).map(|()| None),
                 _ => Err(error),
@@ -132,7 +133,7 @@ async fn conflicts(client: &Client, host: &Host) -> Result<Problems> {
     let own = &host.machine;
     let mut problems = Vec::new();
     let is_taken = host.cluster.control_planes.iter().any(|one| one.name == own.name)
-        || node::network::is_dns_name(&own.name)
+        || network::is_dns_name(&own.name)
             && client.api::<Node>().get(&Key::new("", &own.name)).await?.is_some();
     if is_taken {
         problems.push(format!(
@@ -171,7 +172,7 @@ async fn start(host: &mut Host, admission: Option<Admission>, progress: &mut Pro
     if host.machine.control_plane {
         join_control_plane(host, progress).await?;
     } else {
-        let client = connect::open(host).await?;
+        let client = host.connect().await?;
         for leaf in leaves::of(host).iter().filter(|leaf| !leaf.exists(host)) {
             let text = format!("Waiting for the certificate {}", leaf.name);
             progress.step(&text, leaf.request(host, &client)).await?;
@@ -193,7 +194,7 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
             }
             Ok(())
         };
-        host.cluster = Cluster::update(&connect::open(host).await?, add).await?;
+        host.cluster = Cluster::update(&host.connect().await?, add).await?;
         let add = async || Store::open(host, Some(&own.name)).await?.add_learner(&own).await;
         host.store = Some(progress.until("Adding a learner to the store", add).await?);
         host.save()?;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use crate::node::{API_PORT, Host};
+use crate::machine::API_PORT;
+use crate::node::Host;
 use crate::pki::Subject;
 use crate::pki::keys::CLUSTER_CA;
 

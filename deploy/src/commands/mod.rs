@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 pub(crate) mod example;
+pub(crate) mod image;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod kubeconfig;

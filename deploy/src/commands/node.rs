@@ -6,10 +6,11 @@ use client::{Client, Key, ListOptions, Object, PatchKind, Target};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
-use crate::cluster::members::Store;
+use crate::cluster;
 use crate::cluster::record::Cluster;
-use crate::cluster::{self, connect};
-use crate::node::{Host, Machine};
+use crate::machine::Machine;
+use crate::node::Host;
+use crate::node::members::Store;
 use crate::progress::{Progress, Timeout};
 
 /// What to do with a node.
@@ -90,7 +91,7 @@ pub(crate) async fn remove_control_plane(
         Ok(())
     };
     // The member may have been the leader.
-    let update = async || Cluster::update(&connect::open(&rest).await?, forget).await;
+    let update = async || Cluster::update(&rest.connect().await?, forget).await;
     progress.until("Updating the cluster's record", update).await.map(drop)
 }
 

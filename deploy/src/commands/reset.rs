@@ -10,14 +10,14 @@ use k8s_openapi::api::core::v1::Node;
 use nix::mount::{MntFlags, umount2};
 
 use super::setup;
-use crate::cluster::{self, connect};
 use crate::config::Component;
+use crate::machine::{self, ETC, STORE_DATA};
 use crate::node::release::RELEASES;
 use crate::node::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use crate::node::supervisor::Supervisor;
-use crate::node::{self, ETC, Host, STORE_DATA, services};
+use crate::node::{self, Host, leaves, services};
 use crate::progress::{Progress, Timeout};
-use crate::{command, files};
+use crate::{cluster, command, files};
 
 const KUBELET_ROOT: &str = "/var/lib/kubelet";
 
@@ -38,7 +38,7 @@ pub(crate) struct ResetArgs {
 pub(crate) async fn run(args: &ResetArgs) -> Result<()> {
     let _lock = node::lock()?;
     let found = Host::find(Path::new("/"))?;
-    if found.is_none() && !Path::new(STORE_DATA).exists() && !Path::new(node::PKI).exists() {
+    if found.is_none() && !Path::new(STORE_DATA).exists() && !Path::new(machine::PKI).exists() {
         println!("This host is not part of a cluster.");
         return Ok(());
     }
@@ -66,7 +66,7 @@ pub(crate) async fn run(args: &ResetArgs) -> Result<()> {
     supervisor.retain(|_| false)?;
     progress.show("Removing files");
     // host.json goes late, so that a run that was killed can be repeated.
-    for directory in directories.iter().chain(&[RELEASES.into(), node::PKI.into()]) {
+    for directory in directories.iter().chain(&[RELEASES.into(), machine::PKI.into()]) {
         remove(directory)?;
     }
     files::remove(&Path::new(ETC).join("host.json"))?;
@@ -115,12 +115,12 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     rest.cluster.control_planes.retain(|one| *one != host.machine);
     if !host.machine.control_plane
         || rest.cluster.control_planes.is_empty()
-        || connect::credentials(host).is_err()
+        || leaves::credentials(host).is_err()
     {
         return Ok(());
     }
     super::node::remove_control_plane(host, &host.machine, progress).await?;
-    let nodes = connect::open(&rest).await?.api::<Node>();
+    let nodes = rest.connect().await?.api::<Node>();
     // Its name may belong to its replacement by now.
     let own = host.machine.address.to_string();
     let is_own = |node: &Node| cluster::addresses(node).any(|address| address == own);

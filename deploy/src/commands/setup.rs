@@ -9,15 +9,15 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use client::Client;
 
-use crate::cluster::members::Store;
 use crate::cluster::record::Cluster;
-use crate::cluster::{self, connect};
 use crate::config::Component;
-use crate::files;
+use crate::machine::{ETC, Machine, STORE_DATA};
+use crate::node::members::Store;
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::Supervisor;
-use crate::node::{ETC, Host, Machine, Programs, STORE_DATA, StoreStart, network, release, services};
+use crate::node::{Host, Programs, StoreStart, release, services};
 use crate::progress::{Progress, Timeout};
+use crate::{cluster, files, network};
 
 /// The configuration that containerd runs with, while a command changes it.
 const CONTAINERD_IN_FORCE: &str = "/run/windlass/containerd-in-force.toml";
@@ -146,7 +146,7 @@ pub(crate) async fn found_store(host: &mut Host, progress: &mut Progress) -> Res
 pub(crate) async fn own_api_server(host: &Host, progress: &mut Progress) -> Result<Client> {
     let mut alone = host.clone();
     alone.cluster.control_planes = vec![host.machine.clone()];
-    progress.until("Waiting for the API server", async || connect::open(&alone).await).await
+    progress.until("Waiting for the API server", async || alone.connect().await).await
 }
 
 /// Brings all services in line with the host's state, and waits until they are up and the node is Ready.
@@ -165,7 +165,7 @@ pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
         if let Some(down) = host.supervisor.observe()?.iter().find(|one| !one.is_up) {
             anyhow::bail!("{} is {}", down.name, down.state);
         }
-        cluster::ensure_ready(&connect::open(host).await?, &host.machine, &host.cluster.config).await
+        cluster::ensure_ready(&host.connect().await?, &host.machine, &host.cluster.config).await
     };
     progress.until("Waiting for the node", ready).await
 }

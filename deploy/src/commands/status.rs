@@ -7,10 +7,11 @@ use client::{ListOptions, Object};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::cluster::members::Store;
 use crate::cluster::{self, connect};
 use crate::files;
-use crate::node::{API_PORT, Host, Machine, ingress, services};
+use crate::machine::{API_PORT, Machine};
+use crate::node::members::Store;
+use crate::node::{Host, ingress, leaves, services};
 
 const PROBE: Duration = Duration::from_secs(10);
 
@@ -76,7 +77,7 @@ async fn probe(host: &Host, machine: &Machine) -> (Result<()>, Result<&'static s
     let api = async {
         let authority = std::net::SocketAddr::new(machine.address, API_PORT).to_string();
         let ca = files::read(&host.pki("ca.crt"))?;
-        connect::probe(&connect::client(&authority, &ca, connect::credentials(host)?)?, PROBE).await
+        connect::probe(&connect::client(&authority, &ca, leaves::credentials(host)?)?, PROBE).await
     };
     let store = async {
         if !host.machine.control_plane {
@@ -90,7 +91,7 @@ async fn probe(host: &Host, machine: &Machine) -> (Result<()>, Result<&'static s
 
 /// All nodes; a worker may read only its own.
 async fn nodes(host: &Host) -> Result<Vec<Node>> {
-    let nodes = connect::open(host).await?.api::<Node>();
+    let nodes = host.connect().await?.api::<Node>();
     if host.machine.control_plane {
         return Ok(nodes.list("", &ListOptions::default()).await?);
     }

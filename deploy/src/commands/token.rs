@@ -7,9 +7,10 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::Secret;
 
+use crate::cluster::shared_keys;
 use crate::cluster::token::{self, CONTROL_PLANE_TTL, Token, WORKER_TTL};
-use crate::cluster::{connect, shared_keys};
-use crate::node::{API_PORT, Host};
+use crate::machine::API_PORT;
+use crate::node::Host;
 
 /// What to do with tokens.
 #[derive(Debug, Subcommand)]
@@ -35,7 +36,7 @@ pub(crate) enum TokenCommand {
 /// Carries it out.
 pub(crate) async fn run(command: TokenCommand) -> Result<()> {
     let host = Host::open_control_plane()?;
-    let client = connect::open(&host).await?;
+    let client = host.connect().await?;
     match command {
         TokenCommand::Create { control_plane, ttl } => {
             let ttl = ttl.unwrap_or(if control_plane { CONTROL_PLANE_TTL } else { WORKER_TTL });

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use jiff::SignedDuration;
 
 use super::{BuiltIn, Component, Config, Registry};
-use crate::node::network::{is_dns_name, overlap};
+use crate::network::{is_dns_name, overlap};
 use crate::text::Text;
 
 impl Config {

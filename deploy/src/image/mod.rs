@@ -1,4 +1,4 @@
-//! `wladm image`: builds small images without a container engine or a network.
+//! Builds small images without a container engine or a network.
 
 pub(crate) mod archive;
 pub(crate) mod pause;
@@ -11,37 +11,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::{Args, Subcommand};
+use clap::Args;
 
 use self::archive::Layer;
 use crate::command::run;
-use crate::node::{Host, runtime};
-
-/// What to do with images.
-#[derive(Debug, Subcommand)]
-pub(crate) enum ImageCommand {
-    /// Build an image from a folder with a Dockerfile, without a container engine.
-    ///
-    /// The Dockerfile may say FROM scratch or FROM busybox (then it starts from this machine's
-    /// busybox-static) and anything but RUN. `docker build` and `buildah` take the same folder.
-    Build(BuildArgs),
-    /// Load an image archive (OCI or docker) into this host's container runtime.
-    Load {
-        /// The archive, as `wladm image build` or `docker save` write it.
-        file: PathBuf,
-    },
-    /// Write the pause image, for a runtime that wladm does not run.
-    Pause {
-        /// File to write.
-        #[arg(long, short, value_name = "FILE")]
-        output: PathBuf,
-    },
-}
 
 /// Flags of `wladm image build`.
 #[derive(Args, Debug)]
 pub(crate) struct BuildArgs {
-    /// The folder with the Dockerfile and the files it copies.
+    /// The directory with the Dockerfile and the files it copies.
     folder: PathBuf,
     /// Name of the image, as web:1.
     #[arg(long, short, value_name = "NAME")]
@@ -51,16 +29,8 @@ pub(crate) struct BuildArgs {
     output: PathBuf,
 }
 
-/// Carries it out.
-pub(crate) fn run_command(command: ImageCommand) -> Result<()> {
-    match command {
-        ImageCommand::Build(args) => build(&args),
-        ImageCommand::Load { file } => runtime::load_image(&Host::open()?, &file),
-        ImageCommand::Pause { output } => pause::write(&output, runtime::PAUSE_IMAGE),
-    }
-}
-
-fn build(args: &BuildArgs) -> Result<()> {
+/// Builds the image and writes its archive.
+pub(crate) fn build(args: &BuildArgs) -> Result<()> {
     let path = args.folder.join("Dockerfile");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let recipe = dockerfile::parse(&text)?;

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::state::Lab;
-use crate::node::{API_PORT, Service};
+use crate::machine::API_PORT;
+use crate::node::Service;
 
 /// Between two looks at a backend.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use super::state::Lab;
 use crate::files::write_public;
-use crate::node::Machine;
+use crate::machine::Machine;
 
 /// Where systemd-resolved keeps the real resolvers, behind the local one.
 const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";

@@ -25,7 +25,7 @@ use super::status::{reports, survey};
 use super::{balancer, network, provider, setup};
 use crate::command::run_words;
 use crate::files::write_json;
-use crate::node::Machine;
+use crate::machine::Machine;
 use crate::node::supervisor::lab::{LOGS, REPORT};
 
 /// The pseudo-node that holds what the lab needs on this machine: the balancer.

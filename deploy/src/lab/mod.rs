@@ -40,13 +40,13 @@ pub(crate) struct LabArgs {
     /// Name of the lab, to have several on one machine.
     #[arg(long, global = true, default_value = "lab", env = "WLADM_LAB")]
     name: String,
-    /// Folder that keeps labs, each in a folder of its name.
+    /// Directory that keeps labs, each in a directory of its name.
     #[arg(
         long,
         global = true,
         default_value = "/var/lib/windlass",
         env = "WLADM_STATE_DIR",
-        value_name = "FOLDER"
+        value_name = "DIR"
     )]
     state_dir: PathBuf,
     #[command(subcommand)]
@@ -55,7 +55,7 @@ pub(crate) struct LabArgs {
 
 #[derive(Debug, Subcommand)]
 enum LabCommand {
-    /// Raise a lab, or repair and enlarge the one that is there.
+    /// Create a lab, or repair and enlarge an existing one.
     Up(up::UpArgs),
     /// Move the nodes to other binaries one at a time, as `wladm upgrade` does on hosts.
     Upgrade(upgrade::UpgradeArgs),

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use nix::mount::{MsFlags, mount};
 
 use super::cgroups::{self, Group};
-use crate::node::ETC;
+use crate::machine::ETC;
 
 /// Folders of which a node has its own: it does not see what this machine has there.
 pub(crate) const HIDDEN: [&str; 5] = ["/proc", "/run", "/sys", "/var/lib", "/var/log"];

@@ -10,8 +10,8 @@ use super::firewall;
 use super::provider::routes as pod_routes;
 use super::state::{Lab, host};
 use crate::command::{run, run_words};
-use crate::node::Machine;
-use crate::node::network::{overlap, routes};
+use crate::machine::Machine;
+use crate::network::{overlap, routes};
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::state::host;
 use crate::files;
 use crate::format::Format;
-use crate::node::Machine;
+use crate::machine::Machine;
 
 /// The group's name, with which those of its machines begin.
 pub(crate) const NAME: &str = "auto";

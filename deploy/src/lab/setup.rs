@@ -11,9 +11,10 @@ use super::{identity, machine, provider};
 use crate::cluster::record::Cluster;
 use crate::config::BuiltIn;
 use crate::files;
+use crate::machine::{Machine, PKI};
 use crate::node::supervisor::Supervisor;
 use crate::node::supervisor::lab::SERVICES;
-use crate::node::{Host, Machine, PKI, StoreStart, leaves, services};
+use crate::node::{Host, StoreStart, leaves, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
 

@@ -12,7 +12,8 @@ use super::provider::setup::Autoscaling;
 use crate::config::{Component, Config};
 use crate::files;
 use crate::format::Format;
-use crate::node::{API_PORT, Machine, Programs};
+use crate::machine::{API_PORT, Machine};
+use crate::node::Programs;
 use crate::text::Text;
 
 /// Room in the subnet for so many machines of each role.

@@ -15,7 +15,7 @@ use crate::node::supervisor::lab::{REPORT, Report, State};
 /// Flags of `lab status`.
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Form of the answer.
+    /// Output format.
     #[arg(long, short, value_enum, default_value = "text")]
     output: Form,
 }
@@ -24,7 +24,7 @@ pub(crate) struct StatusArgs {
 enum Form {
     /// For people.
     Text,
-    /// For programs.
+    /// For scripts.
     Json,
 }
 

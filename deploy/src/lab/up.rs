@@ -55,7 +55,7 @@ pub(crate) struct UpArgs {
     /// Start the hosts without a cluster, to try `wladm init` and `wladm join` on them.
     #[arg(long, conflicts_with_all = ["config", "partial", "kubeconfig", "programs"])]
     empty: bool,
-    /// Where to write the kubeconfig: ~/.kube/config if there is none yet, else only the lab's folder.
+    /// Where to write the kubeconfig: ~/.kube/config if there is none yet, else only the lab's directory.
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// Give the nodes no way out: they reach each other and this machine, and pull no images.
@@ -64,11 +64,11 @@ pub(crate) struct UpArgs {
     /// Seconds of silence after which a node counts as lost. Upstream's default of 40 is long for a lab.
     #[arg(long, default_value_t = 20, value_name = "SECONDS")]
     node_monitor_grace_period: u32,
-    /// Folder of the windlass programs, if not that of wladm.
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory of the Windlass binaries, if not that of wladm.
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Program to use as the store: etcd works too.
-    #[arg(long, default_value = "windlass-store", value_name = "PROGRAM")]
+    /// Binary to use as the store: etcd works too.
+    #[arg(long, default_value = "windlass-store", value_name = "BINARY")]
     store: PathBuf,
     /// Start what is built, and do not wait for the nodes.
     #[arg(long)]

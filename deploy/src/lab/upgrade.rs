@@ -8,7 +8,8 @@ use clap::Args;
 
 use super::state::{Lab, Setup};
 use super::{machine, preflight, status};
-use crate::node::{Host, Machine, Programs, release};
+use crate::machine::Machine;
+use crate::node::{Host, Programs, release};
 use crate::upgrade::{Options, first_release};
 
 /// Flags of `lab upgrade`.

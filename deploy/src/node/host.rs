@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::leaves::{self, KUBECONFIGS};
 use super::supervisor::Supervisor;
-use super::{ETC, LOCAL_API, Machine, PKI, Programs, runtime};
+use super::{Programs, runtime};
 use crate::cluster::record::{self, Cluster};
 use crate::format::Format;
+use crate::machine::{ETC, LOCAL_API, Machine, PKI};
 use crate::pki::keys::Keys;
 use crate::{files, kubeconfig};
 
@@ -128,7 +129,7 @@ impl Host {
 impl StoreStart {
     /// A new store of these members.
     pub(crate) fn founding(members: &[Machine]) -> Self {
-        let member = |one: &Machine| format!("{}={}", one.name, one.url(super::STORE_PEER_PORT));
+        let member = |one: &Machine| format!("{}={}", one.name, one.url(crate::machine::STORE_PEER_PORT));
         Self { members: members.iter().map(member).collect(), existing: false }
     }
 }

@@ -7,10 +7,11 @@ use std::os::unix::fs::PermissionsExt;
 
 use anyhow::Result;
 
+use super::Host;
 use super::leaves::INGRESS_CLIENT;
 use super::services::Flags;
-use super::{Host, LOCAL_API};
 use crate::config::{BuiltIn, Component};
+use crate::machine::LOCAL_API;
 use crate::pki::Pair;
 use crate::text::comma_separated;
 use crate::{files, kubeconfig};
@@ -80,7 +81,8 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
-    use crate::node::{PKI, leaves, services};
+    use crate::machine::PKI;
+    use crate::node::{leaves, services};
     use crate::pki::keys::Keys;
 
     #[test]

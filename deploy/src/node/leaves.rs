@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use client::Client;
+use client::Credentials;
 use jiff::Timestamp;
 use rcgen::KeyPair;
 
@@ -200,12 +201,18 @@ impl Leaf {
     }
 }
 
+/// The credentials of `host`: an administrator's on a control plane, the node's on a worker.
+pub(crate) fn credentials(host: &Host) -> Result<Credentials> {
+    let leaf = if host.machine.control_plane { ADMIN } else { KUBELET_CLIENT };
+    Ok(Credentials { certificate: Some(identity(host, leaf)?), ..Credentials::default() })
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::SignedDuration;
 
     use super::*;
-    use crate::node::PKI;
+    use crate::machine::PKI;
     use crate::pki::rotation::Rotation;
     use crate::text::Text;
 

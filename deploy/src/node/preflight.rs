@@ -9,9 +9,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Result, ensure};
 
 use super::runtime::{self, Containerd};
-use super::{API_PORT, Host, LOCAL_API, STORE_DATA, STORE_PEER_PORT, STORE_PORT, network, services};
+use super::{Host, services};
 use crate::command::{is_in_path, package_of, run_words};
 use crate::config::{BuiltIn, Component};
+use crate::machine::{API_PORT, LOCAL_API, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
+use crate::network;
 
 /// Each problem is a cause and its remedy.
 pub(crate) type Problems = Vec<String>;

@@ -7,10 +7,9 @@ use std::process::Command;
 use super::leaves::FRONT_PROXY;
 use super::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use super::supervisor::Supervisor;
-use super::{
-    API_PORT, Condition, ETC, Host, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT, Service, ingress,
-};
+use super::{Condition, Host, Service, ingress};
 use crate::config::{BuiltIn, Component};
+use crate::machine::{API_PORT, ETC, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::pki::keys::ENCRYPTION;
 use crate::text::comma_separated;
 

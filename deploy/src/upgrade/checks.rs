@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::health;
-use crate::cluster::members::Store;
+use crate::machine::API_PORT;
+use crate::node::members::Store;
 use crate::node::preflight::{self, Problems};
-use crate::node::{API_PORT, Host, services};
+use crate::node::{Host, services};
 
 /// For a binary to print its help.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -9,8 +9,9 @@ use client::{Client, Config, Protocol};
 
 use crate::cluster::connect;
 use crate::files;
+use crate::machine::{API_PORT, LOCAL_API};
 use crate::node::runtime::Containerd;
-use crate::node::{API_PORT, Host, LOCAL_API, Service, ingress, services};
+use crate::node::{Host, Service, ingress, leaves, services};
 
 const PROBE: Duration = Duration::from_secs(10);
 /// A service that has ended so often since it was installed is not waited for any longer.
@@ -36,7 +37,7 @@ pub(super) async fn probe(host: &Host, service: &Service) -> Result<()> {
 /// Fails unless the API server at `address` is ready.
 pub(super) async fn api_server(host: &Host, address: SocketAddr) -> Result<()> {
     let ca = files::read(&host.pki("ca.crt"))?;
-    let client = connect::client(&address.to_string(), &ca, connect::credentials(host)?)?;
+    let client = connect::client(&address.to_string(), &ca, leaves::credentials(host)?)?;
     connect::probe(&client, PROBE).await.with_context(|| format!("https://{address}/readyz"))
 }
 

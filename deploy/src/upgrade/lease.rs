@@ -144,7 +144,7 @@ impl UpgradeLease {
     async fn client(&self) -> Result<Client> {
         let host = &self.host;
         if host.machine.control_plane {
-            return connect::open(host).await;
+            return host.connect().await;
         }
         let certificate = Some(leaves::identity(host, "proxy-client")?);
         let credentials = Credentials { certificate, ..Credentials::default() };

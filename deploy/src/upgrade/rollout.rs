@@ -9,12 +9,11 @@ use tokio::time::sleep;
 use super::health::{self, Gate, Verdict};
 use super::lease::UpgradeLease;
 use super::{Options, checks};
-use crate::backup;
-use crate::cluster::{self, connect};
 use crate::node::preflight::{self, Problems};
 use crate::node::supervisor::Observed;
 use crate::node::{Host, Programs, Service};
 use crate::progress::Progress;
+use crate::{backup, cluster};
 
 const POLL: Duration = Duration::from_millis(100);
 /// How long a service is healthy before the next one is replaced.
@@ -214,7 +213,7 @@ impl<'a> Rollout<'a> {
             }
         }
         let ready = async {
-            cluster::ensure_ready(&connect::open(host).await?, &host.machine, &host.cluster.config).await
+            cluster::ensure_ready(&host.connect().await?, &host.machine, &host.cluster.config).await
         };
         problems.extend(ready.await.err().map(|error| format!("{error:#}")));
         problems

@@ -101,7 +101,7 @@ impl File<'_> {
             crate::address::parse(text, OPS_PORT).map(Some)
         })?;
         self.set("metricsBindAddress", "metrics_bind_address", &mut flags.metrics_bind_address, |text| {
-            address(text, super::METRICS_PORT).map(Some)
+            crate::address::parse(text, super::METRICS_PORT).map(Some)
         })?;
         // kubeadm writes 0 where nothing was chosen.
         self.settings.retain(|name, value| name != "logging.verbosity" || *value != 0);

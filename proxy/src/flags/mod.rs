@@ -4,7 +4,7 @@ mod config;
 mod unsupported;
 
 use std::ffi::OsString;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
@@ -50,10 +50,10 @@ pub struct Flags {
     /// Add the CNI plugin `bandwidth` to the pod network. Without its binary no pod starts.
     #[arg(long)]
     pub cni_bandwidth: bool,
-    /// Answer on the nodes' link for load-balancer addresses. Turn it off beside another load balancer.
+    /// Announce load-balancer addresses on the nodes' link. Turn it off beside another load balancer.
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true)]
     pub hold_load_balancer_addresses: bool,
-    /// Addresses at which this node answers cluster DNS, comma-separated; none to leave DNS to others.
+    /// Addresses at which this node serves cluster DNS, comma-separated; none to leave DNS to others.
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub cluster_dns: Vec<IpAddr>,
     /// Domain of services and pods.
@@ -62,11 +62,11 @@ pub struct Flags {
     /// Forwards a domain to its own DNS servers. Repeatable; the longest matching domain wins.
     #[arg(long, value_name = "DOMAIN=IP[:PORT],...")]
     pub dns_stub_domain: Vec<StubDomain>,
-    /// Folder in which the container runtime looks for its network configuration.
-    #[arg(long, value_name = "FOLDER", default_value = "/etc/cni/net.d")]
+    /// Directory in which the container runtime looks for its network configuration.
+    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
     pub cni_conf_dir: PathBuf,
-    /// Folder for notes about which pod has which address; it must be emptied when the machine starts.
-    #[arg(long, value_name = "FOLDER", default_value = "/run/windlass/pod-addresses")]
+    /// Directory for records of which pod has which address; it must be emptied when the machine starts.
+    #[arg(long, value_name = "DIR", default_value = "/run/windlass/pod-addresses")]
     pub cni_state_dir: PathBuf,
     /// Directory in which the container runtime caches CNI results; tells which pod is behind which link.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/cni")]
@@ -77,7 +77,7 @@ pub struct Flags {
     /// Accepted for the sake of scripts; each service says which port it has.
     #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767")]
     pub node_port_range: String,
-    /// Remove everything this program has made on the node, and end.
+    /// Remove everything the proxy has created on the node, and exit.
     #[arg(long)]
     pub cleanup: bool,
     /// Connection tracking.
@@ -87,7 +87,7 @@ pub struct Flags {
     #[command(flatten)]
     pub ops: OpsArgs,
     /// Also serves health and metrics here, over plain HTTP and to anybody, as kube-proxy does on port 10249.
-    #[arg(long, value_name = "IP[:PORT]", value_parser = |text: &str| address(text, METRICS_PORT))]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = |text: &str| crate::address::parse(text, METRICS_PORT))]
     pub metrics_bind_address: Option<SocketAddr>,
     /// Logging.
     #[command(flatten)]

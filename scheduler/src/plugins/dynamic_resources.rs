@@ -12,10 +12,9 @@ use crate::cache::Snapshot;
 use crate::devices::{
     self, Devices, Effort, Failure, Reservation, Solution, Wanted, allocation_of, consumers, extended,
 };
-use crate::framework::{Cycle, Diagnosis, Event, Plugin, Scale, Verdict};
+use crate::framework::{Cycle, DYNAMIC_RESOURCES as NAME, Diagnosis, Event, Plugin, Scale, Verdict};
 use crate::node::{NodeInfo, PodInfo};
 
-pub(crate) const NAME: &str = "DynamicResources";
 /// The most entries of a claim's `reservedFor`.
 const CONSUMERS: usize = 256;
 const ELSEWHERE: &str = "resourceclaim not available on the node";

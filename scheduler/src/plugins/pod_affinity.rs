@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use crate::cache::Snapshot;
 use crate::framework::{Cycle, Event, Plugin, Scale, Verdict};
+use crate::node::terms::PodTerm;
 use crate::node::{NodeInfo, PodInfo};
-use crate::terms::PodTerm;
 
 /// Weight of a required affinity of another pod when it comes to preferences.
 const HARD_WEIGHT: i64 = 1;

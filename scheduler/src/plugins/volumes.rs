@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::storage_capacity::Room;
-use crate::cache::Snapshot;
+use crate::cache::{Reservation, Snapshot};
 use crate::framework::{Cycle, Event, Plugin, Verdict};
 use crate::node::{NONE, PodInfo};
 
@@ -20,15 +20,6 @@ const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bin
 /// Leaves out nodes that cannot reach the pod's volumes, or have none for a claim whose class waits for
 /// its first consumer.
 pub(crate) struct VolumeBinding;
-
-/// How a claim that waited for its first consumer gets a volume.
-#[derive(Clone, Debug)]
-pub(crate) struct Reservation {
-    pub(crate) claim: Arc<PersistentVolumeClaim>,
-    /// `None` if one is to be provisioned.
-    pub(crate) volume: Option<Arc<PersistentVolume>>,
-    pub(crate) node: String,
-}
 
 /// Chooses volumes for the pod's unbound claims; `None` if they have changed since the node was chosen.
 pub(crate) fn reserve(pod: &PodInfo, snapshot: &Snapshot, node: &Node) -> Option<Vec<Reservation>> {

@@ -10,12 +10,11 @@ use tracing::warn;
 
 use super::refuse::Refusal;
 use super::{NAME, Scheduler};
-use crate::cache::node_of;
+use crate::cache::{Reservation, node_of};
 use crate::framework::Event;
 use crate::metrics;
 use crate::node::PodInfo;
 use crate::plugins::dynamic_resources::Plan;
-use crate::plugins::volumes::Reservation;
 
 /// Between bindings whose outcome is unknown.
 const RETRY: Duration = Duration::from_secs(1);

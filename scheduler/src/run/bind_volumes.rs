@@ -9,8 +9,9 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use tokio::time::Instant;
 
 use super::Scheduler;
+use crate::cache::Reservation;
 use crate::node::PodInfo;
-use crate::plugins::volumes::{Reservation, is_bound, volume_name};
+use crate::plugins::volumes::{is_bound, volume_name};
 
 /// How long a pod's volumes may take to be made.
 const PATIENCE: Duration = Duration::from_secs(600);

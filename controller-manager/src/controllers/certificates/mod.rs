@@ -21,7 +21,7 @@ use tracing::warn;
 
 use self::authority::{Authority, expiry};
 use self::request::{Request, approvals};
-use crate::controllers::live;
+use crate::live;
 use crate::setup::Setup;
 
 const APPROVER: &str = "certificatesigningrequest-approving-controller";

@@ -11,9 +11,8 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use serde_json::json;
 use tracing::warn;
 
-use crate::controllers::live;
 use crate::setup::Setup;
-use crate::{nodes, taints};
+use crate::{live, nodes, taints};
 
 const NAME: &str = "cloud-node-lifecycle-controller";
 const SHUTDOWN: &str = "node.cloudprovider.kubernetes.io/shutdown";

@@ -17,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 use tracing::warn;
 
-use crate::controllers::live;
+use crate::live;
 use crate::setup::Setup;
 
 const NAME: &str = "node-route-controller";

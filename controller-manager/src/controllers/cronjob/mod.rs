@@ -12,7 +12,7 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 
-use crate::controllers::live;
+use crate::live;
 use crate::setup::{Caches, Setup};
 
 const NAME: &str = "cronjob-controller";

@@ -20,11 +20,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::plan::{Plan, World};
-use crate::controllers::live;
 use crate::history::{self, Written};
 use crate::pod_control::PodControl;
 use crate::setup::{Caches, Setup};
-use crate::{batch, claim, pods, taints};
+use crate::{batch, claim, live, pods, taints};
 
 const NAME: &str = "daemonset-controller";
 const WORKERS: usize = 2;

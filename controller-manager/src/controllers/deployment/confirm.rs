@@ -10,8 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 use super::plan::{Action, replicas, staying};
-use crate::controllers::live;
-use crate::pods;
+use crate::{live, pods};
 
 /// Fails with a conflict if `actions` resize a rollout that is no longer as `sets` show it.
 pub(super) async fn step(

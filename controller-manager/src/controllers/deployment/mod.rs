@@ -21,9 +21,8 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use self::plan::Action;
-use crate::controllers::live;
 use crate::setup::{Caches, Setup};
-use crate::{claim, pods};
+use crate::{claim, live, pods};
 
 const WORKERS: usize = 5;
 

@@ -21,7 +21,7 @@ use tracing::{debug, info};
 use self::graph::{Item, ORPHAN};
 use self::monitors::Monitors;
 use self::plan::{Action, Owner};
-use crate::controllers::live;
+use crate::live;
 use crate::setup::Setup;
 
 const NAME: &str = "garbage-collector-controller";

@@ -33,8 +33,8 @@ use self::plan::{Observed, Plan, Readings};
 use self::report::Report;
 use self::scales::{Mapper, Scale, group_version};
 use self::selector::{Neighbor, Unusable};
-use super::live;
 use crate::flags::HorizontalAutoscalerArgs;
+use crate::live;
 use crate::setup::{Caches, Setup};
 
 const NAME: &str = "horizontalpodautoscaler";

@@ -22,10 +22,9 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use self::world::{TRACKING, World, is_finished, is_tracked};
-use crate::controllers::live;
 use crate::pod_control::PodControl;
 use crate::setup::{Caches, Setup};
-use crate::{batch, claim, pods};
+use crate::{batch, claim, live, pods};
 
 const NAME: &str = "job-controller";
 const WORKERS: usize = 5;

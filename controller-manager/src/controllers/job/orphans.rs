@@ -9,7 +9,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
 use super::world::{TRACKING, is_tracked};
-use crate::controllers::live;
+use crate::live;
 use crate::setup::{Caches, Setup};
 
 /// When to look again at a pod whose Job is not cached yet: a relist can skip that Job's whole life.

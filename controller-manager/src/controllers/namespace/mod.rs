@@ -15,10 +15,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ObjectMeta, 
 use serde::Deserialize;
 
 use self::conditions::Remains;
-use crate::batch;
-use crate::controllers::live;
 use crate::discovery::{self, ApiResource, Discovery};
 use crate::setup::{Caches, Setup};
+use crate::{batch, live};
 
 const WORKERS: usize = 4;
 /// How long until we look again whether finalizers have let go: longer, the longer they hold.

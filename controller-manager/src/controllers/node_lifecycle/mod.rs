@@ -20,10 +20,9 @@ use tokio::time::Instant;
 
 use self::health::{Health, Signs};
 use self::zones::Zones;
-use crate::controllers::live;
 use crate::flags::Flags;
 use crate::setup::{Caches, Setup};
-use crate::{batch, pods};
+use crate::{batch, live, pods};
 
 const NAME: &str = "node-lifecycle-controller";
 const WORKERS: usize = 8;

@@ -15,10 +15,9 @@ use k8s_openapi::api::core::v1::Pod;
 
 use self::kinds::{Replicated, Wanted};
 use self::plan::Scale;
-use crate::controllers::live;
 use crate::pod_control::PodControl;
 use crate::setup::{Caches, Setup};
-use crate::{batch, claim, pods};
+use crate::{batch, claim, live, pods};
 
 const WORKERS: usize = 5;
 

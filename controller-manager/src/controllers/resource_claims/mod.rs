@@ -14,9 +14,8 @@ use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::json;
 
-use crate::controllers::live;
-use crate::pods;
 use crate::setup::{Caches, Setup};
+use crate::{live, pods};
 
 const WORKERS: usize = 4;
 /// When to look again at a claim whose pod only the cache lacks.

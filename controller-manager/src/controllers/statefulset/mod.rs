@@ -18,10 +18,9 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use self::plan::{Action, World};
-use crate::controllers::live;
 use crate::history::{self, Written};
 use crate::setup::{Caches, Setup};
-use crate::{claim, pods};
+use crate::{claim, live, pods};
 
 const NAME: &str = "statefulset-controller";
 const WORKERS: usize = 5;

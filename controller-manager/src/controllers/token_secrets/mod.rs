@@ -3,8 +3,6 @@
 //!
 //! Reads Secrets of that type and their service accounts.
 
-mod signer;
-
 use std::sync::Arc;
 
 use client::{Api, Cache, Error, EventType, Informer, Key, Next, Object, Recorder, WorkQueue, reference};
@@ -12,9 +10,9 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use process::Reloading;
 
-pub(crate) use self::signer::Signer;
-use crate::controllers::live;
+use crate::live;
 use crate::setup::Setup;
+use crate::token_signer::Signer;
 
 const NAME: &str = "serviceaccount-token-controller";
 const WORKERS: usize = 2;

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::plan::Plan;
-use crate::controllers::live;
+use crate::live;
 use crate::setup::{Caches, Setup};
 
 pub(super) use self::protection::{add_claim_protection, add_class_protection, add_volume_protection};

@@ -6,7 +6,7 @@ use client::{Client, Error, Key, Next, Object, Target, WorkQueue};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::RESYNC;
-use crate::controllers::live;
+use crate::live;
 use crate::setup::Setup;
 
 const CLAIM: &str = "kubernetes.io/pvc-protection";

@@ -9,7 +9,8 @@ use crate::backup::archive::Archive;
 use crate::backup::data_directory::aside_name;
 use crate::files;
 use crate::format::Format;
-use crate::node::{ETC, Host, Machine};
+use crate::machine::{ETC, Machine};
+use crate::node::Host;
 
 const FORMAT: Format = Format { name: "restore journal", version: 1 };
 

@@ -14,7 +14,8 @@ use crate::cluster::record::Cluster;
 use crate::cluster::{self, shared_keys};
 use crate::commands::setup;
 use crate::config::Component;
-use crate::node::{Host, Machine, PKI, leaves, services};
+use crate::machine::{Machine, PKI};
+use crate::node::{Host, leaves, services};
 use crate::progress::Progress;
 
 /// The bump of a snapshot whose revision is ahead of the clock.

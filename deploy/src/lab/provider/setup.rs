@@ -9,8 +9,9 @@ use crate::config::{Component, Config};
 use crate::files;
 use crate::lab::setup::{CONFIG, output, spawn};
 use crate::lab::state::Lab;
+use crate::machine::Machine;
+use crate::node::Host;
 use crate::node::supervisor::lab::SERVICES;
-use crate::node::{Host, Machine};
 use crate::pki::{Ca, Subject};
 use crate::progress::Progress;
 

@@ -28,9 +28,8 @@ use tracing::warn;
 use self::desired::{Storage, Volume, is_terminated};
 use self::plan::{Observed, Plan, UNMOUNT_TIMEOUT};
 use super::{claim_of, protection, volume_of};
-use crate::controllers::live;
 use crate::setup::{Caches, Setup};
-use crate::{nodes, pods};
+use crate::{live, nodes, pods};
 
 const NAME: &str = "persistentvolume-attach-detach-controller";
 const WORKERS: usize = 4;

@@ -24,9 +24,8 @@ use tokio::time::Instant;
 use self::order::Order;
 use self::plan::{Observed, Plan, Step};
 use super::{claim_of, expand, volume_of};
-use crate::controllers::live;
-use crate::nodes;
 use crate::setup::{Caches, Setup};
+use crate::{live, nodes};
 
 const NAME: &str = "local-volume-provisioner-controller";
 /// The pause after the first attempt for a volume on a node; it doubles up to `BACK_OFF_MOST`.

@@ -9,7 +9,8 @@ use proto::etcd::{Member, MemberAddRequest, MemberListRequest, MemberPromoteRequ
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::files;
-use crate::node::{Host, Machine, STORE_PEER_PORT, STORE_PORT, StoreStart, leaves};
+use crate::machine::{Machine, STORE_PEER_PORT, STORE_PORT};
+use crate::node::{Host, StoreStart, leaves};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -40,7 +40,7 @@ impl Signer {
     }
 
     /// A token that is valid while the account exists and the named Secret holds it.
-    pub(super) fn token(&self, account: &ServiceAccount, secret: &str) -> Result<String, client::Error> {
+    pub(crate) fn token(&self, account: &ServiceAccount, secret: &str) -> Result<String, client::Error> {
         let claims = json!({
             "iss": "kubernetes/serviceaccount",
             "sub": format!("system:serviceaccount:{}:{}", account.namespace(), account.name()),

@@ -1,0 +1,46 @@
+//! A machine of the cluster, with the ports and directories that every one has.
+
+use std::net::IpAddr;
+use std::net::SocketAddr;
+
+use serde::Deserialize;
+use serde::Serialize;
+
+/// Port of every API server, and of what stands before them.
+pub(crate) const API_PORT: u16 = 6443;
+
+/// Where a host's agent passes connections on to a ready API server.
+pub(crate) const LOCAL_API: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 6444);
+
+/// Client port of the store.
+pub(crate) const STORE_PORT: u16 = 2379;
+
+/// Peer port of the store.
+pub(crate) const STORE_PEER_PORT: u16 = 2380;
+
+/// A host's configuration.
+pub(crate) const ETC: &str = "/etc/windlass";
+
+/// Its certificates and keys.
+pub(crate) const PKI: &str = "/etc/windlass/pki";
+
+/// The data directory of its store member.
+pub(crate) const STORE_DATA: &str = "/var/lib/windlass/store";
+
+/// One machine of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Machine {
+    /// Its name as a node.
+    pub name: String,
+    /// The address others reach it at.
+    pub address: IpAddr,
+    /// Whether it runs the control plane too.
+    pub control_plane: bool,
+}
+
+impl Machine {
+    /// The `https://` URL of one of its ports.
+    pub(crate) fn url(&self, port: u16) -> String {
+        format!("https://{}", SocketAddr::new(self.address, port))
+    }
+}
