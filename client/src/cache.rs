@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
@@ -27,6 +28,7 @@ struct Shared<K> {
     synced: watch::Sender<bool>,
     /// Wakes the informer when the contents have missed deletions to report.
     missed: Notify,
+    drops_managed_fields: AtomicBool,
 }
 
 /// The objects of one collection as of a moment ago. Cheap to clone.
@@ -50,6 +52,7 @@ impl<K: Object> Cache<K> {
             contents: RwLock::default(),
             synced: watch::Sender::new(false),
             missed: Notify::new(),
+            drops_managed_fields: AtomicBool::new(false),
         }))
     }
 
@@ -95,7 +98,7 @@ impl<K: Object> Cache<K> {
     /// decision sees what the last one did. Handlers are not told; the watch will.
     pub fn observe(&self, written: &K) {
         let mut contents = self.0.contents.write();
-        contents.wrote(Arc::new(written.clone()));
+        contents.wrote(self.stored(written.clone()));
         if contents.has_missed() {
             self.0.missed.notify_one();
         }
@@ -118,14 +121,23 @@ impl<K: Object> Cache<K> {
         }
     }
 
+    fn stored(&self, mut object: K) -> Arc<K> {
+        if self.0.drops_managed_fields.load(Ordering::Relaxed) {
+            object.metadata_mut().managed_fields = None;
+        }
+        Arc::new(object)
+    }
+
     fn apply(&self, step: Step, handlers: &[Handler<K>]) {
         let changes = match step {
             Step::Replaced(items, version) => {
-                let fresh = items.iter().filter_map(parse::<K>).map(Arc::new).collect();
+                let fresh = items.iter().filter_map(parse::<K>).map(|object| self.stored(object)).collect();
                 self.0.contents.write().replaced(fresh, version.parse().unwrap_or(1))
             }
             Step::Changed(event) => {
-                let Some(object) = parse::<K>(&event.object).map(Arc::new) else { return };
+                let Some(object) = parse::<K>(&event.object).map(|object| self.stored(object)) else {
+                    return;
+                };
                 let mut contents = self.0.contents.write();
                 let is_deleted = event.kind == RawKind::Deleted;
                 vec![if is_deleted { contents.deleted(object) } else { contents.changed(object) }]
@@ -210,6 +222,13 @@ impl<K: Object> Informer<K> {
     pub fn new(client: &Client) -> Self {
         let (target, options) = (Target::of::<K>(), ListOptions::default());
         Self { client: client.clone(), target, options, handlers: Vec::new(), cache: Cache::new() }
+    }
+
+    /// Caches objects without `metadata.managedFields`, which can take more memory than the rest. An update
+    /// without that field leaves the server's as it is.
+    pub fn without_managed_fields(self) -> Self {
+        self.cache.0.drops_managed_fields.store(true, Ordering::Relaxed);
+        self
     }
 
     /// Only those that a field selector selects, as `spec.nodeName=n1`.
@@ -303,6 +322,17 @@ mod tests {
         );
         assert_eq!(*told.lock().unwrap(), ["~changed", "+new", "-gone"]);
         assert_eq!(cache.list().len(), 3);
+    }
+
+    #[test]
+    fn managed_fields_are_dropped_only_on_request() {
+        let new = || Informer::<ConfigMap>::new(&crate::mock::Mock::default().client());
+        let owned =
+            json!({"metadata": {"name": "a", "resourceVersion": "1", "managedFields": [{"manager": "m"}]}});
+        for (informer, are_kept) in [(new(), true), (new().without_managed_fields(), false)] {
+            informer.cache.apply(Step::Replaced(vec![owned.to_string().into()], "1".into()), &[]);
+            assert_eq!(informer.cache.list()[0].metadata.managed_fields.is_some(), are_kept);
+        }
     }
 
     #[test]

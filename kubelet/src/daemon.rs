@@ -51,7 +51,9 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     let client = settings.api.client("kubelet")?;
     let runtime: Arc<dyn Runtime> = Arc::new(Remote::new(settings.runtime_socket()));
     let facts = facts(&settings, &*runtime).await?;
-    let own = Informer::<Pod>::new(&client).fields(&format!("spec.nodeName={}", facts.name));
+    let own = Informer::<Pod>::new(&client)
+        .without_managed_fields()
+        .fields(&format!("spec.nodeName={}", facts.name));
     let ledger = Ledger::new(client.clone(), own.cache());
     let news = Arc::new(Notify::new());
     let shared =
@@ -124,7 +126,7 @@ async fn shared(
             drain,
         )?,
         watches: Watches::new(Some(client.clone()), drain),
-        services: Informer::<Service>::new(client).start(drain),
+        services: Informer::<Service>::new(client).without_managed_fields().start(drain),
         evictions: Default::default(),
         settings,
         runtime,

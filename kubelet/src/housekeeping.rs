@@ -48,6 +48,7 @@ pub(crate) async fn run(pods: Pods) {
         if let Err(error) = pods.shared().cgroups.balance(&pods.active()).await {
             warn!(%error, "cannot weigh the burstable pods");
         }
+        crate::heap::trim();
         round += 1;
         if round.is_multiple_of(SELDOM) {
             let thresholds =

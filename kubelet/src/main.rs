@@ -16,6 +16,7 @@ mod downward;
 mod events;
 mod eviction;
 mod eviction_order;
+mod heap;
 mod housekeeping;
 mod identity;
 mod images;

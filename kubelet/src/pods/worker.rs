@@ -141,9 +141,10 @@ impl Worker {
         loop {
             let wish = self.wish.borrow_and_update().clone();
             let (began, kind) = (Instant::now(), if self.status.is_none() { "create" } else { "sync" });
+            // Boxed, so that a waiting worker does not keep the 40 KiB that a sync needs.
             let (next, kind) = match &wish {
-                Wish::Run(pod) => (self.keep(pod).await, kind),
-                Wish::Remove(pod) => (self.remove(pod.as_deref()).await, "kill"),
+                Wish::Run(pod) => (Box::pin(self.keep(pod)).await, kind),
+                Wish::Remove(pod) => (Box::pin(self.remove(pod.as_deref())).await, "kill"),
             };
             crate::metrics::POD_WORKER_SECONDS
                 .with_label_values(&[kind])

@@ -78,12 +78,12 @@ impl Publisher {
             let own = written.as_ref().map(|(own, _)| &**own).filter(|own| own.revision() > pod.revision());
             let outcome = if is_static {
                 // Its mirror may have been deleted; then there is a new one.
-                async {
+                Box::pin(async {
                     self.publish(mirror.insert(self.cluster.mirror(&pod).await?), &report, &mut deleted).await
-                }
+                })
                 .await
             } else {
-                self.publish(own.unwrap_or(&pod), &report, &mut deleted).await
+                Box::pin(self.publish(own.unwrap_or(&pod), &report, &mut deleted)).await
             };
             let done = match outcome {
                 Ok(Outcome::Written(newer)) => {
