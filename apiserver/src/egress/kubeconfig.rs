@@ -13,6 +13,7 @@ use http::{Request, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use process::Reloading;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::tls::{self, HttpClient, unverified};
 
@@ -76,12 +77,29 @@ fn beside(kubeconfig: &Path, name: &Path) -> PathBuf {
 
 fn parse(path: &Path) -> anyhow::Result<Kubeconfig> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let malformed = || format!("{} is no kubeconfig", path.display());
-    let mut file: Kubeconfig = api::yaml::from_str(&text).with_context(malformed)?;
-    let document: serde_json::Value = api::yaml::from_str(&text).with_context(malformed)?;
-    file.is_unverified = document["clusters"][0]["cluster"]["insecure-skip-tls-verify"] == true;
+    let file = from_text(&text).with_context(|| format!("{} is no kubeconfig", path.display()))?;
     ensure!(file.clusters.len() == 1, "{} must name one cluster", path.display());
     Ok(file)
+}
+
+fn from_text(text: &str) -> anyhow::Result<Kubeconfig> {
+    let mut document: Value = api::yaml::from_str(text)?;
+    drop_unread(&mut document);
+    let skips = &document["clusters"][0]["cluster"]["insecure-skip-tls-verify"];
+    let is_unverified = Option::deserialize(skips)?.unwrap_or(false);
+    Ok(Kubeconfig { is_unverified, ..serde_json::from_value(document)? })
+}
+
+/// A null means an absent field, and the names of entries may be anything.
+fn drop_unread(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(drop_unread),
+        Value::Object(fields) => {
+            fields.retain(|name, value| name != "name" && !value.is_null());
+            fields.values_mut().for_each(drop_unread);
+        }
+        _ => {}
+    }
 }
 
 fn connect(path: &Path) -> anyhow::Result<Server> {
@@ -113,4 +131,18 @@ fn connect(path: &Path) -> anyhow::Result<Server> {
     };
     let server = cluster.server.parse().with_context(|| format!("{:?} is no URL", cluster.server))?;
     Ok(Server { server, client: tls::http_client(tls), token: user.token.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_fields_are_absent_and_verification_is_skipped_by_a_boolean_alone() {
+        let with =
+            |field: &str| from_text(&format!("clusters: [{{name: 1, cluster: {{server: s, {field}}}}}]"));
+        assert!(!with("certificate-authority-data: null").unwrap().is_unverified);
+        assert!(with("insecure-skip-tls-verify: true").unwrap().is_unverified);
+        assert!(with("insecure-skip-tls-verify: maybe").is_err());
+    }
 }

@@ -43,7 +43,7 @@ pub(crate) enum KvError {
     #[error("the revision is compacted")]
     Compacted,
     /// The store rejected the request.
-    #[error("the store rejected: {0}")]
+    #[error("the store rejected the request: {0}")]
     Rejected(String),
 }
 
