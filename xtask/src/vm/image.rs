@@ -9,9 +9,10 @@ use sha2::{Digest, Sha256};
 
 use crate::command::output;
 
-/// A small systemd host, and what the .deb depends on: the guests cannot download it.
+/// A small systemd host, an NFS server, and what the .deb depends on: the guests cannot download it.
 const PACKAGES: &str = "linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,udev,dbus,curl,procps,\
-                        containerd,runc,containernetworking-plugins,nftables,iproute2,kmod,busybox-static";
+                        containerd,runc,containernetworking-plugins,nftables,iproute2,kmod,busybox-static,\
+                        nfs-kernel-server";
 const MIRROR: &str = "http://deb.debian.org/debian";
 
 /// Returns a directory with `root.img`, `vmlinuz` and `initrd.img`, built anew when xtask/guest or the packages change.

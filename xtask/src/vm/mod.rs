@@ -3,6 +3,7 @@
 mod guest;
 mod image;
 mod scenario;
+mod workloads;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -27,6 +28,9 @@ pub(crate) struct VmTestArgs {
     /// After a failure, keep the guests running until Enter is pressed. Their consoles have a root shell.
     #[arg(long)]
     hold: bool,
+    /// Start a single guest, and test only installation, NFS, resize and eviction.
+    #[arg(long)]
+    one_guest: bool,
 }
 
 /// Runs the test. The guests' consoles and, after a failure, their journals stay in the cache directory.
@@ -61,12 +65,13 @@ pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
         Command::new("tar")
             .args(["--create", "--file", guest::FILES, "windlass.deb", "--directory"])
             .arg(root.join("xtask/guest"))
-            .args(["cluster.yaml", "clients.yaml"])
+            .args(["cluster.yaml", "clients.yaml", "workloads.yaml"])
             .current_dir(&work),
     )?;
     let image = image::prepare(root, &cache)?;
 
-    let guests = [Guest::start(1, &image, &work)?, Guest::start(2, &image, &work)?];
+    let numbers = 1..=if args.one_guest { 1 } else { 2 };
+    let guests = numbers.map(|number| Guest::start(number, &image, &work)).collect::<Result<Vec<_>>>()?;
     let result = scenario::run(&guests);
     if let Err(error) = &result {
         guests.iter().for_each(Guest::save_journal);

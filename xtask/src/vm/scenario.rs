@@ -5,18 +5,26 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use super::guest::Guest;
+use super::workloads;
 
-type Step = fn(&[Guest; 2]) -> Result<()>;
+type Step<G> = (&'static str, fn(&G) -> Result<()>);
 
-const STEPS: [(&str, Step); 8] = [
-    ("boot and install the package", install),
+const STEPS: [Step<[Guest; 2]>; 9] = [
+    ("boot and install the package", |guests| on_both(guests, install)),
     ("init and join", create_cluster),
     ("start the example", start_example),
     ("reach the example from hosts and pods", check_example),
+    ("NFS, resize and eviction", |[control, _]| workloads::run(control)),
     ("reinstall the package and restart the node's services", keep_containers),
     ("reboot", reboot),
     ("reach the example again", check_example),
     ("reset and purge", reset),
+];
+const STEPS_ALONE: [Step<Guest>; 4] = [
+    ("boot and install the package", install),
+    ("init", |guest| init(guest).map(drop)),
+    ("load the example's image", load_image),
+    ("NFS, resize and eviction", workloads::run),
 ];
 const EXAMPLE: &str = "/usr/share/windlass/example";
 /// wladm's default suits real hosts, not emulated ones.
@@ -24,10 +32,17 @@ const WAIT: &str = "--timeout 500";
 /// Prints the first process of each container of the example's image.
 const CONTAINERS: &str = "pgrep --full --exact '/bin/sh /bin/start'";
 
-/// Runs the steps in order. The first guest becomes the control plane and the second a worker.
-pub(super) fn run(guests: &[Guest; 2]) -> Result<()> {
+/// Runs the steps for one guest or for two. The first becomes the control plane and the second a worker.
+pub(super) fn run(guests: &[Guest]) -> Result<()> {
+    match <&[Guest; 2]>::try_from(guests) {
+        Ok(both) => take(&STEPS, both),
+        Err(_) => take(&STEPS_ALONE, &guests[0]),
+    }
+}
+
+fn take<G>(steps: &[Step<G>], guests: &G) -> Result<()> {
     let start = Instant::now();
-    for (name, step) in STEPS {
+    for (name, step) in steps {
         println!("== {name} (after {} s)", start.elapsed().as_secs());
         step(guests).with_context(|| format!("step \"{name}\""))?;
     }
@@ -35,18 +50,21 @@ pub(super) fn run(guests: &[Guest; 2]) -> Result<()> {
     Ok(())
 }
 
-fn install(guests: &[Guest; 2]) -> Result<()> {
-    on_both(guests, |guest| {
-        guest.wait_for_boot(None)?;
-        guest.run("systemctl is-system-running --wait; test -e /sys/fs/cgroup/cgroup.controllers")?;
-        guest.run("tar -xf /dev/vdb -C /root; dpkg --install /root/windlass.deb")?;
-        expect_none(guest, "enabled units", "find /etc/systemd/system -name 'windlass-*'")
-    })
+fn install(guest: &Guest) -> Result<()> {
+    guest.wait_for_boot(None)?;
+    guest.run("systemctl is-system-running --wait; test -e /sys/fs/cgroup/cgroup.controllers")?;
+    guest.run("tar -xf /dev/vdb -C /root; dpkg --install /root/windlass.deb")?;
+    expect_none(guest, "enabled units", "find /etc/systemd/system -name 'windlass-*'")
+}
+
+fn init(control: &Guest) -> Result<String> {
+    let printed = control.run(&format!("wladm init --config /root/cluster.yaml {WAIT}"))?;
+    println!("{printed}");
+    Ok(printed)
 }
 
 fn create_cluster([control, worker]: &[Guest; 2]) -> Result<()> {
-    let printed = control.run(&format!("wladm init --config /root/cluster.yaml {WAIT}"))?;
-    println!("{printed}");
+    let printed = init(control)?;
     let mut commands = printed.lines().map(str::trim).filter(|line| line.starts_with("wladm join "));
     let join =
         commands.find(|line| !line.contains("--control-plane")).context("init printed no join command")?;
@@ -55,11 +73,13 @@ fn create_cluster([control, worker]: &[Guest; 2]) -> Result<()> {
     Ok(())
 }
 
+fn load_image(guest: &Guest) -> Result<()> {
+    guest.run(&format!("wladm image build {EXAMPLE}/web --tag example/web:1 --output /root/web.tar"))?;
+    guest.run("wladm image load /root/web.tar").map(drop)
+}
+
 fn start_example(guests: &[Guest; 2]) -> Result<()> {
-    on_both(guests, |guest| {
-        guest.run(&format!("wladm image build {EXAMPLE}/web --tag example/web:1 --output /root/web.tar"))?;
-        guest.run("wladm image load /root/web.tar").map(drop)
-    })?;
+    on_both(guests, load_image)?;
     let control = &guests[0];
     // Once its client runs a node has lost its not-ready taint, so the example spreads over both.
     control.run("wlctl apply -f /root/clients.yaml")?;
