@@ -33,7 +33,9 @@ async fn measure(lab: &Lab) -> Result<Measurements> {
 
     tokio::time::sleep(IDLE).await;
     let pids = GROUPS.map(|(_, host, services)| services.iter().map(|one| lab.pid(host, one)).collect());
-    let groups = pids.into_iter().collect::<Result<Vec<Vec<u32>>>>()?;
+    let mut groups = pids.into_iter().collect::<Result<Vec<Vec<u32>>>>()?;
+    // It counts as part of the control plane, but the peer has none.
+    groups[0].extend(lab.pid("cp1", "ingress").ok());
     let sum = |pids: &[u32], of: fn(u32) -> Result<f64>| pids.iter().map(|pid| of(*pid)).sum::<Result<f64>>();
     let before = groups.iter().map(|pids| sum(pids, cost::cpu_seconds)).collect::<Result<Vec<_>>>()?;
     tokio::time::sleep(IDLE).await;
