@@ -35,15 +35,9 @@ struct Streak {
 impl SandboxFailures {
     /// Records an attempt. A failure does not count if the pod asks for more than the runtime's defaults.
     pub(crate) fn record(&self, pod: &Pod, error: Option<&RuntimeError>) {
-        let (mut streak, now, pod_spec) = (self.0.lock(), Instant::now(), spec::of(pod));
+        let (mut streak, now) = (self.0.lock(), Instant::now());
         streak.take_if(|streak| error.is_none() || now - streak.last > EXPIRY);
-        let is_special = pod_spec.runtime_class_name.is_some()
-            || pod_spec.host_users == Some(false)
-            || pod_spec
-                .security_context
-                .iter()
-                .any(|context| context.sysctls.iter().flatten().next().is_some());
-        let Some(error) = error.filter(|_| !is_special) else { return };
+        let Some(error) = error.filter(|_| !has_sandbox_options(pod)) else { return };
         let streak = streak.get_or_insert_with(|| Streak {
             first_uid: pod.uid().to_owned(),
             has_other_pod: false,
@@ -63,9 +57,44 @@ impl SandboxFailures {
     }
 }
 
+/// Whether the pod sets something that the runtime or a CNI plugin may reject when it creates the sandbox.
+fn has_sandbox_options(pod: &Pod) -> bool {
+    let pod_spec = spec::of(pod);
+    let mut annotations = pod.metadata.annotations.iter().flat_map(|all| all.keys());
+    let mut ports = pod_spec.containers.iter().flat_map(|container| container.ports.iter().flatten());
+    pod_spec.runtime_class_name.is_some()
+        || pod_spec.host_users == Some(false)
+        || pod_spec.dns_config.is_some()
+        || pod_spec.security_context.iter().any(|context| {
+            context.sysctls.iter().flatten().next().is_some() || context.se_linux_options.is_some()
+        })
+        || ports.any(|port| port.host_port.is_some_and(|port| port != 0))
+        // Also those of Multus, Calico and other CNI plugins.
+        || annotations.any(|key| key.ends_with("-bandwidth") || key.contains("cni."))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pod_that_may_be_at_fault_itself_is_recognized() {
+        for (annotation, spec, expected) in [
+            ("team", r#"{"containers": [{"name": "c", "ports": [{"containerPort": 80}]}]}"#, false),
+            ("kubernetes.io/ingress-bandwidth", r#"{"containers": []}"#, true),
+            ("k8s.v1.cni.cncf.io/networks", r#"{"containers": []}"#, true),
+            (
+                "team",
+                r#"{"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]}"#,
+                true,
+            ),
+            ("team", r#"{"containers": [], "securityContext": {"seLinuxOptions": {"level": "x"}}}"#, true),
+        ] {
+            let pod =
+                format!(r#"{{"metadata": {{"annotations": {{"{annotation}": "x"}}}}, "spec": {spec}}}"#);
+            assert_eq!(has_sandbox_options(&serde_json::from_str(&pod).unwrap()), expected, "{pod}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_lasting_failures_of_several_ordinary_pods_are_reported() {
