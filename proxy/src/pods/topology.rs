@@ -135,8 +135,12 @@ impl Topology {
                     Some((gateway(own), gateway(range)))
                 });
             let (gateways, mut path) = (Vec::from_iter(gateways), Path::Direct);
-            if !gateways.is_empty() && !plan.probes.contains_key(&remote) {
-                plan.probes.insert(remote, Probe { local, gateways });
+            if !gateways.is_empty() {
+                plan.probes
+                    .entry(remote)
+                    .or_insert(Probe { local, gateways: Vec::new() })
+                    .gateways
+                    .push(gateways);
                 path = paths.get(&remote).copied().unwrap_or_default();
             }
             if path != Path::Direct {
@@ -220,6 +224,27 @@ mod tests {
         let plan = Topology::plan(&nodes, mode, &underlay, &Paths::new());
         let remotes = plan.tunnels.values().flat_map(|item| &item.remotes);
         (remotes.map(|(range, to)| format!("{range}>{to}")).collect::<Vec<_>>().join(" "), plan.pod_mtu)
+    }
+
+    #[test]
+    fn an_older_node_with_the_same_address_does_not_keep_a_peer_off_the_tunnel() {
+        let node = |name, year, range, address| {
+            Arc::new(
+                serde_json::from_value(crate::tests::guards::node(name, year, range, &[address])).unwrap(),
+            )
+        };
+        let nodes = [
+            node("own", 2020, "10.244.1.0/24", "10.0.0.1"),
+            node("stale", 2021, "10.244.2.0/24", "10.0.0.3"),
+            node("peer", 2022, "10.244.3.0/24", "10.0.0.3"),
+        ];
+        let (own, remote) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 3]));
+        let underlay = Underlay { on_link: [(own, "10.0.0.0/24".parse().unwrap())].into(), mtus: [].into() };
+        let paths = [(remote, Path::Tunnel)].into();
+        let plan = Topology::plan(&Nodes::of(&nodes, "own"), PodNetwork::Auto, &underlay, &paths);
+        let probed = plan.probes[&remote].gateways.iter().flatten().map(|(_, to)| to.to_string());
+        assert_eq!(Vec::from_iter(probed), ["10.244.2.1", "10.244.3.1"]);
+        assert_eq!(plan.tunnels[&own].remotes.get(&"10.244.3.0/24".parse().unwrap()), Some(&remote));
     }
 
     #[test]

@@ -1,4 +1,4 @@
 //! Tests from objects to rules and events, without a kernel.
 
 mod extreme;
-mod guards;
+pub(crate) mod guards;

@@ -33,8 +33,9 @@ const MAX_BURST: usize = 32;
 pub(crate) struct Probe {
     /// The local end of the tunnel, should it be needed.
     pub local: IpAddr,
-    /// The pods' gateway on this node and on the peer, for each family that can be routed directly.
-    pub gateways: Vec<(IpAddr, IpAddr)>,
+    /// The pods' gateway on this node and on the peer, for each family that can be routed directly. There is a list for
+    /// each Node that reports the peer's address, and the path works if one of them responds.
+    pub gateways: Vec<Vec<(IpAddr, IpAddr)>>,
 }
 
 /// The peers to probe, by the remote end of their tunnel.
@@ -84,7 +85,11 @@ async fn round(
         // An ARP request has the source address of the packet that causes it, and must not be dropped for that.
         let _ = pinger.send(probe.local, *remote);
         // A ping that could not be sent says nothing about the network.
-        if probe.gateways.iter().all(|(from, to)| pinger.send(*from, *to).is_ok()) {
+        let sent = probe
+            .gateways
+            .iter()
+            .filter(|pairs| pairs.iter().all(|(from, to)| pinger.send(*from, *to).is_ok()));
+        if sent.count() > 0 {
             pinged.insert(*remote);
             if pinged.len() % MAX_BURST == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -96,7 +101,8 @@ async fn round(
     pinger.receive();
     let heard = hellos.receive()?;
     for (remote, peer) in peers {
-        let has_responded = probes[remote].gateways.iter().all(|(_, to)| pinger.has_response(*to));
+        let has_responded =
+            probes[remote].gateways.iter().any(|pairs| pairs.iter().all(|(_, to)| pinger.has_response(*to)));
         let (hello, before) = (heard.get(&vxlan::mac(*remote)).copied(), peer.path());
         peer.step(Observation { ping: pinged.contains(remote).then_some(has_responded), hello });
         match (before == Path::Tunnel, peer.path() == Path::Tunnel) {
