@@ -26,7 +26,11 @@ pub fn version() -> [&'static str; 2] {
 }
 
 /// The platform of this binary, in Go's `GOOS/GOARCH` form.
-pub const PLATFORM: &str = if cfg!(target_arch = "x86_64") { "linux/amd64" } else { "linux/arm64" };
+pub const PLATFORM: &str = match std::env::consts::ARCH.as_bytes() {
+    b"x86_64" => "linux/amd64",
+    b"aarch64" => "linux/arm64",
+    _ => "linux/unknown",
+};
 
 static BUILD: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     let help = "A metric with a constant '1' value labeled by the version from which Kubernetes was built.";
