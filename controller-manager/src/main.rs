@@ -32,6 +32,7 @@ async fn run(workers: &Handle) -> anyhow::Result<()> {
     let manager = within(workers, || ControllerManager::from_args(std::env::args_os()))?;
     let (api, ops, log) = manager.process_args();
     logging::init(log);
+    process::quarantine_stalls();
     let connect = || api.client("windlass-controller-manager");
     let (client, worker_client) = (connect()?, within(workers, connect)?);
     let (drain, health) = (Drain::new(), Health::new());

@@ -35,6 +35,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 async fn main() -> anyhow::Result<()> {
     let settings = Settings::load(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
     process::logging::init(&settings.log);
+    process::quarantine_stalls();
     let drain = Drain::new();
     daemon::start(settings, &drain).await?;
     drain.until_signal(DRAIN_TIMEOUT).await?;

@@ -26,6 +26,7 @@ mod ops;
 mod panics;
 mod reloading;
 mod remove;
+mod stalls;
 mod streams;
 
 pub use atomic_file::{AtomicFile, WriteError};
@@ -38,4 +39,5 @@ pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, slis, v
 pub use panics::{Panicked, contain, contained};
 pub use reloading::Reloading;
 pub use remove::remove_tree;
+pub use stalls::{ObjectFailure, contain_object, contained_object, quarantine_stalls};
 pub use streams::after_others;

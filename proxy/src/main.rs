@@ -28,6 +28,7 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 async fn main() -> anyhow::Result<()> {
     let (flags, mut reserved, host, warnings) = Flags::load_all(std::env::args_os())?;
     logging::init(&flags.log);
+    process::quarantine_stalls();
     warnings.iter().for_each(|warning| warn!("--config: {warning}"));
     if let Err(error) = reserved.set_node_port_range(&flags.node_port_range) {
         warn!("--node-port-range is ignored: {error}");

@@ -14,7 +14,7 @@ use crate::nft::NftError;
 const BACK_OFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// The kinds that can have a problem.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Kind {
     Service,
     Node,
@@ -108,14 +108,14 @@ impl Problems {
         found.into_iter().for_each(|(key, entry)| self.insert(kind, key, entry));
     }
 
-    /// Runs the work for one object. `None` if it panics, or while the back-off of an earlier panic lasts.
+    /// Runs the work for one object. `None` if it panics, and during the back-off after a panic or a stall.
     pub(crate) fn contain<T>(&mut self, kind: Kind, key: &Key, work: impl FnOnce() -> T) -> Option<T> {
         let id = (kind, key.clone());
         let last = self.back_offs.get(&id).copied();
         if last.is_some_and(|(_, until)| Instant::now() < until) {
             return None;
         }
-        let result = process::contain(work).ok();
+        let result = process::contain_object(&id, work).ok();
         if result.is_some() {
             self.back_offs.remove(&id);
         } else {

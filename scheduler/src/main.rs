@@ -70,6 +70,7 @@ async fn run(workers: tokio::runtime::Handle) -> anyhow::Result<()> {
     let flags = flags();
     let mut args = Args::from_arg_matches(&flags)?;
     logging::init(&args.log);
+    process::quarantine_stalls();
     args.secure_port.warn();
     let lease = match &args.config {
         Some(config) => config.lease(&flags, windlass_scheduler::LEASE)?,

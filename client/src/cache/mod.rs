@@ -42,11 +42,13 @@ impl<K> Default for PendingList<K> {
     }
 }
 
-/// Calls each handler with each change. A handler's panic affects neither the other handlers nor later changes.
-fn notify<K>(handlers: &[Handler<K>], changes: &[Change<K>]) {
+/// Calls each handler with each change. A handler's panic or stall affects neither the other handlers nor other objects.
+fn notify<K: Cached>(handlers: &[Handler<K>], changes: &[Change<K>]) {
     for change in changes {
-        for handler in handlers {
-            let _ = process::contain(|| handler(change));
+        let identity = change.object().identity();
+        let object = (std::any::type_name::<K>(), identity.namespace, identity.name, identity.uid);
+        for (index, handler) in handlers.iter().enumerate() {
+            let _ = process::contain_object(&("event handler", index, object), || handler(change));
         }
     }
 }

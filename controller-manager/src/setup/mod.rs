@@ -117,7 +117,7 @@ impl Setup {
         self.when_synced(move || {
             drain.spawn_until_drain(name, async move {
                 loop {
-                    if let Ok(Err(error)) = process::contained(task(state.clone())).await {
+                    if let Ok(Err(error)) = process::contained_object(name, task(state.clone())).await {
                         warn!(name, %error, "periodic controller run failed; retrying in the next period");
                     }
                     tokio::time::sleep(period).await;

@@ -51,14 +51,19 @@ impl Events {
         );
     }
 
-    /// Runs one pod's part of a node-wide task. After a panic the pod gets an event and the result is `None`.
+    /// Runs one pod's part of a node-wide task. After a panic or a stall the pod gets an event and the result is `None`.
     pub(crate) fn contain<T>(&self, pod: &Pod, doing: &str, work: impl FnOnce() -> T) -> Option<T> {
-        process::contain(work).inspect_err(|_| self.panicked(pod, doing)).ok()
+        process::contain_object(&(doing, &pod.metadata.uid), work)
+            .inspect_err(|_| self.panicked(pod, doing))
+            .ok()
     }
 
     /// [`Self::contain`] for a future.
     pub(crate) async fn contained<F: Future>(&self, pod: &Pod, doing: &str, work: F) -> Option<F::Output> {
-        process::contained(work).await.inspect_err(|_| self.panicked(pod, doing)).ok()
+        process::contained_object((doing, &pod.metadata.uid), work)
+            .await
+            .inspect_err(|_| self.panicked(pod, doing))
+            .ok()
     }
 
     /// Records a Normal event for the Node.

@@ -14,7 +14,7 @@ pub(super) enum SyncError {
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
     #[error(transparent)]
-    Panicked(#[from] process::Panicked),
+    Contained(#[from] process::ObjectFailure),
     #[error("cannot allocate the pod's user namespace")]
     UserNamespace(#[source] io::Error),
     #[error("cannot release the pod's volumes")]

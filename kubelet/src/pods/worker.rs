@@ -164,14 +164,20 @@ impl PodWorker {
             let (start_time, kind) = (Instant::now(), if self.status.is_none() { "create" } else { "sync" });
             // `contained` boxes, so that a waiting worker does not keep the 40 KiB that a sync needs.
             let (next, kind) = match &desired {
-                DesiredState::Run(pod) => (process::contained(self.sync_pod(pod)).await, kind),
-                DesiredState::Remove(pod) => (process::contained(self.remove(pod.as_deref())).await, "kill"),
+                DesiredState::Run(pod) => {
+                    (process::contained_object(("sync", &pod.metadata.uid), self.sync_pod(pod)).await, kind)
+                }
+                DesiredState::Remove(pod) => (
+                    process::contained_object(("removal", self.uid.clone()), self.remove(pod.as_deref()))
+                        .await,
+                    "kill",
+                ),
             };
             let next = match next {
                 Ok(next) => next,
-                Err(panicked) => {
-                    let recovered = process::contained(self.recover(&desired, panicked)).await;
-                    recovered.unwrap_or_else(|again| Err(again.into()))
+                Err(failure) => {
+                    let recovered = process::contained(self.recover(&desired, failure)).await;
+                    recovered.unwrap_or_else(|again| Err(process::ObjectFailure::from(again).into()))
                 }
             };
             metrics::POD_WORKER_SECONDS
@@ -526,16 +532,16 @@ impl PodWorker {
         }
     }
 
-    /// Recovers from a panic in a sync. A terminating pod is removed like an orphan, without reading its spec; any
+    /// Recovers from a panic or a stall in a sync. A terminating pod is removed like an orphan, without reading its spec; any
     /// other is left as it is, and synced again after a back-off.
-    async fn recover(&mut self, desired: &DesiredState, panicked: process::Panicked) -> Result<Next> {
+    async fn recover(&mut self, desired: &DesiredState, failure: process::ObjectFailure) -> Result<Next> {
         if let DesiredState::Run(pod) | DesiredState::Remove(Some(pod)) = desired {
             self.shared.events.panicked(pod, "syncing the pod");
         }
         let DesiredState::Run(pod) = desired else { return self.remove(None).await };
         self.accept_eviction(pod);
         if !self.ended && !self.is_ending(pod) && !spec::has_terminal_phase(pod) {
-            return Err(panicked.into());
+            return Err(failure.into());
         }
         self.remove(None).await?;
         self.released = true;

@@ -48,6 +48,7 @@ struct Flags {
 fn main() -> anyhow::Result<()> {
     let flags = Flags::parse();
     logging::init(&flags.log);
+    process::quarantine_stalls();
     let awaited = Some(&flags.api.kubeconfig).filter(|path| flags.wait_for_kubeconfig && !path.exists());
     if let Some(directory) =
         awaited.and_then(|path| path.parent()).filter(|path| *path != Path::new("") && !path.exists())

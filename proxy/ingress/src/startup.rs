@@ -15,8 +15,12 @@ const CAP_NET_BIND_SERVICE: c_ulong = 10;
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
 /// Turns root into the user and group `id`, with no capability but `CAP_NET_BIND_SERVICE` and no way to gain one.
-/// Capabilities belong to a thread, so no other may exist yet.
+/// Capabilities belong to a thread, so no other may exist yet. The result survives [`process::quarantine_stalls`]
+/// re-executing the process, which then has nothing left to drop.
 pub fn drop_privileges(id: u32) -> io::Result<()> {
+    if id != 0 && Uid::current().as_raw() == id && prctl::get_no_new_privs()? {
+        return Ok(());
+    }
     prctl::set_no_new_privs()?;
     for capability in (0..64).filter(|capability| *capability != CAP_NET_BIND_SERVICE) {
         // SAFETY: the call takes no pointer.
@@ -33,9 +37,12 @@ pub fn drop_privileges(id: u32) -> io::Result<()> {
     setresuid(user, user, user)?;
     let kept = 1_u32 << CAP_NET_BIND_SERVICE;
     // The version and this thread; then effective, permitted and inheritable for each half of the sets.
-    let (mut header, sets) = ([CAPABILITY_VERSION, 0], [kept, kept, 0, 0, 0, 0]);
+    let (mut header, sets) = ([CAPABILITY_VERSION, 0], [kept, kept, kept, 0, 0, 0]);
     // SAFETY: both arrays have the layout that capset(2) gives for this version, and outlive the call.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) })?;
+    let (raise, zero) = (libc::PR_CAP_AMBIENT_RAISE as c_ulong, 0 as c_ulong);
+    // SAFETY: the call takes no pointer.
+    Errno::result(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, CAP_NET_BIND_SERVICE, zero, zero) })?;
     Ok(prctl::set_keepcaps(false)?)
 }
 

@@ -92,6 +92,7 @@ impl Framework {
         let fits = || {
             Attempt::local(self, nominee, cluster).for_itself().run_filters(node, Filters::Local).is_none()
         };
-        nominee.signature().size.is_ok() && process::contain(fits).unwrap_or(false)
+        nominee.signature().size.is_ok()
+            && process::contain_object(&nominee.quarantine_key(), fits).unwrap_or(false)
     }
 }

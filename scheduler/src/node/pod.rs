@@ -142,6 +142,12 @@ impl PodInfo {
         Option::as_ref(&self.owner)?.uid.as_deref()
     }
 
+    /// What is quarantined if a plugin stalls on this pending pod: its namespace's pods with the same images. Each
+    /// replica, and each run of a CronJob, would stall the scheduler again.
+    pub(crate) fn quarantine_key(&self) -> (&'static str, &str, u64) {
+        ("pending pods", &self.key.namespace, super::digest(&self.signature().images))
+    }
+
     /// Whether the pod's controller is of a kind whose pods are spread by default.
     pub(crate) fn is_replica(&self) -> bool {
         Option::as_ref(&self.owner).is_some_and(|owner| {

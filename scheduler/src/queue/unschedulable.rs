@@ -89,7 +89,9 @@ impl UnschedulablePods {
         let mut cost = 0;
         let mut should_requeue = |example: &PodInfo, queueing_hints: &QueueingHints| {
             cost += CLASS_COST + example.signature().size.as_ref().map_or(MAX_EVENT_COST, |size| *size);
-            cost > MAX_EVENT_COST || process::contain(|| helps(example, queueing_hints)).unwrap_or(true)
+            cost > MAX_EVENT_COST
+                || process::contain_object(&example.quarantine_key(), || helps(example, queueing_hints))
+                    .unwrap_or(true)
         };
         let pods_to_requeue = classes
             .map(|class| (class, &self.classes[class]))

@@ -1,9 +1,9 @@
-//! Contains a panic in an attempt, or in a task that calls the API server: gives back what it held, and fails its pods.
+//! Contains a panic or a stall in an attempt, and a panic in a task that calls the API server: gives back what it held, and fails its pods.
 
 use std::sync::Arc;
 
 use client::Object;
-use process::Panicked;
+use process::ObjectFailure;
 
 use super::Scheduler;
 use super::failure::{self, SchedulingFailure};
@@ -11,16 +11,23 @@ use super::state::{AttemptResources, State};
 use crate::node::PodInfo;
 use crate::plugins::dynamic_resources::Plan;
 
-/// Recovers from a panic in an attempt: fails all pods that it had taken from the queue.
-pub(super) fn recover(scheduler: &Arc<Scheduler>, state: &mut State, pod: Arc<PodInfo>, panicked: Panicked) {
-    state.cluster.rebuild();
+/// Recovers from an attempt without a result: fails all pods that it had taken from the queue.
+pub(super) fn recover(
+    scheduler: &Arc<Scheduler>,
+    state: &mut State,
+    pod: Arc<PodInfo>,
+    cause: ObjectFailure,
+) {
+    if cause != ObjectFailure::Quarantined {
+        state.cluster.rebuild();
+    }
     let AttemptResources { siblings, placeholders, devices } = std::mem::take(&mut state.attempt_resources);
     for placeholder in placeholders {
         state.cluster.remove(&placeholder);
     }
     release_devices(scheduler, &devices);
     for pod in siblings.into_iter().chain([pod]) {
-        fail(scheduler, state, pod, panicked);
+        fail(scheduler, state, pod, cause);
     }
 }
 
@@ -53,10 +60,10 @@ pub(super) fn spawn_for<F: Future<Output = ()> + Send + 'static>(
     });
 }
 
-fn fail(scheduler: &Arc<Scheduler>, state: &mut State, pod: Arc<PodInfo>, panicked: Panicked) {
+fn fail(scheduler: &Arc<Scheduler>, state: &mut State, pod: Arc<PodInfo>, cause: ObjectFailure) {
     state.forget_assumed(&pod);
     if state.queue.is_in_flight(&pod) {
-        failure::spawn_handler(scheduler, pod, SchedulingFailure::error(panicked.to_string()));
+        failure::spawn_handler(scheduler, pod, SchedulingFailure::error(cause.to_string()));
     }
 }
 

@@ -40,7 +40,9 @@ impl Scheduler {
             if let BatchEnd::Await(pod) = &end {
                 let started_at = Instant::now();
                 let attempted =
-                    process::contained(self.attempt_with_others(pod.clone())).instrument(span(pod)).await;
+                    process::contained_object(pod.quarantine_key(), self.attempt_with_others(pod.clone()))
+                        .instrument(span(pod))
+                        .await;
                 self.end_attempt(&mut self.shared.lock(), pod.clone(), started_at, attempted);
             }
             metrics::record_pending(self.shared.lock().queue.counts());
@@ -71,8 +73,11 @@ impl Scheduler {
                     return BatchEnd::Await(pod);
                 }
                 Ok(pod) => {
-                    let attempted = span(&pod)
-                        .in_scope(|| process::contain(|| self.schedule_one(&mut state, pod.clone())));
+                    let attempted = span(&pod).in_scope(|| {
+                        process::contain_object(&pod.quarantine_key(), || {
+                            self.schedule_one(&mut state, pod.clone())
+                        })
+                    });
                     self.end_attempt(&mut state, pod, now, attempted);
                 }
                 Err(wait) => return BatchEnd::Idle(wait.unwrap_or(CONFIRMATION_TIMEOUT)),
@@ -87,15 +92,15 @@ impl Scheduler {
         state: &mut State,
         pod: Arc<PodInfo>,
         started_at: Instant,
-        attempted: Result<(), process::Panicked>,
+        attempted: Result<(), process::ObjectFailure>,
     ) {
         // An extender's latency is not the namespace's doing, and would suspend priority for all pods.
         if !self.extenders_of(&pod).decides() {
             state.queue.charge(&pod.key, started_at, Instant::now());
         }
-        if let Err(panicked) = attempted {
+        if let Err(failure) = attempted {
             metrics::record_attempt("error", &pod.signature().scheduler, started_at.elapsed());
-            recovery::recover(self, state, pod, panicked);
+            recovery::recover(self, state, pod, failure);
         }
         state.attempt_resources = AttemptResources::default();
     }

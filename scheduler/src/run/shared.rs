@@ -1,5 +1,7 @@
 //! The state behind its lock, shared by the watches, the scheduling loop and the tasks that call the API server.
 
+use std::fmt::Debug;
+use std::hash::Hash;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -7,6 +9,7 @@ use client::{Change, Object};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 use parking_lot::{Mutex, MutexGuard};
+use process::ObjectFailure;
 use tokio::sync::Notify;
 
 use super::state::State;
@@ -40,10 +43,10 @@ impl Shared {
         StateGuard { state: self.state.lock(), queue_changed: &self.queue_changed }
     }
 
-    /// Applies a change from a watch. After a panic the counts are rebuilt.
-    pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
+    /// Applies a watch's change of one object. After a panic the counts are rebuilt.
+    pub(super) fn change(&self, object: &(impl Hash + Debug), change: impl FnOnce(&mut State)) {
         let mut state = self.lock();
-        if process::contain(|| change(&mut state)).is_err() {
+        if let Err(ObjectFailure::Panicked(_)) = process::contain_object(object, || change(&mut state)) {
             state.cluster.rebuild();
         }
     }

@@ -110,7 +110,7 @@ impl EventHandler {
     }
 
     fn delete(&self, key: &Key, shared: &Shared) {
-        shared.change(|state| match self.kind {
+        shared.change(&("deletion", key), |state| match self.kind {
             Kind::Pods => state.pod_deleted(key),
             Kind::Nodes => state.node_deleted(&key.name),
         });
@@ -127,7 +127,8 @@ impl EventHandler {
                     |pod| {
                         self.unlisted.remove(&pod.key);
                         self.warn_of_ignored_terms(&pod, shared);
-                        shared.change(|state| state.pod_changed(pod.into()));
+                        let pod = Arc::new(pod);
+                        shared.change(&(&pod.key, &pod.uid), |state| state.pod_changed(pod.clone()));
                     },
                 )
             }
@@ -137,7 +138,7 @@ impl EventHandler {
                 };
                 client::decode_with(json, decode).map(|node| {
                     self.unlisted.remove(&Key::new("", &*node.name));
-                    shared.change(|state| state.node_changed(node));
+                    shared.change(&("node", node.name.clone()), |state| state.node_changed(node));
                 })
             }
         };

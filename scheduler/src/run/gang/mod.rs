@@ -97,7 +97,7 @@ pub(super) async fn resume(scheduler: &Arc<Scheduler>) {
         let taken = scheduler.shared.lock().queue.take_pod(&key, Instant::now());
         let Some(pod) = taken else { continue };
         let started_at = Instant::now();
-        let attempted = process::contained(attempt(scheduler, &pod)).await;
+        let attempted = process::contained_object(pod.quarantine_key(), attempt(scheduler, &pod)).await;
         let mut state = scheduler.shared.lock();
         if attempted == Ok(false) {
             state.queue.put_back(&pod);

@@ -60,7 +60,7 @@ impl Failures {
         self.0.retain(|_, until| *until > Instant::now());
     }
 
-    /// Runs the work for one object. `None` if it panics, or did so recently.
+    /// Runs the work for one object. `None` if it panics, or recently panicked or stalled.
     pub(super) fn contain<T>(
         &mut self,
         id: (Option<GatewayApiKind>, Key, i64),
@@ -69,7 +69,10 @@ impl Failures {
         if self.0.contains_key(&id) {
             return None;
         }
-        process::contain(work).inspect_err(|_| _ = self.0.insert(id, Instant::now() + BACK_OFF)).ok()
+        // Without the generation, or each edit would stall the ingress again.
+        process::contain_object(&(id.0, &id.1), work)
+            .inspect_err(|_| _ = self.0.insert(id, Instant::now() + BACK_OFF))
+            .ok()
     }
 }
 
