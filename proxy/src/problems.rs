@@ -49,7 +49,7 @@ impl Problem {
     pub(crate) fn panicked() -> Self {
         Self::new(
             "InternalError",
-            "windlass-proxy panicked on this object and left its rules out; see its log",
+            "windlass-proxy panicked or stalled on this object and left its rules out; see its log",
         )
     }
 }

@@ -45,7 +45,8 @@ impl Warnings {
     }
 
     pub(super) fn panicked(&mut self, kind: Option<GatewayApiKind>, key: &Key) {
-        let message = "windlass-ingress panicked on this object and does not serve it; see its log";
+        let message =
+            "windlass-ingress panicked or stalled on this object and does not serve it; see its log";
         self.add(kind, key, "InternalError", message.into());
     }
 }
