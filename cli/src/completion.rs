@@ -199,7 +199,10 @@ impl<'a> CommandLine<'a> {
                 .get_positionals()
                 .next()
                 .map_or(Source::Words(Vec::new()), |first| self.values(first)),
-            _ if let Some((kind, _)) = word.split_once('/') => return (&word[..=kind.len()], objects(kind)),
+            _ if word.contains('/') => {
+                let kind = word.split('/').next().unwrap_or_default();
+                return (&word[..=kind.len()], objects(kind));
+            }
             (["logs" | "exec" | "attach" | "port-forward" | "debug"], _) => objects("pods"),
             (_, [kind, ..]) if !kind.contains('/') => objects(kind),
             _ => return (&word[..word.rfind(',').map_or(0, |at| at + 1)], Source::Kinds),

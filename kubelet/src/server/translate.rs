@@ -84,14 +84,14 @@ pub(super) async fn serve(
         while let Some(Ok(message)) = from_client.next().await {
             // A command may end without reading its input; its output must still arrive.
             let _ = match (&message, &message.clone().into_data()[..]) {
-                (Message::Binary(_), [CLOSE, channel]) if let Some(id) = id(channel) => {
-                    to_runtime.close(id).await
-                }
-                (Message::Binary(_) | Message::Text(_), [channel, data @ ..])
-                    if let Some(id) = id(channel) =>
-                {
-                    to_runtime.send(id, data).await
-                }
+                (Message::Binary(_), [CLOSE, channel]) => match id(channel) {
+                    Some(id) => to_runtime.close(id).await,
+                    None => Ok(()),
+                },
+                (Message::Binary(_) | Message::Text(_), [channel, data @ ..]) => match id(channel) {
+                    Some(id) => to_runtime.send(id, data).await,
+                    None => Ok(()),
+                },
                 (Message::Ping(_), _) => to_runtime.ping().await,
                 _ => Ok(()),
             };
