@@ -42,6 +42,8 @@ fetch_package() {
         aarch64) architecture=arm64 ;;
         *) fail "Windlass runs on x86_64 and aarch64, not on $machine" ;;
     esac
+    # 32-bit Raspberry Pi OS runs on a 64-bit kernel.
+    [ "$(getconf LONG_BIT 2>/dev/null)" != 32 ] || fail "Windlass needs a 64-bit system; this one has only a 64-bit kernel"
     version='[0-9][0-9A-Za-z.+~-]*'
     case $format in
         deb) pattern="windlass_${version}_${architecture}[.]deb" ;;
@@ -83,6 +85,9 @@ install_dependencies() {
 }
 
 install_tarball() {
+    case $name in
+        *.xz) has xz || if has apt-get; then install_packages xz-utils; else install_packages xz; fi ;;
+    esac
     tar -tf "$package" >/dev/null || fail "cannot unpack $name"
     install_dependencies
     # tar unlinks a file before it writes it, so a running binary and the host's hard link to it stay intact.

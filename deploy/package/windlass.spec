@@ -1,7 +1,6 @@
 # Packages the tree that `cargo xtask dist` has staged. The binaries are already built and stripped.
 %global __os_install_post %{nil}
 %global _build_id_links none
-%global _binary_payload w6T2.xzdio
 %global _buildhost localhost
 %global use_source_date_epoch_as_buildtime 1
 %global clamp_mtime_to_source_date_epoch 1

@@ -49,7 +49,7 @@ enum Task {
     Proto,
     /// Update the table of built-in types from k8s-openapi.
     Types(types::TypesArgs),
-    /// Build the release artifacts: a .deb, an .rpm, a tarball, install.sh and SHA256SUMS. Needs dpkg-dev and rpm.
+    /// Build the release artifacts: a .deb, an .rpm and a tarball for amd64 and arm64. Needs dpkg-dev, rpm, qemu-user and micromamba.
     Dist(dist::DistArgs),
     /// Install the .deb on two QEMU guests, join them, run the example, reboot and reset. Needs root.
     VmTest(vm::VmTestArgs),
@@ -71,7 +71,7 @@ fn main() -> Result<()> {
         Task::Tidy => tidy::check(root),
         Task::Reference(args) => reference::run(root, &args),
         Task::Types(args) => types::run(root, &args),
-        Task::Dist(args) => dist::run(root, &args).map(drop),
+        Task::Dist(args) => dist::run(root, &args),
         Task::VmTest(args) => vm::run(root, &args),
         Task::Tutorial(args) => tutorial::run(root, &args),
         Task::Fuzz(args) => fuzz::run(root, &args),

@@ -24,9 +24,9 @@ impl Fixture {
         fs::create_dir_all(directory.path().join(&name).join("bin"))?;
         fs::write(&wladm, "#!/bin/sh\nprintf '<%s>' \"$@\"\n[ \"$2\" != --fail ]\n")?;
         fs::set_permissions(&wladm, fs::Permissions::from_mode(0o755))?;
-        let pack = format!("tar -czf {name}.tar.gz {name} && sha256sum {name}.tar.gz > SHA256SUMS");
+        let pack = format!("tar -cJf {name}.tar.xz {name} && sha256sum {name}.tar.xz > SHA256SUMS");
         ensure!(Command::new("sh").args(["-c", &pack]).current_dir(&directory).status()?.success());
-        Ok(Self { tarball: directory.path().join(format!("{name}.tar.gz")), directory })
+        Ok(Self { tarball: directory.path().join(format!("{name}.tar.xz")), directory })
     }
 
     fn prefix(&self) -> PathBuf {

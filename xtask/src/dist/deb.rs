@@ -5,14 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use jiff::Timestamp;
 
+use super::VERSION;
+use super::elf::GlibcVersion;
+use super::package::Package;
 use super::tree::{copy, normalize_modes, write};
-use super::{BINARIES, VERSION};
 use crate::command::output;
 
 /// Writes the package to `deb`. Moves `prefix` into a directory that it creates beside `deb`.
-pub(super) fn build(root: &Path, prefix: &Path, time: Timestamp, deb: &Path) -> Result<()> {
+pub(super) fn build(input: &Package, glibc: Option<GlibcVersion>, prefix: &Path, deb: &Path) -> Result<()> {
+    let &Package { root, toolchain, time, xz_level, .. } = input;
     let (sources, work) = (root.join("deploy/package"), deb.with_file_name("deb"));
     let package = work.join("debian/windlass");
     let (usr, doc) = (package.join("usr"), package.join("usr/share/doc/windlass"));
@@ -46,16 +48,18 @@ pub(super) fn build(root: &Path, prefix: &Path, time: Timestamp, deb: &Path) -> 
     for script in ["postinst", "prerm", "postrm"] {
         copy(&sources.join(script), &package.join("DEBIAN").join(script))?;
     }
+    // dpkg-shlibdeps knows only this machine's libraries. Debian 10 calls libgcc-s1 libgcc1.
+    let libraries = glibc.map(|glibc| format!("libc6 (>= {glibc}), libgcc-s1 | libgcc1")).unwrap_or_default();
     output(
-        Command::new("dpkg-shlibdeps")
-            .args(BINARIES.map(|name| usr.join("bin").join(name)))
+        Command::new("dpkg-gencontrol")
+            .args(["-Pdebian/windlass", &format!("-Vshlibs:Depends={libraries}")])
+            .env("DEB_HOST_ARCH", toolchain.architecture.to_string())
             .current_dir(&work),
     )?;
-    output(Command::new("dpkg-gencontrol").arg("-Pdebian/windlass").current_dir(&work))?;
     normalize_modes(&package)?;
     output(
         Command::new("dpkg-deb")
-            .args(["--root-owner-group", "-Zgzip", "-z6", "--build"])
+            .args(["--root-owner-group", "-Zxz", &format!("-z{xz_level}"), "--build"])
             .args([&package, deb])
             .env("SOURCE_DATE_EPOCH", time.as_second().to_string()),
     )?;

@@ -7,13 +7,14 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::{BINARIES, tree};
+use super::{Architecture, BINARIES, tree};
 use crate::command::output;
 
 /// The text of THIRD-PARTY-LICENSES: the list of crates, then each distinct license file once.
-pub(super) fn collect(root: &Path) -> Result<String> {
-    let arguments = "metadata --format-version 1 --locked --filter-platform host-tuple";
-    let metadata = output(&mut crate::cargo_command(root, arguments))?;
+pub(super) fn collect(root: &Path, architecture: Architecture) -> Result<String> {
+    let arguments =
+        format!("metadata --format-version 1 --locked --filter-platform {}", architecture.rust_target());
+    let metadata = output(&mut crate::cargo_command(root, &arguments))?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata gave no JSON")?;
     let mut document =
         "Windlass is built with these crates. Their source is on https://crates.io.\n\n".to_owned();

@@ -1,8 +1,13 @@
-//! `cargo xtask dist`: builds the .deb, the .rpm and the tarball from one staged tree.
+//! `cargo xtask dist`: builds a .deb, an .rpm and a tarball for each architecture, and their checksums.
 
+mod architecture;
+mod conda;
 mod deb;
+mod elf;
 mod licenses;
+mod package;
 mod rpm;
+mod toolchain;
 pub(crate) mod tree;
 
 use std::fs;
@@ -13,6 +18,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use jiff::Timestamp;
 
+pub(crate) use self::architecture::Architecture;
+use self::elf::{Elf, MIN_GLIBC};
+use self::package::{Format, Package};
+use self::toolchain::Toolchain;
 use crate::command::{missing_packages, output};
 
 /// The binaries of a release. Each has the name of its cargo package.
@@ -29,80 +38,156 @@ const BINARIES: [&str; 9] = [
 ];
 const INSTALL_SCRIPT: &str = "install.sh";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const CHECKSUMS: &str = "SHA256SUMS";
+/// The size limit of each package of an optimized build.
+const MAX_PACKAGE_BYTES: u64 = 50_000_000;
 
 /// Flags of `cargo xtask dist`.
 #[derive(Args, Debug)]
 pub(crate) struct DistArgs {
     /// The cargo profile to build with.
     #[arg(long, default_value = "production", conflicts_with = "binaries")]
-    pub profile: String,
-    /// Build nothing and package the binaries in this directory. They must run on this machine.
+    profile: String,
+    /// Build only for this architecture [default: both].
+    #[arg(long, conflicts_with = "binaries")]
+    arch: Option<Architecture>,
+    /// Build nothing and package the binaries in this directory, for their architecture.
     #[arg(long, value_name = "DIR")]
-    pub binaries: Option<PathBuf>,
+    binaries: Option<PathBuf>,
     /// Where to write the artifacts [default: dist in cargo's target directory].
     #[arg(long, value_name = "DIR")]
-    pub output: Option<PathBuf>,
+    output: Option<PathBuf>,
+    /// The compression level, from 0 (fastest) to 9 [default: 9, or 0 with an unoptimized profile].
+    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(0..=9))]
+    xz_level: Option<u8>,
 }
 
-/// Writes the artifacts and returns the path of the .deb.
-pub(crate) fn run(root: &Path, args: &DistArgs) -> Result<PathBuf> {
-    let missing = missing_packages(&["binutils", "dpkg-dev"]);
-    ensure!(missing.is_empty(), "packaging needs Debian's tools: apt-get install {}", missing.join(" "));
+/// Writes the artifacts, one architecture after the other, so that a failure keeps the finished ones.
+pub(crate) fn run(root: &Path, args: &DistArgs) -> Result<()> {
+    check_tools()?;
     let time = source_date(root)?;
-    let binaries = match &args.binaries {
-        Some(directory) => directory.clone(),
-        None => build(root, &args.profile)?,
-    };
-    let absent: Vec<_> = BINARIES.into_iter().filter(|name| !binaries.join(name).is_file()).collect();
-    ensure!(absent.is_empty(), "{} lacks {}", binaries.display(), absent.join(", "));
-
-    let destination = args.output.clone().unwrap_or_else(|| crate::target_directory(root).join("dist"));
-    fs::create_dir_all(&destination).with_context(|| format!("cannot create {}", destination.display()))?;
-    let destination = fs::canonicalize(destination)?;
-    // Beside the destination, so that the artifacts of an earlier run are replaced by rename, and only by whole ones.
-    let staging = tempfile::Builder::new().prefix(".staging").tempdir_in(&destination)?;
-    let staging = staging.path();
-
-    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
-    let name = format!("windlass-{VERSION}-linux-{architecture}");
-    let (tarball, deb) = (format!("{name}.tar.gz"), format!("windlass_{VERSION}_{architecture}.deb"));
-    tree::stage(root, &binaries, &staging.join(&name))?;
-    output(
-        Command::new("tar")
-            .args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
-            .arg(format!("--mtime=@{}", time.as_second()))
-            .args(["--file", &tarball, &name])
-            .current_dir(staging),
-    )?;
-    let rpm = format!("windlass-{VERSION}-1.{}.rpm", std::env::consts::ARCH);
-    let mut files = vec![tarball.as_str(), &deb, INSTALL_SCRIPT];
-    if missing_packages(&["rpm"]).is_empty() {
-        rpm::build(root, &staging.join(&name), time, &staging.join(&rpm))?;
-        files.push(&rpm);
-    } else {
-        eprintln!("No .rpm is built, since rpmbuild is missing: apt-get install rpm");
+    let mut formats = Format::ALL.to_vec();
+    let mut warnings = Vec::new();
+    if !missing_packages(&["rpm"]).is_empty() {
+        formats.retain(|format| *format != Format::Rpm);
+        warnings.push("no .rpm is built, since rpmbuild is missing: apt-get install rpm".to_owned());
     }
-    deb::build(root, &staging.join(&name), time, &staging.join(&deb))?;
-    tree::copy(&root.join("deploy/package").join(INSTALL_SCRIPT), &staging.join(INSTALL_SCRIPT))?;
-    let sums = output(Command::new("sha256sum").args(&files).current_dir(staging))?;
-    fs::write(staging.join("SHA256SUMS"), sums)?;
+    let toolchains = toolchains(root, args, &mut warnings)?;
+    let warn = || warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    warn();
+    let destination =
+        create(&args.output.clone().unwrap_or_else(|| crate::target_directory(root).join("dist")))?;
 
-    for file in files.into_iter().chain(["SHA256SUMS"]) {
-        let path = destination.join(file);
-        fs::rename(staging.join(file), &path).with_context(|| format!("cannot write {}", path.display()))?;
-        println!("{}", path.display());
+    let (mut written, mut oversized) = (Vec::new(), Vec::new());
+    for toolchain in &toolchains {
+        let (binaries, is_optimized) = match &args.binaries {
+            Some(directory) => (directory.clone(), None),
+            None => toolchain
+                .build(root, &args.profile)
+                .map(|build| (build.directory, Some(build.is_optimized)))?,
+        };
+        let xz_level = args.xz_level.unwrap_or(if is_optimized == Some(false) { 0 } else { 9 });
+        Package { root, toolchain, binaries: &binaries, time, xz_level }.write(&formats, &destination)?;
+        for name in formats.iter().map(|format| format.file_name(toolchain.architecture)) {
+            let bytes = fs::metadata(destination.join(&name))?.len();
+            if is_optimized == Some(true) && bytes > MAX_PACKAGE_BYTES {
+                oversized.push(format!("{name} has {bytes}"));
+            }
+            written.push(name);
+        }
+        write_index(root, &destination, &listed(&destination, &written))?;
     }
-    Ok(destination.join(deb))
+
+    for name in listed(&destination, &written).iter().map(String::as_str).chain([INSTALL_SCRIPT, CHECKSUMS]) {
+        println!("{}", destination.join(name).display());
+    }
+    for name in listed(&destination, &written).iter().filter(|name| !written.contains(name)) {
+        eprintln!("{name} is from an earlier run");
+    }
+    // Again, because the build's output has scrolled them away.
+    warn();
+    ensure!(
+        oversized.is_empty(),
+        "the packages are written, but exceed the limit of {MAX_PACKAGE_BYTES} bytes: {}",
+        oversized.join(", ")
+    );
+    Ok(())
 }
 
-/// Builds the binaries and returns their directory.
-fn build(root: &Path, profile: &str) -> Result<PathBuf> {
-    crate::cargo(root, &format!("build --locked --profile {profile} -p {}", BINARIES.join(" -p ")))?;
-    Ok(crate::target_directory(root).join(match profile {
-        "dev" | "test" => "debug",
-        "bench" => "release",
-        other => other,
-    }))
+/// Builds only a .deb, with the fastest compression and no size limit, and returns its path.
+pub(crate) fn build_deb(
+    root: &Path,
+    architecture: Architecture,
+    profile: &str,
+    directory: &Path,
+) -> Result<PathBuf> {
+    check_tools()?;
+    let (time, destination) = (source_date(root)?, create(directory)?);
+    let toolchain = if architecture.is_host() && !Toolchain::is_portable_available(root, architecture) {
+        Toolchain::host()?
+    } else {
+        Toolchain::portable(root, architecture)?.with_rust(root)?
+    };
+    let binaries = toolchain.build(root, profile)?.directory;
+    Package { root, toolchain: &toolchain, binaries: &binaries, time, xz_level: 0 }
+        .write(&[Format::Deb], &destination)?;
+    Ok(destination.join(Format::Deb.file_name(architecture)))
+}
+
+fn check_tools() -> Result<()> {
+    let missing = missing_packages(&["binutils", "dpkg-dev", "xz-utils"]);
+    ensure!(missing.is_empty(), "packaging needs Debian's tools: apt-get install {}", missing.join(" "));
+    Ok(())
+}
+
+/// Installs every toolchain before the first build, so that a missing one fails at once.
+fn toolchains(root: &Path, args: &DistArgs, warnings: &mut Vec<String>) -> Result<Vec<Toolchain>> {
+    let host = Architecture::host()?;
+    if let Some(directory) = &args.binaries {
+        let wladm = directory.join("wladm");
+        ensure!(wladm.is_file(), "{} lacks wladm", directory.display());
+        let architecture = Elf::read(&wladm)?
+            .architecture()
+            .with_context(|| format!("cannot package {}", wladm.display()))?;
+        return Ok(vec![if architecture == host {
+            Toolchain::host()?
+        } else {
+            Toolchain::portable(root, architecture)?
+        }]);
+    }
+    if args.arch.is_none() && !Toolchain::is_portable_available(root, host) {
+        warnings.push(format!(
+            "only {host} is built, and for this machine's glibc. For both architectures and glibc {MIN_GLIBC}, {}",
+            conda::INSTALL_HINT
+        ));
+        return Ok(vec![Toolchain::host()?]);
+    }
+    let wanted = Architecture::ALL.into_iter().filter(|one| args.arch.is_none_or(|only| only == *one));
+    wanted.map(|architecture| Toolchain::portable(root, architecture)?.with_rust(root)).collect()
+}
+
+fn create(directory: &Path) -> Result<PathBuf> {
+    let created = fs::create_dir_all(directory).and_then(|()| fs::canonicalize(directory));
+    created.with_context(|| format!("cannot create {}", directory.display()))
+}
+
+/// The packages for SHA256SUMS: those `written`, and what earlier runs left of this version for other architectures.
+fn listed(destination: &Path, written: &[String]) -> Vec<String> {
+    let of_architecture = |architecture| {
+        let names = Format::ALL.map(|format| format.file_name(architecture));
+        let is_rebuilt = names.iter().any(|name| written.contains(name));
+        names.into_iter().filter(move |name| {
+            if is_rebuilt { written.contains(name) } else { destination.join(name).is_file() }
+        })
+    };
+    Architecture::ALL.into_iter().flat_map(of_architecture).collect()
+}
+
+/// Writes install.sh, and the checksums of it and the packages.
+fn write_index(root: &Path, destination: &Path, packages: &[String]) -> Result<()> {
+    tree::copy(&root.join("deploy/package").join(INSTALL_SCRIPT), &destination.join(INSTALL_SCRIPT))?;
+    let sums = output(Command::new("sha256sum").args(packages).arg(INSTALL_SCRIPT).current_dir(destination))?;
+    tree::write(&destination.join(CHECKSUMS), sums)
 }
 
 /// The time stamp of all files: `SOURCE_DATE_EPOCH` or that of the last commit, so that equal inputs give equal archives.
@@ -114,4 +199,20 @@ fn source_date(root: &Path) -> Result<Timestamp> {
     };
     let time = seconds.trim().parse().ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     time.with_context(|| format!("SOURCE_DATE_EPOCH must be seconds since 1970, not {seconds:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checksums_keep_another_architecture_but_no_stale_format_or_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let [tar, rpm, deb] = Format::ALL.map(|format| format.file_name(Architecture::Amd64));
+        let other = Format::Deb.file_name(Architecture::Arm64);
+        for name in [&tar, &rpm, &deb, &other, "windlass-0.0.1-linux-arm64.tar.xz"] {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        assert_eq!(listed(directory.path(), &[tar.clone(), deb.clone()]), [tar, deb, other]);
+    }
 }

@@ -3,21 +3,23 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::toolchain::Toolchain;
 use super::{BINARIES, licenses};
 use crate::command::output;
 
 /// Fills `prefix` from the checkout and the built binaries.
-pub(super) fn stage(root: &Path, binaries: &Path, prefix: &Path) -> Result<()> {
-    let console = output(Command::new(binaries.join("wlctl")).args(["console", "--licenses"]))
+pub(super) fn stage(root: &Path, toolchain: &Toolchain, binaries: &Path, prefix: &Path) -> Result<()> {
+    let console = output(toolchain.command(&binaries.join("wlctl")).args(["console", "--licenses"]))
         .context("a release needs a wlctl with the console")?;
     let bin = prefix.join("bin");
     fs::create_dir_all(&bin)?;
     for name in BINARIES {
-        output(Command::new("strip").arg("-o").arg(bin.join(name)).arg(binaries.join(name)))?;
+        output(toolchain.strip().arg("-o").arg(bin.join(name)).arg(binaries.join(name)))?;
+        output(toolchain.command(&bin.join(name)).arg("--version"))
+            .with_context(|| format!("{name} for {} does not start", toolchain.architecture))?;
     }
     for name in ["wladm", "wlctl"] {
         for (shell, path) in [
@@ -25,7 +27,10 @@ pub(super) fn stage(root: &Path, binaries: &Path, prefix: &Path) -> Result<()> {
             ("fish", format!("share/fish/vendor_completions.d/{name}.fish")),
             ("zsh", format!("share/zsh/site-functions/_{name}")),
         ] {
-            write(&prefix.join(path), output(Command::new(bin.join(name)).args(["completion", shell]))?)?;
+            write(
+                &prefix.join(path),
+                output(toolchain.command(&bin.join(name)).args(["completion", shell]))?,
+            )?;
         }
     }
     // The example ships as source: its image contains busybox, whose GPL would oblige us to ship busybox's source.
@@ -40,9 +45,11 @@ pub(super) fn stage(root: &Path, binaries: &Path, prefix: &Path) -> Result<()> {
         copy(&root.join(source), &prefix.join(target))?;
     }
     let pause = prefix.join("share/windlass/pause.tar");
-    output(Command::new(bin.join("wladm")).args(["image", "pause", "--output"]).arg(pause))?;
-    let licenses =
-        format!("{}\nwlctl's console contains these npm packages.\n\n{console}", licenses::collect(root)?);
+    output(toolchain.command(&bin.join("wladm")).args(["image", "pause", "--output"]).arg(pause))?;
+    let licenses = format!(
+        "{}\nwlctl's console contains these npm packages.\n\n{console}",
+        licenses::collect(root, toolchain.architecture)?
+    );
     write(&prefix.join("share/doc/windlass/THIRD-PARTY-LICENSES"), licenses)?;
     normalize_modes(prefix)
 }

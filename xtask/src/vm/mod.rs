@@ -14,7 +14,7 @@ use clap::Args;
 
 use self::guest::Guest;
 use crate::command::{missing_packages, output};
-use crate::dist::{self, DistArgs};
+use crate::dist::{self, Architecture};
 
 const HOST_PACKAGES: [&str; 5] =
     ["debian-archive-keyring", "dpkg-dev", "e2fsprogs", "mmdebstrap", "qemu-system-x86"];
@@ -55,10 +55,7 @@ pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
 
     let deb = match &args.deb {
         Some(deb) => deb.clone(),
-        None => dist::run(
-            root,
-            &DistArgs { profile: "release".to_owned(), binaries: None, output: Some(work.join("dist")) },
-        )?,
+        None => dist::build_deb(root, Architecture::Amd64, "release", &work.join("dist"))?,
     };
     fs::write(work.join("windlass.deb"), fs::read(&deb)?)?;
     output(
