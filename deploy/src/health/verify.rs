@@ -41,10 +41,14 @@ impl VerifyArgs {
 /// Runs one round after an upgrade. A failure is no reason to roll back, since it may be older than the upgrade.
 pub(crate) async fn warn_of_failures(host: &Host, progress: &mut Progress) {
     progress.show("Testing the store, the pod network, a Service and DNS");
-    let problems = match socket::request(host).await {
+    let mut problems = match socket::request(host).await {
         Ok(report) => Verdict::of(&report.unwrap_or_default()).problems,
         Err(error) => vec![format!("{error:#}")],
     };
+    match host.supervisor.installed() {
+        Ok(services) => problems.extend(readiness::problems(host, &services).await),
+        Err(error) => problems.push(format!("{error:#}")),
+    }
     for problem in problems {
         progress.note(&format!("Warning: {problem}. Check `wladm status` before you upgrade the next host."));
     }

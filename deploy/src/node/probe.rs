@@ -32,6 +32,17 @@ pub(crate) async fn service(host: &Host, service: &Service) -> Result<()> {
     }
 }
 
+/// As [`service`], without the proxy's `firewall` check: a host's own rules may accept what the proxy cannot add, and an
+/// earlier proxy has no flag to say so.
+pub(crate) async fn during_upgrade(host: &Host, probed: &Service) -> Result<()> {
+    match endpoint(probed).filter(|_| probed.name == "proxy") {
+        Some((server, path)) => {
+            get(&server, &format!("{path}?exclude=firewall")).await.with_context(|| format!("{server}{path}"))
+        }
+        None => service(host, probed).await,
+    }
+}
+
 /// Fails unless the API server at `address` is ready.
 pub(crate) async fn api_server(host: &Host, address: SocketAddr) -> Result<()> {
     let ca = files::read(&host.pki("ca.crt"))?;

@@ -231,7 +231,7 @@ impl<'a> Rollout<'a> {
     async fn check(&self, service: &Service) -> Result<()> {
         let observed = self.observed(&service.name)?;
         ensure!(observed.is_up, "it is {}", observed.state);
-        crate::node::probe::service(self.host, service).await
+        crate::node::probe::during_upgrade(self.host, service).await
     }
 
     fn observed(&self, name: &str) -> Result<ServiceHealth> {

@@ -6,6 +6,7 @@
 mod command;
 mod firewalld;
 mod iptables;
+mod legacy;
 mod rules;
 
 use std::collections::BTreeSet;

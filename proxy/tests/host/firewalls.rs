@@ -6,7 +6,7 @@ use std::time::Duration;
 use hickory_proto::rr::RecordType;
 
 use super::Process;
-use crate::daemon::process::Daemon;
+use crate::daemon::process::{Daemon, get};
 use crate::daemon::{DNS, KUBE_DNS, OBJECTS, resolve, resolve_over_tcp};
 use crate::lab::Lab;
 use crate::{service, with_servers};
@@ -142,6 +142,24 @@ fn pods_work_beside_a_forward_policy_of_drop_in_either_backend() {
         daemon.wait_until("it has removed the rules", || !lab.output(&both("-S")).contains("WINDLASS"));
         lab.assert_dropped(&[("a", "10.244.1.6:8080"), ("a", "[fd44:1::6]:8080")]);
     }
+}
+
+#[test]
+fn a_table_that_iptables_cannot_read_fails_the_check_only_while_it_drops_by_default() {
+    let lab = lab("unreadable");
+    let chain = |policy| {
+        format!(
+            "nft add chain ip filter FORWARD '{{ type filter hook forward priority 0; policy {policy}; }}'"
+        )
+    };
+    let rule = "nft add rule ip filter FORWARD ct state vmap '{ established : accept }'";
+    run(&lab, &format!("nft add table ip filter; {}; {rule}", chain("accept")));
+    let daemon = start(&lab, "--manage-firewall=true");
+    let readyz = || lab.within("node", || get("/readyz"));
+    run(&lab, &chain("drop"));
+    daemon.wait_until("it is not ready", || readyz().contains("`ip filter` drops what it does not list"));
+    run(&lab, &chain("accept"));
+    daemon.wait_until("it is ready", || readyz().contains(" 200 "));
 }
 
 #[test]
