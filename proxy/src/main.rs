@@ -35,7 +35,7 @@ async fn main() -> anyhow::Result<()> {
     }
     debug!(?flags, ?reserved, ?host, "starting");
     if host.preflight {
-        let report = preflight::run(flags.pod_network);
+        let report = preflight::run(flags.pod_network, &flags.cni_conf_dir);
         report.errors.iter().for_each(|error| println!("{error}"));
         report.warnings.iter().for_each(|warning| println!("warning: {warning}"));
         ensure!(report.errors.is_empty(), "the proxy cannot work on this host");

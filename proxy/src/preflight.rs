@@ -1,6 +1,8 @@
-//! `--preflight`: tries what the proxy needs of the kernel and of nftables, in a network namespace of its own.
+//! `--preflight`: tries what the proxy needs of the kernel and of nftables, in a network namespace of its own, and
+//! looks for the CNI configuration of another network.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
@@ -8,7 +10,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
-use crate::pods::{Nodes, PodNetwork, vxlan};
+use crate::pods::{Nodes, PodNetwork, cni, vxlan};
 use crate::rules::Rules;
 use crate::services::Draw;
 
@@ -23,10 +25,27 @@ pub struct Report {
 }
 
 /// Loads the ruleset and creates a VXLAN device. It changes nothing on the host, except that the kernel loads modules.
-pub fn run(pod_network: PodNetwork) -> Report {
-    std::thread::spawn(move || in_new_namespace(pod_network))
+pub fn run(pod_network: PodNetwork, cni_directory: &Path) -> Report {
+    let mut report = std::thread::spawn(move || in_new_namespace(pod_network))
         .join()
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    if pod_network != PodNetwork::None {
+        report.errors.extend(cni::overriding_file(cni_directory).map(|file| {
+            format!(
+                "{} would give pods another network than the cluster's: move it out of that directory or, to use \
+                 that plugin, set --pod-network=none (with wladm, create the cluster with `disable: [pod-network]`)",
+                file.display()
+            )
+        }));
+        report.warnings.extend(cni::fallback_file(cni_directory).map(|file| {
+            format!(
+                "{} serves pods that start before the proxy has written its configuration: move it out of that \
+                 directory unless another program needs it",
+                file.display()
+            )
+        }));
+    }
+    report
 }
 
 fn in_new_namespace(pod_network: PodNetwork) -> Report {

@@ -89,18 +89,32 @@ pub(crate) fn publish(directory: &Path, ranges: &[IpNet], state: &Path, pod_link
     Ok(AtomicFile::new(&link).create_directories(0o777).sync(false).symlink(&target)?)
 }
 
-/// The file of another pod network that the runtime would use instead. One that names this network is taken for a
-/// meta plugin that delegates to it, as Multus does.
-pub(crate) fn overriding_file(directory: &Path) -> Option<PathBuf> {
+/// The other configurations in `directory`, in the order in which the runtime prefers them.
+fn other_files(directory: &Path) -> Vec<PathBuf> {
     let is_configuration = |path: &PathBuf| {
         path.extension().is_some_and(|kind| ["conf", "conflist", "json"].iter().any(|known| kind == *known))
     };
-    let paths = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    let first = paths.filter(|path| is_configuration(path) && path.is_file()).min()?;
+    let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut paths = Vec::from_iter(
+        paths.filter(|path| is_configuration(path) && path.is_file() && !path.ends_with(FILE)),
+    );
+    paths.sort();
+    paths
+}
+
+/// The file of another pod network that the runtime would use instead. One that names this network is taken for a
+/// meta plugin that delegates to it, as Multus does.
+pub(crate) fn overriding_file(directory: &Path) -> Option<PathBuf> {
+    let first = other_files(directory).into_iter().next()?;
     let delegates = || {
         std::fs::read_to_string(&first).is_ok_and(|text| text.contains("\"windlass\"") || text.contains(FILE))
     };
     (first < directory.join(FILE) && !delegates()).then_some(first)
+}
+
+/// The file that the runtime uses only while the proxy's is absent.
+pub(crate) fn fallback_file(directory: &Path) -> Option<PathBuf> {
+    other_files(directory).into_iter().next().filter(|first| *first > directory.join(FILE))
 }
 
 /// Removes the configuration.

@@ -175,28 +175,39 @@ fn only_a_change_of_the_proxys_own_tables_replaces_them() {
 }
 
 #[test]
-fn readyz_names_a_cni_file_that_wins_over_the_proxys() {
+fn readyz_and_preflight_name_a_cni_file_that_wins_over_the_proxys() {
     let lab = Lab::new("cni-file");
     let daemon = Daemon::start(&lab, OBJECTS, "", "");
     let readyz = || lab.within("node", || get("/readyz"));
     let file = |name| lab.directory().join("net.d").join(name);
-    for name in ["00-disabled.bak", "10-flannel.conflist", "87-podman.conflist"] {
+    let proxy = env!("CARGO_BIN_EXE_windlass-proxy");
+    let preflight =
+        || lab.output(&format!("{proxy} --preflight --cni-conf-dir={}; echo $?", file("").display()));
+    for name in ["00-disabled.bak", "87-podman.conflist"] {
         std::fs::create_dir_all(file("")).unwrap();
         std::fs::write(file(name), "{}").unwrap();
     }
+    let output = preflight();
+    assert!(output.contains("87-podman.conflist serves pods") && output.ends_with("\n0\n"), "{output}");
+    std::fs::write(file("10-flannel.conflist"), "{}").unwrap();
+    let output = preflight();
+    assert!(output.contains("10-flannel.conflist would") && output.ends_with("\n1\n"), "{output}");
     daemon.wait_until("it is not ready", || readyz().contains("[-]cni failed"));
     assert!(readyz().contains("net.d/10-flannel.conflist"), "{}", readyz());
     std::fs::write(file("00-multus.conf"), r#"{"type": "multus", "delegates": [{"name": "windlass"}]}"#)
         .unwrap();
     daemon.wait_until("it is ready", || readyz().contains(" 200 "));
+    assert_eq!(preflight(), "0\n");
     assert_eq!(lab.output("nft list tables | grep -v windlass; cat /proc/net/ip*_tables_names"), "");
 }
 
 #[test]
 fn preflight_changes_nothing_and_names_what_is_missing() {
     let lab = Lab::unwired("preflight", &["node"]);
-    let preflight =
-        format!("{} --preflight --pod-network=vxlan; echo $?", env!("CARGO_BIN_EXE_windlass-proxy"));
+    let preflight = format!(
+        "{} --preflight --pod-network=vxlan --cni-conf-dir=/nonexistent; echo $?",
+        env!("CARGO_BIN_EXE_windlass-proxy")
+    );
     assert_eq!(lab.output(&format!("{preflight}; nft list tables; ip link | grep windlass")), "0\n");
     std::fs::write(lab.directory().join("libnftables.so.1"), "").unwrap();
     std::fs::write(lab.directory().join("libnftables.so"), "").unwrap();

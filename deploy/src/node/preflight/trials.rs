@@ -13,7 +13,7 @@ use super::Findings;
 use crate::config::Component;
 use crate::network::endpoint::on_thread;
 use crate::node::Host;
-use crate::node::runtime::Containerd;
+use crate::node::runtime::{Containerd, cni};
 use crate::text::comma_separated;
 
 /// Mounts an overlay on the filesystem where containerd will keep its snapshots.
@@ -55,14 +55,19 @@ fn mount_overlay(parent: &Path) -> io::Result<()> {
     })
 }
 
-/// Has the proxy load its rules and create a VXLAN device. One of an earlier release cannot.
+/// Has the proxy load its rules, create a VXLAN device and look for the CNI configuration of another network.
 pub(super) fn proxy(host: &Host) -> Findings {
     let (config, binary) = (&host.cluster.config, host.binaries.binary(Component::Proxy));
     let run = |flags: &[String]| Command::new(&binary).args(flags).stdin(Stdio::null()).output();
-    let has_mode = run(&["--help".to_owned()])
-        .is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--preflight"));
-    if !has_mode {
-        return Findings::default();
+    // `binaries` reports one that cannot be run.
+    let Ok(help) = run(&["--help".to_owned()]) else { return Findings::default() };
+    if !String::from_utf8_lossy(&help.stdout).contains("--preflight") {
+        let warning = format!(
+            "the nftables rules, a VXLAN device and the CNI configuration directory were not checked, because {} has \
+             no --preflight: install the binaries of this wladm's release",
+            binary.display()
+        );
+        return Findings { problems: Vec::new(), warnings: vec![warning] };
     }
     let mode = if config.has_pod_network() {
         config.extra_flag(Component::Proxy, "pod-network")
@@ -70,7 +75,12 @@ pub(super) fn proxy(host: &Host) -> Findings {
         Some("none")
     };
     let ranges = comma_separated(config.pod_ranges.iter().map(|range| range.0));
-    let mut flags = vec!["--preflight".to_owned(), format!("--cluster-cidr={ranges}")];
+    let directory = config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or(cni::conf_directory(host));
+    let mut flags = vec![
+        "--preflight".to_owned(),
+        format!("--cluster-cidr={ranges}"),
+        format!("--cni-conf-dir={directory}"),
+    ];
     flags.extend(mode.map(|mode| format!("--pod-network={mode}")));
     match run(&flags) {
         Ok(output) => {
@@ -113,5 +123,14 @@ mod tests {
             ["`windlass-proxy --preflight` failed: killed"]
         );
         assert!(proxy_findings(true, "warning: no VXLAN\n", "").problems.is_empty());
+    }
+
+    #[test]
+    fn a_trial_that_the_proxy_lacks_is_reported() {
+        let (mut host, binaries) = (Host::example(Path::new("/")), tempfile::tempdir().unwrap());
+        host.binaries.directory = binaries.path().to_owned();
+        std::os::unix::fs::symlink("/bin/true", host.binaries.binary(Component::Proxy)).unwrap();
+        let Findings { problems, warnings } = proxy(&host);
+        assert!(problems.is_empty() && warnings.concat().contains("were not checked"), "{warnings:?}");
     }
 }
