@@ -4,6 +4,7 @@
 //! it for a round through [`socket`].
 
 pub(crate) mod conditions;
+pub(crate) mod plugins;
 pub(crate) mod readiness;
 pub(crate) mod round;
 pub(crate) mod socket;

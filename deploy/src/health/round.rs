@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::causes::{self, Facts, Symptom};
 use super::peers::{self, Sampler};
+use super::plugins::Plugins;
 use super::stand_ins::StandIns;
 use super::{Check, Failure, Outcome, Report, readiness};
 use crate::cluster::{self, NAMESPACE};
@@ -35,11 +36,13 @@ pub(crate) struct Checker {
     node_reader: Client,
     sampler: Sampler,
     pods: Option<StandIns>,
+    /// The CNI plugins that last passed their trial.
+    working_plugins: Option<Plugins>,
 }
 
 impl Checker {
     pub(crate) fn new(client: Client, node_reader: Client) -> Self {
-        Self { client, node_reader, sampler: Sampler::default(), pods: None }
+        Self { client, node_reader, sampler: Sampler::default(), pods: None, working_plugins: None }
     }
 
     /// Runs a round, and returns the host's Node if it could be read. A worker writes to the store only if the round
@@ -61,7 +64,27 @@ impl Checker {
         let (store, network) = tokio::join!(store, network);
         let mut report = network.unwrap_or_else(|error| all(&Outcome::Pending(format!("{error:#}"))));
         report.extend(store.map(|outcome| (Check::Store, outcome)));
+        if skipped(&host.cluster.config).is_none() {
+            report.extend(self.plugins(host, is_requested).await.map(|outcome| (Check::PodNetwork, outcome)));
+        }
         (node.ok(), report)
+    }
+
+    /// Tries the CNI plugins if a command asks, or if they have changed or failed. `None` if they work.
+    async fn plugins(&mut self, host: &Host, is_requested: bool) -> Option<Outcome> {
+        let (host, known) = (host.clone(), self.working_plugins.take().filter(|_| !is_requested));
+        let trial = move || {
+            let plugins = Plugins::configured(&host);
+            if known.as_ref() == Some(&plugins) { Ok(plugins) } else { plugins.try_out().map(|()| plugins) }
+        };
+        match spawn_blocking(trial).await {
+            Ok(Ok(plugins)) => self.working_plugins = Some(plugins),
+            Ok(Err(failure)) => return Some(Outcome::Failed(failure)),
+            Err(error) => {
+                return Some(Outcome::Pending(format!("the trial of the CNI plugins ended: {error}")));
+            }
+        }
+        None
     }
 
     /// Fails if the checks cannot run yet.

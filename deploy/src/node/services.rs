@@ -272,9 +272,7 @@ fn proxy(host: &Host) -> Flags {
     if !config.has_load_balancer_range() {
         newer.push(("hold-load-balancer-addresses", "false".to_owned()));
     }
-    let has_plugin =
-        runtime::cni_directory().is_some_and(|plugins| Path::new(plugins).join("bandwidth").exists());
-    if has_plugin && config.has(BuiltIn::PodNetwork) && Containerd::of(host).is_some() {
+    if runtime::cni::wants_bandwidth(host) {
         newer.push(("cni-bandwidth", String::new()));
     }
     flags.extend(if_supported(host, Component::Proxy, newer));

@@ -1,12 +1,14 @@
 //! The directories in which containerd finds CNI plugins and their configuration.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use process::AtomicFile;
 
-use super::{Containerd, SEPARATE_DEFAULTS};
+use super::{Containerd, SEPARATE_DEFAULTS, edits, read_config};
+use crate::config::BuiltIn;
+use crate::config::containerd::schema::RUNTIME;
 use crate::files;
 use crate::node::Host;
 use crate::node::supervisor::Supervisor;
@@ -31,6 +33,40 @@ pub fn conf_directory(host: &Host) -> &'static str {
 /// The directory with the reference CNI plugins.
 pub(crate) fn plugin_directory() -> Option<&'static str> {
     PLUGIN_DIRECTORIES.into_iter().find(|directory| Path::new(directory).join("ptp").exists())
+}
+
+/// Whether the proxy is to add the `bandwidth` plugin to the configuration.
+pub(crate) fn wants_bandwidth(host: &Host) -> bool {
+    plugin_directory().is_some_and(|plugins| Path::new(plugins).join("bandwidth").exists())
+        && host.cluster.config.has(BuiltIn::PodNetwork)
+        && Containerd::of(host).is_some()
+}
+
+/// Whether the configuration that the proxy has written names a plugin.
+pub(crate) fn has_plugin(host: &Host, name: &str) -> bool {
+    let text = fs::read_to_string(host.path(conf_directory(host)).join(CONFIGURATION));
+    text.is_ok_and(|text| text.contains(&format!("\"{name}\"")))
+}
+
+/// The directories that the runtime's plugins will come from, in order. Those of the user's runtime are a guess.
+pub(crate) fn planned_directories(host: &Host) -> Vec<PathBuf> {
+    if Containerd::of(host).is_some() && !has_third_party_plugins(host) {
+        return vec![bin_directory(host).into()];
+    }
+    let others = PLUGIN_DIRECTORIES.into_iter().filter(|one| *one != THIRD_PARTY_PLUGINS);
+    [THIRD_PARTY_PLUGINS].into_iter().chain(others).map(PathBuf::from).collect()
+}
+
+/// The directories that containerd's present configuration names, and whether it runs the `loopback` plugin.
+pub(crate) fn configured(host: &Host) -> (Vec<PathBuf>, bool) {
+    let read = || {
+        let settings = edits::parse(&read_config(host).ok()??).ok()?;
+        let directories =
+            serde_json::from_value(settings.get(&format!("{RUNTIME}/cni/bin_dirs"))?.clone()).ok()?;
+        let is_internal = settings.get(&format!("{RUNTIME}/cni/use_internal_loopback"));
+        Some((directories, is_internal.is_none_or(|value| value != true)))
+    };
+    read().unwrap_or_else(|| (planned_directories(host), false))
 }
 
 /// Where containerd looks for plugins.
