@@ -12,10 +12,9 @@ use anyhow::{Context, Result};
 use deploy::command::spawn_error;
 use deploy::config::HttpProxy;
 use deploy::files::write_json;
-use deploy::node::services::CONTAINERD;
 use deploy::node::supervisor::SERVICE_PATH;
 use deploy::node::supervisor::lab::{self, ServiceReport, State};
-use deploy::node::{Condition, Service, runtime};
+use deploy::node::{Condition, Service, http_proxy};
 use jiff::Timestamp;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -220,7 +219,7 @@ fn is_met(condition: &Condition, finished: &HashSet<String>) -> bool {
 fn spawn(service: &Service, logs: &Path) -> Result<i32> {
     let log = OpenOptions::new().create(true).append(true).open(log_file(logs, &service.name))?;
     // As the unit's EnvironmentFile.
-    let variables = if service.name == CONTAINERD { runtime::proxy::read_variables()? } else { Vec::new() };
+    let variables = http_proxy::variables(&service.name)?;
     let mut command = Command::new(&service.binary);
     for name in HttpProxy::VARIABLES {
         command.env_remove(name);

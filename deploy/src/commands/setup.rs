@@ -150,7 +150,7 @@ pub(crate) fn start_runtime(host: &Host, progress: &mut Progress) -> Result<()> 
     progress.show("Starting the container runtime");
     let write = || host.write_files().map(|notes| notes.iter().for_each(|note| progress.note(note)));
     runtime::restart_if_changed(host, write)?;
-    if let Some(note) = runtime::proxy::unused_variables(&host.cluster.config) {
+    if let Some(note) = crate::node::http_proxy::unused_variables(&host.cluster.config) {
         progress.note(&note);
     }
     host.supervisor.start(&services::container_runtime(host))

@@ -58,7 +58,7 @@ pub struct Config {
     /// How each host's containerd is set up. Not serialized when empty, as an earlier wladm rejects the field.
     #[serde(skip_serializing_if = "is_default")]
     pub containerd: ContainerdConfig,
-    /// The HTTP proxy for image pulls. Not serialized when unset, as an earlier wladm rejects the field.
+    /// The HTTP proxy for calls out of the cluster. Not serialized when unset, as an earlier wladm rejects the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<HttpProxy>,
     /// The CRI socket of a runtime that the user runs; without it each host runs its own containerd.

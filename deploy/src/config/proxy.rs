@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, is_default};
 
-/// The HTTP proxy through which containerd pulls images. A URL may hold a password.
+/// The HTTP proxy for image pulls, OIDC issuers and webhook URLs. A URL may hold a password.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct HttpProxy {
-    /// The proxy's URL for plain-HTTP registries.
+    /// The proxy's URL for plain-HTTP servers.
     #[serde(skip_serializing_if = "is_default")]
     pub http: Option<String>,
-    /// The proxy's URL for HTTPS registries.
+    /// The proxy's URL for HTTPS servers.
     #[serde(skip_serializing_if = "is_default")]
     pub https: Option<String>,
     /// Hosts, domains and CIDRs that are reached directly, beside the cluster's own.
@@ -78,8 +78,8 @@ impl Config {
         }
         self.proxy = Some(proxy);
         Some(
-            "Every node will pull images through the proxy in HTTPS_PROXY and HTTP_PROXY. It is stored as `proxy` \
-             in the cluster's configuration; `proxy: {}` there turns it off."
+            "Registries, OIDC issuers and webhook URLs will be reached through the proxy in HTTPS_PROXY and HTTP_PROXY. \
+             It is stored as `proxy` in the cluster's configuration; `proxy: {}` there turns it off."
                 .to_owned(),
         )
     }

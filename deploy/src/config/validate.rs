@@ -40,7 +40,6 @@ impl Config {
             for (field, is_unset) in [
                 ("registries", self.registries.is_empty()),
                 ("containerd", super::is_default(&self.containerd)),
-                ("proxy", self.proxy.as_ref().is_none_or(super::is_default)),
             ] {
                 ensure!(
                     is_unset,

@@ -1,6 +1,7 @@
 //! What makes a host a node: its state, files and services, in a lab as on a real host.
 
 pub mod address;
+pub mod http_proxy;
 pub mod ingress;
 pub mod leaves;
 pub mod preflight;

@@ -1,5 +1,5 @@
 //! Where containerd's settings are in each version of its configuration format. wladm merges settings in the layout of
-//! version 3, here called normalized. Upstream: `migrateConfig` in containerd's `plugins/cri`.
+//! version 3, here called normalized. Upstream: `migrateConfig` in containerd's `plugins/cri`, and `serviceMigrate`.
 
 use serde_json::Value;
 
@@ -35,6 +35,22 @@ const MOVES: [(&str, &str, &str); 16] = [
     ("x509_key_pair_streaming", CRI, "x509_key_pair_streaming"),
 ];
 
+/// A setting of a listener in version 3, and the plugin that has it in version 4. A longer path precedes its prefix.
+const LISTENER_MOVES: [(&str, &str); 12] = [
+    ("grpc/tcp_address", "plugins/io.containerd.server.v1.grpc-tcp/address"),
+    ("grpc/tcp_tls_ca", "plugins/io.containerd.server.v1.grpc-tcp/tls_ca"),
+    ("grpc/tcp_tls_cert", "plugins/io.containerd.server.v1.grpc-tcp/tls_cert"),
+    ("grpc/tcp_tls_key", "plugins/io.containerd.server.v1.grpc-tcp/tls_key"),
+    ("grpc/tcp_tls_common_name", "plugins/io.containerd.server.v1.grpc-tcp/tls_common_name"),
+    ("grpc", "plugins/io.containerd.server.v1.grpc"),
+    ("ttrpc", "plugins/io.containerd.server.v1.ttrpc"),
+    ("debug/address", "plugins/io.containerd.server.v1.debug/address"),
+    ("debug/uid", "plugins/io.containerd.server.v1.debug/uid"),
+    ("debug/gid", "plugins/io.containerd.server.v1.debug/gid"),
+    ("metrics/address", "plugins/io.containerd.server.v1.metrics/address"),
+    ("metrics/grpc_histogram", "plugins/io.containerd.metrics.v1.grpc-prometheus/grpc_histogram"),
+];
+
 /// The major and minor version of a containerd.
 pub(crate) type Version = (u32, u32);
 
@@ -50,6 +66,9 @@ pub(crate) fn normalize(settings: Toml) -> Toml {
         if !is_moved {
             replace_prefix(&mut path, CRI, RUNTIME);
         }
+        for (old, new) in LISTENER_MOVES {
+            replace_prefix(&mut path, new, old);
+        }
         rename_in_handler(&mut path, "sandbox_mode", "sandboxer");
         if path == key(&format!("{RUNTIME}/cni/bin_dir")) {
             if value == "" {
@@ -64,11 +83,24 @@ pub(crate) fn normalize(settings: Toml) -> Toml {
     normalized
 }
 
-/// Lays out normalized settings for a containerd. From 2.3 on it also has a version 4, and migrates version 3 to it.
-pub(crate) fn for_version(settings: Toml, version: Version) -> Toml {
-    let (mut laid_out, is_version_2) = (Toml::default(), version < (2, 0));
-    laid_out.set("version", if is_version_2 { 2 } else { 3 });
+/// Lays out normalized settings in the newest format that a containerd reads.
+pub(crate) fn for_version(mut settings: Toml, version: Version) -> Toml {
+    let format = match version {
+        (..2, _) => 2,
+        (2, ..3) => 3,
+        _ => 4,
+    };
+    let mut laid_out = Toml::default();
+    laid_out.set("version", format);
+    if format == 4 {
+        inherit_from_grpc(&mut settings);
+    }
     for (mut path, mut value) in settings.0 {
+        if format == 4 {
+            for (old, new) in LISTENER_MOVES {
+                replace_prefix(&mut path, old, new);
+            }
+        }
         if version < (2, 1)
             && replace_prefix(
                 &mut path,
@@ -78,7 +110,7 @@ pub(crate) fn for_version(settings: Toml, version: Version) -> Toml {
         {
             value = value[0].clone();
         }
-        if is_version_2 {
+        if format == 2 {
             rename_in_handler(&mut path, "sandboxer", "sandbox_mode");
             for (old, table, new) in MOVES {
                 replace_prefix(&mut path, &format!("{table}/{new}"), &format!("{CRI}/{old}"));
@@ -98,7 +130,7 @@ pub(crate) fn reserved(path: &Key) -> Option<&'static str> {
         ("root".to_owned(), "; to move the images, mount a disk there"),
         ("state".to_owned(), ""),
         ("grpc/address".to_owned(), ""),
-        ("plugins/io.containerd.server.v1.grpc".to_owned(), "; write the rest of that table as [grpc]"),
+        ("ttrpc/address".to_owned(), ""),
         ("imports".to_owned(), "; a host's own files go in /etc/windlass/containerd.d"),
         (format!("{IMAGES}/pinned_images/sandbox"), ""),
         (format!("{IMAGES}/registry/config_path"), REGISTRIES),
@@ -108,6 +140,24 @@ pub(crate) fn reserved(path: &Key) -> Option<&'static str> {
         (format!("{RUNTIME}/cni/bin_dirs"), "; see containerd.sharedCNIDirectory"),
     ];
     tables.into_iter().find(|(table, _)| path.starts_with(&key(table))).map(|(_, remedy)| remedy)
+}
+
+/// Sets what the other listeners took from `grpc` before version 4. Without an address, the ttrpc server would take the
+/// socket of the system's containerd.
+fn inherit_from_grpc(settings: &mut Toml) {
+    let address =
+        settings.get("grpc/address").and_then(Value::as_str).map(|address| format!("{address}.ttrpc"));
+    settings.set("ttrpc/address", address);
+    let mut inherited = vec![("ttrpc", "uid"), ("ttrpc", "gid")];
+    if settings.get("grpc/tcp_address").is_some() {
+        let table = "plugins/io.containerd.server.v1.grpc-tcp";
+        inherited.extend([(table, "max_recv_message_size"), (table, "max_send_message_size")]);
+    }
+    for (table, name) in inherited {
+        if let Some(value) = settings.get(&format!("grpc/{name}")).cloned() {
+            settings.0.entry(key(&format!("{table}/{name}"))).or_insert(value);
+        }
+    }
 }
 
 /// Returns whether `path` began with `old`.

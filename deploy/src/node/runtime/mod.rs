@@ -3,7 +3,6 @@
 pub mod cni;
 pub mod images;
 pub(crate) mod installed;
-pub mod proxy;
 
 mod edits;
 mod plan;

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::installed::Installed;
+use super::registries::Login;
 use super::{Containerd, PAUSE_IMAGE, SEPARATE_DEFAULTS, cni, registries};
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, IMAGES, RUNC_SHIM, RUNTIME, RUNTIMES};
 use crate::node::Host;
@@ -98,18 +99,18 @@ pub(super) fn plan(
 
 /// The settings that releases up to 0.2.0 wrote for this host, normalized.
 pub(super) fn of_earlier_release(host: &Host, containerd: Containerd, installed: &Installed) -> Toml {
-    let mut settings = base(host, installed);
+    let mut settings = base(host, installed, Login::Setting);
     settings.0.extend(required(host, containerd).0);
     settings.set(&format!("{RUNTIMES}/runc/options/SystemdCgroup"), has_systemd(host));
     settings.set(&format!("{RUNTIME}/cni/conf_dir"), cni::SHARED);
     settings
 }
 
-fn base(host: &Host, installed: &Installed) -> Toml {
+fn base(host: &Host, installed: &Installed, login: Login) -> Toml {
     let mut settings = Toml::default();
     settings.set(&format!("{RUNTIME}/restrict_oom_score_adj"), !installed.may_protect_processes);
     settings.set(&format!("{RUNTIMES}/runc/runtime_type"), RUNC_SHIM);
-    for (name, registry) in &host.cluster.config.registries {
+    for (name, registry) in host.cluster.config.registries.iter().filter(|_| login == Login::Setting) {
         let auth = json!({ "username": registry.username, "password": registry.password });
         settings.set(&format!("{IMAGES}/registry/configs/{}/auth", registries::contacted(name)), auth);
     }
@@ -117,7 +118,7 @@ fn base(host: &Host, installed: &Installed) -> Toml {
 }
 
 fn defaults(host: &Host, installed: &Installed) -> Toml {
-    let mut settings = base(host, installed);
+    let mut settings = base(host, installed, Login::of(installed.version));
     // 1.6 has no CDI, and 2.0 has it on.
     if installed.version == (1, 7) {
         settings.set(&format!("{RUNTIME}/enable_cdi"), true);

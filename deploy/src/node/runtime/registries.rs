@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::Result;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
 use super::{Containerd, edits};
+use crate::config::containerd::schema::Version;
 use crate::config::{DEFAULT_REGISTRY, Registry};
 use crate::files;
 use crate::node::Host;
@@ -17,13 +20,34 @@ type Registries = BTreeMap<String, Registry>;
 /// The first line of the `hosts.toml` files that wladm may remove again.
 const GENERATED: &str = "# Written by wladm from the cluster's configuration.\n";
 
+/// How containerd gets a registry's username and password. Each way is tied to one host, unlike the credentials in a
+/// kubelet's request, which containerd also offers to every mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Login {
+    /// `registry.configs` in its configuration, which 2.4 is to remove.
+    Setting,
+    /// An `Authorization` header in `hosts.toml`. Before 2.1 containerd does not pass that on to a token server.
+    Header,
+}
+
+impl Login {
+    pub(super) fn of(version: Version) -> Self {
+        if version < (2, 4) { Self::Setting } else { Self::Header }
+    }
+}
+
 /// The host that serves a registry.
 pub(super) fn contacted(registry: &str) -> &str {
     if registry == "docker.io" { "registry-1.docker.io" } else { registry }
 }
 
 /// Writes a directory for each registry, and removes those of `earlier` ones. Returns notes on edited files.
-pub(super) fn write(host: &Host, containerd: Containerd, earlier: &Registries) -> Result<Vec<String>> {
+pub(super) fn write(
+    host: &Host,
+    containerd: Containerd,
+    version: Version,
+    earlier: &Registries,
+) -> Result<Vec<String>> {
     let (root, wanted) = (host.path(containerd.registries), &host.cluster.config.registries);
     let mut notes = Vec::new();
     for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
@@ -33,8 +57,9 @@ pub(super) fn write(host: &Host, containerd: Containerd, earlier: &Registries) -
             continue;
         }
         let is_written_from = |all: &Registries| {
-            all.contains_key(&name)
-                && comparable(&present).eq(comparable(&hosts_file(&name, all, containerd)))
+            let matches =
+                |login| comparable(&present).eq(comparable(&hosts_file(&name, all, containerd, login)));
+            all.contains_key(&name) && [Login::Setting, Login::Header].into_iter().any(matches)
         };
         if !is_written_from(earlier) && !is_written_from(wanted) {
             let copy = edits::save_copy(host, &format!("{name}.hosts.toml"), &present)?;
@@ -61,7 +86,10 @@ pub(super) fn write(host: &Host, containerd: Containerd, earlier: &Registries) -
                 (None, None) => false,
             };
         }
-        files::write_public(&directory.join("hosts.toml"), hosts_file(name, wanted, containerd))?;
+        files::write_secret(
+            &directory.join("hosts.toml"),
+            hosts_file(name, wanted, containerd, Login::of(version)),
+        )?;
     }
     Ok(notes)
 }
@@ -71,14 +99,20 @@ fn comparable(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !matches!(*line, "override_path = true" | "server = \"https://_default\""))
 }
 
-fn hosts_file(name: &str, all: &Registries, containerd: Containerd) -> String {
-    let tls = |name: &str| {
+fn hosts_file(name: &str, all: &Registries, containerd: Containerd, login: Login) -> String {
+    let access = |name: &str| {
         let Some(registry) = all.get(name) else { return String::new() };
         let path = |file: &str| format!("{}/{name}/{file}", containerd.registries);
+        let pair =
+            registry.username.as_ref().zip(registry.password.as_ref()).filter(|_| login == Login::Header);
+        let basic = pair.map(|(username, password)| {
+            format!("Basic {}", STANDARD.encode(format!("{username}:{password}")))
+        });
         let settings = [
             ("ca", registry.ca.is_some(), json!(path("ca.crt"))),
             ("client", registry.cert.is_some(), json!([[path("client.cert"), path("client.key")]])),
             ("skip_verify", registry.skip_verify, json!(true)),
+            ("header", basic.is_some(), json!({ "Authorization": basic })),
         ];
         let set = settings.iter().filter(|(_, is_set, _)| *is_set);
         set.map(|(key, _, value)| format!("{key} = {}\n", inline(value))).collect()
@@ -90,14 +124,14 @@ fn hosts_file(name: &str, all: &Registries, containerd: Containerd) -> String {
         text += &format!("server = \"{scheme}://{}\"\n", contacted(name));
     }
     // containerd 1.6 rejects a file without this table.
-    text += &format!("{}\n[host]\n", tls(name));
+    text += &format!("{}\n[host]\n", access(name));
     for mirror in &all[name].mirrors {
         let mut parts = mirror.trim_end_matches('/').split('/').skip(2);
         let server = parts.next().unwrap_or_default();
         text += &format!(
             "\n[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n{}",
             inline(&json!(mirror)),
-            tls(server)
+            access(all.keys().find(|name| contacted(name) == server).map_or(server, String::as_str))
         );
         // containerd appends /v2 to a path, which is wrong for one that has the API's root and goes on.
         if parts.skip_while(|part| *part != "v2").count() > 1 {

@@ -1,5 +1,6 @@
 //! The generated files, also as the real containerd reads them: the system's, and `WINDLASS_TEST_CONTAINERD`'s.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
@@ -106,6 +107,7 @@ containerd:
         fixture.discover_nvidia();
         assert_eq!(fixture.write().unwrap(), "");
         let dump = fixture.dump();
+        let has_password = fixture.installed.version < (2, 4);
         for (key, value) in &fixture.generated().0 {
             assert_eq!(dump.0.get(key), Some(value), "{key:?} in {:?}", fixture.installed.version);
         }
@@ -116,7 +118,6 @@ containerd:
         for (table, path, expected) in [
             (images, snapshotter, json!("native")),
             (images, "max_concurrent_downloads", json!(7)),
-            (images, "registry/configs/registry-1.docker.io/auth/password", json!("p\"")),
             (CRI, "stream_idle_timeout", json!("1h")),
             (runtime, "max_container_log_line_size", json!(99)),
             (runtime, "cni/conf_dir", json!("/etc/windlass/cni")),
@@ -126,6 +127,8 @@ containerd:
         ] {
             assert_eq!(dump.get(&format!("{table}/{path}")), Some(&expected), "{table}/{path}");
         }
+        let password = dump.get(&format!("{images}/registry/configs/registry-1.docker.io/auth/password"));
+        assert_eq!(password.and_then(Value::as_str), has_password.then_some("p\""));
         let pulls_locally = dump.get(&format!("{IMAGES}/use_local_image_pull")) == Some(&json!(true));
         assert_eq!(pulls_locally, fixture.installed.version >= (2, 1));
         assert_eq!(Vec::from_iter(usable_handlers(&fixture.host).unwrap()), ["kata", "nvidia"]);
@@ -309,18 +312,54 @@ fn a_lab_has_a_real_hosts_paths_unless_an_earlier_release_made_the_node() {
 }
 
 #[test]
-fn a_changed_proxy_changes_the_file_by_which_containerd_is_restarted() {
-    let mut fixture = Fixture::new((1, 6), "proxy: {https: 'http://p:3128', noProxy: [.corp.test]}");
-    fixture.write().unwrap();
-    assert_eq!(
-        fixture.read(proxy::FILE),
-        "HTTPS_PROXY=http://p:3128\n\
-         NO_PROXY=localhost,127.0.0.0/8,::1,.svc,.cluster.local,10.244.0.0/16,10.96.0.0/16,192.0.2.11,.corp.test\n"
+fn containerd_2_3_gets_version_4_and_an_earlier_one_gets_those_settings_back() {
+    const SERVER: &str = "plugins/io.containerd.server.v1";
+    let mut fixture = Fixture::new((2, 3), "{}");
+    fixture.put(
+        "/etc/windlass/containerd.d/a.toml",
+        "grpc = {gid = 5, tcp_address = '127.0.0.1:1', max_recv_message_size = 9}\ndebug = {level = 'warn', address = '/d'}\n\
+         plugins.'io.containerd.server.v1.metrics'.address = '127.0.0.1:2'",
     );
-    let before = fixture.read(Containerd::HOST.config);
-    fixture.host.cluster.config.proxy = None;
-    fixture.write().unwrap();
-    assert!(!fixture.host.path(proxy::FILE).exists() && fixture.read(Containerd::HOST.config) != before);
+    assert_eq!(fixture.write().unwrap(), "");
+    let (generated, socket) = (fixture.generated(), Containerd::HOST.socket);
+    assert!(!generated.0.keys().any(|key| ["grpc", "ttrpc", "metrics"].contains(&&*key[0])));
+    for (path, expected) in [
+        ("version".to_owned(), json!(4)),
+        ("debug/level".to_owned(), json!("warn")),
+        (format!("{SERVER}.grpc/address"), json!(socket)),
+        (format!("{SERVER}.ttrpc/address"), json!(format!("{socket}.ttrpc"))),
+        (format!("{SERVER}.ttrpc/gid"), json!(5)),
+        (format!("{SERVER}.grpc-tcp/address"), json!("127.0.0.1:1")),
+        (format!("{SERVER}.grpc-tcp/max_recv_message_size"), json!(9)),
+        (format!("{SERVER}.debug/address"), json!("/d")),
+        (format!("{SERVER}.metrics/address"), json!("127.0.0.1:2")),
+    ] {
+        assert_eq!(generated.get(&path), Some(&expected), "{path}");
+    }
+    fixture.installed.version = (2, 2);
+    assert_eq!(fixture.write().unwrap(), "");
+    assert_eq!(fixture.generated().get("version"), Some(&json!(3)));
+    assert_eq!(fixture.setting("metrics", "address"), "127.0.0.1:2");
+}
+
+#[test]
+fn from_2_4_on_a_password_is_a_header_for_its_own_host_alone() {
+    let mut fixture = Fixture::new(
+        (2, 3),
+        "registries: {r: {username: u, password: p, mirrors: ['https://m', 'https://open']}, m: {username: v, password: q}}",
+    );
+    let path = "/etc/windlass/registries/r/hosts.toml";
+    for (version, is_header) in [((2, 3), false), ((2, 4), true), ((2, 1), false)] {
+        fixture.installed.version = version;
+        assert_eq!(fixture.write().unwrap(), "");
+        assert_eq!(fixture.setting(IMAGES, "registry/configs/r/auth/password") == "p", !is_header);
+        let mut headers = fixture.read(path).parse::<Toml>().unwrap();
+        headers.0.retain(|key, _| key.contains(&"header".to_owned()));
+        let expected =
+            "header.Authorization = 'Basic dTpw'\nhost.'https://m'.header.Authorization = 'Basic djpx'";
+        assert_eq!(headers, if is_header { expected.parse().unwrap() } else { Toml::default() });
+        assert_eq!(fixture.host.path(path).metadata().unwrap().mode() & 0o777, 0o600);
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::installed::Installed;
 use super::plan::{self, Plan};
-use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, proxy, registries};
+use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, registries};
 use crate::cluster::record::Cluster;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, Version};
@@ -120,15 +120,8 @@ pub(super) fn write_config(
     notes.extend(plan.notes.iter().cloned().chain(unknown).chain(misdirected_nvidia_default(host, &plan)));
 
     cni::prepare(host)?;
-    notes.extend(registries::write(host, containerd, &applied.cluster.config.registries)?);
-    let mut body = format!("{HEADER}{settings}");
-    if let Some(environment) = proxy::environment(host) {
-        files::write_secret(&host.path(proxy::FILE), &environment)?;
-        // containerd is restarted when this file changes.
-        body += &format!("\n# {}: {}\n", proxy::FILE, checksum(&environment));
-    } else {
-        files::remove(&host.path(proxy::FILE))?;
-    }
+    notes.extend(registries::write(host, containerd, installed.version, &applied.cluster.config.registries)?);
+    let body = format!("{HEADER}{settings}");
     let text = format!("# {}\n{body}", checksum(&body));
     files::write_secret(&path, &text)?;
     let record = Record {
@@ -162,15 +155,9 @@ fn check(host: &Host, installed: &Installed, plan: &Plan, settings: &Toml) -> Re
     );
     files::remove(&candidate)?;
     let known = edits::parse(&dump?).context("the output of `containerd config dump`")?;
-    // A dump omits some empty values. From 2.3 on it has these tables elsewhere.
+    // A dump omits some empty values.
     let is_empty = |value: &Value| [json!(""), json!(0), json!(false), json!([])].contains(value);
-    let is_moved =
-        |table: &str| installed.version >= (2, 3) && matches!(table, "grpc" | "ttrpc" | "debug" | "metrics");
-    let unknown = plan
-        .given
-        .0
-        .iter()
-        .filter(|(key, value)| !known.0.contains_key(*key) && !is_empty(value) && !is_moved(&key[0]));
+    let unknown = plan.given.0.iter().filter(|(key, value)| !known.0.contains_key(*key) && !is_empty(value));
     let names = comma_separated(unknown.map(|(key, _)| dotted(key)));
     let (major, minor) = installed.version;
     Ok((!names.is_empty()).then(|| format!("containerd {major}.{minor} ignores these settings: {names}.")))

@@ -1,5 +1,6 @@
 //! Services under a lab node's init: it reads [`SERVICES`] at boot and on SIGHUP, and writes [`REPORT`].
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,8 +11,9 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::ServiceHealth;
+use crate::config::HttpProxy;
 use crate::files;
-use crate::node::Service;
+use crate::node::{Service, http_proxy};
 
 /// The services that the init is to run.
 pub const SERVICES: &str = "/etc/windlass/services.json";
@@ -71,6 +73,9 @@ pub fn wanted() -> Result<Vec<Service>> {
 pub(super) fn start(services: &[Service]) -> Result<()> {
     let mut all = wanted()?;
     for service in services {
+        if all.contains(service) && has_stale_proxy(&service.name)? {
+            restart(&service.name)?;
+        }
         match all.iter_mut().find(|one| one.name == service.name) {
             Some(present) => present.clone_from(service),
             None => all.push(service.clone()),
@@ -98,6 +103,18 @@ pub(super) fn restart(name: &str) -> Result<()> {
 
 pub(super) fn observe() -> Result<Vec<ServiceHealth>> {
     Ok(reports()?.into_iter().map(ServiceHealth::from).collect())
+}
+
+/// Whether a service runs with other proxy variables than it would get now.
+fn has_stale_proxy(name: &str) -> Result<bool> {
+    let report = reports()?.into_iter().find(|one| one.name == name && http_proxy::is_used_by(name));
+    let Some(State::Running(pid, _)) = report.map(|one| one.state) else { return Ok(false) };
+    // The process may have ended.
+    let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let present = environment.split('\0').filter_map(|pair| pair.split_once('='));
+    let present = BTreeSet::from_iter(present.filter(|(name, _)| HttpProxy::VARIABLES.contains(name)));
+    let wanted = http_proxy::variables(name)?;
+    Ok(!environment.is_empty() && present != wanted.iter().map(|(name, value)| (&**name, &**value)).collect())
 }
 
 fn apply(services: &[Service]) -> Result<()> {

@@ -44,8 +44,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts `services` now and at every boot. One that runs with another binary or other flags is restarted, and its
-    /// old process has exited when this returns.
+    /// Starts `services` now and at every boot. One that runs with another binary, other flags or another HTTP proxy
+    /// is restarted, and its old process has exited when this returns.
     pub fn start(self, services: &[Service]) -> Result<()> {
         match self {
             Self::Systemd => systemd::start(services),

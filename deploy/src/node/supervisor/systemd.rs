@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use sha2::{Digest, Sha256};
 
 use super::ServiceHealth;
 use crate::command::run;
 use crate::files;
-use crate::node::Service;
 use crate::node::services::CONTAINERD;
+use crate::node::{Service, http_proxy};
+use crate::text::hex;
 
 macro_rules! units {
     ($($name:literal),*) => {
@@ -51,7 +53,7 @@ pub(super) fn start(services: &[Service]) -> Result<()> {
             let _ = systemctl(&["kill", "--kill-who=main", "--signal=HUP", "systemd-logind"]);
         }
         // Stopped first: a command that is killed after the write must not leave the old process running.
-        let command = drop_in_text(service);
+        let command = drop_in_text(service, &http_proxy::variables(name)?);
         if files::read_optional(&drop_in(name))?.is_some_and(|present| present != command) {
             systemctl(&["stop", &unit])?;
         }
@@ -171,12 +173,20 @@ fn logind_text(delay: Duration) -> String {
     format!("[Login]\nInhibitDelayMaxSec={}ms\n", delay.as_millis())
 }
 
-fn drop_in_text(service: &Service) -> String {
+/// The text changes with the `variables` of the unit's environment file, but does not hold them: any user can read a
+/// unit's `Environment`, and a proxy's URL may have a password.
+fn drop_in_text(service: &Service, variables: &[(String, String)]) -> String {
+    let pairs = String::from_iter(variables.iter().flat_map(|(name, value)| [name, "=", value, "\n"]));
+    let environment = if pairs.is_empty() {
+        String::new()
+    } else {
+        format!("# EnvironmentFile: sha256:{}\n", hex(&Sha256::digest(pairs)))
+    };
     let binary = service.binary.to_string_lossy();
     let words = std::iter::once(&*binary).chain(service.arguments.iter().map(String::as_str));
     let command = words.map(quoted).collect::<Vec<_>>().join(" \\\n  ");
     format!(
-        "# Written by wladm; change flags with `wladm config apply`.\n[Service]\nExecStart=\nExecStart={command}\n"
+        "# Written by wladm; change flags with `wladm config apply`.\n{environment}[Service]\nExecStart=\nExecStart={command}\n"
     )
 }
 
@@ -215,7 +225,23 @@ mod tests {
     fn a_drop_in_is_read_back_as_it_was_written() {
         let mut service = crate::node::services::agent(&crate::node::Host::example(Path::new("/")));
         service.arguments.push(r#"--a=x<10% "$HOME" \n \"#.to_owned());
-        assert_eq!(from_drop_in(&service.name, &drop_in_text(&service)), Some(service));
+        let texts = ["http://u:hunter2@p", "http://q"]
+            .map(|url| drop_in_text(&service, &[("HTTPS_PROXY".into(), url.into())]));
+        assert!(texts[0] != texts[1] && !texts[0].contains("hunter2"), "{texts:?}");
+        for text in texts.into_iter().chain([drop_in_text(&service, &[])]) {
+            assert_eq!(from_drop_in(&service.name, &text).as_ref(), Some(&service));
+        }
+    }
+
+    #[test]
+    fn the_units_that_use_the_http_proxy_have_its_file() {
+        for (name, text) in UNITS {
+            assert_eq!(
+                text.contains(&format!("EnvironmentFile=-{}\n", http_proxy::FILE)),
+                http_proxy::is_used_by(name),
+                "{name}"
+            );
+        }
     }
 
     #[test]
