@@ -192,6 +192,25 @@ cases:
   objects:
   - &deaf {id: Node/n1, status: {conditions: [{type: Ready, status: "True"}, {type: ServiceProblem, status: "False"}, {type: ClusterDNSProblem, status: "True", message: "ufw drops it. Remedy: run `ufw allow`"}]}}
 - {name: a pod that waits on such a node, is: Broken ClusterDNSProblem Waiting, shows: ["pod/p -> node/n1"], objects: [{id: Pod/p, spec: *spec, status: *creating}, *deaf]}
+- {name: a pod that crashes on such a node, is: Broken CrashLoop ClusterDNSProblem final, shows: ["On the node: run `ufw allow`."], objects: [{id: Pod/p, spec: *spec, status: *crashing}, *deaf]}
+- {name: a user who may not read that node, is: Broken CrashLoop final, forbidden: [Node], objects: [{id: Pod/p, spec: *spec, status: *crashing}, *deaf]}
+- {name: the network does not explain a bad image name, is: Broken InvalidImageName final, objects: [{id: Pod/p, spec: *spec, status: {containerStatuses: [{name: c, state: {waiting: {reason: InvalidImageName}}}]}}, *deaf]}
+- name: a Service with a ready pod on a node without a pod network
+  is: Unknown PodNetworkProblem
+  shows: ["service/s -> pod/p -> node/n1", "On the node: open UDP 8472."]
+  objects:
+  - *service
+  - *slice
+  - {id: Pod/p, metadata: *labelled, spec: *spec, status: *ready}
+  - &cut {id: Node/n1, status: {conditions: [{type: Ready, status: "True"}, {type: PodNetworkProblem, status: "True", message: "no peer. Remedy: open UDP 8472"}]}}
+- {name: a Service whose pods crash there, is: Broken CrashLoop PodNetworkProblem, objects: [*service, {id: Pod/p, metadata: *labelled, spec: *spec, status: *crashing}, *cut]}
+- {name: a pod on the host's network needs no pod network, is: Broken CrashLoop final, objects: [{id: Pod/p, spec: {nodeName: n1, hostNetwork: true, restartPolicy: Always, containers: [{name: c}]}, status: *crashing}, *cut]}
+- name: a node that misses only some peers is merely suspected
+  is: Progressing Waiting PodNetworkProblem
+  shows: ["some other nodes", "the pods of w2"]
+  objects:
+  - {id: Pod/p, spec: *spec, status: *creating}
+  - {id: Node/n1, status: {conditions: [{type: Ready, status: "True"}, {type: PodNetworkProblem, status: "True", reason: SomeNodesUnreachable, message: "cannot reach the pods of w2. Remedy: look there"}]}}
 - {name: pressure, is: Broken DiskPressure, objects: [{id: Node/n1, status: {conditions: [{type: Ready, status: "True"}, {type: DiskPressure, status: "True"}]}}]}
 - name: an autoscaler without requests
   is: Broken MissingRequests

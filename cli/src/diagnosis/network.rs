@@ -6,12 +6,14 @@ use serde_json::Value;
 
 use super::facts::{Facts, Fetched};
 use super::finding::{Cause, Finding, Reference, Severity, quote_event, quote_names};
-use super::{pod, workload};
+use super::{node, pod, workload};
 use crate::lookup::{Lookup, pairs};
 
 /// How long a load balancer or an ingress controller may take to publish an address.
 const ADDRESS_SECONDS: i64 = 60;
 const MAX_NEAR_MISSES: usize = 3;
+/// Maximum number of nodes read per Service.
+const MAX_NODES: usize = 50;
 
 pub(super) fn service(facts: &Facts, service: &Value) -> Finding {
     if service.text("spec.type") == "ExternalName" {
@@ -67,8 +69,21 @@ fn backends(facts: &Facts, service: &Value, ready: usize) -> Vec<Cause> {
     let mut causes = target_ports(service, &pods);
     if ready == 0 {
         causes.extend(pod::examine_all(facts, service, &pods));
+    } else {
+        causes.extend(Finding::new("", backend_nodes(facts, &pods)).attributed_to(service));
     }
     causes
+}
+
+/// The checks that fail on the nodes of a Service's pods. They are suspicions, since some endpoints are ready.
+fn backend_nodes(facts: &Facts, pods: &[&Value]) -> Vec<Cause> {
+    let mut nodes = HashSet::from([""]);
+    let one_per_node = Vec::from_iter(pods.iter().filter(|pod| nodes.insert(pod.text("spec.nodeName"))));
+    if one_per_node.len() > MAX_NODES {
+        facts.note_unread(&format!("{} more nodes", one_per_node.len() - MAX_NODES));
+    }
+    let causes = one_per_node.into_iter().take(MAX_NODES).flat_map(|pod| node::network_causes(facts, pod));
+    causes.map(|cause| cause.severity(Severity::Suspected)).collect()
 }
 
 fn no_pods(facts: &Facts, service: &Value) -> Vec<Cause> {

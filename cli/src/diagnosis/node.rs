@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::facts::{Facts, Fetched};
-use super::finding::{Cause, Finding, quote_condition};
+use super::finding::{Cause, Finding, Severity, quote_condition};
 use crate::lookup::Lookup;
 
 const PROBLEMS: [(&str, &str, &str); 5] = [
@@ -24,11 +24,12 @@ const PROBLEMS: [(&str, &str, &str); 5] = [
 
 /// The conditions of wladm's agent. Their messages hold the cause and, after [`REMEDY`], the remedy.
 const CHECKS: [(&str, &str); 4] = [
-    ("PodNetworkProblem", "has a broken pod network"),
+    (POD_NETWORK, "has a broken pod network"),
     ("ServiceProblem", "does not connect its pods to Services"),
     ("ClusterDNSProblem", "gives its pods no cluster DNS"),
     (STORE, "reports a problem with the store"),
 ];
+const POD_NETWORK: &str = "PodNetworkProblem";
 const STORE: &str = "StoreProblem";
 const REMEDY: &str = ". Remedy: ";
 
@@ -57,11 +58,12 @@ pub(super) fn pod_causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
     }
 }
 
-/// Returns the network checks that fail on the pod's node.
+/// Returns the network checks that fail on the pod's node. Most users may not read nodes, and then get none.
 pub(super) fn network_causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
-    let Fetched::Found(node) = facts.get("Node", "", pod.text("spec.nodeName")) else { return Vec::new() };
-    let mut causes = failed_checks(node);
-    causes.retain(|cause| cause.reason != STORE);
+    let node = facts.get_if_allowed("Node", "", pod.text("spec.nodeName"));
+    let mut causes = node.map(failed_checks).unwrap_or_default();
+    let is_on_host = pod["spec"]["hostNetwork"] == true;
+    causes.retain(|cause| cause.reason != STORE && !(is_on_host && cause.reason == POD_NETWORK));
     Finding::new("", causes).attributed_to(pod)
 }
 
@@ -69,7 +71,14 @@ fn failed_checks(node: &Value) -> Vec<Cause> {
     let cause = |(condition, predicate): &(&'static str, &str)| {
         let message = node.condition(condition).text("message");
         let (evidence, remedy) = message.split_once(REMEDY).unwrap_or((message, "run `wladm status`"));
+        // The node reaches other peers, so the fault is likelier to be with those that the evidence names.
+        let (predicate, severity) = if node.condition(condition).text("reason") == "SomeNodesUnreachable" {
+            ("cannot reach the pods of some other nodes", Severity::Suspected)
+        } else {
+            (*predicate, Severity::Lasting)
+        };
         Cause::new(node, condition, &format!("node {:?} {predicate}", node.name()))
+            .severity(severity)
             .evidence(evidence)
             .remedy(&format!("On the node: {remedy}."))
     };

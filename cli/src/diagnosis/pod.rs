@@ -15,6 +15,15 @@ const MAX_PODS: usize = 50;
 const SETUP_EVENT_SECONDS: i64 = 300;
 /// A kubelet reports a new pod well within this time.
 const KUBELET_SECONDS: i64 = 60;
+/// The failures of a container that a broken network on its node can explain.
+const NETWORK_SYMPTOMS: [&str; 6] = [
+    "CrashLoop",
+    "InitContainerFailed",
+    "ContainerFailed",
+    "LivenessProbe",
+    "StartupProbe",
+    "ReadinessProbe",
+];
 
 pub(super) fn examine(facts: &Facts, pod: &Value) -> Finding {
     match pod.text("status.phase") {
@@ -36,6 +45,8 @@ pub(super) fn examine(facts: &Facts, pod: &Value) -> Finding {
         if causes.is_empty() {
             causes = not_ready(facts, pod);
         }
+        causes.extend(node::network_causes(facts, pod));
+    } else if causes.iter().any(|cause| NETWORK_SYMPTOMS.contains(&cause.reason)) {
         causes.extend(node::network_causes(facts, pod));
     }
     Finding { summary, causes }

@@ -1,5 +1,6 @@
 //! `wladm status`: this host's services, the control planes, the nodes and the health checks, as they respond now.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -124,7 +125,15 @@ fn show_nodes(nodes: &[Node]) {
 
 /// What the nodes report. The conditions of the node `own` are left out if it `is_checked`, as they lag behind.
 fn node_problems(nodes: &[Node], own: &str, is_checked: bool) -> Vec<String> {
-    let mut problems = Vec::new();
+    let (mut problems, missed) = (Vec::new(), conditions::missed_nodes(nodes));
+    for (name, reporters) in &missed {
+        problems.push(format!(
+            "{} nodes cannot reach the pods of {name} and miss no other node, so the fault is probably there: run \
+             `wladm status` on {name}, and check that its firewall and network admit the pod ranges and UDP port 8472",
+            reporters.len()
+        ));
+    }
+    let explained = BTreeSet::from_iter(missed.into_values().flatten());
     for node in nodes {
         let name = node.name();
         if !cluster::is_ready(node) {
@@ -133,6 +142,7 @@ fn node_problems(nodes: &[Node], own: &str, is_checked: bool) -> Vec<String> {
             continue;
         }
         let checks = Check::ALL.into_iter().filter(|_| name != own || !is_checked);
+        let checks = checks.filter(|check| *check != Check::PodNetwork || !explained.contains(name));
         for message in checks.filter_map(|check| conditions::problem(node, check)) {
             problems.push(format!("on {name}: {}", printable(message, MAX_MESSAGE_CHARS)));
         }
@@ -225,5 +235,27 @@ mod tests {
             ]
         );
         assert!(node_problems(&nodes, "own", false)[0].starts_with("on own: "));
+    }
+
+    #[test]
+    fn the_one_node_that_others_miss_is_named_instead_of_them() {
+        let node = |name: &str, missed: &str| {
+            let message = format!(
+                "pods of this node cannot reach the pods of {missed}, although the hosts reach each other. Remedy: x"
+            );
+            let status = if missed.is_empty() { "False" } else { "True" };
+            let problem = json!({"type": "PodNetworkProblem", "status": status, "message": message});
+            let conditions = json!([{"type": "Ready", "status": "True"}, problem]);
+            serde_json::from_value(json!({"metadata": {"name": name}, "status": {"conditions": conditions}}))
+                .unwrap()
+        };
+        let nodes = [node("a", "bad"), node("b", "bad"), node("bad", ""), node("c", "a, bad")];
+        let problems = node_problems(&nodes, "a", false);
+        let [first, second] = &problems[..] else { panic!("{problems:?}") };
+        assert!(first.starts_with("2 nodes cannot reach the pods of bad ") && second.starts_with("on c: "));
+        assert!(
+            node_problems(&nodes[1..3], "b", false)[0].starts_with("on b: "),
+            "one report decides nothing"
+        );
     }
 }

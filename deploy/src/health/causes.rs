@@ -12,6 +12,10 @@ pub(super) const ALL_PEERS_UNREACHABLE: &str = "NodesUnreachable";
 /// The reason when one peer was reached and another was not, so that the fault is likelier to be the other's.
 pub(super) const SOME_PEERS_UNREACHABLE: &str = "SomeNodesUnreachable";
 
+/// The text around the names of the unreachable peers in a cause.
+const BEFORE_PEERS: &str = "pods of this node cannot reach the pods of ";
+const AFTER_PEERS: &str = ", although the hosts reach each other";
+
 /// A probe that failed.
 #[derive(Clone, Debug)]
 pub(super) enum Symptom {
@@ -55,7 +59,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
     let seen = match symptom {
         Symptom::Forwarding => "this node forwards no traffic of pods".to_owned(),
         Symptom::Peers { names, .. } => {
-            format!("pods of this node cannot reach the pods of {}", names.join(", "))
+            format!("{BEFORE_PEERS}{}", names.join(", "))
         }
         Symptom::Service { address } => format!("pods cannot reach the Service kubernetes at {address}"),
         Symptom::DnsSilent { address } => format!("pods get no response from cluster DNS at {address}"),
@@ -99,7 +103,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
                 )
             };
             let remedy = format!("if `wladm status` there names no other cause, {remedy}");
-            Failure::new(reason, format!("{seen}, although the hosts reach each other"), remedy)
+            Failure::new(reason, format!("{seen}{AFTER_PEERS}"), remedy)
         }
         (Symptom::Service { .. } | Symptom::DnsSilent { .. }, Some(firewall)) => {
             blocked(firewall, Hook::Input)
@@ -112,6 +116,12 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
         (Symptom::Forwarding, _) => Failure::new("PodTrafficDropped", seen, other_rules),
         _ => Failure::new("DNSUnreachable", seen, other_rules),
     }
+}
+
+/// The peers that a message of [`explain`] names as unreachable.
+pub(super) fn unreachable_peers(message: &str) -> Vec<&str> {
+    let names = message.strip_prefix(BEFORE_PEERS).and_then(|rest| rest.split_once(AFTER_PEERS));
+    names.map(|(names, _)| names.split(", ").collect()).unwrap_or_default()
 }
 
 /// The sysctl that turns forwarding on for one family.

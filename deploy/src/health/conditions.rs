@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use client::Object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use super::causes::{ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE};
+use super::causes::{ALL_PEERS_UNREACHABLE, SOME_PEERS_UNREACHABLE, unreachable_peers};
 use super::{Check, Outcome, Report};
 
 /// How long a check fails before that is reported: longer than a restart of the proxy or an API server.
@@ -112,6 +113,19 @@ pub(crate) fn find(node: &Node, check: Check) -> Option<&NodeCondition> {
 /// The message of the node's condition for `check`, if that reports a problem.
 pub(crate) fn problem(node: &Node, check: Check) -> Option<&str> {
     message_if_true(node, check.condition())
+}
+
+/// The nodes whose pods several Ready nodes cannot reach, each with those that miss no other. The fault is likelier
+/// to be theirs, even if they report none.
+pub(crate) fn missed_nodes(nodes: &[Node]) -> BTreeMap<&str, Vec<&str>> {
+    let mut missed = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes.iter().filter(|node| crate::cluster::is_ready(node)) {
+        if let [peer] = unreachable_peers(problem(node, Check::PodNetwork).unwrap_or_default())[..] {
+            missed.entry(peer).or_default().push(node.name());
+        }
+    }
+    missed.retain(|peer, reporters| reporters.len() > 1 && nodes.iter().any(|node| node.name() == *peer));
+    missed
 }
 
 /// The message of the node's condition of the type `kind`, if its status is `True`.
