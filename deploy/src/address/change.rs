@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use client::Key;
 use k8s_openapi::api::core::v1::Node;
@@ -42,6 +42,17 @@ pub(super) async fn run(args: &ChangeArgs) -> Result<()> {
         println!("{name} already has the address {addresses}.");
         return Ok(());
     }
+    // A change that has begun must be completed. Without an API server, the check follows the move.
+    if host.machine.control_plane
+        && journal.is_none()
+        && let Ok(Some((other, address))) =
+            control_plane::holder(&saved, &Vec::from_iter(saved.addresses()), &host).await
+    {
+        bail!(
+            "cannot move to {address}: it belongs to the node {other}, whose certificate would pass for this API \
+             server's. Choose another with --address, or first move that node or remove it with `wladm node remove`"
+        );
+    }
     let mut journal = journal.unwrap_or_default();
     if !journal.former.contains(&saved.machine.address) {
         journal.former.push(saved.machine.address);
@@ -74,6 +85,8 @@ pub(super) async fn run(args: &ChangeArgs) -> Result<()> {
     if !host.machine.control_plane {
         // Last, because the agent may be this process's parent.
         host.supervisor.restart(services::AGENT)?;
+    } else if let Some(warning) = shared_address(&host).await {
+        progress.note(&warning);
     }
     drop(progress);
     println!("{name} now has the address {addresses}.");
@@ -112,6 +125,20 @@ async fn restart_node(host: &Host, progress: &mut Progress) -> Result<()> {
     // The proxy's flags are unchanged, but its connection from the old address would hang until it times out.
     host.supervisor.restart(Component::Proxy.name())?;
     setup::wait_for_node(host, progress).await
+}
+
+/// A warning if another node has a certificate for an address of this control plane.
+async fn shared_address(host: &Host) -> Option<String> {
+    Some(match control_plane::holder(host, &[], host).await.transpose()? {
+        Ok((other, address)) => format!(
+            "Warning: {address} also belongs to the node {other}, whose certificate passes for this API server's until \
+             it expires. Move that node with `wladm address allow`, or remove it. If you do not trust it, also rotate \
+             the CA with `wladm certs rotate-ca`."
+        ),
+        Err(error) => {
+            format!("Warning: cannot check whether another node has this host's address: {error:#}")
+        }
+    })
 }
 
 fn print_next_steps(host: &Host) {

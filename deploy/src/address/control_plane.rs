@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::time::timeout;
 
+use crate::cluster::claims::{self, NodeIdentity};
 use crate::cluster::record::Cluster;
 use crate::commands::setup;
 use crate::config::Component;
@@ -68,6 +69,19 @@ pub(super) async fn ensure_member(host: &Host, journal: &Journal, progress: &mut
         Ok(Ok(cluster)) => ensure_listed(&cluster, &host.machine, journal),
         Ok(Err(_)) | Err(_) => Ok(()),
     }
+}
+
+/// Finds another node that has one of the addresses that `host` gains over `before`: its serving certificate would pass
+/// for the API server's. Returns that node and the address. The API is reached as `via`.
+pub(super) async fn holder(via: &Host, before: &[IpAddr], host: &Host) -> Result<Option<(String, String)>> {
+    let wanted = host.addresses().filter(|one| !before.contains(one)).map(|one| one.to_string()).collect();
+    let find = async {
+        let client = via.connect().await?;
+        let (nodes, all) = (NodeIdentity::list(&client).await?, claims::list(&client, false).await?);
+        let found = claims::holder(&host.machine.name, &wanted, &nodes, &all);
+        Ok(found.map(|(node, address)| (node.to_owned(), address)))
+    };
+    timeout(RECORD_TIMEOUT, find).await.context("the API server does not respond")?
 }
 
 /// Moves the control plane, and leaves the stored record in `host`. `moved_urls` are those of [`move_peers`].
