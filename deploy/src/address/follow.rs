@@ -1,28 +1,45 @@
 //! The task of a worker's agent that moves the host once its address is gone and an administrator has allowed the new
 //! one.
 
+use std::os::fd::AsRawFd;
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
+use nix::sys::socket::{AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, socket};
 use process::Backoff;
+use tokio::net::UdpSocket;
 use tokio::process::Command;
+use tokio::sync::watch;
 use tracing::warn;
 
 use crate::node::{Host, address};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay after a change, in which a DHCP client may put the address back.
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// Each attempt before the move is allowed leaves a denied CSR behind.
-const BACKOFF: Backoff = Backoff::new(POLL_INTERVAL, Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::new(SETTLE_DELAY, Duration::from_secs(30));
 
 /// Runs `wladm address change` for as long as that is needed. The command ends by restarting the agent.
-pub(crate) async fn run() -> Result<()> {
-    let mut delay = POLL_INTERVAL;
+pub(crate) async fn run(mut files: watch::Receiver<()>) -> Result<()> {
+    let addresses = subscribe().context("cannot watch this host's addresses")?;
+    let mut delay = SETTLE_DELAY;
     loop {
         tokio::time::sleep(delay).await;
+        // The notifications so far are covered by what is read below. An overflow is an error, and means the same.
+        while !addresses.try_recv(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+        {
+        }
+        files.mark_unchanged();
         let host = Host::open()?;
         if address::problems(&host)?.is_empty() {
-            delay = POLL_INTERVAL;
+            let mut notification = [0];
+            tokio::select! {
+                _ = addresses.recv(&mut notification) => {}
+                changed = files.changed() => changed?,
+            }
+            delay = SETTLE_DELAY;
             continue;
         }
         let mut command = Command::new(&host.wladm);
@@ -35,4 +52,16 @@ pub(crate) async fn run() -> Result<()> {
         }
         delay = BACKOFF.next(delay);
     }
+}
+
+/// A netlink socket that gets a datagram whenever an address is added or removed. tokio has no type for it, and reads
+/// it as it does UDP.
+fn subscribe() -> Result<UdpSocket> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let socket = socket(AddressFamily::Netlink, SockType::Datagram, flags, SockProtocol::NetlinkRoute)?;
+    bind(
+        socket.as_raw_fd(),
+        &NetlinkAddr::new(0, (RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR).cast_unsigned()),
+    )?;
+    Ok(UdpSocket::from_std(socket.into())?)
 }

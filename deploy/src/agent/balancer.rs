@@ -46,12 +46,15 @@ pub(super) fn spawn(listener: TcpListener, current: HostWatch, drain: &Drain) {
 }
 
 /// Keeps `choose` at a ready server. While none is ready it stays, as a change would only break connections.
-async fn track_readiness(current: HostWatch, choose: watch::Sender<SocketAddr>) {
+async fn track_readiness(mut current: HostWatch, choose: watch::Sender<SocketAddr>) {
     let mut probing = None;
     loop {
         let chosen = *choose.borrow();
-        let servers = current.borrow().cluster.api_servers();
-        if servers != [chosen] {
+        let servers = current.borrow_and_update().cluster.api_servers();
+        if servers == [chosen] {
+            // There is nothing to choose until another control plane joins. An error means that the agent is stopping.
+            let _ = current.changed().await;
+        } else {
             match select(&current, &servers, chosen, probing.take()).await {
                 Ok((server, client)) => {
                     if choose.send_if_modified(|chosen| std::mem::replace(chosen, server) != server) {

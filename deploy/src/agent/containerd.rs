@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use process::Drain;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -15,7 +16,8 @@ use crate::node::runtime::{self, Containerd, installed};
 use crate::node::{self, Host, services};
 use crate::task::{HostWatch, spawn_restarting};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an observation must last before it is acted on.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What is installed and what runs. Taking it starts no process.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,14 +37,14 @@ struct Debounce {
 }
 
 /// Starts the task, unless the user runs the runtime.
-pub(super) fn spawn(current: &HostWatch, drain: &Drain) {
+pub(super) fn spawn(current: &HostWatch, changes: &watch::Receiver<()>, drain: &Drain) {
     if let Some(containerd) = Containerd::of(&current.borrow()) {
-        let current = current.clone();
-        spawn_restarting(drain, "containerd", move || run(containerd, current.clone()));
+        let (current, changes) = (current.clone(), changes.clone());
+        spawn_restarting(drain, "containerd", move || run(containerd, current.clone(), changes.clone()));
     }
 }
 
-async fn run(containerd: Containerd, current: HostWatch) -> Result<()> {
+async fn run(containerd: Containerd, current: HostWatch, mut changes: watch::Receiver<()>) -> Result<()> {
     let mut debounce = Debounce::default();
     loop {
         let seen = spawn_blocking(move || observe(containerd)).await?;
@@ -50,9 +52,15 @@ async fn run(containerd: Containerd, current: HostWatch) -> Result<()> {
             let (host, is_replaced) = (current.borrow().clone(), seen.is_replaced);
             if spawn_blocking(move || reconcile(&host, is_replaced)).await?? {
                 debounce.handled = Some(seen);
+                // A restart changes what runs.
+                continue;
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        if debounce.handled == debounce.previous {
+            changes.changed().await?;
+        } else {
+            tokio::time::sleep(SETTLE_INTERVAL).await;
+        }
     }
 }
 

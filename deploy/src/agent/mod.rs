@@ -3,6 +3,7 @@
 
 mod approver;
 mod balancer;
+mod changes;
 mod containerd;
 mod health;
 mod ingress;
@@ -49,8 +50,9 @@ pub async fn run() -> Result<()> {
     let own = client.clone();
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
     crate::certs::spawn(&client, &current, &drain);
-    containerd::spawn(&current, &drain);
-    runtime_classes::spawn(&client, &current, &drain);
+    let changes = changes::spawn(&drain);
+    containerd::spawn(&current, &changes, &drain);
+    runtime_classes::spawn(&client, &current, &changes, &drain);
     health::spawn(&client, &current, &drain).await;
     let last = current.clone();
     if control_plane {
@@ -64,7 +66,7 @@ pub async fn run() -> Result<()> {
         spawn_restarting(&drain, "claims", move || own.clone().bind_claims());
         spawn_restarting(&drain, "approver", move || approver.clone().run());
     } else {
-        spawn_restarting(&drain, "address", crate::address::follow);
+        spawn_restarting(&drain, "address", move || crate::address::follow(changes.clone()));
     }
     drain.until_signal(Duration::from_secs(1)).await?;
     let host = last.borrow().clone();

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use process::Drain;
 use serde_json::{Map, Value, json};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -23,39 +24,44 @@ use crate::task::{HostWatch, spawn_restarting};
 
 /// Followed by a handler's name, with the value `true`.
 const LABEL_PREFIX: &str = "runtime.windlass.dev/";
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while the Node has not registered.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the labels are checked without a change on the host; a Node that was deleted returns without them.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Starts the tasks, unless the user runs the runtime.
-pub(super) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
+pub(super) fn spawn(client: &Client, current: &HostWatch, changes: &watch::Receiver<()>, drain: &Drain) {
     if Containerd::of(&current.borrow()).is_none() {
         return;
     }
-    let own = (client.clone(), current.clone());
-    spawn_restarting(drain, "runtime-labels", move || label_node(own.0.clone(), own.1.clone()));
+    let own = (client.clone(), current.clone(), changes.clone());
+    spawn_restarting(drain, "runtime-labels", move || {
+        label_node(own.0.clone(), own.1.clone(), own.2.clone())
+    });
     if current.borrow().machine.control_plane {
         let own = (client.clone(), current.clone());
         spawn_restarting(drain, "runtime-classes", move || create_classes(own.0.clone(), own.1.clone()));
     }
 }
 
-async fn label_node(client: Client, current: HostWatch) -> Result<()> {
+async fn label_node(client: Client, current: HostWatch, mut changes: watch::Receiver<()>) -> Result<()> {
     let host = current.borrow().clone();
     let (nodes, key) = (client.api::<Node>(), Key::new("", &host.machine.name));
     let (mut labelled, mut resync) = (None, Instant::now());
     loop {
         let handlers = runtime::usable_handlers(&host)?;
-        if (labelled.as_ref() != Some(&handlers) || resync <= Instant::now())
-            && let Some(node) = nodes.get(&key).await?
-        {
+        if labelled.as_ref() != Some(&handlers) || resync <= Instant::now() {
+            let Some(node) = nodes.get(&key).await? else {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            };
             let labels = label_changes(&node, &handlers);
             if !labels.is_empty() {
                 nodes.patch(&key, PatchKind::Merge, &json!({ "metadata": { "labels": labels } })).await?;
             }
             (labelled, resync) = (Some(handlers), Instant::now() + RESYNC_INTERVAL);
         }
-        sleep(POLL_INTERVAL).await;
+        changes.changed().await?;
     }
 }
 
@@ -81,7 +87,8 @@ async fn create_classes(client: Client, mut current: HostWatch) -> Result<()> {
     }
 }
 
-/// The handlers that may get a class. Nodes set their own labels, so a label alone must not create an object.
+/// The handlers that may get a class. Nodes set their own labels, so this bounds the classes that a node can have
+/// created to the known and configured ones.
 fn class_names(config: &Config) -> BTreeSet<String> {
     let configured = config.containerd.parts().flat_map(|part| part.runtimes.keys().cloned());
     configured.chain(KNOWN_RUNTIMES.map(|(name, ..)| name.to_owned())).collect()

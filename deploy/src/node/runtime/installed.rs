@@ -59,6 +59,12 @@ pub(crate) fn find(binary: &str) -> Option<PathBuf> {
     SERVICE_PATH.split(':').map(|directory| Path::new(directory).join(binary)).find(|path| path.is_file())
 }
 
+/// The directories in which containerd and the known runtimes may appear or be replaced.
+pub(crate) fn directories() -> Vec<PathBuf> {
+    let linked = find("containerd").and_then(|path| Some(path.canonicalize().ok()?.parent()?.to_owned()));
+    SERVICE_PATH.split(':').chain([NVIDIA_TOOLKIT]).map(PathBuf::from).chain(linked).collect()
+}
+
 /// Those of [`KNOWN_RUNTIMES`] that this host has.
 pub(crate) fn runtimes() -> BTreeMap<String, Handler> {
     let handler = |(name, binary, shim): (&str, &str, Option<&str>)| {
