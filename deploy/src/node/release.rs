@@ -172,4 +172,29 @@ mod tests {
         fs::write(kept.path().join("windlass-proxy"), "windlass-proxY").unwrap();
         assert!(!is_copy(kept.path(), source.path()).unwrap());
     }
+
+    #[test]
+    fn with_a_noexec_var_a_release_is_copied_to_opt() {
+        use nix::mount::{MsFlags, mount};
+
+        let source = tempfile::tempdir().unwrap();
+        for (from, _) in binaries(source.path()).unwrap().into_iter().filter(|(from, _)| !from.exists()) {
+            std::os::unix::fs::symlink("/bin/true", from).unwrap();
+        }
+        let in_namespace = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
+            mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+            for (target, flags) in [("/var", MsFlags::MS_NOEXEC), ("/opt", MsFlags::empty())] {
+                mount(Some("tmpfs"), target, Some("tmpfs"), flags, None::<&str>)?;
+            }
+            let copy = copy_release(source.path()).unwrap();
+            assert_eq!(copy.parent(), Some(Path::new("/opt/windlass-releases/bin")));
+            // A child that another test forked during the copy would keep the file itself busy.
+            assert!(
+                nix::unistd::access(&copy.join("windlass-proxy"), nix::unistd::AccessFlags::X_OK).is_ok()
+            );
+            Ok(())
+        };
+        crate::network::endpoint::on_thread(in_namespace).unwrap();
+    }
 }

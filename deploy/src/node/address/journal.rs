@@ -42,3 +42,24 @@ impl Journal {
 fn path(host: &Host) -> PathBuf {
     host.path(ETC).join("address-change.json")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_journal_of_version_1_is_read_and_a_newer_one_rejected() {
+        let (root, stored) =
+            (tempfile::tempdir().unwrap(), include_str!("../../../testdata/address-change-v1.json"));
+        let host = Host::example(root.path());
+        files::write_public(&path(&host), stored).unwrap();
+        let journal = Journal::find(&host).unwrap().unwrap();
+        assert_eq!(crate::text::comma_separated(&journal.former), "192.0.2.11,2001:db8::11");
+        journal.save(&host).unwrap();
+        assert_eq!(files::read(&path(&host)).unwrap(), stored, "a new format needs a new version");
+        files::write_public(&path(&host), stored.replace(": 1,", ": 2,")).unwrap();
+        assert!(
+            Journal::find(&host).err().unwrap().to_string().contains("address journal version 2 is newer")
+        );
+    }
+}
