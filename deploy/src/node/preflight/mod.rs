@@ -84,7 +84,10 @@ pub(crate) fn examine(host: &Host) -> Result<Findings> {
     }
     let has_proxy = host.cluster.config.has(BuiltIn::Proxy) && is_in_path("nft");
     let proxy = if has_proxy { trials::proxy(host) } else { Findings::default() };
-    let findings = Findings { problems, warnings: ports::closed(host) };
+    let findings = Findings {
+        problems,
+        warnings: ports::closed(host).into_iter().chain(confined_containerd(host)).collect(),
+    };
     Ok([findings, proxy, ports::in_use(host), cni::examine(host)].into_iter().collect())
 }
 
@@ -159,6 +162,19 @@ fn packages(host: &Host) -> Problems {
         problems.push(format!("packages are missing: {}", install_command(&missing)));
     }
     problems
+}
+
+/// A warning if Debian's SELinux policy is enforced. It has its own type for containerd's binary.
+fn confined_containerd(host: &Host) -> Option<String> {
+    Containerd::of(host)?;
+    fs::read_to_string("/sys/fs/selinux/enforce").ok().filter(|mode| mode.trim() == "1")?;
+    let binary = runtime::installed::find("containerd")?;
+    let label = run_line(&format!("stat --dereference --format=%C {}", binary.display())).ok()?;
+    label.contains(":dockerd_exec_t").then(|| {
+        "this host's SELinux policy keeps containerd from the CNI plugins and from pods' logs and volumes, so no pod \
+         will start unless you have added rules: run `setenforce 0`, and set SELINUX=permissive in /etc/selinux/config"
+            .to_owned()
+    })
 }
 
 /// Whether the kernel has overlayfs, after loading its module if need be.
