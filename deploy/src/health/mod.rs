@@ -4,7 +4,6 @@
 //! it for a round through [`socket`].
 
 pub(crate) mod conditions;
-pub(crate) mod plugins;
 pub(crate) mod readiness;
 pub(crate) mod round;
 pub(crate) mod socket;

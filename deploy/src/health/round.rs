@@ -13,13 +13,13 @@ use tokio::time::timeout;
 
 use super::causes::{self, Facts, Symptom};
 use super::peers::{self, Sampler};
-use super::plugins::Plugins;
 use super::stand_ins::StandIns;
 use super::{Check, Failure, Outcome, Report, readiness};
 use crate::cluster::{self, NAMESPACE};
 use crate::config::{BuiltIn, Component, Config};
 use crate::network::firewall::{Firewall, Hook};
 use crate::node::Host;
+use crate::node::runtime::plugins::{Plugins, TrialFailure};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// The Lease that control planes write to.
@@ -79,7 +79,9 @@ impl Checker {
         };
         match spawn_blocking(trial).await {
             Ok(Ok(plugins)) => self.working_plugins = Some(plugins),
-            Ok(Err(failure)) => return Some(Outcome::Failed(failure)),
+            Ok(Err(TrialFailure { reason, cause, remedy })) => {
+                return Some(Outcome::Failed(Failure::new(reason, cause, remedy)));
+            }
             Err(error) => {
                 return Some(Outcome::Pending(format!("the trial of the CNI plugins ended: {error}")));
             }

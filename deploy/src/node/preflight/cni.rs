@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::Findings;
-use crate::health::plugins::Plugins;
 use crate::node::Host;
+use crate::node::runtime::plugins::Plugins;
 use crate::node::runtime::{self, Containerd};
 
 /// Where CRI-O and containerd look for plugins by default.

@@ -3,6 +3,7 @@
 pub mod cni;
 pub mod images;
 pub(crate) mod installed;
+pub(crate) mod plugins;
 
 mod edits;
 mod plan;

@@ -13,11 +13,10 @@ use anyhow::{Result, bail};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
-use super::Failure;
+use super::{Containerd, cni};
 use crate::command::{CNI_PLUGINS, install_command};
 use crate::network::endpoint::on_thread;
 use crate::node::Host;
-use crate::node::runtime::{Containerd, cni};
 use crate::node::supervisor::SERVICE_PATH;
 
 /// The version of the configuration that the proxy writes.
@@ -48,6 +47,21 @@ struct Binary {
     version: (u64, i64, i64),
 }
 
+/// Why the plugins cannot attach a pod.
+#[derive(Debug)]
+pub(crate) struct TrialFailure {
+    /// In CamelCase, for conditions and events.
+    pub reason: &'static str,
+    pub cause: String,
+    pub remedy: String,
+}
+
+impl TrialFailure {
+    fn new(reason: &'static str, cause: String, remedy: impl Into<String>) -> Self {
+        Self { reason, cause, remedy: remedy.into() }
+    }
+}
+
 impl Plugins {
     /// Those that `host` will use once it is set up.
     pub(crate) fn planned(host: &Host) -> Self {
@@ -56,7 +70,7 @@ impl Plugins {
     }
 
     /// Those that the present configuration of the runtime and the proxy names.
-    pub(super) fn configured(host: &Host) -> Self {
+    pub(crate) fn configured(host: &Host) -> Self {
         let (directories, has_loopback) = cni::configured(host);
         Self::find(directories, [(LOOPBACK, has_loopback), (BANDWIDTH, cni::has_plugin(host, BANDWIDTH))])
     }
@@ -72,7 +86,7 @@ impl Plugins {
     }
 
     /// Attaches a namespace with the plugins. Blocks for some tens of milliseconds.
-    pub(crate) fn try_out(&self) -> Result<(), Failure> {
+    pub(crate) fn try_out(&self) -> Result<(), TrialFailure> {
         let attempt = on_thread(|| {
             let state = tempfile::tempdir()?;
             unshare(CloneFlags::CLONE_NEWNET)?;
@@ -81,7 +95,7 @@ impl Plugins {
             Ok(self.attach(&format!("/proc/{}/fd/{}", std::process::id(), pod.as_raw_fd()), state.path()))
         });
         attempt.unwrap_or_else(|error| {
-            Err(Failure::new(
+            Err(TrialFailure::new(
                 "CannotAttach",
                 format!(
                     "cannot create the namespaces and the directory to try the CNI plugins in: {}",
@@ -92,12 +106,12 @@ impl Plugins {
         })
     }
 
-    fn attach(&self, namespace: &str, state: &Path) -> Result<(), Failure> {
+    fn attach(&self, namespace: &str, state: &Path) -> Result<(), TrialFailure> {
         let (install, mut previous) = (install_command(&[CNI_PLUGINS]), Value::Null);
         let search = Vec::from_iter(self.directories.iter().map(|one| one.to_string_lossy())).join(":");
         for (name, binary) in &self.binaries {
             let Some(Binary { path, .. }) = binary else {
-                return Err(Failure::new(
+                return Err(TrialFailure::new(
                     "CNIPluginMissing",
                     format!("no pod can start, because the CNI plugin {name} is not in {search}"),
                     format!(
@@ -164,7 +178,7 @@ fn call(command: &mut Command, input: &Value) -> Result<Value> {
     }
 }
 
-fn explain(path: &Path, error: &anyhow::Error) -> Failure {
+fn explain(path: &Path, error: &anyhow::Error) -> TrialFailure {
     let path = path.display();
     let cause = format!(
         "no pod can start, because the CNI plugin {path} fails: {:.MAX_ERROR_CHARS$}",
@@ -180,7 +194,7 @@ fn explain(path: &Path, error: &anyhow::Error) -> Failure {
             install_command(&[CNI_PLUGINS])
         ),
     };
-    Failure::new("CNIPluginFailed", cause, remedy)
+    TrialFailure::new("CNIPluginFailed", cause, remedy)
 }
 
 #[cfg(test)]
@@ -219,7 +233,7 @@ echo '{"code": 1, "msg": "incompatible CNI versions", "details": "config is 0.3.
             }
             let plugins =
                 Plugins::find(vec![directory.path().to_owned()], [(LOOPBACK, true), (BANDWIDTH, true)]);
-            let message = plugins.try_out().err().map(|failure| failure.to_string()).unwrap_or_default();
+            let message = plugins.try_out().err().map(|failure| format!("{failure:?}")).unwrap_or_default();
             assert!(
                 message.contains(expected) && message.is_empty() == expected.is_empty(),
                 "{broken}: {message}"
