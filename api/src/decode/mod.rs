@@ -366,6 +366,14 @@ mod tests {
     }
 
     #[test]
+    fn floats_of_a_custom_resource_keep_their_value() {
+        for number in ["0.9574868439049181", "7.777777777777778e+99", "2.2250738585072014e-308"] {
+            let object = document(format!(r#"{{"a":{number}}}"#).as_bytes()).unwrap().object;
+            assert_eq!(object["a"].as_f64(), number.parse().ok(), "{number}");
+        }
+    }
+
+    #[test]
     fn times_that_no_client_can_read_are_rejected() {
         let at = |time: &str| decode("Pod", &format!(r#"{{"status":{{"startTime":"{time}"}}}}"#));
         assert_eq!(at("9999-12-31T23:59:59Z").unwrap().object["status"]["startTime"], "9999-12-31T23:59:59Z");
