@@ -269,7 +269,8 @@ impl Rules {
                     .each_ref()
                     .map(|table| table.render(service, &exposure, &slices, &self.local_node))
             };
-            Some((key, process::contain(render).ok()?))
+            let rendered = process::contain_object(&(Kind::Service, &key), render).ok()?;
+            Some((key, rendered))
         });
         let mut observed = cluster.policies().filter(|_| self.policies_known).unwrap_or_default();
         observed.policies.retain(|policy| is_included(Kind::NetworkPolicy, &policy.key()));

@@ -422,7 +422,7 @@ impl NodeNetwork {
             let service = service.as_deref();
             let exposed = service.map(|service| (service, &exposure));
             // Each replaces one entry of its own, so a panic leaves them consistent.
-            let _ = process::contain(|| {
+            let _ = process::contain_object(&("frontends", key), || {
                 self.health.update(key, service, &slices, &local_node, &self.drain);
                 self.frontends.update_exposed(key, exposed, &slices, &local_node, &mut changed);
             });
