@@ -27,10 +27,8 @@ pub(crate) async fn run(mut files: watch::Receiver<()>) -> Result<()> {
     let mut delay = SETTLE_DELAY;
     loop {
         tokio::time::sleep(delay).await;
-        // The notifications so far are covered by what is read below. An overflow is an error, and means the same.
-        while !addresses.try_recv(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
-        {
-        }
+        // The notifications so far are covered by what is read below. Any that follow an error cause another round.
+        while addresses.try_recv(&mut [0]).is_ok() {}
         files.mark_unchanged();
         let host = Host::open()?;
         if address::problems(&host)?.is_empty() {
