@@ -116,6 +116,8 @@ fn main_defaults(mut routes: Vec<Route>) -> Vec<Route> {
 
 fn choose_address(ipv4: bool, routes: &[Route], mut candidates: Vec<Address>) -> Result<IpAddr> {
     candidates.retain(|one| one.network.addr().is_ipv4() == ipv4);
+    // Load-balancer addresses and the virtual IP have no subnet. They outlast a DHCP lease, and then come first.
+    candidates.sort_by_key(|one| one.network.prefix_len() == one.network.max_prefix_len());
     for route in routes {
         let interface = route.nexthops.first().map_or(&route.dev, |hop| &hop.dev);
         let on_interface =
@@ -189,6 +191,13 @@ mod tests {
         assert_eq!(choose(routes, &addresses), "192.0.2.11");
         let multipath = json!([{"dst": "default", "nexthops": [{"dev": "eth0"}, {"dev": "wlan0"}]}]);
         assert_eq!(choose(multipath, &addresses), "192.0.2.11");
+    }
+
+    #[test]
+    fn an_address_without_a_subnet_is_the_last_choice() {
+        let (routes, floating) = (json!([{"dst": "default", "dev": "eth0"}]), ("eth0", "192.0.2.200/32"));
+        assert_eq!(choose(routes.clone(), &[floating, ("eth0", "192.0.2.11/24")]), "192.0.2.11");
+        assert_eq!(choose(routes, &[floating]), "192.0.2.200");
     }
 
     #[test]
