@@ -3,6 +3,8 @@
 //! Many present a self-signed certificate that is marked as a CA. rustls rejects a CA as a server certificate; Go
 //! accepts one that is among the trusted roots, and so does this verifier.
 
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -14,13 +16,23 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{TlsError, certificates, client_builder, finish, provider, read};
 
-/// The roots to trust when no CA is configured.
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// Where Debian, Fedora and RHEL, SUSE and Alpine keep the system's CAs.
+const SYSTEM_BUNDLES: [&str; 5] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
 
-/// A client that trusts `ca`, or the system's CAs if it is empty, and presents `identity` (certificate, key).
+/// A client that trusts `ca` and presents `identity` (certificate, key). An empty `ca` stands for the CAs in
+/// `SSL_CERT_FILE`, or else the system's, as in Go.
 pub fn trusting_client_config(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<ClientConfig, TlsError> {
-    let trusted =
-        if ca.is_empty() { certificates(&read(SYSTEM_ROOTS.as_ref())?)? } else { certificates(ca)? };
+    let trusted = if ca.is_empty() {
+        certificates(&read(&system_bundle(std::env::var_os("SSL_CERT_FILE"), Path::exists))?)?
+    } else {
+        certificates(ca)?
+    };
     let mut roots = RootCertStore::empty();
     for certificate in &trusted {
         roots.add(certificate.clone()).map_err(TlsError::Refused)?;
@@ -30,6 +42,11 @@ pub fn trusting_client_config(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Re
         .expect("there is a CA, and no list of revoked certificates");
     let verifier = Arc::new(Verifier { chains, trusted });
     finish(client_builder()?.dangerous().with_custom_certificate_verifier(verifier), identity)
+}
+
+fn system_bundle(configured: Option<OsString>, exists: fn(&Path) -> bool) -> PathBuf {
+    let found = || SYSTEM_BUNDLES.into_iter().find(|path| exists(path.as_ref())).unwrap_or(SYSTEM_BUNDLES[0]);
+    configured.filter(|path| !path.is_empty()).unwrap_or_else(|| found().into()).into()
 }
 
 /// Accepts certificates that a trusted CA has signed, and the trusted certificates themselves.
@@ -95,6 +112,14 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn the_systems_cas_are_found_on_fedora_and_by_the_environment() {
+        let on_fedora: fn(&Path) -> bool = |path| path.starts_with("/etc/pki");
+        assert_eq!(system_bundle(None, on_fedora), Path::new("/etc/pki/tls/certs/ca-bundle.crt"));
+        assert_eq!(system_bundle(Some("/own.crt".into()), on_fedora), Path::new("/own.crt"));
+        assert_eq!(system_bundle(Some("".into()), |_| true), Path::new("/etc/ssl/certs/ca-certificates.crt"));
+    }
 
     #[test]
     fn a_trusted_certificate_may_be_its_own_ca() {
