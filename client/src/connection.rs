@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
 use process::Reloading;
+use process::https::Proxy;
 use tokio::sync::Mutex;
 
 use crate::fence::Fence;
@@ -45,6 +46,13 @@ impl Client {
         let grpc =
             if config.protocol == Protocol::Grpc { Some(Arc::new(Grpc::new(config)?).into()) } else { None };
         Ok(Self::from_parts(grpc, rest))
+    }
+
+    /// A REST client for another cluster. It honours `HTTPS_PROXY` and `NO_PROXY` as client-go does, while
+    /// [`Client::new`] always connects directly.
+    pub fn external(config: &Config) -> Result<Self, Error> {
+        let pools = Pools::through(config, &Proxy::Environment)?;
+        Ok(Self::from_parts(None, Rest(Arc::new(pools).into())))
     }
 
     /// A REST client whose requests go through `http`, which knows the server and the credentials.

@@ -60,6 +60,10 @@ pub(crate) struct Pools {
 
 impl Pools {
     pub(crate) fn new(config: &Config) -> Result<Self, Error> {
+        Self::through(config, &https::Proxy::Direct)
+    }
+
+    pub(crate) fn through(config: &Config, proxy: &https::Proxy) -> Result<Self, Error> {
         let identity =
             config.credentials.certificate.as_ref().map(|(cert, key)| (cert.as_slice(), key.as_slice()));
         let client = |http2: bool| -> Result<_, Error> {
@@ -70,9 +74,13 @@ impl Pools {
             };
             let tls = tls
                 .map_err(|error| Error::Config(format!("cannot use TLS with {}: {error}", config.server)))?;
-            let http2_keep_alive = http2.then_some((KEEP_ALIVE, KEEP_ALIVE_TIMEOUT));
-            let connect_timeout = Some(CONNECT_TIMEOUT);
-            Ok(https::client(tls, https::Options { connect_timeout, http2_keep_alive, ..Default::default() }))
+            let options = https::Options {
+                connect_timeout: Some(CONNECT_TIMEOUT),
+                http2_keep_alive: http2.then_some((KEEP_ALIVE, KEEP_ALIVE_TIMEOUT)),
+                proxy: proxy.clone(),
+                ..Default::default()
+            };
+            Ok(https::client(tls, options))
         };
         Ok(Self {
             http: client(true)?,

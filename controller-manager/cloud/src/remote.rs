@@ -20,7 +20,7 @@ pub(crate) struct Remote(Channel);
 
 impl Remote {
     pub(crate) fn new(config: &Config) -> Self {
-        Self(config.endpoint.connect_lazy())
+        Self(config.endpoint.connect_with_connector_lazy(process::https::grpc_dialer()))
     }
 
     fn groups(&self) -> CloudProviderClient<Channel> {

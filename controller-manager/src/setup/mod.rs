@@ -51,7 +51,7 @@ impl Setup {
         let caches = Arc::new(informers.caches());
         let shared_client = client.clone();
         let (cloud, flags) = (flags.provider(), Arc::new(flags));
-        let connect = Arc::new(Client::new);
+        let connect = Arc::new(Client::external);
         let failure_recorder = Recorder::new(&client, "controller-manager", "", &drain);
         Self {
             client,

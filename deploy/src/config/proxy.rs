@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, is_default};
 
-/// The HTTP proxy for image pulls, OIDC issuers and webhook URLs. A URL may hold a password.
+/// The HTTP proxy for registries and other servers outside the cluster. A URL may hold a password.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct HttpProxy {
@@ -78,7 +78,7 @@ impl Config {
         }
         self.proxy = Some(proxy);
         Some(
-            "Registries, OIDC issuers and webhook URLs will be reached through the proxy in HTTPS_PROXY and HTTP_PROXY. \
+            "Registries and other servers outside the cluster will be reached through the proxy in HTTPS_PROXY and HTTP_PROXY. \
              It is stored as `proxy` in the cluster's configuration; `proxy: {}` there turns it off."
                 .to_owned(),
         )

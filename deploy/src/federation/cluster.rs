@@ -75,7 +75,7 @@ pub(super) fn condition<'a>(object: &'a Value, name: &str) -> &'a Value {
 impl Cluster {
     /// Fails if the cluster does not respond, or does not show its kube-system namespace to this user.
     pub(super) async fn connect(config: Config) -> Result<Self> {
-        let (client, system) = (Client::new(&config)?, Target::of::<Namespace>().named("kube-system"));
+        let (client, system) = (Client::external(&config)?, Target::of::<Namespace>().named("kube-system"));
         let namespace = match timeout(CONNECT_TIMEOUT, client.get(&system)).await {
             Ok(response) => response.with_context(|| config.server.clone())?,
             Err(_) => anyhow::bail!("{}: no response in {CONNECT_TIMEOUT:?}", config.server),

@@ -1,5 +1,4 @@
-//! The environment that sends image pulls, and the API server's calls to OIDC issuers and webhook URLs, through the
-//! cluster's HTTP proxy.
+//! The environment that sends the services' requests to servers outside the cluster through its HTTP proxy.
 
 use std::path::Path;
 
@@ -12,9 +11,11 @@ use crate::files;
 /// The `EnvironmentFile` of the units that use the proxy; absent without one.
 pub(super) const FILE: &str = "/etc/windlass/proxy.env";
 
-/// Whether a service gets the proxy's variables.
+/// Whether a service gets the proxy's variables. The kubelet only passes them on to image credential providers.
 pub(super) fn is_used_by(service: &str) -> bool {
-    service == services::CONTAINERD || service == Component::Apiserver.name()
+    let components =
+        [Component::Apiserver, Component::ControllerManager, Component::Scheduler, Component::Kubelet];
+    service == services::CONTAINERD || components.iter().any(|component| component.name() == service)
 }
 
 /// The names and values that a service of this host gets from its environment file.
@@ -46,10 +47,12 @@ pub(super) fn write_file(host: &Host) -> Result<()> {
 }
 
 /// The cluster's own addresses are exempt: a webhook's URL may name one, and CNI plugins inherit containerd's variables.
+/// So is the link-local range, where credential providers ask a cloud's metadata service.
 fn environment(host: &Host) -> Option<String> {
     let config = &host.cluster.config;
     let proxy = config.proxy.as_ref().filter(|proxy| proxy.http.is_some() || proxy.https.is_some())?;
-    let mut direct = ["localhost", "127.0.0.0/8", "::1", ".svc"].map(str::to_owned).to_vec();
+    let mut direct =
+        ["localhost", "127.0.0.0/8", "::1", "169.254.0.0/16", ".svc"].map(str::to_owned).to_vec();
     direct.push(format!(".{}", config.cluster_domain));
     direct.extend(config.ranges().map(|range| range.to_string()));
     let others =
@@ -76,7 +79,8 @@ mod tests {
         assert_eq!(
             files::read(&host.path(FILE)).unwrap(),
             "HTTPS_PROXY=http://p:3128\n\
-             NO_PROXY=localhost,127.0.0.0/8,::1,.svc,.cluster.local,10.244.0.0/16,10.96.0.0/16,192.0.2.11,.corp.test\n"
+             NO_PROXY=localhost,127.0.0.0/8,::1,169.254.0.0/16,.svc,.cluster.local,10.244.0.0/16,10.96.0.0/16,\
+             192.0.2.11,.corp.test\n"
         );
         host.cluster.config.proxy = None;
         write_file(&host).unwrap();

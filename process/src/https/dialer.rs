@@ -6,17 +6,20 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::Uri;
+use http::uri::Scheme;
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
+use tower::util::BoxService;
 use tower::{BoxError, Service, ServiceExt};
 
 use super::proxy::port;
 use super::{Options, Proxy};
 use crate::error_chain;
+use crate::tls::{plain_client_config, trusting_client_config};
 
 const KEEP_ALIVE_PROBES: u32 = 3;
 
@@ -30,6 +33,20 @@ pub struct Dialer {
     proxy: Proxy,
     /// The client's TLS configuration, whose roots also verify an HTTPS proxy.
     tls: Arc<ClientConfig>,
+}
+
+/// The connector for a gRPC channel to a server outside the cluster. As in grpc-go, `HTTPS_PROXY` and `NO_PROXY` apply,
+/// also to a channel without TLS.
+pub fn grpc_dialer() -> BoxService<Uri, Stream, BoxError> {
+    // The system's CAs verify an HTTPS proxy, and a host may have none.
+    let tls = trusting_client_config(&[], None).or_else(|_| plain_client_config());
+    let tls = tls.expect("the crypto provider has the default TLS versions");
+    let dialer = Dialer::new(&tls, &Options { proxy: Proxy::Environment, ..Default::default() });
+    BoxService::new(dialer.map_request(|server: Uri| {
+        let mut parts = server.clone().into_parts();
+        parts.scheme = Some(Scheme::HTTPS);
+        Uri::from_parts(parts).unwrap_or(server)
+    }))
 }
 
 impl Dialer {
@@ -65,7 +82,7 @@ impl Dialer {
         }
         // A proxy sees no client certificate.
         let mut tls = (*self.tls).clone();
-        tls.client_auth_cert_resolver = crate::tls::plain_client_config()?.client_auth_cert_resolver;
+        tls.client_auth_cert_resolver = plain_client_config()?.client_auth_cert_resolver;
         let mut tunnel = Tunnel::new(address.clone(), HttpsConnector::from((self.tcp, tls)));
         if let Some(authorization) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
@@ -117,7 +134,7 @@ mod tests {
             proxy: Proxy::Url(format!("http://u:p@{}", proxy.local_addr().unwrap())),
             ..Default::default()
         };
-        let client = crate::https::client(crate::tls::plain_client_config().unwrap(), options);
+        let client = crate::https::client(plain_client_config().unwrap(), options);
         let serve = async {
             let mut stream = proxy.accept().await.unwrap().0;
             let connect = exchange(&mut stream, "HTTP/1.1 200 OK\r\n\r\n").await;

@@ -15,7 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
-pub use self::dialer::Dialer;
+pub use self::dialer::{Dialer, grpc_dialer};
 pub use self::proxy::{InvalidProxy, Proxy};
 
 /// A connection pool for `http` and `https` URLs. Clones share the pool.

@@ -72,7 +72,8 @@ impl Endpoint {
         server_name: Option<ServerName<'static>>,
         timeout: Duration,
     ) -> Self {
-        let client = https::client(tls, https::Options { server_name, ..Default::default() });
+        let options = https::Options { server_name, proxy: https::Proxy::Environment, ..Default::default() };
+        let client = https::client(tls, options);
         Self { prefix: prefix.trim_end_matches('/').to_owned(), client, timeout }
     }
 

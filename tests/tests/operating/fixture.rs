@@ -69,7 +69,7 @@ impl Fixture {
 }
 
 /// A child process, killed on drop.
-pub(crate) struct Process(Child);
+pub(crate) struct Process(pub(crate) Child);
 
 impl Process {
     /// Sends a signal, as `-STOP`.

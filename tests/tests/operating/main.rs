@@ -13,6 +13,7 @@ mod grpc;
 mod guards;
 mod identity;
 mod limits;
+mod outbound_proxy;
 mod peer_pods;
 mod rotation;
 mod scheduler;

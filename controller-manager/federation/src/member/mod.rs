@@ -19,7 +19,7 @@ pub(crate) use self::health::{Health, PROBE_PERIOD};
 pub(crate) use self::registry::start;
 pub(crate) use self::session::{Access, Session};
 
-/// Makes a client for a member. [`Client::new`] does; a simulation maps the server's URL to a model.
+/// Makes a client for a member. [`Client::external`] does; a simulation maps the server's URL to a model.
 pub type Connect = Arc<dyn Fn(&Config) -> Result<Client, Error> + Send + Sync>;
 
 /// One member as of a moment ago.
