@@ -73,6 +73,7 @@ impl Library {
             let buffer_errors: unsafe extern "C" fn(Context) -> c_int =
                 symbol(handle, c"nft_ctx_buffer_error")?;
             let context = new(0);
+            set_close_on_exec();
             if context.is_null() || buffer(context) != 0 || buffer_errors(context) != 0 {
                 return Err(NftError::Missing("cannot create a context".to_owned()));
             }
@@ -125,6 +126,17 @@ impl Drop for Library {
     }
 }
 
+/// Keeps the context's netlink socket from child processes. libnftables opens it without `SOCK_CLOEXEC` and does not
+/// expose it, so every descriptor but the standard streams is marked; all others have the flag already.
+fn set_close_on_exec() {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<c_int>().ok());
+    for descriptor in descriptors.filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
+        // SAFETY: it accesses no memory, and fails without effect for a descriptor that was closed meanwhile.
+        unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
+}
+
 /// SAFETY: `handle` must come from dlopen and stay open, and `F` be the C signature of the function.
 unsafe fn symbol<F: Copy>(handle: *mut c_void, name: &CStr) -> Result<F, NftError> {
     const { assert!(size_of::<F>() == size_of::<*mut c_void>(), "F must be a function pointer") };
@@ -144,4 +156,19 @@ unsafe fn text_of(text: *const c_char) -> String {
     }
     // SAFETY: by the caller's promise.
     unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_child_process_does_not_inherit_the_netlink_socket() {
+        let _library = Library::open().unwrap();
+        let output = Command::new("ls").args(["-l", "/proc/self/fd"]).output().unwrap();
+        let descriptors = String::from_utf8(output.stdout).unwrap();
+        assert!(descriptors.contains("pipe:") && !descriptors.contains("socket:"), "{descriptors}");
+    }
 }
