@@ -78,6 +78,8 @@ pub(super) struct GroupHistory {
     pub(super) waiting: Vec<ObjectReference>,
     /// The last ready node, which is the template while the group is empty and its provider has none.
     pub(super) model: Option<Arc<NodeInfo>>,
+    /// The provider's template, which says what the group's first node is to offer.
+    pub(super) template: Option<Arc<NodeInfo>>,
 }
 
 impl GroupHistory {
@@ -143,7 +145,8 @@ impl GroupHistory {
 
     /// Device plugins register after a node is ready. Until they have, its pods would ask for another node.
     fn has_started(&self, node: &NodeInfo) -> bool {
-        let mut expected = self.model.iter().flat_map(|model| &model.allocatable().extended);
+        let model = self.model.as_ref().or(self.template.as_ref());
+        let mut expected = model.into_iter().flat_map(|model| &model.allocatable().extended);
         let offers = |name: &str| node.allocatable().extended.get(name).is_some_and(|amount| *amount > 0);
         taints::is_usable(node.object())
             && expected.all(|(name, amount)| !name.contains('/') || *amount == 0 || offers(name))

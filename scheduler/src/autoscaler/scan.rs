@@ -93,7 +93,10 @@ impl Autoscaler {
         for group in groups {
             let id = group.id.clone();
             match ProviderGroup::read(&*self.provider, group, self.args.defaults()).await {
-                Ok(group) => observed.push(group),
+                Ok(group) => {
+                    self.read_first_template(&group).await;
+                    observed.push(group);
+                }
                 Err(error) => {
                     self.record_event(
                         EventType::Warning,
@@ -105,6 +108,17 @@ impl Autoscaler {
         }
         let is_complete = observed.len() == count;
         (observed, is_complete)
+    }
+
+    /// Reads the provider's template for a group that has machines and no ready node yet.
+    async fn read_first_template(&mut self, ProviderGroup { group, members, .. }: &ProviderGroup) {
+        let history = self.histories.entry(group.id.clone()).or_default();
+        if history.model.is_none() && history.template.is_none() && !members.is_empty() {
+            match self.provider.template(&group.id).await {
+                Ok(node) => history.template = node.map(|node| Arc::new(NodeInfo::new(Arc::new(node)))),
+                Err(error) => warn!(group = group.id, %error, "cannot get the group's template"),
+            }
+        }
     }
 
     fn classify(

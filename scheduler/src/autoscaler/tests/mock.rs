@@ -18,6 +18,8 @@ pub(super) struct World {
     pub(super) objects: Mutex<Vec<Value>>,
     pub(super) target: Mutex<usize>,
     pub(super) members: Mutex<Vec<Member>>,
+    /// What the provider's template offers beside an ordinary node's resources.
+    pub(super) devices: Mutex<serde_json::Map<String, Value>>,
     /// What is rejected: `list`, `increase`, `delete` or `evict`.
     pub(super) broken: Mutex<&'static str>,
     /// Changes that were called for, and evictions.
@@ -135,6 +137,7 @@ impl NodeGroups for World {
     }
 
     async fn template(&self, _: &str) -> cloud::Result<Option<Node>> {
-        Ok(Some(serde_json::from_value(super::node("template")).unwrap()))
+        let devices = json!({"status": {"allocatable": *self.devices.lock()}});
+        Ok(Some(serde_json::from_value(super::with(super::node("template"), devices)).unwrap()))
     }
 }

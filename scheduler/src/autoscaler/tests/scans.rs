@@ -292,3 +292,18 @@ async fn a_new_node_is_on_its_way_until_it_offers_its_groups_devices() {
     rig.world.objects.lock().push(node("b"));
     assert_eq!([rig.scan(1).await, rig.scan(1).await], ["", ""]);
 }
+
+#[tokio::test]
+async fn a_groups_first_node_is_on_its_way_until_it_offers_the_templates_devices() {
+    let asking =
+        json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"example.com/gpu": "1"}}}]}});
+    let mut rig = Rig::new(vec![with(pod("p", "0", ""), asking.clone())], Vec::new()).await;
+    rig.world.devices.lock().insert("example.com/gpu".to_owned(), "1".into());
+    assert_eq!(rig.scan(0).await, "increase 1");
+    rig.world.members.lock().push(member("a", State::Running));
+    rig.world.objects.lock().push(node("a"));
+    assert_eq!([rig.scan(1).await, rig.scan(1).await], ["", ""]);
+    // The node does not pass for the group's model, which could then take no such pod.
+    rig.world.objects.lock().push(with(pod("q", "0", ""), asking));
+    assert_eq!(rig.scan(1).await, "increase 1");
+}
