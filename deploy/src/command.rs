@@ -1,7 +1,7 @@
 //! Runs system tools, and says which package to install when one is missing.
 
 use std::ffi::OsStr;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Result, anyhow, bail};
@@ -64,9 +64,10 @@ pub fn run<A: AsRef<OsStr>>(binary: &str, arguments: &[A]) -> Result<String> {
 }
 
 /// As [`run`], with `input` on its standard input. The input must fit a pipe's buffer.
+#[cfg(test)]
 pub(crate) fn run_with_input(binary: &str, arguments: &[&str], input: &str) -> Result<String> {
     let output = std::io::pipe().and_then(|(reader, mut writer)| {
-        writer.write_all(input.as_bytes())?;
+        std::io::Write::write_all(&mut writer, input.as_bytes())?;
         drop(writer);
         Command::new(binary).args(arguments).stdin(reader).output()
     });

@@ -7,6 +7,7 @@ use client::{Client, Key, PatchKind, Target, WriteOptions};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use nix::errno::Errno;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -102,8 +103,7 @@ impl Checker {
             Ok(pods) => self.pods.insert(pods),
             Err(error) => {
                 let cause = format!("cannot attach a network namespace to the pod network: {error:#}");
-                let remedy =
-                    "check that the kernel has the veth module, and that user.max_net_namespaces is not 0";
+                let remedy = attach_remedy(&error);
                 let mut report = all(&Outcome::Pending("the pod network check cannot run".to_owned()));
                 report
                     .insert(Check::PodNetwork, Outcome::Failed(Failure::new("CannotAttach", cause, remedy)));
@@ -193,4 +193,18 @@ async fn facts(host: &Host, ipv4: bool, forwards_pods: bool) -> Result<Facts> {
 /// Limits a call to the API server, which the client would retry for longer than a round may take.
 pub(crate) async fn bounded<T>(call: impl Future<Output = Result<T, client::Error>>) -> Result<T> {
     Ok(timeout(API_TIMEOUT, call).await.map_err(|_| anyhow!("no response in {API_TIMEOUT:?}"))??)
+}
+
+/// The remedy for an error of [`StandIns::ensure`], by its error number.
+fn attach_remedy(error: &anyhow::Error) -> &'static str {
+    let number = error.root_cause().downcast_ref::<std::io::Error>().and_then(std::io::Error::raw_os_error);
+    match number.map(Errno::from_raw) {
+        Some(Errno::EOPNOTSUPP) => "load the kernel's veth module: modprobe veth",
+        Some(Errno::ENOSPC) => "raise the sysctl user.max_net_namespaces",
+        Some(Errno::EACCES | Errno::EPERM) => {
+            "check that IPv6 is not disabled if the cluster uses it, and look for an SELinux or AppArmor denial of \
+             wladm in the audit log"
+        }
+        _ => "look for the cause in the kernel's log: journalctl --dmesg",
+    }
 }

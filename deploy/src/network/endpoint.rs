@@ -3,19 +3,23 @@
 
 use std::fs::File;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result};
-use ipnet::IpNet;
+use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::command::{run_line, run_with_input};
+use super::netlink::Socket;
+use crate::command::run_line;
 
 /// Begins the name of the host's end. It is not `veth`, whose links the proxy closes until it knows their pod.
 pub(crate) const LINK_PREFIX: &str = "wlcheck";
 /// Both ends have static neighbour entries, so the host's end needs no address, and nothing waits for ARP or DAD.
-const HOST_MAC: &str = "0a:57:00:00:00:01";
-const OWN_MAC: &str = "0a:57:00:00:00:02";
+const HOST_MAC: [u8; 6] = [0x0a, 0x57, 0, 0, 0, 1];
+const OWN_MAC: [u8; 6] = [0x0a, 0x57, 0, 0, 0, 2];
+const OWN_LINK: &str = "eth0";
+const GATEWAY_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 1, 1));
+const GATEWAY_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1));
 
 /// The namespace has no name and no process: the kernel removes it with its link if this process is killed.
 #[derive(Debug)]
@@ -35,29 +39,10 @@ impl Endpoint {
         let namespace = namespace.context("cannot create a network namespace")?;
         let endpoint = Self { link: format!("{LINK_PREFIX}{number}"), addresses, namespace };
         endpoint.delete_link();
-        let (link, process) = (&endpoint.link, std::process::id());
-        let pair = format!(
-            "link add eth0 address {OWN_MAC} type veth peer name {link} address {HOST_MAC} netns {process}\n\
-             link set lo up\nlink set eth0 up\n"
-        );
-        let (mut outside, mut inside) = (format!("link set {link} up\n"), String::new());
-        for address in &endpoint.addresses {
-            let (gateway, nodad) = if address.is_ipv4() { ("169.254.1.1", "") } else { ("fe80::1", "nodad") };
-            let single = IpNet::from(*address);
-            outside += &format!(
-                "neighbour replace {address} lladdr {OWN_MAC} nud permanent dev {link}\n\
-                 route replace {single} dev {link}\n"
-            );
-            inside += &format!(
-                "address add {single} dev eth0 {nodad}\n\
-                 neighbour replace {gateway} lladdr {HOST_MAC} nud permanent dev eth0\n\
-                 route add default via {gateway} dev eth0 onlink\n"
-            );
-        }
-        let batch = |commands: &str| run_with_input("ip", &["-batch", "-"], commands);
-        endpoint.enter(|| Ok(batch(&pair)))??;
-        batch(&outside)?;
-        endpoint.enter(|| Ok(batch(&inside)))??;
+        let (host, link) = (Socket::open()?, endpoint.link.as_str());
+        host.add_veth((link, HOST_MAC), (OWN_LINK, OWN_MAC), &endpoint.namespace)
+            .with_context(|| format!("cannot create the veth pair {link}"))?;
+        endpoint.connect(&host).with_context(|| format!("cannot give {link} its addresses and routes"))?;
         Ok(endpoint)
     }
 
@@ -82,9 +67,26 @@ impl Endpoint {
         })
     }
 
+    fn connect(&self, host: &Socket) -> io::Result<()> {
+        let (own, inner) = self.enter(|| Ok((Socket::open()?, if_nametoindex(OWN_LINK)?)))?;
+        let outer = if_nametoindex(self.link.as_str())?;
+        own.set_up("lo")?;
+        own.set_up(OWN_LINK)?;
+        host.set_up(&self.link)?;
+        for &address in &self.addresses {
+            let gateway = if address.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 };
+            host.add_neighbour(outer, address, OWN_MAC)?;
+            host.add_host_route(outer, address)?;
+            own.add_address(inner, address)?;
+            own.add_neighbour(inner, gateway, HOST_MAC)?;
+            own.add_default_route(inner, gateway)?;
+        }
+        Ok(())
+    }
+
     fn delete_link(&self) {
         // Fails if there is none.
-        let _ = run_line(&format!("ip link delete {}", self.link));
+        let _ = Socket::open().and_then(|host| host.delete_link(&self.link));
     }
 }
 
@@ -101,4 +103,35 @@ pub(crate) fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) ->
         let thread = std::thread::Builder::new().spawn_scoped(scope, work)?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn two_endpoints_reach_each_other_through_the_host_in_both_families() {
+        let in_namespace = || {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            for setting in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {
+                std::fs::write(format!("/proc/sys/net/{setting}"), "1")?;
+            }
+            let [client, server] = [0, 1].map(|number| {
+                let addresses = [format!("10.244.0.{number}"), format!("fd00:244::1{number}")];
+                Endpoint::create(number, addresses.map(|address| address.parse().unwrap()).into()).unwrap()
+            });
+            for (source, target) in client.addresses().iter().zip(server.addresses()) {
+                let listener = server.enter(|| TcpListener::bind((*target, 80)))?;
+                client.enter(|| TcpStream::connect((*target, 80)))?;
+                assert_eq!(listener.accept()?.1.ip(), *source);
+            }
+            assert!(server.is_attached());
+            drop(server);
+            assert!(if_nametoindex("wlcheck0").is_ok() && if_nametoindex("wlcheck1").is_err());
+            Ok(())
+        };
+        on_thread(in_namespace).unwrap();
+    }
 }

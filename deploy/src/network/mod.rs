@@ -5,6 +5,8 @@ pub(crate) mod firewall;
 pub(crate) mod probes;
 pub(crate) mod readyz;
 
+mod netlink;
+
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
