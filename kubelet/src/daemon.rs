@@ -51,7 +51,7 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     for directory in [&mut settings.root_dir, &mut settings.pod_logs_dir, &mut settings.cert_dir] {
         *directory = std::path::absolute(&*directory).context("cannot find the working directory")?;
     }
-    data_directories::set_up(&settings.root_dir, selinux::is_enabled()).await?;
+    data_directories::set_up(&settings.root_dir, &settings.pod_logs_dir, selinux::is_enabled())?;
     let heartbeat = Heartbeat::default();
     let watchdog = Watchdog::from_environment(|name| std::env::var(name).ok());
     if let Some(watchdog) = watchdog.context("cannot use systemd's NOTIFY_SOCKET and WATCHDOG_USEC")? {

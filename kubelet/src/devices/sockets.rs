@@ -30,6 +30,10 @@ fn listen(socket: &Path, clear: bool) -> io::Result<UnixListener> {
     }
     let directory = socket.parent().unwrap_or(socket);
     fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
+    if clear {
+        // Device plugins put their sockets there.
+        crate::host::selinux::Label::Shared.apply_if_enabled(directory);
+    }
     for entry in fs::read_dir(directory)?.flatten() {
         let is_stale =
             entry.path() == socket || (clear && entry.file_type().is_ok_and(|kind| kind.is_socket()));

@@ -8,29 +8,38 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 use tracing::warn;
 
-use super::{mounts, selinux};
+use super::mounts;
+use super::selinux::Label;
 
-/// The directories that plugins mount, often with `type: Directory`, to put their sockets in.
-const PLUGIN_DIRECTORIES: [&str; 2] = ["plugins", "plugins_registry"];
+/// The directory of pods' volumes, and those that plugins mount, often with `type: Directory`, to put their sockets in.
+const SHARED_DIRECTORIES: [&str; 3] = ["pods", "plugins", "plugins_registry"];
 
 /// A directory could not be created.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot create {}", .0.display())]
 pub(crate) struct CreateError(PathBuf, #[source] io::Error);
 
-/// Creates the root and plugin directories, and makes the root a shared mount. Only a missing directory is an
-/// error: without the rest, pods that need no plugin still run.
-pub(crate) async fn set_up(root: &Path, has_selinux: bool) -> Result<(), CreateError> {
-    std::fs::create_dir_all(root).map_err(|error| CreateError(root.to_owned(), error))?;
+/// Creates and labels the root, pod, plugin and log directories, and makes the root a shared mount. Only a missing
+/// directory is an error: without the rest, most pods still run.
+pub(crate) fn set_up(root: &Path, logs: &Path, has_selinux: bool) -> Result<(), CreateError> {
+    let create = |directory: &Path, mode: u32, label: Label| {
+        let created = DirBuilder::new().recursive(true).mode(mode).create(directory);
+        created.map_err(|error| CreateError(directory.to_owned(), error))?;
+        if has_selinux {
+            label.apply(directory);
+        }
+        Ok(())
+    };
+    // A directory of the user's choice may hold other things, which its label is for.
+    if !root.is_dir() {
+        create(root, 0o777, Label::State)?;
+    }
     if let Err(error) = make_shared(root) {
         warn!(%error, root = %root.display(), "cannot make --root-dir a shared mount; CSI drivers and mountPropagation will not work");
     }
-    for directory in PLUGIN_DIRECTORIES.map(|name| root.join(name)) {
-        let created = DirBuilder::new().recursive(true).mode(0o750).create(&directory);
-        created.map_err(|error| CreateError(directory.clone(), error))?;
-        if has_selinux && let Err(error) = selinux::label_for_containers(&directory).await {
-            warn!(%error, directory = %directory.display(), "cannot set the SELinux label; unprivileged plugins may not work");
-        }
+    SHARED_DIRECTORIES.into_iter().try_for_each(|name| create(&root.join(name), 0o750, Label::Shared))?;
+    if has_selinux {
+        create(logs, 0o777, Label::Logs)?;
     }
     Ok(())
 }
@@ -64,29 +73,31 @@ mod tests {
         mount(None::<&str>, path, None::<&str>, MsFlags::MS_PRIVATE, None::<&str>).unwrap();
     }
 
-    #[tokio::test]
-    async fn the_root_becomes_one_shared_mount_with_labelled_plugin_directories() {
+    #[test]
+    fn the_root_becomes_one_shared_mount_with_labelled_directories() {
         let disk = tempfile::tempdir().unwrap();
         mount_private_tmpfs(disk.path());
         let is_shared = |path: &Path| mounts::inspect(path, |mount| mount.is_shared()).unwrap();
         let (root, busy) = (disk.path().join("kubelet"), disk.path().join("busy"));
+        let logs = disk.path().join("log/pods");
         for _ in 0..2 {
-            set_up(&root, true).await.unwrap();
+            set_up(&root, &logs, true).unwrap();
         }
         let info = std::fs::read(mounts::MOUNT_INFO).unwrap();
         assert_eq!(mounts::parse(&info).filter(|mount| mount.point == root).count(), 1);
         assert!(is_shared(&root) && !is_shared(disk.path()));
-        for name in PLUGIN_DIRECTORIES {
-            let label = std::process::Command::new("stat").arg("-c%C").arg(root.join(name)).output().unwrap();
+        let shared = SHARED_DIRECTORIES.map(|name| (root.join(name), "file"));
+        for (directory, kind) in shared.into_iter().chain([(root, "var_lib"), (logs.clone(), "log")]) {
+            let label = std::process::Command::new("stat").arg("-c%C").arg(directory).output().unwrap();
             assert_eq!(
                 String::from_utf8_lossy(&label.stdout).trim(),
-                "system_u:object_r:container_file_t:s0"
+                format!("system_u:object_r:container_{kind}_t:s0")
             );
         }
 
         mount_private_tmpfs(&busy.join("memory"));
         std::fs::write(busy.join("memory/token"), "").unwrap();
-        set_up(&busy, false).await.unwrap();
+        set_up(&busy, &logs, false).unwrap();
         assert!(!is_shared(&busy) && busy.join("memory/token").exists(), "running pods keep their volumes");
         umount2(disk.path(), MntFlags::MNT_DETACH).unwrap();
     }

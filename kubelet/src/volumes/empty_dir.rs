@@ -12,6 +12,7 @@ use nix::mount::{MsFlags, mount};
 
 use crate::error::io_error;
 use crate::host::files::ignoring;
+use crate::host::selinux::Label;
 
 /// Permissions of an `emptyDir` that is not finished: nobody may enter.
 const UNFINISHED: u32 = 0;
@@ -24,7 +25,9 @@ pub(crate) fn memory_directory(root: &Path) -> PathBuf {
 
 /// Mounts a tmpfs at `path`, unless it is a mount point already.
 pub(crate) fn mount_tmpfs(path: &Path) -> io::Result<()> {
-    mount_once("tmpfs", path, "mode=0750")
+    mount_once("tmpfs", path, "mode=0750")?;
+    Label::Shared.apply_if_enabled(path);
+    Ok(())
 }
 
 /// Creates a directory that other users of the host cannot enter.
@@ -76,6 +79,7 @@ pub(crate) fn set_up(path: &Path, source: &EmptyDirVolumeSource, group: Option<u
     if std::fs::metadata(path)?.mode() & 0o7777 != UNFINISHED {
         return Ok(());
     }
+    Label::Shared.apply_if_enabled(path);
     // The root of a tmpfs is sticky by default, and upstream leaves it so.
     let mut mode = if in_memory { 0o1777 } else { 0o777 };
     if let Some(group) = group {

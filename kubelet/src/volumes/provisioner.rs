@@ -20,6 +20,7 @@ use super::users::VolumeUsers;
 use super::{blocking, unmount};
 use crate::error::io_error;
 use crate::host::files::{ignoring, optional};
+use crate::host::selinux::Label;
 
 const PREFIX: &str = "local.windlass.dev/";
 /// The annotation of a PersistentVolume that names its node.
@@ -142,6 +143,8 @@ fn create(parent: &Path, path: &Path) -> io::Result<()> {
         created => created?,
     }
     if path.metadata()?.mode() & 0o777 == UNFINISHED {
+        // The runtime relabels a volume only for a pod that may write to it.
+        Label::Shared.apply_if_enabled(path);
         std::fs::set_permissions(path, Permissions::from_mode(0o777))?;
     }
     // Any of the parents may be new.
