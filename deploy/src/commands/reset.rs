@@ -75,6 +75,7 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     for directory in directories.iter().chain(&[machine::PKI.into()]) {
         remove(directory)?;
     }
+    node::selinux::uninstall(supervisor)?;
     files::remove(&Path::new(ETC).join("host.json"))?;
     remove(Path::new(ETC))?;
     let link = setup::user_kubeconfig().filter(|path| path.read_link().is_ok_and(|to| to.starts_with(ETC)));

@@ -116,8 +116,8 @@ impl Host {
         std::iter::once(self.machine.address).chain(self.secondary_address)
     }
 
-    /// Writes the kubeconfigs, the components' configuration files and the container runtime's files. Returns notes
-    /// for the user.
+    /// Writes the kubeconfigs, the components' configuration files, the container runtime's files and the SELinux
+    /// module. Returns notes for the user.
     pub fn write_files(&self) -> Result<Vec<String>> {
         let (name, server) = (&self.cluster.config.name, format!("https://{LOCAL_API}"));
         for (file, leaf) in leaves::kubeconfigs(self) {
@@ -126,7 +126,9 @@ impl Host {
         super::hardened::write_files(self)?;
         super::scheduler::write_file(self)?;
         super::http_proxy::write_file(self)?;
-        runtime::write_files(self)
+        let notes = runtime::write_files(self)?;
+        super::selinux::install(self)?;
+        Ok(notes)
     }
 }
 

@@ -8,6 +8,7 @@ pub mod preflight;
 pub(crate) mod probe;
 pub mod release;
 pub mod runtime;
+pub(crate) mod selinux;
 pub mod services;
 pub mod store_user;
 pub mod supervisor;

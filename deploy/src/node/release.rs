@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
+use super::selinux;
 use super::supervisor::Supervisor;
 use crate::config::Component;
 
@@ -20,7 +21,7 @@ const DIRECTORIES: [&str; 3] =
 
 /// The directory that takes this host's next release. It need not exist yet.
 pub fn directory() -> Result<&'static Path> {
-    choose_directory(has_selinux(), |directory| {
+    choose_directory(selinux::is_enabled(), |directory| {
         let mount = directory.ancestors().find_map(|existing| statvfs(existing).ok());
         mount.is_some_and(|mount| !mount.flags().intersects(FsFlags::ST_NOEXEC | FsFlags::ST_RDONLY))
     })
@@ -29,11 +30,6 @@ pub fn directory() -> Result<&'static Path> {
 /// The directories that may hold a host's releases. A lab's node sees its machine's /opt and /usr.
 pub(crate) fn directories(supervisor: Supervisor) -> &'static [&'static str] {
     if supervisor == Supervisor::Lab { &DIRECTORIES[..1] } else { &DIRECTORIES }
-}
-
-/// Whether SELinux is enforcing or permissive.
-pub(crate) fn has_selinux() -> bool {
-    Path::new("/sys/fs/selinux/enforce").exists()
 }
 
 fn choose_directory(has_selinux: bool, is_usable: impl Fn(&Path) -> bool) -> Result<&'static Path> {
@@ -66,9 +62,9 @@ pub(crate) fn copy_release(source: &Path) -> Result<PathBuf> {
         };
         keep().with_context(|| format!("cannot copy {} to {}", from.display(), directory.display()))?;
     }
-    if has_selinux() {
+    if selinux::is_enabled() {
         // A new file has its directory's label, not the one that the policy gives its path.
-        crate::command::run("restorecon", &[Path::new("-R"), releases])?;
+        selinux::restore_labels(&[&releases.to_string_lossy()])?;
     }
     File::open(&directory)?.sync_all()?;
     File::open(releases)?.sync_all()?;

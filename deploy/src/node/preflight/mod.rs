@@ -14,7 +14,7 @@ use anyhow::{Result, ensure};
 
 pub(crate) use self::ports::control_planes;
 use super::runtime::{self, Containerd};
-use super::{Host, hardened, scheduler, services};
+use super::{Host, hardened, scheduler, selinux, services};
 use crate::command::{CNI_PLUGINS, install_command, is_in_path, run_line};
 use crate::config::{BuiltIn, Component};
 use crate::machine::STORE_DATA;
@@ -74,7 +74,8 @@ pub fn check(host: &Host) -> Result<Problems> {
 
 /// The checks for a host that is not part of a cluster yet.
 pub(crate) fn examine(host: &Host) -> Result<Findings> {
-    let mut problems = [packages(host), binaries(host), kernel(host), addresses(host)?].concat();
+    let mut problems =
+        [packages(host), binaries(host), kernel(host), selinux::problems(), addresses(host)?].concat();
     if !network::is_dns_name(&host.machine.name) {
         problems
             .push(format!("{:?} cannot be a node's name: give a DNS name with --name", host.machine.name));
@@ -84,10 +85,7 @@ pub(crate) fn examine(host: &Host) -> Result<Findings> {
     }
     let has_proxy = host.cluster.config.has(BuiltIn::Proxy) && is_in_path("nft");
     let proxy = if has_proxy { trials::proxy(host) } else { Findings::default() };
-    let findings = Findings {
-        problems,
-        warnings: ports::closed(host).into_iter().chain(confined_containerd(host)).collect(),
-    };
+    let findings = Findings { problems, warnings: ports::closed(host).into_iter().collect() };
     Ok([findings, proxy, ports::in_use(host), cni::examine(host)].into_iter().collect())
 }
 
@@ -162,19 +160,6 @@ fn packages(host: &Host) -> Problems {
         problems.push(format!("packages are missing: {}", install_command(&missing)));
     }
     problems
-}
-
-/// A warning if Debian's SELinux policy is enforced. It has its own type for containerd's binary.
-fn confined_containerd(host: &Host) -> Option<String> {
-    Containerd::of(host)?;
-    fs::read_to_string("/sys/fs/selinux/enforce").ok().filter(|mode| mode.trim() == "1")?;
-    let binary = runtime::installed::find("containerd")?;
-    let label = run_line(&format!("stat --dereference --format=%C {}", binary.display())).ok()?;
-    label.contains(":dockerd_exec_t").then(|| {
-        "this host's SELinux policy keeps containerd from the CNI plugins and from pods' logs and volumes, so no pod \
-         will start unless you have added rules: run `setenforce 0`, and set SELINUX=permissive in /etc/selinux/config"
-            .to_owned()
-    })
 }
 
 /// Whether the kernel has overlayfs, after loading its module if need be.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use crate::command;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::Version;
-use crate::node::release::has_selinux;
+use crate::node::selinux;
 use crate::node::supervisor::SERVICE_PATH;
 
 /// The handlers that wladm discovers: name, the binary that shows it, and its shim if that is not runc's.
@@ -20,8 +20,6 @@ pub(crate) const KNOWN_RUNTIMES: [(&str, &str, Option<&str>); 3] = [
 ];
 /// Where NVIDIA's GPU Operator installs the container toolkit.
 const NVIDIA_TOOLKIT: &str = "/usr/local/nvidia/toolkit";
-/// Part of the package container-selinux, without whose policy no labelled container starts.
-const CONTAINER_POLICY: &str = "/usr/share/containers/selinux/contexts";
 
 /// The facts of a host from which its containerd's configuration is planned.
 #[derive(Clone, Debug)]
@@ -47,8 +45,8 @@ impl Installed {
             containerd,
             runtimes: runtimes(),
             may_protect_processes: may_protect_processes(),
-            has_selinux: has_selinux(),
-            has_container_policy: Path::new(CONTAINER_POLICY).exists(),
+            has_selinux: selinux::is_enabled(),
+            has_container_policy: selinux::has_container_policy(),
             has_binary: |binary| find(binary).is_some(),
         })
     }

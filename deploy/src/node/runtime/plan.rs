@@ -88,11 +88,15 @@ pub(super) fn plan(
     let cluster = DropIn { path: "the cluster's configuration".to_owned(), settings: section.to_settings() };
     notes.extend(drop_ins.iter().chain([&cluster]).flat_map(|file| overridden(file, &settings)));
     if installed.has_selinux && settings.get(&format!("{RUNTIME}/enable_selinux")).is_none() {
-        notes.push(
-            "This host has SELinux, but containers run unlabelled and seLinuxOptions have no effect: install \
-             container-selinux and set enable_selinux in containerd.settings."
-                .to_owned(),
-        );
+        let policy = if installed.has_container_policy {
+            ""
+        } else {
+            "install the policy for containers (container-selinux on Fedora and RHEL) and "
+        };
+        notes.push(format!(
+            "This host has SELinux, but containers run unlabelled and seLinuxOptions have no effect: {policy}set \
+             enable_selinux in containerd.settings."
+        ));
     }
     Ok(Plan { settings, given, usable_handlers, notes })
 }
