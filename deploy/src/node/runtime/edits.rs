@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -40,6 +41,18 @@ pub(super) fn read_drop_ins(host: &Host) -> Result<Vec<DropIn>> {
         drop_ins.push(DropIn { path: path.display().to_string(), settings });
     }
     Ok(drop_ins)
+}
+
+/// A note for each drop-in with a password that other users can read, as nvidia-ctk writes it for containerd 1.x.
+pub(super) fn exposed_passwords(host: &Host, drop_ins: &[DropIn]) -> Vec<String> {
+    let is_exposed = |file: &&DropIn| {
+        file.settings.0.keys().any(|key| key.ends_with(&["auth", "password"].map(str::to_owned)))
+            && host.path(&file.path).metadata().is_ok_and(|metadata| metadata.mode() & 0o004 != 0)
+    };
+    let note = |DropIn { path, .. }: &DropIn| {
+        format!("Every user of this host can read the registry password in {path}: run `chmod 600 {path}`.")
+    };
+    drop_ins.iter().filter(is_exposed).map(note).collect()
 }
 
 /// Moves to [`EDITS`] what the file `present` has that wladm did not write. `written` is what this release last wrote,

@@ -61,6 +61,8 @@ pub(super) fn plan(
         settings.set(&format!("{IMAGES}/use_local_image_pull"), true);
     }
     settings.0.extend(given.0.clone());
+    // The drop-in of nvidia-ctk has a copy of the passwords, which must not outlive their change.
+    settings.0.extend(logins(host, Login::of(installed.version)).0);
     settings.0.extend(required(host, containerd).0);
 
     let (mut usable_handlers, mut notes) = (BTreeSet::new(), Vec::new());
@@ -103,17 +105,23 @@ pub(super) fn plan(
 
 /// The settings that releases up to 0.2.0 wrote for this host, normalized.
 pub(super) fn of_earlier_release(host: &Host, containerd: Containerd, installed: &Installed) -> Toml {
-    let mut settings = base(host, installed, Login::Setting);
+    let mut settings = base(installed);
+    settings.0.extend(logins(host, Login::Setting).0);
     settings.0.extend(required(host, containerd).0);
     settings.set(&format!("{RUNTIMES}/runc/options/SystemdCgroup"), has_systemd(host));
     settings.set(&format!("{RUNTIME}/cni/conf_dir"), cni::SHARED);
     settings
 }
 
-fn base(host: &Host, installed: &Installed, login: Login) -> Toml {
+fn base(installed: &Installed) -> Toml {
     let mut settings = Toml::default();
     settings.set(&format!("{RUNTIME}/restrict_oom_score_adj"), !installed.may_protect_processes);
     settings.set(&format!("{RUNTIMES}/runc/runtime_type"), RUNC_SHIM);
+    settings
+}
+
+fn logins(host: &Host, login: Login) -> Toml {
+    let mut settings = Toml::default();
     for (name, registry) in host.cluster.config.registries.iter().filter(|_| login == Login::Setting) {
         let auth = json!({ "username": registry.username, "password": registry.password });
         settings.set(&format!("{IMAGES}/registry/configs/{}/auth", registries::contacted(name)), auth);
@@ -122,7 +130,7 @@ fn base(host: &Host, installed: &Installed, login: Login) -> Toml {
 }
 
 fn defaults(host: &Host, installed: &Installed) -> Toml {
-    let mut settings = base(host, installed, Login::of(installed.version));
+    let mut settings = base(installed);
     // 1.6 has no CDI, and 2.0 has it on.
     if installed.version == (1, 7) {
         settings.set(&format!("{RUNTIME}/enable_cdi"), true);

@@ -1,6 +1,6 @@
 //! The generated files, also as the real containerd reads them: the system's, and `WINDLASS_TEST_CONTAINERD`'s.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
@@ -224,6 +224,18 @@ fn nvidias_import_and_an_edit_outlive_the_next_writes_and_a_newer_containerd() {
             .starts_with("debug.level in /etc/windlass/containerd.d/99-edits.toml has no")
     );
     assert_eq!(fixture.setting("debug", "level"), "info");
+}
+
+#[test]
+fn a_drop_ins_copy_of_a_password_yields_to_the_clusters_and_is_reported_while_public() {
+    let fixture = Fixture::new((1, 7), "registries: {r: {username: u, password: new}}");
+    let path = "/etc/windlass/containerd.d/copy.toml";
+    fixture.put(path, "plugins.cri.registry.configs.r.auth = {username = 'u', password = 'old'}");
+    let notes = fixture.write().unwrap();
+    assert_eq!(fixture.setting(CRI, "registry/configs/r/auth/password"), "new");
+    assert!(notes.contains("has no effect") && notes.contains(&format!("chmod 600 {path}")), "{notes}");
+    std::fs::set_permissions(fixture.host.path(path), PermissionsExt::from_mode(0o600)).unwrap();
+    assert!(!fixture.write().unwrap().contains("chmod"));
 }
 
 #[test]

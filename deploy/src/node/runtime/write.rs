@@ -110,7 +110,9 @@ pub(super) fn write_config(
         notes = edits::keep(host, containerd, &present, written.as_ref(), &earlier)?;
     }
     let planned = || {
-        let plan = plan::plan(host, containerd, installed, &edits::read_drop_ins(host)?)?;
+        let drop_ins = edits::read_drop_ins(host)?;
+        let mut plan = plan::plan(host, containerd, installed, &drop_ins)?;
+        plan.notes.extend(edits::exposed_passwords(host, &drop_ins));
         let settings = schema::for_version(plan.settings.clone(), installed.version);
         let unknown = check(host, installed, &plan, &settings)?;
         anyhow::Ok((plan, settings, unknown))
