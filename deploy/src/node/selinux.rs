@@ -15,10 +15,10 @@ use crate::files;
 const ENFORCE: &str = "/sys/fs/selinux/enforce";
 const NAME: &str = "windlass";
 const MODULE: &str = include_str!("../../selinux/windlass.cil");
-/// `semodule` names a module after its file.
-const SOURCE: &str = "/etc/windlass/windlass.cil";
+/// `semodule` names a module after its file. Debian confines it so that it can map files there, but not in /etc.
+const SOURCE: &str = "/var/lib/selinux/windlass.cil";
 /// The module as last installed. Installing one rebuilds the whole policy, which is slow.
-const INSTALLED: &str = "/etc/windlass/selinux-installed.cil";
+const INSTALLED: &str = "/etc/windlass/selinux.cil";
 /// The host's directories whose labels the module changes.
 const RELABELLED: [&str; 3] = ["/usr/lib/cni", "/run/windlass", "/var/lib/windlass/containerd"];
 /// Directories that containerd uses. If wladm or a component creates one, it has its parent's label, not the policy's.
@@ -68,9 +68,11 @@ pub(super) fn install(host: &Host) -> Result<()> {
     fs::create_dir_all(configuration).with_context(|| format!("cannot create {configuration}"))?;
     if files::read_optional(Path::new(INSTALLED))?.as_deref() != Some(MODULE) || !is_installed()? {
         files::write_public(Path::new(SOURCE), MODULE)?;
-        tool("semodule", &["--install", SOURCE]).context("cannot install the SELinux module")?;
+        let outcome = tool("semodule", &["--install", SOURCE]);
+        files::remove(Path::new(SOURCE))?;
+        outcome.context("cannot install the SELinux module")?;
         restore_labels(&RELABELLED)?;
-        fs::rename(SOURCE, INSTALLED).with_context(|| format!("cannot write {INSTALLED}"))?;
+        files::write_public(Path::new(INSTALLED), MODULE)?;
     }
     restore_labels(&INHERITING)
 }
