@@ -1,8 +1,7 @@
 apiVersion: wladm/v1
 kind: ClusterConfig
 loadBalancerRange: 192.168.77.200-192.168.77.210
-# An emulated guest on a busy machine stalls for longer than the default leases and grace periods last.
+# An emulated guest on a busy machine stalls for longer than the default grace periods last.
 extraFlags:
-  scheduler: [--leader-elect=false]
-  controller-manager: [--leader-elect=false, --node-monitor-grace-period=300s]
+  controller-manager: [--node-monitor-grace-period=300s]
   kubelet: [--shutdown-grace-period=240s]

@@ -51,7 +51,7 @@ enum Task {
     Types(types::TypesArgs),
     /// Build the release artifacts: a .deb, an .rpm and a tarball for amd64 and arm64. Needs dpkg-dev, rpm, qemu-user and micromamba.
     Dist(dist::DistArgs),
-    /// Install the .deb on two QEMU guests, join them, run the example, reboot and reset. Needs root.
+    /// Test the .deb on QEMU guests: beside other software, through power cuts and upgrades, and on arm64. Needs root.
     VmTest(vm::VmTestArgs),
     /// Run the commands of docs/tutorial.md on a lab. Needs root, Helm and kubectl.
     Tutorial(tutorial::TutorialArgs),

@@ -13,7 +13,7 @@ pub(crate) enum Architecture {
 }
 
 impl Architecture {
-    pub(super) const ALL: [Self; 2] = [Self::Amd64, Self::Arm64];
+    pub(crate) const ALL: [Self; 2] = [Self::Amd64, Self::Arm64];
 
     /// The architecture of this machine.
     pub(crate) fn host() -> Result<Self> {
@@ -22,12 +22,12 @@ impl Architecture {
         host.with_context(|| format!("packaging needs an x86_64 or aarch64 machine, not {machine}"))
     }
 
-    pub(super) fn is_host(self) -> bool {
+    pub(crate) fn is_host(self) -> bool {
         self.machine() == std::env::consts::ARCH
     }
 
     /// The name in `uname -m`, RPM and QEMU.
-    pub(super) fn machine(self) -> &'static str {
+    pub(crate) fn machine(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64",
             Self::Arm64 => "aarch64",

@@ -131,7 +131,11 @@ pub(crate) fn build_deb(
     let binaries = toolchain.build(root, profile)?.directory;
     Package { root, toolchain: &toolchain, binaries: &binaries, time, xz_level: 0 }
         .write(&[Format::Deb], &destination)?;
-    Ok(destination.join(Format::Deb.file_name(architecture)))
+    Ok(destination.join(deb_name(architecture)))
+}
+
+pub(crate) fn deb_name(architecture: Architecture) -> String {
+    Format::Deb.file_name(architecture)
 }
 
 fn check_tools() -> Result<()> {
@@ -184,7 +188,7 @@ fn listed(destination: &Path, written: &[String]) -> Vec<String> {
 }
 
 /// Writes install.sh, and the checksums of it and the packages.
-fn write_index(root: &Path, destination: &Path, packages: &[String]) -> Result<()> {
+pub(crate) fn write_index(root: &Path, destination: &Path, packages: &[String]) -> Result<()> {
     tree::copy(&root.join("deploy/package").join(INSTALL_SCRIPT), &destination.join(INSTALL_SCRIPT))?;
     let sums = output(Command::new("sha256sum").args(packages).arg(INSTALL_SCRIPT).current_dir(destination))?;
     tree::write(&destination.join(CHECKSUMS), sums)

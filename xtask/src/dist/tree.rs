@@ -61,7 +61,7 @@ pub(super) fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
 }
 
 /// Copies a file, or the files below a directory, with their modes.
-pub(super) fn copy(source: &Path, target: &Path) -> Result<()> {
+pub(crate) fn copy(source: &Path, target: &Path) -> Result<()> {
     if source.is_dir() {
         return entries(source)?
             .iter()

@@ -1,4 +1,4 @@
-//! Builds and caches the guests' Debian 12 disk, kernel and initrd.
+//! Builds and caches a host's disk, kernel and initrd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,44 +7,44 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
+use super::hosts::Host;
 use crate::command::output;
 
-/// A small systemd host, an NFS server, and what the .deb depends on: the guests cannot download it.
-const PACKAGES: &str = "linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,udev,dbus,curl,procps,\
-                        containerd,runc,containernetworking-plugins,nftables,iproute2,kmod,busybox-static,\
-                        nfs-kernel-server";
+/// A small systemd host, and what the .deb depends on: the guests cannot download it.
+const PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,curl,procps,\
+                        containerd,runc,containernetworking-plugins,nftables,iproute2,kmod,busybox-static";
 const MIRROR: &str = "http://deb.debian.org/debian";
 
 /// Returns a directory with `root.img`, `vmlinuz` and `initrd.img`, built anew when xtask/guest or the packages change.
-pub(super) fn prepare(root: &Path, cache: &Path) -> Result<PathBuf> {
+pub(super) fn prepare(root: &Path, cache: &Path, host: &Host) -> Result<PathBuf> {
     let scripts = root.join("xtask/guest");
-    let mut inputs = Sha256::new_with_prefix(PACKAGES);
+    let packages = format!("linux-image-cloud-{},{PACKAGES},{}", host.architecture, host.packages.join(","));
+    let mut inputs = Sha256::new_with_prefix(format!("{} {packages}", host.suite));
     for name in ["agent", "customize"] {
         inputs
             .update(fs::read(scripts.join(name)).with_context(|| format!("cannot read xtask/guest/{name}"))?);
     }
     let inputs = format!("{:x}", inputs.finalize());
-    let image = cache.join("image");
+    let image = cache.join("images").join(host.name);
     let (stamp, tree) = (image.join("inputs.sha256"), image.join("tree"));
     if fs::read_to_string(&stamp).is_ok_and(|built| built == inputs) {
         return Ok(image);
     }
 
-    eprintln!("Building the guests' disk in {}", image.display());
+    eprintln!("Building the disk {}", image.display());
     remove(&image)?;
     fs::create_dir_all(&image)?;
     // In a mount namespace of its own, an interrupted mmdebstrap leaves nothing mounted in the tree.
+    let mut command = Command::new("unshare");
+    command.arg("--mount");
+    if !host.architecture.is_host() {
+        command.arg(scripts.join("with-binfmt")).arg(host.architecture.machine());
+    }
     output(
-        Command::new("unshare")
-            .args([
-                "--mount",
-                "mmdebstrap",
-                "--mode=root",
-                "--variant=apt",
-                "--include",
-                PACKAGES,
-                "bookworm",
-            ])
+        command
+            .args(["mmdebstrap", "--mode=root", "--variant=apt", "--skip=check/qemu"])
+            .arg(format!("--architectures={}", host.architecture))
+            .args(["--include", &packages, host.suite])
             .arg(&tree)
             .arg(MIRROR),
     )?;
@@ -58,6 +58,6 @@ pub(super) fn prepare(root: &Path, cache: &Path) -> Result<PathBuf> {
     Ok(image)
 }
 
-fn remove(directory: &Path) -> Result<()> {
+pub(super) fn remove(directory: &Path) -> Result<()> {
     output(Command::new("rm").args(["-rf", "--one-file-system"]).arg(directory)).map(drop)
 }

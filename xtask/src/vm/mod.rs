@@ -1,88 +1,127 @@
-//! `cargo xtask vm-test`: tests the .deb on two QEMU guests with systemd and cgroup v2.
+//! `cargo xtask vm-test`: tests the .deb on QEMU guests with systemd and cgroup v2.
 
 mod guest;
+mod hosts;
 mod image;
+mod machine;
+mod packages;
 mod scenario;
-mod workloads;
+mod steps;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use self::guest::Guest;
+use self::machine::Machine;
+use self::scenario::Scenario;
 use crate::command::{missing_packages, output};
-use crate::dist::{self, Architecture};
+use crate::dist;
 
-const HOST_PACKAGES: [&str; 5] =
-    ["debian-archive-keyring", "dpkg-dev", "e2fsprogs", "mmdebstrap", "qemu-system-x86"];
+const HOST_PACKAGES: [&str; 6] =
+    ["debian-archive-keyring", "dpkg-dev", "e2fsprogs", "mmdebstrap", "qemu-system-x86", "qemu-utils"];
+const ARM64_HOST_PACKAGES: [&str; 3] = ["qemu-system-arm", "qemu-user", "qemu-user-static"];
 
 /// Flags of `cargo xtask vm-test`.
 #[derive(Args, Debug)]
 pub(crate) struct VmTestArgs {
-    /// The package to test [default: build one with the release profile].
+    /// The scenarios to run [default: all, or with --deb all for which packages are given].
+    scenarios: Vec<Scenario>,
+    /// A package to test, at most one for each architecture [default: build them with the release profile].
     #[arg(long, value_name = "FILE")]
-    deb: Option<PathBuf>,
+    deb: Vec<PathBuf>,
+    /// The package that the upgrade starts from [default: build it from the repository's history].
+    #[arg(long, value_name = "FILE")]
+    previous_deb: Option<PathBuf>,
     /// After a failure, keep the guests running until Enter is pressed. Their consoles have a root shell.
     #[arg(long)]
     hold: bool,
-    /// Start a single guest, and test only installation, NFS, resize and eviction.
+    /// Boot the disks that the last run left, and continue with the step that failed.
     #[arg(long)]
+    resume: bool,
+    /// Run only the scenario `workloads`.
+    #[arg(long, conflicts_with = "scenarios")]
     one_guest: bool,
 }
 
-/// Runs the test. The guests' consoles and, after a failure, their journals stay in the cache directory.
+/// Runs the scenarios up to the first failure. The guests' consoles and then also their journals stay in the cache.
 pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
-    ensure!(std::env::consts::ARCH == "x86_64", "vm-test needs an x86-64 machine: its guests are amd64");
+    ensure!(std::env::consts::ARCH == "x86_64", "vm-test needs an x86-64 machine: most guests are amd64");
     ensure!(
         output(Command::new("id").arg("-u"))?.trim() == "0",
-        "vm-test needs root to build the guests' disk"
+        "vm-test needs root to build the guests' disks"
     );
-    if let Some(deb) = &args.deb {
-        let fields = output(
-            Command::new("dpkg-deb").args(["--show", "--showformat=${Package} ${Architecture}"]).arg(deb),
-        )?;
-        ensure!(fields == "windlass amd64", "{} is {fields}, not windlass amd64", deb.display());
+    let mut debs = Vec::new();
+    for deb in &args.deb {
+        let architecture = packages::architecture(deb)?;
+        ensure!(debs.iter().all(|(other, _)| *other != architecture), "--deb names two for {architecture}");
+        debs.push((architecture, deb.clone()));
     }
-    install_host_packages()?;
-    let cache = cache_directory()?;
-    let work = cache.join("run");
-    fs::create_dir_all(&work).with_context(|| format!("cannot create {}", work.display()))?;
-    let lock = File::create(work.join("lock"))?;
-    lock.try_lock().with_context(|| format!("another vm-test is using {}", work.display()))?;
-
-    let deb = match &args.deb {
-        Some(deb) => deb.clone(),
-        None => dist::build_deb(root, Architecture::Amd64, "release", &work.join("dist"))?,
+    let is_given = |scenario: &Scenario| {
+        debs.iter().any(|(architecture, _)| *architecture == scenario.hosts()[0].architecture)
+            && (*scenario != Scenario::Upgrade || args.previous_deb.is_some())
     };
-    fs::write(work.join("windlass.deb"), fs::read(&deb)?)?;
-    output(
-        Command::new("tar")
-            .args(["--create", "--file", guest::FILES, "windlass.deb", "--directory"])
-            .arg(root.join("xtask/guest"))
-            .args(["cluster.yaml", "clients.yaml", "workloads.yaml"])
-            .current_dir(&work),
-    )?;
-    let image = image::prepare(root, &cache)?;
+    let (scenarios, skipped) = match args.scenarios.as_slice() {
+        [] if args.one_guest => (vec![Scenario::Workloads], Vec::new()),
+        [] => Scenario::value_variants().iter().partition(|scenario| debs.is_empty() || is_given(scenario)),
+        named => (named.to_vec(), Vec::new()),
+    };
+    install_host_packages(&HOST_PACKAGES)?;
+    if scenarios.contains(&Scenario::Arm64) {
+        install_host_packages(&ARM64_HOST_PACKAGES)?;
+    }
+    let cache = cache_directory()?;
+    fs::create_dir_all(&cache).with_context(|| format!("cannot create {}", cache.display()))?;
+    let lock = File::create(cache.join("lock"))?;
+    lock.try_lock().with_context(|| format!("another vm-test is using {}", cache.display()))?;
 
-    let numbers = 1..=if args.one_guest { 1 } else { 2 };
-    let guests = numbers.map(|number| Guest::start(number, &image, &work)).collect::<Result<Vec<_>>>()?;
-    let result = scenario::run(&guests);
+    for scenario in scenarios {
+        let wanted = scenario.hosts()[0].architecture;
+        if debs.iter().all(|(architecture, _)| *architecture != wanted) {
+            debs.push((wanted, dist::build_deb(root, wanted, "release", &cache.join("dist"))?));
+        }
+        let (_, deb) = debs.iter().find(|(architecture, _)| *architecture == wanted).expect("it was added");
+        let previous = (scenario == Scenario::Upgrade)
+            .then(|| args.previous_deb.clone().map_or_else(|| packages::build_previous(root, &cache), Ok))
+            .transpose()?;
+        let work = cache.join("run").join(scenario.name());
+        if !args.resume {
+            image::remove(&work)?;
+        }
+        fs::create_dir_all(&work)?;
+        packages::pack(root, &work, deb, previous.as_deref())?;
+        let machines = (1..)
+            .zip(scenario.hosts())
+            .map(|(number, host)| Machine::new(number, host, image::prepare(root, &cache, host)?, &work));
+        run_scenario(scenario, machines.collect::<Result<_>>()?, &work, args.hold)
+            .with_context(|| format!("vm-test failed; consoles and journals are in {}", work.display()))?;
+    }
+    for scenario in skipped {
+        println!("== {}: skipped, since its package was not given", Scenario::name(scenario));
+    }
+    Ok(())
+}
+
+fn run_scenario(scenario: Scenario, machines: Vec<Machine>, work: &Path, hold: bool) -> Result<()> {
+    let guests = machines.into_iter().map(Guest::start).collect::<Result<Vec<_>>>()?;
+    let result = scenario.run(&guests, &work.join("passed-steps"));
     if let Err(error) = &result {
         guests.iter().for_each(Guest::save_journal);
-        if args.hold {
-            eprintln!("{error:#}\nFor a shell: socat -,rawer UNIX:{}/guest1.console", work.display());
+        if hold {
+            let console = guests[0].machine.file("console");
+            eprintln!("{error:#}\nFor a shell: socat -,rawer UNIX:{}", console.display());
             eprintln!("Press Enter to stop the guests.");
             std::io::stdin().read_line(&mut String::new())?;
         }
     }
-    result.with_context(|| format!("vm-test failed; consoles and journals are in {}", work.display()))
+    result
 }
 
-fn install_host_packages() -> Result<()> {
-    let missing = missing_packages(&HOST_PACKAGES);
+fn install_host_packages(packages: &[&str]) -> Result<()> {
+    let missing = missing_packages(packages);
     if missing.is_empty() {
         return Ok(());
     }

@@ -1,14 +1,15 @@
 //! Steps that a lab cannot take: NFS volumes, and resize and eviction on cgroup v2. The pods are in
 //! xtask/guest/workloads.yaml.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use super::guest::Guest;
+use crate::vm::guest::Guest;
 
 const APPLY: &str = "wlctl apply -f /root/workloads.yaml";
 
 /// Runs the steps on the control plane, which must have the example's image.
-pub(super) fn run(guest: &Guest) -> Result<()> {
+pub(in crate::vm) fn run(guests: &[Guest]) -> Result<()> {
+    let guest = &guests[0];
     nfs(guest).context("NFS")?;
     resize(guest).context("resize")?;
     evict(guest).context("eviction")
@@ -28,14 +29,14 @@ fn nfs(guest: &Guest) -> Result<()> {
     guest.run("wlctl exec nfs -- sh -c 'echo kept >/claim/file'")?;
     let remove = || {
         guest.run("wlctl delete pod nfs")?;
-        expect(guest, "awk '$3 ~ /^nfs4?$/' /proc/mounts", "")?;
-        expect(guest, "cat /srv/export/file", "kept")
+        guest.expect("awk '$3 ~ /^nfs4?$/' /proc/mounts", "")?;
+        guest.expect("cat /srv/export/file", "kept")
     };
     remove()?;
 
     guest.run(APPLY)?;
     wait_until_ready(guest, "nfs")?;
-    expect(guest, "wlctl exec nfs -- cat /claim/file /inline/file", "kept\nkept")?;
+    guest.expect("wlctl exec nfs -- cat /claim/file /inline/file", "kept\nkept")?;
     guest.run("wlctl exec nfs -- grep '/claim nfs4 rw,.*vers=4.1' /proc/mounts")?;
     guest.run("wlctl exec nfs -- grep '/inline nfs4 ro,' /proc/mounts")?;
     remove()
@@ -58,11 +59,11 @@ fn resize(guest: &Guest) -> Result<()> {
         let shown = field(".status.containerStatuses[0].resources.limits");
         guest.poll(&format!("{shown} | grep {millicores}m | grep {mebibytes}Mi"))?;
         let limits = format!("{} 100000\n{}", millicores * 100, mebibytes << 20);
-        expect(guest, "wlctl exec limited -- cat /sys/fs/cgroup/{cpu,memory}.max", &limits)?;
+        guest.expect("wlctl exec limited -- cat /sys/fs/cgroup/{cpu,memory}.max", &limits)?;
         // systemd writes its own idea of the limits again when it reloads.
-        expect(guest, &format!("systemctl daemon-reload; cat {cgroup}/{{cpu,memory}}.max"), &limits)?;
+        guest.expect(&format!("systemctl daemon-reload; cat {cgroup}/{{cpu,memory}}.max"), &limits)?;
     }
-    expect(guest, &field(".status.containerStatuses[0].restartCount"), "0")
+    guest.expect(&field(".status.containerStatuses[0].restartCount"), "0")
 }
 
 /// A pod that exceeds the `sizeLimit` of its emptyDir is evicted, and its files are removed.
@@ -70,7 +71,7 @@ fn evict(guest: &Guest) -> Result<()> {
     // In the background, because the eviction could end the command.
     guest.run("wlctl exec limited -- sh -c 'head -c 4000000 /dev/zero >/scratch/file 2>&1 &'")?;
     guest.poll(&format!("{} | grep -x Failed", field(".status.phase")))?;
-    expect(guest, &field(".status.reason"), "Evicted")?;
+    guest.expect(&field(".status.reason"), "Evicted")?;
     guest.run(&format!("{} | grep 'EmptyDir volume \"scratch\" exceeds'", field(".status.message")))?;
     guest.poll("test -z \"$(find /var/lib/kubelet/pods -name scratch)\"")?;
     guest.run("wlctl delete pod limited").map(drop)
@@ -83,10 +84,4 @@ fn field(path: &str) -> String {
 
 fn wait_until_ready(guest: &Guest, pod: &str) -> Result<()> {
     guest.run(&format!("wlctl wait pod/{pod} --for=condition=Ready --timeout=500s")).map(drop)
-}
-
-fn expect(guest: &Guest, script: &str, expected: &str) -> Result<()> {
-    let found = guest.run(script)?;
-    ensure!(found == expected, "{}: `{script}` printed {found:?}, not {expected:?}", guest.name);
-    Ok(())
 }

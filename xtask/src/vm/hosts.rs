@@ -1,0 +1,59 @@
+//! The kinds of host that the scenarios run on.
+
+use crate::dist::Architecture;
+
+/// A Debian installation. xtask/guest/customize configures each package that it finds there.
+#[derive(Debug)]
+pub(super) struct Host {
+    /// The name of its cached disk.
+    pub name: &'static str,
+    pub suite: &'static str,
+    pub architecture: Architecture,
+    /// Packages beyond a small systemd host and the dependencies of the .deb.
+    pub packages: &'static [&'static str],
+    pub kernel_arguments: &'static [&'static str],
+}
+
+/// Debian 12 with networkd, AppArmor, Docker and an NFS server.
+pub(super) const DOCKER: Host = Host {
+    name: "debian12-docker",
+    suite: "bookworm",
+    architecture: Architecture::Amd64,
+    packages: &["systemd-resolved", "apparmor", "docker.io", "nfs-kernel-server"],
+    kernel_arguments: &[],
+};
+
+/// Debian 13 with NetworkManager and firewalld.
+pub(super) const FIREWALLD: Host = Host {
+    name: "debian13-firewalld",
+    suite: "trixie",
+    architecture: Architecture::Amd64,
+    packages: &["network-manager", "firewalld"],
+    kernel_arguments: &[],
+};
+
+/// Debian 13 with its SELinux policy, enforcing.
+pub(super) const SELINUX: Host = Host {
+    name: "debian13-selinux",
+    suite: "trixie",
+    architecture: Architecture::Amd64,
+    packages: &["systemd-resolved", "selinux-basics", "selinux-policy-default", "auditd"],
+    // Without a display, the policy makes getty restart for ever.
+    kernel_arguments: &[
+        "security=selinux",
+        "systemd.mask=getty@tty1.service",
+        "systemd.mask=getty-static.service",
+    ],
+};
+
+/// Debian 12 with nothing else: 0.2.0 works beside neither Docker nor firewalld.
+pub(super) const PLAIN: Host = Host {
+    name: "debian12",
+    suite: "bookworm",
+    architecture: Architecture::Amd64,
+    packages: &["systemd-resolved"],
+    kernel_arguments: &[],
+};
+
+/// [`PLAIN`] on arm64.
+pub(super) const ARM64: Host = Host { name: "debian12-arm64", architecture: Architecture::Arm64, ..PLAIN };

@@ -1,0 +1,67 @@
+//! Finds or builds the packages that the guests install, and packs them with the scenarios' manifests.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+use super::{image, machine};
+use crate::command::output;
+use crate::dist::{self, Architecture};
+
+/// The commit of the release that the upgrade starts from.
+const PREVIOUS_RELEASE: &str = "7966728";
+const MANIFESTS: [&str; 5] =
+    ["cluster.yaml", "previous-cluster.yaml", "clients.yaml", "selinux.yaml", "workloads.yaml"];
+
+/// The architecture of a .deb of Windlass.
+pub(super) fn architecture(deb: &Path) -> Result<Architecture> {
+    let fields = output(
+        Command::new("dpkg-deb").args(["--show", "--showformat=${Package} ${Architecture}"]).arg(deb),
+    )?;
+    let found =
+        Architecture::ALL.into_iter().find(|architecture| fields == format!("windlass {architecture}"));
+    found.with_context(|| format!("{} is {fields}, not windlass for amd64 or arm64", deb.display()))
+}
+
+/// Builds the previous release from the repository's history, unoptimized and by its own `xtask dist`, and caches it.
+pub(super) fn build_previous(root: &Path, cache: &Path) -> Result<PathBuf> {
+    let deb = cache.join(format!("windlass-{PREVIOUS_RELEASE}.deb"));
+    if deb.exists() {
+        return Ok(deb);
+    }
+    let source = cache.join(PREVIOUS_RELEASE);
+    if !source.exists() {
+        output(Command::new("git").args(["clone", "--quiet", "--no-checkout"]).arg(root).arg(&source))?;
+    }
+    output(Command::new("git").args(["checkout", "--quiet", PREVIOUS_RELEASE]).current_dir(&source))
+        .context("the history lacks the previous release: pass --previous-deb")?;
+    eprintln!("Building {PREVIOUS_RELEASE} in {}", source.display());
+    let mut build =
+        crate::cargo_command(&source, "run --profile quick --package xtask -- dist --profile quick");
+    let artifacts = output(build.env_remove("CARGO_TARGET_DIR").stderr(Stdio::inherit()))?;
+    fs::rename(artifacts.lines().find(|path| path.ends_with(".deb")).context("it built no .deb")?, &deb)?;
+    image::remove(&source)?;
+    Ok(deb)
+}
+
+/// Writes the guests' archive into `work`: the manifests, previous.deb, and dist/ for the install script.
+pub(super) fn pack(root: &Path, work: &Path, deb: &Path, previous: Option<&Path>) -> Result<()> {
+    let files = tempfile::tempdir_in(work)?;
+    let directory = files.path().join("dist");
+    fs::create_dir(&directory)?;
+    let name = dist::deb_name(architecture(deb)?);
+    dist::tree::copy(deb, &directory.join(&name))?;
+    dist::write_index(root, &directory, &[name])?;
+    if let Some(previous) = previous {
+        ensure!(architecture(previous)? == Architecture::Amd64, "{} is not for amd64", previous.display());
+        dist::tree::copy(previous, &files.path().join("previous.deb"))?;
+    }
+    for name in MANIFESTS {
+        dist::tree::copy(&root.join("xtask/guest").join(name), &files.path().join(name))?;
+    }
+    let mut tar = Command::new("tar");
+    output(tar.args(["--create", "--file"]).arg(work.join(machine::FILES)).arg(".").current_dir(&files))
+        .map(drop)
+}
