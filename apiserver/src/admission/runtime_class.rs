@@ -44,8 +44,9 @@ async fn find_class(
     pod: &Value,
 ) -> Result<Option<Arc<Class>>, Error> {
     let Some(name) = pod["spec"]["runtimeClassName"].as_str() else { return Ok(None) };
-    if let Some(why) = api::validation::name_error(name) {
-        return Err(Error::Opaque(why));
+    // Validation rejects such a name. Upstream responds 500 with its own client's error.
+    if api::validation::name_error(name).is_some() {
+        return Ok(None);
     }
     let cache = context.caches.of("node.k8s.io", "runtimeclasses").await?;
     if let Some(class) = cache.get("", name).and_then(|object| object.typed()) {
