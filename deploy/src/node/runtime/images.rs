@@ -44,16 +44,16 @@ pub fn load(host: &Host, archive: &Path) -> Result<()> {
         "{} has no image with a name: save the image by its tag, not its ID",
         archive.display()
     );
+    change_pins(host, |pins| pins.extend(names.iter().map(|name| (*name).to_owned())))?;
+    for name in &names {
+        command::run("ctr", &ctr(containerd, &["label", name, PIN_LABEL]))?;
+    }
     // containerd syncs its record of a snapshot but not the files, which a power cut would leave empty for good.
     let root = host.path(containerd.root);
     File::open(&root)
         .and_then(|root| Ok(nix::unistd::syncfs(root)?))
         .with_context(|| format!("cannot sync {}", root.display()))?;
-    change_pins(host, |pins| pins.extend(names.iter().map(|name| (*name).to_owned())))?;
-    for name in names {
-        command::run("ctr", &ctr(containerd, &["label", name, PIN_LABEL]))?;
-        println!("Loaded {name}");
-    }
+    names.iter().for_each(|name| println!("Loaded {name}"));
     Ok(())
 }
 
