@@ -71,19 +71,26 @@ pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
     guests.iter().rev().try_for_each(|guest| guest.run(&format!("wladm reset --yes {WAIT}")).map(drop))?;
     on_all(guests, |guest| {
         for (what, list) in [
-            ("processes", "ps -e -o comm= | awk '/^(windlass-|wladm|containerd-shim|pause|httpd)/'"),
+            // Docker's container keeps its shim, its network namespace and its veth.
+            (
+                "processes",
+                "ps -e -o comm= -o args= | awk '/^(windlass-|wladm|containerd-shim|pause|httpd)/ && !/-namespace moby/'",
+            ),
             (
                 "units",
                 "systemctl list-units --all --no-legend 'windlass-*' 'kubepods*' --state=active,activating,failed",
             ),
             ("unit files", "find /etc/systemd -name '*windlass*'"),
-            ("mounts", "awk '$2 ~ /windlass|kubelet|netns\\//' /proc/mounts"),
+            ("mounts", "awk '$2 ~ /windlass|kubelet|netns\\// && $2 !~ /^.run.docker/' /proc/mounts"),
             ("nftables rules", "nft list ruleset | awk 'tolower($0) ~ /windlass/'"),
             (
                 "firewalld files",
                 "[ ! -d /etc/firewalld ] || grep -rlE 'windlass|10\\.244\\.' /etc/firewalld --exclude='*.old' || [ $? = 1 ]",
             ),
-            ("veth and VXLAN devices", "ip -brief link show type veth; ip -brief link show type vxlan"),
+            (
+                "veth and VXLAN devices",
+                "ip -oneline link show type veth | awk '!/master docker0/'; ip -brief link show type vxlan",
+            ),
             (
                 "keys or data",
                 "for path in /etc/windlass /var/lib/windlass; do [ ! -e $path ] || find $path -type f; done",
