@@ -6,6 +6,7 @@ use super::{WAIT, cluster, example, keeping_containers, wait_until_healthy};
 use crate::vm::guest::Guest;
 
 const BACKUP: &str = "/root/cluster.backup";
+const ADMIN: &str = "--cert /etc/windlass/pki/admin.crt --key /etc/windlass/pki/admin.key";
 const MARKERS: &str = "wlctl get configmaps -o name | grep -E '/(before|after)$'";
 
 /// After both rotations the old client certificate and the old token are rejected, and no container has restarted.
@@ -29,6 +30,7 @@ pub(in crate::vm) fn rotate(guests: &[Guest]) -> Result<()> {
             ensure!(is_accepted(old)?, "{command} rejected the old credentials before --finish");
             control.run(&format!("wladm certs {command} --finish {WAIT}"))?;
             ensure!(!is_accepted(old)?, "the old credentials still work after {command} --finish");
+            ensure!(is_accepted(ADMIN)?, "the current credentials do not work after {command} --finish");
         }
         example::check(guests)
     })
