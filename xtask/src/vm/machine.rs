@@ -33,8 +33,15 @@ impl Machine {
     /// A machine that is off. Unless `work` has its disks already, it gets a fresh copy of `image`.
     pub(super) fn new(number: u8, host: &'static Host, image: PathBuf, work: &Path) -> Result<Self> {
         let machine = Self { host, number, image, work: work.to_owned(), qemu: Mutex::default() };
-        if !machine.file("qcow2").exists() {
-            machine.replace_disks()?;
+        let modified = |path: PathBuf| fs::metadata(path)?.modified();
+        match modified(machine.file("qcow2")) {
+            // The disk holds only its differences from the image.
+            Ok(written) => ensure!(
+                modified(machine.image.join("root.img"))? <= written,
+                "the image {} was rebuilt after the last run: start again without --resume",
+                host.name
+            ),
+            Err(_) => machine.replace_disks()?,
         }
         Ok(machine)
     }

@@ -39,7 +39,8 @@ pub(crate) struct VmTestArgs {
     /// After a failure, keep the guests running until Enter is pressed. Their consoles have a root shell.
     #[arg(long)]
     hold: bool,
-    /// Boot the disks that the last run left, and continue with the step that failed.
+    /// Boot the disks that the last run left, and continue with the step that failed. They keep the package that
+    /// they had.
     #[arg(long)]
     resume: bool,
     /// Run only the scenario `workloads`.
@@ -69,6 +70,10 @@ pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
         [] => Scenario::value_variants().iter().partition(|scenario| debs.is_empty() || is_given(scenario)),
         named => (named.to_vec(), Vec::new()),
     };
+    ensure!(
+        args.previous_deb.is_none() || scenarios.contains(&Scenario::Upgrade),
+        "--previous-deb applies only to the scenario upgrade, which is not among those that would run"
+    );
     install_host_packages(&HOST_PACKAGES)?;
     if scenarios.contains(&Scenario::Arm64) {
         install_host_packages(&ARM64_HOST_PACKAGES)?;
