@@ -2,8 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::elements::{Elements, write_elements};
+use super::elements::{Changes, Elements, write_elements};
 use super::{Element, Family, Owner, Transaction, clear, wire};
+
+/// The kernel rewrites a concatenated interval set for each element that it removes, without yielding the CPU, while
+/// a whole table is dropped at once. Up to this many removals cost less than filling the set again.
+const MAX_INTERVAL_REMOVALS: usize = 128;
+/// More removals are still made one by one while their number times the set's size is at most this: about a second.
+const MAX_INTERVAL_REMOVAL_STEPS: usize = 2_000_000;
 
 /// A set or map as declared: `set` or `map`, its name, and what stands between its braces.
 pub type SetDeclaration = (&'static str, &'static str, String);
@@ -70,17 +76,28 @@ impl Table {
     /// Adds the pending changes to a transaction. They count as applied: after a failure call [`Table::invalidate`].
     pub fn take_changes(&mut self, transaction: &mut Transaction) {
         let changes = self.elements.take_changes();
-        if std::mem::take(&mut self.needs_replacement) {
+        if std::mem::take(&mut self.needs_replacement) || self.has_slow_removals(&changes) {
             if self.sets.iter().any(|(_, name, _)| *name == clear::AFFINITY) {
                 transaction.with_affinity.push((self.family, self.name));
             }
             return transaction.push(&self.replacement(), None);
         }
-        let is_plain =
-            |set: &&str| !self.sets.iter().any(|(_, name, body)| name == set && body.contains("interval"));
-        let plain = changes.removed.keys().chain(changes.added.keys()).all(is_plain);
+        let plain = changes.removed.keys().chain(changes.added.keys()).all(|set| !self.is_interval(set));
         let messages = if plain { wire::messages(self.family, self.name, &changes) } else { None };
         transaction.push(&changes.commands(&self.full_name()), messages);
+    }
+
+    fn is_interval(&self, set: &str) -> bool {
+        self.sets.iter().any(|(_, name, body)| *name == set && body.contains("interval"))
+    }
+
+    fn has_slow_removals(&self, changes: &Changes) -> bool {
+        changes.removed.iter().any(|(set, removed)| {
+            let size = || removed.len() + self.elements.iter().filter(|(name, ..)| name == set).count();
+            removed.len() > MAX_INTERVAL_REMOVALS
+                && self.is_interval(set)
+                && removed.len().saturating_mul(size()) > MAX_INTERVAL_REMOVAL_STEPS
+        })
     }
 
     /// The commands that replace the kernel's copy of the table with this one.
@@ -121,5 +138,33 @@ impl std::fmt::Display for Table {
             write_elements(&mut text, &format!("add element {} {set}", self.full_name()), elements);
         }
         f.write_str(&text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_removals_from_a_large_interval_set_replace_the_table() {
+        for (flags, before, after, is_replaced) in [
+            ("flags interval;", 5_000, 0, true),
+            ("flags interval;", 20_000, 19_800, true),
+            ("flags interval;", 20_000, 19_872, false),
+            ("flags interval;", 1_000, 0, false),
+            ("", 5_000, 0, false),
+        ] {
+            let sets = vec![("set", "s", format!("type inet_proto . inet_service; {flags}"))];
+            let mut table = Table::new(Family::ALL[0], "t", sets, Vec::new());
+            let [_, text] = [before, after].map(|count| {
+                let elements = (0..count).map(|port| Element::member("s", format!("6 . {port}")));
+                table.set(&Owner::new("a", "b"), elements.collect());
+                let mut transaction = Transaction::default();
+                table.take_changes(&mut transaction);
+                transaction.commands
+            });
+            let found = (text.contains("delete table"), text.contains("delete element"));
+            assert_eq!(found, (is_replaced, !is_replaced), "{flags} {before} to {after}");
+        }
     }
 }
