@@ -372,6 +372,28 @@ fn the_source_ranges_annotation_restricts_clients() {
 }
 
 #[test]
+fn a_source_range_admits_the_addresses_of_its_own_prefix_length() {
+    let lab = with_servers("prefix");
+    let mut network = lab.network();
+    // The clients are 10.244.1.5 and 10.244.1.6. After the first, the changes bypass libnftables.
+    for (range, admitted, dropped) in [
+        ("10.244.1.4/31", &["a"][..], &["b"][..]),
+        ("10.244.1.4/30", &["a", "b"], &[]),
+        ("10.244.1.4/32", &[], &["a", "b"]),
+        ("0.0.0.0/1", &["a", "b"], &[]),
+        ("0.0.0.0/0", &["a", "b"], &[]),
+    ] {
+        let spec =
+            format!("clusterIP: 10.96.0.20, loadBalancerSourceRanges: [{range}], ports: [{{port: 80}}]");
+        lab.sync(&mut network, &cluster(&service("web", &spec, "far")), &METRICS);
+        for client in admitted {
+            assert_eq!(lab.responders(client, "10.0.0.200:80", 1), ["far"], "{range}");
+        }
+        lab.assert_dropped(&Vec::from_iter(dropped.iter().map(|client| (*client, "10.0.0.200:80"))));
+    }
+}
+
+#[test]
 fn a_slice_labelled_headless_is_not_proxied() {
     let lab = with_servers("headless");
     let web = service("web", "clusterIP: 10.96.0.20, ports: [{port: 80}]", "a")

@@ -7,9 +7,10 @@ use super::{Element, Family, Owner, Transaction, clear, wire};
 
 /// The kernel rewrites a concatenated interval set for each element that it removes, without yielding the CPU, while
 /// a whole table is dropped at once. Up to this many removals cost less than filling the set again.
-const MAX_INTERVAL_REMOVALS: usize = 128;
-/// More removals are still made one by one while their number times the set's size is at most this: about a second.
-const MAX_INTERVAL_REMOVAL_STEPS: usize = 2_000_000;
+const MAX_INTERVAL_REMOVALS: usize = 2;
+/// More removals are still made one by one while their number times the set's size is at most this. A step takes
+/// up to 12 µs for IPv4 and 37 µs for IPv6.
+const MAX_INTERVAL_REMOVAL_STEPS: usize = 25_000;
 
 /// A set or map as declared: `set` or `map`, its name, and what stands between its braces.
 pub type SetDeclaration = (&'static str, &'static str, String);
@@ -96,6 +97,7 @@ impl Table {
             let size = || removed.len() + self.elements.iter().filter(|(name, ..)| name == set).count();
             removed.len() > MAX_INTERVAL_REMOVALS
                 && self.is_interval(set)
+                && removed[0].0.contains(" . ")
                 && removed.len().saturating_mul(size()) > MAX_INTERVAL_REMOVAL_STEPS
         })
     }
@@ -150,8 +152,9 @@ mod tests {
         for (flags, before, after, is_replaced) in [
             ("flags interval;", 5_000, 0, true),
             ("flags interval;", 20_000, 19_800, true),
-            ("flags interval;", 20_000, 19_872, false),
-            ("flags interval;", 1_000, 0, false),
+            ("flags interval;", 20_000, 19_998, false),
+            ("flags interval;", 2_000, 1_000, true),
+            ("flags interval;", 150, 0, false),
             ("", 5_000, 0, false),
         ] {
             let sets = vec![("set", "s", format!("type inet_proto . inet_service; {flags}"))];

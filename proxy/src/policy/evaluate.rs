@@ -35,6 +35,8 @@ pub(super) struct PeerIndex<'a> {
 pub(super) struct Budget {
     /// Elements with a range of addresses or ports.
     pub ranges: usize,
+    /// The ports and port ranges of rules with such elements, times pods. So many elements can contain one address.
+    pub spans: usize,
     /// Elements for a single peer.
     pub peers: usize,
     /// Comparisons of labels and port names.
@@ -45,6 +47,7 @@ pub(super) struct Budget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overrun {
     Ranges,
+    Spans,
     Peers,
     Steps,
 }
@@ -53,6 +56,7 @@ impl Budget {
     fn spend(&mut self, on: Overrun, count: usize, times: usize) -> Result<(), Overrun> {
         let left = match on {
             Overrun::Ranges => &mut self.ranges,
+            Overrun::Spans => &mut self.spans,
             Overrun::Peers => &mut self.peers,
             Overrun::Steps => &mut self.steps,
         };
@@ -236,6 +240,7 @@ impl<'a> Evaluation<'a, '_> {
         }
         let spans: Rc<[PortSpan]> = ranges::merged(spans).into();
         self.budget.spend(Overrun::Ranges, ranges.len() * spans.len(), times)?;
+        self.budget.spend(Overrun::Spans, spans.len(), times)?;
         allowed.ranges.extend(ranges.iter().map(|range| (*range, spans.clone())));
         Ok(())
     }

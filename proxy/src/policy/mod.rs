@@ -7,6 +7,7 @@ pub(crate) mod gate;
 pub(crate) mod inherited;
 mod peer;
 mod ranges;
+mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,12 +23,17 @@ use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicySpec};
 pub use chains::table;
 use evaluate::{AddressedPod, Allowed, Budget, Evaluation, Overrun, PeerIndex};
 pub use peer::PeerPod;
+use share::fair_share;
 
 use crate::nft::{Element, Family};
 use crate::problems::{self, ByObject, Kind, Problem, Problems};
 
-/// The most interval elements for the pods of one namespace on one node, in each family.
+/// The most interval elements on one node, in each family. The namespaces share them fairly.
 const MAX_RANGES: usize = 50_000;
+/// The most of [`Budget::spans`] for one namespace, and for all. To insert an element, the kernel visits all those
+/// that contain its address.
+const MAX_SPANS: usize = 2_500;
+const MAX_NODE_SPANS: usize = 10_000;
 /// The most single-peer elements for the pods of one namespace on one node, in each family. In a larger cluster each of
 /// those pods may allow every pod on `PORTS_PER_PEER` ports.
 const MAX_PEERS: usize = 50_000;
@@ -117,6 +123,14 @@ impl Policy {
 /// The traffic that each policy allows, by direction and by the isolated pod's address.
 type Isolated<'a> = [BTreeMap<IpAddr, Vec<(&'a NetworkPolicy, Rc<Allowed>)>>; 2];
 
+/// The elements and problems of one namespace, and what they have used of its [`Budget`].
+struct RenderedNamespace {
+    elements: Vec<Element>,
+    found: ByObject,
+    ranges: usize,
+    spans: usize,
+}
+
 /// The elements for the pods of `node`.
 pub fn render(observed: &Observed, node: &str, family: Family) -> Vec<Element> {
     let mut renderer = Renderer { problems: &mut Problems::default(), found: &mut ByObject::new() };
@@ -141,30 +155,66 @@ impl Renderer<'_> {
         family: Family,
         dns: &[IpAddr],
     ) -> Vec<Element> {
-        let (index, mut elements) = (peer_index(observed, family, dns), Vec::new());
-        for (namespace, policies) in &policies.0 {
-            let pods = index.by_namespace.get(namespace.as_str()).into_iter().flatten();
-            let local_pods: Vec<_> = pods.filter(|(_, pod)| pod.is_on(node)).copied().collect();
-            let limits = Budget {
-                ranges: MAX_RANGES,
-                peers: MAX_PEERS.max(PORTS_PER_PEER * local_pods.len() * index.pods.len()),
-                steps: MAX_STEPS + STEPS_PER_OBJECT * (index.pods.len() + index.namespaces.len()),
-            };
-            let (mut budget, mut isolated) = (limits, Isolated::default());
-            for policy in policies {
-                if let Err(problem) =
-                    self.evaluate(&index, policy, &local_pods, &limits, &mut budget, &mut isolated)
-                {
-                    problems::record(self.found, &*policy.object, problem);
-                }
-            }
-            for (direction, pods) in [INGRESS, EGRESS].iter().zip(isolated) {
-                for (pod, allowed) in pods {
-                    self.write(direction, pod, &allowed, &mut budget.ranges, &mut elements);
-                }
+        let index = peer_index(observed, family, dns);
+        let mut render = |namespace: &str, ranges, spans| {
+            let renderer = Renderer { problems: self.problems, found: &mut ByObject::new() };
+            renderer.render_namespace(&index, (namespace, &policies.0[namespace]), node, ranges, spans)
+        };
+        let mut all: Vec<_> = policies
+            .0
+            .keys()
+            .map(|namespace| (namespace, render(namespace, MAX_RANGES, MAX_SPANS)))
+            .collect();
+        let ranges = fair_share(all.iter().map(|(_, one)| one.ranges), MAX_RANGES).unwrap_or(MAX_RANGES);
+        let spans = fair_share(all.iter().map(|(_, one)| one.spans), MAX_NODE_SPANS).unwrap_or(MAX_SPANS);
+        for (namespace, one) in all.iter_mut().filter(|(_, one)| one.ranges > ranges || one.spans > spans) {
+            *one = render(namespace, ranges, spans);
+        }
+        let mut elements = Vec::new();
+        for (_, one) in all {
+            elements.extend(one.elements);
+            for (key, (object, problems)) in one.found {
+                self.found.entry(key).or_insert_with(|| (object, BTreeSet::new())).1.extend(problems);
             }
         }
         elements
+    }
+
+    fn render_namespace<'a>(
+        mut self,
+        index: &PeerIndex<'a>,
+        (namespace, policies): (&str, &'a [Policy]),
+        node: &str,
+        ranges: usize,
+        spans: usize,
+    ) -> RenderedNamespace {
+        let pods = index.by_namespace.get(namespace).into_iter().flatten();
+        let local_pods: Vec<_> = pods.filter(|(_, pod)| pod.is_on(node)).copied().collect();
+        let limits = Budget {
+            ranges,
+            spans,
+            peers: MAX_PEERS.max(PORTS_PER_PEER * local_pods.len() * index.pods.len()),
+            steps: MAX_STEPS + STEPS_PER_OBJECT * (index.pods.len() + index.namespaces.len()),
+        };
+        let (mut budget, mut isolated, mut elements) = (limits, Isolated::default(), Vec::new());
+        for policy in policies {
+            if let Err(problem) =
+                self.evaluate(index, policy, &local_pods, &limits, &mut budget, &mut isolated)
+            {
+                problems::record(self.found, &*policy.object, problem);
+            }
+        }
+        for (direction, pods) in [INGRESS, EGRESS].iter().zip(isolated) {
+            for (pod, allowed) in pods {
+                self.write(direction, pod, &allowed, &mut budget.ranges, &mut elements);
+            }
+        }
+        RenderedNamespace {
+            elements,
+            found: std::mem::take(self.found),
+            ranges: ranges - budget.ranges,
+            spans: spans - budget.spans,
+        }
     }
 
     /// A policy that fails still isolates its pods, and allows nothing.
@@ -206,7 +256,7 @@ impl Renderer<'_> {
                 pods.entry(*address).or_default().push((&policy.object, allowed));
             }
         }
-        (budget.ranges, budget.peers) = (own.ranges, own.peers);
+        *budget = Budget { steps: budget.steps, ..own };
         Ok(())
     }
 
@@ -240,8 +290,8 @@ impl Renderer<'_> {
         }
         for (policy, _) in allowed.iter().filter(|(_, rules)| !is_complete && !rules.ranges.is_empty()) {
             let message = format!(
-                "overlapping ipBlocks and ports of this namespace's policies need more than {MAX_RANGES} rules on a \
-                 node, so some traffic that they allow is denied"
+                "overlapping ipBlocks and ports of this namespace's policies need more than its share of {MAX_RANGES} \
+                 rules on a node, so some traffic that they allow is denied"
             );
             problems::record(self.found, *policy, Problem::limit(message));
         }
@@ -271,8 +321,20 @@ fn limit_problem(overrun: Overrun, limits: &Budget) -> Problem {
             least.to_string()
         }
     };
+    let share = |now: usize, most: usize, total: usize| {
+        if now < most { format!("the namespace's share of {total}") } else { most.to_string() }
+    };
     let what = match overrun {
-        Overrun::Ranges => format!("ipBlocks times ports times pods on a node exceed {MAX_RANGES}"),
+        Overrun::Ranges => {
+            format!(
+                "ipBlocks times ports times pods on a node exceed {}",
+                share(limits.ranges, MAX_RANGES, MAX_RANGES)
+            )
+        }
+        Overrun::Spans => format!(
+            "the ports of rules with ipBlocks, port ranges or no peers, times pods on a node, exceed {}",
+            share(limits.spans, MAX_SPANS, MAX_NODE_SPANS)
+        ),
         Overrun::Peers => {
             format!("peer pods times ports times pods on a node exceed {}", limit(limits.peers, MAX_PEERS))
         }

@@ -8,7 +8,8 @@
 
 use std::fmt;
 
-use crate::nft::{Family, Library, RANGED_PROTOCOL, pod_sets};
+use super::source_ranges;
+use crate::nft::{Family, Library, pod_sets};
 
 /// Name of the table in both families.
 pub const TABLE: &str = "windlass-services";
@@ -133,6 +134,8 @@ pub(super) enum Chain {
     },
     /// Records the client's endpoint in the affinity map for this many seconds.
     Remember(u32),
+    /// Drops clients outside `loadBalancerSourceRanges`.
+    Admit,
 }
 
 impl fmt::Display for Chain {
@@ -145,6 +148,7 @@ impl fmt::Display for Chain {
                 write!(f, "-{count}")
             }
             Self::Remember(seconds) => write!(f, "remember-{seconds}"),
+            Self::Admit => f.write_str("admit"),
         }
     }
 }
@@ -172,7 +176,7 @@ impl Chain {
                 let counts = (1..=max_count.min(MAX_EXACT)).chain((count > MAX_EXACT).then_some(count));
                 counts.map(|count| Self::Spread { frontend, outside, sticky, count }).collect()
             }
-            Self::Remember(_) => vec![self],
+            Self::Remember(_) | Self::Admit => vec![self],
         }
     }
 
@@ -188,12 +192,8 @@ impl Chain {
                     let always = pods == NodePods::All && frontend == FrontendKind::NodePort;
                     rules.push(if always { mark } else { format!("{ip} saddr != @node-pods {mark}") });
                 }
-                let translate = format!("meta l4proto {{ tcp, udp, sctp }} dnat {ip} addr . port to");
-                if sticky {
-                    rules.push(format!(
-                        "{translate} {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity"
-                    ));
-                }
+                let translate = translate(family);
+                rules.extend(sticky.then(|| "jump recall".to_owned()));
                 let sets = frontend.sets();
                 let endpoints = if outside { sets.outside_endpoints } else { sets.endpoints };
                 let key = frontend.key(family);
@@ -209,6 +209,7 @@ impl Chain {
                 }
                 rules
             }
+            Self::Admit => source_ranges::rules(family),
             // nft knows the type of a connection's port only where the protocol is given.
             Self::Remember(seconds) => per_protocol(|protocol| {
                 format!(
@@ -218,6 +219,10 @@ impl Chain {
             }),
         }
     }
+}
+
+fn translate(family: Family) -> String {
+    format!("meta l4proto {{ tcp, udp, sctp }} dnat {} addr . port to", family.word())
 }
 
 fn per_protocol(rule: impl Fn(&str) -> String) -> Vec<String> {
@@ -237,12 +242,8 @@ pub(super) fn sets(family: Family, draw: Draw) -> Vec<(&'static str, &'static st
             "hairpin",
             format!("type {address} . {address}; comment \"endpoints that may call themselves\";"),
         ),
-        ("set", "restricted", format!("type {address} . inet_proto . inet_service;")),
-        (
-            "set",
-            "admitted",
-            format!("type {address} . {address} . inet_proto . inet_service; flags interval;"),
-        ),
+        ("map", "restricted", format!("type {address} . inet_proto . inet_service : verdict;")),
+        ("set", "admitted", format!("type {address} . {address} . inet_proto . inet_service . mark;")),
         (
             "map",
             "affinity",
@@ -310,6 +311,8 @@ fn nat_chains(family: Family, pods: NodePods) -> Vec<ChainDeclaration> {
                 format!("{to_node} {port} vmap @node-ports"),
             ],
         ),
+        // One chain for all, because the kernel walks a whole map for each chain that looks values up in it.
+        ("recall", vec![format!("{} {ip} saddr . {address} map @affinity", translate(family))]),
         base("translate-prerouting", "nat", "prerouting", -100, &["jump services"]),
         base("translate-output", "nat", "output", -100, &["jump services"]),
         ("masquerading", masquerading),
@@ -321,10 +324,9 @@ fn filter_chains(family: Family) -> Vec<ChainDeclaration> {
     let (ip, loopback) = (family.word(), family.loopback());
     let (address, port) = (FrontendKind::Address.key(family), FrontendKind::NodePort.key(family));
     let (restrict, reject) = ("ct state new jump restrict", "ct state new jump refuse");
-    let client = format!("{ip} saddr . {ip} daddr . {RANGED_PROTOCOL} . th dport");
     let reject_port = format!("ct state new {ip} daddr != {loopback} {port} @unserved-node-ports reject");
     vec![
-        ("restrict", vec![format!("{address} @restricted {client} != @admitted drop")]),
+        ("restrict", vec![format!("{address} vmap @restricted")]),
         base("restrict-prerouting", "filter", "prerouting", -110, &[restrict]),
         base("restrict-output", "filter", "output", -110, &[restrict]),
         ("refuse", vec![format!("{address} @unserved reject"), format!("{ip} daddr @cluster-ips reject")]),

@@ -4,19 +4,17 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::chains::{Chain, FrontendKind};
 use super::endpoints::{Backends, CategorizedEndpoints, LocalNode, categorize_endpoints, rotate};
 use super::exposure::{self, Exposure, Origin, cluster_addresses, is_proxied};
+use super::source_ranges;
 use crate::nft::{Element, Family};
 use crate::problems::Problem;
 use crate::reserved::DNS_LISTEN_PORT;
 
-/// The annotation that preceded `spec.loadBalancerSourceRanges`.
-const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The default session affinity timeout in seconds.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 /// The longest session affinity that the API accepts.
@@ -25,8 +23,6 @@ const MAX_AFFINITY_SECONDS: u32 = 86_400;
 const MAX_TIMEOUTS: usize = 64;
 /// Endpoints times ports times addresses of one Service, in each family. A node port counts as an address.
 const MAX_ENDPOINTS: usize = 32_768;
-/// Source ranges times ports times load-balancer addresses of one Service, in each family.
-const MAX_SOURCE_RANGES: usize = 16_384;
 
 /// The elements and chains of one Service in one family's table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,7 +94,8 @@ pub(super) fn render(
     for port in &ports {
         port.write(policies, affinity, &mut rendered);
     }
-    restrict_sources(&ports, &source_ranges(service, spec), context, &mut rendered);
+    let balanced: Vec<_> = ports.iter().flat_map(|port| &port.balanced).collect();
+    source_ranges::render(&balanced, &source_ranges::of(service, spec), context, &mut rendered);
     rendered
 }
 
@@ -231,42 +228,4 @@ fn affinity(spec: &ServiceSpec, known: &BTreeSet<u32>, problems: &mut BTreeSet<P
         )));
     }
     Some(rounded)
-}
-
-fn source_ranges<'a>(service: &'a Service, spec: &'a ServiceSpec) -> Vec<&'a str> {
-    if let Some(ranges) = spec.load_balancer_source_ranges.as_ref().filter(|all| !all.is_empty()) {
-        return ranges.iter().map(String::as_str).collect();
-    }
-    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
-    annotation.into_iter().flat_map(|text| text.trim().split_terminator(',')).collect()
-}
-
-/// Renders `loadBalancerSourceRanges`. Past `MAX_SOURCE_RANGES` it allows fewer clients, never more.
-fn restrict_sources(ports: &[Port], texts: &[&str], context: &RenderContext<'_>, rendered: &mut Rendered) {
-    let keys: Vec<_> = ports.iter().flat_map(|port| &port.balanced).collect();
-    if texts.is_empty() || keys.is_empty() {
-        return;
-    }
-    let ranges = texts.iter().filter_map(|text| text.trim().parse::<IpNet>().ok()).map(|range| range.trunc());
-    let mut ranges =
-        IpNet::aggregate(&ranges.filter(|range| Family::of_range(range) == context.family).collect());
-    let limit = (MAX_SOURCE_RANGES / keys.len()).max(1);
-    if ranges.len() > limit {
-        ranges.truncate(limit);
-        rendered.problems.insert(Problem::limit(format!(
-            "spec.loadBalancerSourceRanges: ranges times ports may be at most {MAX_SOURCE_RANGES}, so only the lowest \
-             {limit} are allowed"
-        )));
-    }
-    let allows = |address: &IpAddr| ranges.iter().any(|range| range.contains(address));
-    let allows_node = context.local_node.address.as_ref().is_some_and(allows);
-    for (address, key) in keys {
-        rendered.elements.push(Element::member("restricted", key));
-        // The node that holds the address uses it as the source of its own connections to it.
-        let own = (allows_node && !allows(address)).then(|| IpNet::from(*address));
-        let allowed = ranges.iter().chain(&own);
-        rendered
-            .elements
-            .extend(allowed.map(|range| Element::member("admitted", format!("{range} . {key}"))));
-    }
 }

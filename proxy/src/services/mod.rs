@@ -6,6 +6,7 @@ mod elements;
 mod endpoints;
 mod exposure;
 mod health;
+mod source_ranges;
 mod stale;
 
 use std::collections::BTreeSet;

@@ -25,6 +25,7 @@ struct FrontendEndpoints {
     serving: BTreeSet<SocketAddr>,
     /// The endpoints that get new clients.
     usable: BTreeSet<SocketAddr>,
+    is_sticky: bool,
 }
 
 /// The frontends of UDP ports and of Services with session affinity, whose entries can become stale.
@@ -58,6 +59,7 @@ impl Frontends {
                     .map(|endpoint| endpoint.address)
                     .collect(),
                 usable: chosen.cluster.into_iter().chain(chosen.local).collect(),
+                is_sticky: sticky,
             });
             targets.hash(&mut digest);
             let (protocol, number) = port.number;
@@ -82,6 +84,11 @@ impl Frontends {
         self.0.is_empty()
     }
 
+    /// Whether any frontend has session affinity.
+    pub(crate) fn has_affinity(&self) -> bool {
+        self.0.values().any(|targets| targets.is_sticky)
+    }
+
     /// Whether a UDP flow leads to an endpoint that no longer serves while others do. A flow that began before its
     /// Service existed leads to the Service's own address.
     pub fn is_stale(&self, flow: &Flow) -> bool {
@@ -94,19 +101,33 @@ impl Frontends {
 
     /// The keys of the affinity entries whose endpoint gets no new clients, from a listing of the map.
     pub fn stale_affinity(&self, listing: &str) -> Vec<String> {
+        self.stale_entries(listing).into_iter().map(|(key, _)| key.to_owned()).collect()
+    }
+
+    /// The commands that delete those entries from `map`. Each is added first, because one that has expired since the
+    /// listing would fail the transaction.
+    pub(crate) fn affinity_deletion(&self, map: &str, listing: &str) -> Option<String> {
+        let stale = Some(self.stale_entries(listing)).filter(|stale| !stale.is_empty())?;
+        let entries: Vec<_> = stale.iter().map(|(key, endpoint)| format!("{key} : {endpoint}")).collect();
+        let keys: Vec<_> = stale.iter().map(|(key, _)| *key).collect();
+        let (entries, keys) = (entries.join(", "), keys.join(", "));
+        Some(format!("add element {map} {{ {entries} }}\ndelete element {map} {{ {keys} }}\n"))
+    }
+
+    fn stale_entries<'a>(&self, listing: &'a str) -> Vec<(&'a str, &'a str)> {
         let Some((_, elements)) = listing.split_once("elements = {") else { return Vec::new() };
         let elements = elements.split('}').next().unwrap_or_default().split(',');
         let stale = elements.filter_map(|element| {
-            let (left, endpoint) = element.trim().split_once(" : ")?;
+            let (left, value) = element.trim().split_once(" : ")?;
             // The key ends where the timeout begins.
             let key = left.split(" timeout ").next()?.split(" expires ").next()?;
             let mut parts = key.split(" . ");
             let (_client, address, protocol, port) =
                 (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
             let to = SocketAddr::new(address.parse().ok()?, port.parse().ok()?);
-            let (ip, port) = endpoint.trim().split_once(" . ")?;
+            let (ip, port) = value.trim().split_once(" . ")?;
             let endpoint = SocketAddr::new(ip.parse().ok()?, port.parse().ok()?);
-            (!self.targets(protocol, to)?.usable.contains(&endpoint)).then(|| key.to_owned())
+            (!self.targets(protocol, to)?.usable.contains(&endpoint)).then_some((key, value))
         });
         stale.collect()
     }
@@ -169,5 +190,10 @@ mod tests {
             10.0.0.2 . 10.96.0.20 . tcp . 80 timeout 10s expires 8s968ms : 10.244.1.6 . 8080,\n\t\t\t     \
             10.0.0.2 . 10.96.0.21 . tcp . 80 expires 8s968ms : 10.244.1.6 . 8080 }\n\t}\n}\n";
         assert_eq!(frontends.stale_affinity(listing), ["10.0.0.2 . 10.96.0.20 . tcp . 80"]);
+        assert_eq!(
+            frontends.affinity_deletion("m", listing).unwrap(),
+            "add element m { 10.0.0.2 . 10.96.0.20 . tcp . 80 : 10.244.1.6 . 8080 }\n\
+             delete element m { 10.0.0.2 . 10.96.0.20 . tcp . 80 }\n"
+        );
     }
 }

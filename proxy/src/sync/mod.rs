@@ -562,22 +562,16 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 
 fn delete_stale_entries(kernel: &Mutex<Kernel>, changed: &Frontends, metrics: &Metrics) -> io::Result<()> {
     metrics.forgotten.inc_by(Socket::netfilter()?.delete_stale_flows(|flow| changed.is_stale(flow))?);
-    for family in Family::ALL {
+    for family in Family::ALL.into_iter().filter(|_| changed.has_affinity()) {
         let map = format!("{} {} affinity", family.word(), services::TABLE);
-        let listing = kernel.lock().query(&format!("list map {map}")).map_err(io::Error::other)?;
-        let stale = changed.stale_affinity(&listing);
-        let mut batches = Vec::from_iter((!stale.is_empty()).then_some(&stale[..]));
-        while let Some(clients) = batches.pop() {
-            let command = format!("delete element {map} {{ {} }}\n", clients.join(", "));
-            match (kernel.lock().apply(&command.into()), clients) {
-                (Ok(()), _) => {}
-                (Err(error), [client]) => {
-                    debug!(client, %error, "session affinity entry had already expired")
-                }
-                // An element that has just expired fails the whole batch, so split it.
-                (Err(_), _) => batches.extend(clients.chunks(clients.len().div_ceil(2))),
-            }
-        }
+        let delete = || {
+            let listing = kernel.lock().query(&format!("list map {map}"))?;
+            let commands = changed.affinity_deletion(&map, &listing);
+            commands.map_or(Ok(()), |commands| kernel.lock().apply(&commands.into()))
+        };
+        // It fails if a listed entry has expired and its client has got another endpoint since. That client is then
+        // no longer stale.
+        delete().or_else(|_| delete()).or_else(|_| delete()).map_err(io::Error::other)?;
     }
     Ok(())
 }

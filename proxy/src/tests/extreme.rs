@@ -183,6 +183,7 @@ fn a_policy_past_a_limit_admits_nothing_and_the_others_hold() {
     dual[0]["status"]["podIPs"] = json!([{"ip": "10.244.1.2"}, {"ip": "fd00::2"}]);
     for large in [
         policy("large", blocks(300), numbered(300)),
+        policy("large", blocks(1), numbered(2501)),
         policy("large", json!([{"podSelector": {}}]), numbered(2000)),
         policy("large", json!([{"podSelector": wide}]), numbered(1)),
         policy("large", json!([{"ipBlock": {"cidr": "::/0", "except": holes}}]), numbered(1)),
@@ -192,6 +193,32 @@ fn a_policy_past_a_limit_admits_nothing_and_the_others_hold() {
         assert_eq!([size(&text, "egress-ranges"), size(&text, "egress-ports")], [1, 0]);
         assert!(!text.contains("ip6 windlass-policy egress-ranges"));
         assert_eq!(size(&derive(&[&dual[..], &[large]].concat()).0, "isolated-egress"), 1);
+    }
+}
+
+#[test]
+fn namespaces_share_the_ranges_of_a_node() {
+    // Each namespace has a pod, and a policy of so many ipBlocks and ports.
+    for (sizes, rejected) in [
+        (&[(200, 200), (100, 100)][..], &[][..]),
+        (&[(200, 200), (150, 100)], &[0]),
+        (&[(1, 1), (1, 2500), (1, 2500), (1, 2500), (1, 2499)], &[]),
+        (&[(1, 2), (1, 2500), (1, 2500), (1, 2499), (1, 2500)], &[1, 2, 4]),
+    ] {
+        let objects = sizes.iter().enumerate().flat_map(|(number, (ranges, ports))| {
+            let policy = policy(&format!("n{number}"), blocks(*ranges), numbered(*ports));
+            [pod(number, "here", json!([])), policy].map(|mut object| {
+                object["metadata"]["namespace"] = format!("n{number}").into();
+                object
+            })
+        });
+        let (text, events) = derive(&objects.collect::<Vec<_>>());
+        assert_eq!(events, Vec::from_iter(rejected.iter().map(|number| format!("n{number} LimitExceeded"))));
+        let kept = sizes.iter().enumerate().filter(|(number, _)| !rejected.contains(number));
+        assert_eq!(
+            size(&text, "egress-ranges"),
+            kept.map(|(_, (ranges, ports))| ranges * ports).sum::<usize>()
+        );
     }
 }
 

@@ -141,13 +141,13 @@ fn a_port_of_a_shared_address_has_one_service_and_passes_to_the_next() {
         (restricted("older", 1, "192.0.2.0/24"), restricted("a-younger", 2, "192.0.2.0/25"));
     let (mut rules, both) = (rules(), cluster(&[older, younger.clone()]));
     let (text, events) = update(&mut rules, &both);
-    assert!(text.contains("admitted { 192.0.2.0/24 . 10.0.0.200 . tcp . 80 }"), "{text}");
+    assert!(text.contains("admitted { 192.0.2.0 . 10.0.0.200 . tcp . 80 . 24 }"), "{text}");
     assert_eq!(events, ["a-younger AddressRejected"]);
     let left = cluster(&[younger]);
     let mut deletion = left.take_pending();
     deletion.services = [client::Key::new("a", "older")].into();
     left.requeue(deletion);
-    assert!(update(&mut rules, &left).0.contains("admitted { 192.0.2.0/25 . 10.0.0.200 . tcp . 80 }"));
+    assert!(update(&mut rules, &left).0.contains("admitted { 192.0.2.0 . 10.0.0.200 . tcp . 80 . 25 }"));
 }
 
 #[test]
