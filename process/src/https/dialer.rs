@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::Uri;
-use http::uri::Scheme;
+use http::uri::{InvalidUri, Scheme};
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
@@ -16,14 +16,14 @@ use tokio::net::TcpStream;
 use tower::util::BoxService;
 use tower::{BoxError, Service, ServiceExt};
 
-use super::proxy::port;
+use super::proxy::{is_socks, port};
 use super::{Options, Proxy};
 use crate::error_chain;
 use crate::tls::{plain_client_config, trusting_client_config};
 
 const KEEP_ALIVE_PROBES: u32 = 3;
 
-type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
+pub(super) type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 
 /// The layer of a [`super::connector`] below TLS.
 #[derive(Clone)]
@@ -66,29 +66,54 @@ impl Dialer {
         let Some(proxy) = self.proxy.for_server(&server)? else {
             return Ok(Stream::Http(self.tcp.oneshot(server).await?));
         };
-        let with_port = |uri: &Uri| {
-            let (scheme, host) = (uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or_default());
-            format!("{scheme}://{host}:{}", port(uri)).parse::<Uri>()
-        };
         let (address, server) = (with_port(proxy.uri())?, with_port(&server)?);
-        let failed =
-            |error: &dyn std::error::Error| format!("proxy {address}: {}", error_chain(error)).into();
-        if address.scheme_str().is_some_and(|scheme| scheme.starts_with("socks")) {
+        if is_socks(&proxy) {
             let mut socks = SocksV5::new(address.clone(), self.tcp);
             if let Some((user, password)) = proxy.raw_auth() {
                 socks = socks.with_auth(user.to_owned(), password.to_owned());
             }
-            return socks.oneshot(server).await.map(Stream::Http).map_err(|error| failed(&error));
+            return socks
+                .oneshot(server)
+                .await
+                .map(Stream::Http)
+                .map_err(|error| proxy_error(&address, &error));
         }
-        // A proxy sees no client certificate.
-        let mut tls = (*self.tls).clone();
-        tls.client_auth_cert_resolver = plain_client_config()?.client_auth_cert_resolver;
-        let mut tunnel = Tunnel::new(address.clone(), HttpsConnector::from((self.tcp, tls)));
+        let mut tunnel = Tunnel::new(address.clone(), self.proxy_connector()?);
         if let Some(authorization) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
         }
-        tunnel.oneshot(server).await.map_err(|error| failed(&error))
+        tunnel.oneshot(server).await.map_err(|error| proxy_error(&address, &error))
     }
+
+    pub(super) async fn dial_proxy_of(self, server: Uri) -> Result<Stream, BoxError> {
+        let proxy = self.proxy.for_server(&server)?.ok_or("the server has no proxy")?;
+        let address = with_port(proxy.uri())?;
+        self.proxy_connector()?.oneshot(address.clone()).await.map_err(|error| proxy_error(&address, &*error))
+    }
+
+    /// A proxy sees no client certificate.
+    fn proxy_connector(self) -> Result<HttpsConnector<HttpConnector>, BoxError> {
+        let mut tls = (*self.tls).clone();
+        tls.client_auth_cert_resolver = plain_client_config()?.client_auth_cert_resolver;
+        Ok(HttpsConnector::from((self.tcp, tls)))
+    }
+
+    pub(super) fn with_timeout(
+        &self,
+        dial: impl Future<Output = Result<Stream, BoxError>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<Stream, BoxError>> {
+        let dial = tokio::time::timeout(self.timeout, dial);
+        Box::pin(async { dial.await.unwrap_or_else(|_| Err("i/o timeout while connecting".into())) })
+    }
+}
+
+fn with_port(uri: &Uri) -> Result<Uri, InvalidUri> {
+    let (scheme, host) = (uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or_default());
+    format!("{scheme}://{host}:{}", port(uri)).parse()
+}
+
+fn proxy_error(address: &Uri, error: &dyn std::error::Error) -> BoxError {
+    format!("proxy {address}: {}", error_chain(error)).into()
 }
 
 impl Service<Uri> for Dialer {
@@ -101,8 +126,7 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let dial = tokio::time::timeout(self.timeout, self.clone().dial(server));
-        Box::pin(async { dial.await.unwrap_or_else(|_| Err("i/o timeout while connecting".into())) })
+        self.with_timeout(self.clone().dial(server))
     }
 }
 
@@ -123,30 +147,42 @@ mod tests {
         head
     }
 
-    #[tokio::test]
-    async fn a_request_goes_through_a_tunnel_and_only_the_proxy_sees_its_password() {
-        let [proxy, server] = [
-            TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        ];
-        let server = server.local_addr().unwrap();
+    /// The heads that a proxy with a password reads: the first, and the one in the tunnel if it is asked for one.
+    async fn heads_at_the_proxy(request: http::request::Builder) -> (String, Option<String>) {
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let options = Options {
             proxy: Proxy::Url(format!("http://u:p@{}", proxy.local_addr().unwrap())),
             ..Default::default()
         };
         let client = crate::https::client(plain_client_config().unwrap(), options);
         let serve = async {
-            let mut stream = proxy.accept().await.unwrap().0;
-            let connect = exchange(&mut stream, "HTTP/1.1 200 OK\r\n\r\n").await;
-            (connect, exchange(&mut stream, "HTTP/1.1 204 No Content\r\n\r\n").await)
+            let (mut stream, response) = (proxy.accept().await.unwrap().0, "HTTP/1.1 200 OK\r\n\r\n");
+            let first = exchange(&mut stream, response).await;
+            if !first.starts_with("CONNECT") {
+                return (first, None);
+            }
+            (first, Some(exchange(&mut stream, response).await))
         };
-        let (response, (connect, request)) =
-            tokio::join!(client.get(format!("http://{server}/a").parse().unwrap()), serve);
-        assert_eq!(response.unwrap().status(), 204);
-        assert!(
-            connect.starts_with(&format!("CONNECT {server} ")) && connect.contains("Basic dTpw"),
-            "{connect}"
-        );
+        let request = request.uri("http://server.invalid:81/a").body(Default::default()).unwrap();
+        let (response, heads) = tokio::join!(client.request(request), serve);
+        assert_eq!(response.unwrap().status(), 200);
+        assert!(heads.0.contains("Basic dTpw"), "{heads:?}");
+        heads
+    }
+
+    #[tokio::test]
+    async fn a_plain_request_is_forwarded_without_a_tunnel() {
+        let (head, _) = heads_at_the_proxy(http::Request::builder()).await;
+        assert!(head.starts_with("GET http://server.invalid:81/a "), "{head}");
+        assert!(head.contains("host: server.invalid:81"), "{head}");
+    }
+
+    #[tokio::test]
+    async fn an_upgrade_goes_through_a_tunnel_and_only_the_proxy_sees_its_password() {
+        let (connect, request) =
+            heads_at_the_proxy(http::Request::builder().header("upgrade", "websocket")).await;
+        assert!(connect.starts_with("CONNECT server.invalid:81 "), "{connect}");
+        let request = request.unwrap();
         assert!(request.starts_with("GET /a ") && !request.contains("Basic"), "{request}");
     }
 }

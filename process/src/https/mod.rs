@@ -1,12 +1,13 @@
 //! The pooled client for outbound HTTP and HTTPS, as Go's `http.Client`.
 
 mod dialer;
+mod forward;
 mod proxy;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
@@ -16,10 +17,37 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
 pub use self::dialer::{Dialer, grpc_dialer};
+use self::forward::ProxyDialer;
 pub use self::proxy::{InvalidProxy, Proxy};
 
 /// A connection pool for `http` and `https` URLs. Clones share the pool.
-pub type Client = legacy::Client<HttpsConnector<Dialer>, Full<Bytes>>;
+#[derive(Clone, Debug)]
+pub struct Client {
+    pool: legacy::Client<HttpsConnector<Dialer>, Full<Bytes>>,
+    /// For the requests that a proxy forwards.
+    proxy_pool: legacy::Client<ProxyDialer, Full<Bytes>>,
+    proxy: Proxy,
+}
+
+impl Client {
+    /// Sends a request, whose URI must be absolute.
+    pub fn request(&self, mut request: Request<Full<Bytes>>) -> legacy::ResponseFuture {
+        let Some(proxy) = forward::proxy_for(&self.proxy, &request) else {
+            return self.pool.request(request);
+        };
+        if let Some(authorization) = proxy.basic_auth() {
+            request.headers_mut().insert(header::PROXY_AUTHORIZATION, authorization.clone());
+        }
+        self.proxy_pool.request(request)
+    }
+
+    /// Sends a GET request.
+    pub fn get(&self, uri: Uri) -> legacy::ResponseFuture {
+        let mut request = Request::default();
+        *request.uri_mut() = uri;
+        self.request(request)
+    }
+}
 
 /// How a [`Client`] connects. The default is HTTP/1.1 with no proxy and no timeout.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +99,11 @@ pub fn client(tls: ClientConfig, options: Options) -> Client {
     if let Some((interval, timeout)) = options.http2_keep_alive {
         client.http2_keep_alive_interval(interval).http2_keep_alive_timeout(timeout);
     }
-    client.build(connector(tls, options))
+    Client {
+        proxy_pool: client.build(ProxyDialer(Dialer::new(&tls, &options))),
+        proxy: options.proxy.clone(),
+        pool: client.build(connector(tls, options)),
+    }
 }
 
 /// The service that opens a [`Client`]'s connections, for callers with a pool of their own.

@@ -36,9 +36,9 @@ impl Proxy {
         Ok(Process(command.args(flags).env_clear().env(variable, &self.url).stdout(Stdio::null()).spawn()?))
     }
 
-    fn expect(&self, server: &str) -> Result<()> {
+    fn expect(&self, request: &str) -> Result<()> {
         let line = eventually("a request to the proxy", || self.requests.try_recv().context("none"))?;
-        ensure!(line == format!("CONNECT {server} HTTP/1.1"), "{line}");
+        ensure!(line == format!("{request} HTTP/1.1"), "{line}");
         Ok(())
     }
 }
@@ -63,13 +63,13 @@ fn the_scheduler_reaches_extenders_and_cloud_providers_through_the_proxy() -> Re
 
     let (plain, flags) = (Proxy::start()?, [&config, "--ops-bind-address=127.0.0.1:0"]);
     let _scheduler = plain.spawn("HTTP_PROXY", "windlass-scheduler", &flags)?;
-    plain.expect("extender.invalid:80")?;
+    plain.expect("POST http://extender.invalid/filter")?;
 
     let kubeconfig = format!("--kubeconfig={}", server.kubeconfig()?.display());
     let (secure, provider) = (Proxy::start()?, "--cloud-provider=externalgrpc");
     let flags = [&kubeconfig, "--leader-elect=false", "--ops-bind-address=127.0.0.1:0", provider, &cloud];
     let _autoscaler = secure.spawn("HTTPS_PROXY", "windlass-scheduler", &flags)?;
-    secure.expect("provider.invalid:8086")
+    secure.expect("CONNECT provider.invalid:8086")
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn the_hub_and_wladm_reach_a_member_through_the_proxy() -> Result<()> {
 
     let (proxy, flag) = (Proxy::start()?, format!("--member-kubeconfig={}", remote.display()));
     let _wladm = proxy.spawn("HTTPS_PROXY", "wladm", &[&join[..], &[&flag]].concat())?;
-    proxy.expect("member.invalid:6443")?;
+    proxy.expect("CONNECT member.invalid:6443")?;
 
     let flags = [format!("--member-kubeconfig={}", direct.display()), format!("--server={server}")];
     // It registers the member, and then fails because the hub has not reached it.
@@ -92,5 +92,5 @@ fn the_hub_and_wladm_reach_a_member_through_the_proxy() -> Result<()> {
     let (proxy, flags) =
         (Proxy::start()?, [&kubeconfig, "--leader-elect=false", "--ops-bind-address=127.0.0.1:0"]);
     let _manager = proxy.spawn("HTTPS_PROXY", "windlass-controller-manager", &flags)?;
-    proxy.expect("member.invalid:6443")
+    proxy.expect("CONNECT member.invalid:6443")
 }
