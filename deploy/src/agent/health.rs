@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 
 use crate::health::conditions::{self, Debouncer, State};
 use crate::health::round::{Checker, bounded};
-use crate::health::{Check, Failure, Outcome, Report, socket};
+use crate::health::{Check, Outcome, Report, socket};
 use crate::machine::ETC;
 use crate::node::Host;
 use crate::task::{HostWatch, spawn_restarting};
@@ -74,8 +74,8 @@ async fn run(client: Client, recorder: Recorder, current: HostWatch) -> Result<(
         let host = current.borrow().clone();
         let ((node, mut report), store) =
             tokio::join!(checker.run(&host, request.is_some()), crate::store::problems(&host));
-        if !store.is_empty() {
-            report.insert(Check::Store, store_needs_attention());
+        if let Some(problem) = store.into_iter().next() {
+            report.insert(Check::Store, Outcome::Failed(problem.failure));
         }
         // A worker checks the store only on request, so its condition and metric would be stale.
         let mut lasting = report.clone();
@@ -103,15 +103,6 @@ async fn run(client: Client, recorder: Recorder, current: HostWatch) -> Result<(
         }
         delay = if is_settled { INTERVAL } else { RETRY_INTERVAL }.mul_f64(rand::random_range(0.9..1.1));
     }
-}
-
-/// Without the details, whose sizes would change the condition in each round.
-fn store_needs_attention() -> Outcome {
-    Outcome::Failed(Failure::new(
-        "StoreNeedsAttention",
-        "the store has an alarm, or is short of quota or disk space",
-        "run `wladm store status` on a control plane, which names the member and the command",
-    ))
 }
 
 /// Writes those of `states` that the node does not have yet, and returns them.

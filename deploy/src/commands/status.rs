@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use crate::cluster::{self, connect};
 use crate::config::Component;
 use crate::files;
-use crate::health::{Check, Outcome, Report, conditions, readiness, socket};
+use crate::health::{Check, Failure, Outcome, Report, conditions, readiness, socket};
 use crate::machine::{API_PORT, Machine};
 use crate::network::readyz;
 use crate::node::members::Store;
@@ -44,7 +44,7 @@ pub async fn run() -> Result<()> {
         crate::store::problems(&host),
         readiness::problems(&host, &running)
     );
-    problems.extend([store, unready].concat());
+    problems.extend(store.iter().map(ToString::to_string).chain(unready));
     let is_cut_off = !control_plane && planes.iter().all(|(api, _)| api.is_err());
     show_control_planes(&host, planes, &mut problems);
     problems.extend(is_cut_off.then(|| crate::node::address::RECONNECT_HINT.to_owned()));
@@ -168,7 +168,9 @@ fn show_checks(report: &Report, problems: &mut Vec<String>) {
             Outcome::Failed(failure) => ("failed", &failure.reason),
         };
         println!("{:<24}{result:<18}{detail}", check.name());
-        problems.extend(outcome.failure().map(ToString::to_string));
+        // The store's problems are listed already, with their details.
+        let is_new = |failure: &&Failure| !problems.iter().any(|known| known.starts_with(&failure.cause));
+        problems.extend(outcome.failure().filter(is_new).map(ToString::to_string));
     }
     // Another problem is the reason, if there is one.
     if problems.is_empty() {

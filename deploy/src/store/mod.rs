@@ -4,5 +4,5 @@ mod quota;
 mod report;
 
 pub(crate) use self::quota::{apply_during_alarm, recover};
-pub use self::report::problems;
+pub(crate) use self::report::problems;
 pub(crate) use self::report::show;

@@ -1,9 +1,12 @@
 //! The status of the store's members, and the problems that follow from it.
 
+use std::fmt;
+
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use proto::etcd::{AlarmType, StatusResponse};
 
+use crate::health::Failure;
 use crate::machine::Machine;
 use crate::node::data_directory::DataDirectory;
 use crate::node::{Host, members};
@@ -18,9 +21,29 @@ pub(super) const RAISE_QUOTA: &str =
 /// Each control plane, with its member's status.
 pub(super) type Statuses<'a> = Vec<(&'a Machine, Result<StatusResponse>)>;
 
+/// A fault of the store.
+#[derive(Debug)]
+pub(crate) struct Problem {
+    /// Without sizes or the text of errors, so that a Node condition does not change with them.
+    pub failure: Failure,
+    details: String,
+}
+
+impl Problem {
+    fn new(reason: &str, cause: impl Into<String>, details: String, remedy: impl Into<String>) -> Self {
+        Self { failure: Failure::new(reason, cause, remedy), details }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}): {}", self.failure.cause, self.details, self.failure.remedy)
+    }
+}
+
 /// Reports alarms, a quota that is nearly used up and failing disks, each with its remedy. Members that do not respond
 /// are left out, and a worker reports nothing.
-pub async fn problems(host: &Host) -> Vec<String> {
+pub(crate) async fn problems(host: &Host) -> Vec<Problem> {
     if !host.machine.control_plane {
         return Vec::new();
     }
@@ -34,7 +57,7 @@ pub(crate) async fn show(host: &Host) -> Result<()> {
         println!("{name:<24}{role:<13}{size:<12}{quota:<12}{index:<12}{alarms}");
     };
     row(["MEMBER", "ROLE", "SIZE", "QUOTA", "RAFT INDEX", "ALARMS"]);
-    let mut problems = all_problems(host, &all);
+    let mut problems: Vec<_> = all_problems(host, &all).iter().map(Problem::to_string).collect();
     for (machine, status) in &all {
         match status {
             Ok(status) => {
@@ -96,7 +119,7 @@ pub(super) fn usage(status: &StatusResponse) -> String {
     }
 }
 
-fn all_problems(host: &Host, all: &Statuses<'_>) -> Vec<String> {
+fn all_problems(host: &Host, all: &Statuses<'_>) -> Vec<Problem> {
     let mut problems = diagnose(all);
     let data = DataDirectory::of(host).path;
     let size = responding(all).map(|(_, status)| status.db_size).max().unwrap_or(0);
@@ -104,46 +127,48 @@ fn all_problems(host: &Host, all: &Statuses<'_>) -> Vec<String> {
     let disk = nix::sys::statvfs::statvfs(&data).ok();
     let free = disk.and_then(|disk| i64::try_from(disk.blocks_available() * disk.fragment_size()).ok());
     if let Some(free) = free.filter(|free| *free < WAL_SEGMENT + size) {
-        problems.push(format!(
-            "the disk of {} has {} free, and the store needs {}: free some space there, but delete none of the \
-             store's files. The store then resumes by itself",
-            data.display(),
-            bytes(free),
-            bytes(WAL_SEGMENT + size)
+        problems.push(Problem::new(
+            "StoreDiskNearlyFull",
+            format!("the disk of {} is nearly full", data.display()),
+            format!("{} free, and the store needs {}", bytes(free), bytes(WAL_SEGMENT + size)),
+            "free some space there, but delete none of the store's files. The store then resumes by itself",
         ));
     }
     problems
 }
 
-fn diagnose(all: &Statuses<'_>) -> Vec<String> {
+fn diagnose(all: &Statuses<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     let largest = |is_affected: fn(&StatusResponse) -> bool| {
         responding(all).map(|(_, status)| status).filter(|one| is_affected(one)).max_by_key(|one| one.db_size)
     };
+    let remedy = format!("run `wladm store recover`, or {RAISE_QUOTA}");
     if let Some(status) = largest(|one| has_alarm(one, AlarmType::Nospace)) {
-        problems.push(format!(
-            "the store rejects writes since it exceeded its quota (alarm NOSPACE), and now holds {}: run \
-             `wladm store recover`, or {RAISE_QUOTA}",
-            usage(status)
-        ));
+        let cause = "the store rejects writes since it exceeded its quota";
+        let details = format!("alarm NOSPACE; it holds {}", usage(status));
+        problems.push(Problem::new("StoreQuotaExceeded", cause, details, remedy));
     } else if let Some(status) = largest(|one| uses(one, QUOTA_WARNING)) {
-        problems.push(format!(
-            "the store holds {}, at which it stops writes: run `wladm store recover`, or {RAISE_QUOTA}",
-            usage(status)
-        ));
+        let cause = "the store is near the quota at which it rejects writes";
+        problems.push(Problem::new("StoreNearQuota", cause, format!("it holds {}", usage(status)), remedy));
     }
     for (Machine { name, .. }, status) in responding(all) {
         let id = status.header.as_ref().map_or(0, |header| header.member_id);
         for error in &status.errors {
             if error.contains(&format!("memberID:{id} alarm:CORRUPT")) {
-                problems.push(format!(
-                    "the store rejects writes since its member on {name} was marked as damaged (alarm CORRUPT): \
-                     run `wladm store rebuild` there"
+                problems.push(Problem::new(
+                    "StoreMemberCorrupt",
+                    format!("the store rejects writes since its member on {name} was marked as damaged"),
+                    "alarm CORRUPT".to_owned(),
+                    format!("run `wladm store rebuild` on {name}"),
                 ));
             } else if !error.contains("alarm:") && !error.contains("no leader") {
-                problems.push(format!(
-                    "the store member on {name} cannot write to its disk ({error}): free some space there, or \
-                     repair the disk. The member then resumes by itself"
+                problems.push(Problem::new(
+                    "StoreDiskFailing",
+                    format!("the store member on {name} cannot write to its disk"),
+                    error.clone(),
+                    format!(
+                        "free some space on {name}, or repair its disk. The member then resumes by itself"
+                    ),
                 ));
             }
         }
@@ -176,8 +201,13 @@ mod tests {
         for (mebibytes, quota, error, expected) in [
             (89, 100, "etcdserver: no leader", None),
             (500, 0, "etcdserver: no leader", None),
-            (91, 100, "etcdserver: no leader", Some("91.0 MiB of its quota of 100.0 MiB, at which")),
-            (5, 2048, "memberID:2 alarm:NOSPACE ", Some("quota of 2.0 GiB: run `wladm store recover`")),
+            (
+                91,
+                100,
+                "etcdserver: no leader",
+                Some("rejects writes (it holds 91.0 MiB of its quota of 100.0 MiB)"),
+            ),
+            (5, 2048, "memberID:2 alarm:NOSPACE ", Some("quota of 2.0 GiB): run `wladm store recover`")),
             (5, 100, "memberID:1 alarm:CORRUPT ", Some("`wladm store rebuild`")),
         ] {
             let status = |member_id| StatusResponse {
@@ -190,7 +220,10 @@ mod tests {
             let all = [Ok(status(1)), Ok(status(2)), Err(anyhow::anyhow!("down"))].map(|one| (&machine, one));
             let found = diagnose(&all.into());
             assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
-            assert!(found.concat().contains(expected.unwrap_or_default()), "{found:?}");
+            for problem in found {
+                assert!(problem.to_string().contains(expected.unwrap()), "{problem}");
+                assert!(!problem.failure.cause.contains("MiB"), "{problem:?}");
+            }
         }
     }
 
@@ -200,7 +233,7 @@ mod tests {
         let errors = vec!["cannot write wal/1: No space left on device".to_owned()];
         let found = diagnose(&vec![(&machine, Ok(StatusResponse { errors, ..Default::default() }))]);
         assert!(
-            found[0].contains("on cp1 cannot write to its disk (cannot write wal/1: No space"),
+            found[0].to_string().contains("on cp1 cannot write to its disk (cannot write wal/1: No space"),
             "{found:?}"
         );
     }
