@@ -1,4 +1,4 @@
-# A pod with each kind of local volume, which binds a low port and changes its user.
+# A pod with a terminal and each kind of local volume, which binds a low port and changes its user.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: data}
@@ -13,6 +13,7 @@ spec:
   containers:
   - name: main
     image: example/web:1
+    tty: true
     command: [sh, -c, httpd -p 80 -u 65534 -h /www && echo started && exec sleep 1000000]
     volumeMounts:
     - {name: config, mountPath: /greeting, subPath: greeting}
@@ -21,6 +22,7 @@ spec:
     - {name: memory, mountPath: /memory}
     - {name: data, mountPath: /data}
     - {name: host, mountPath: /host}
+    - {name: socket, mountPath: /socket}
   volumes:
   - {name: config, configMap: {name: web}}
   - {name: secret, secret: {secretName: web}}
@@ -28,3 +30,4 @@ spec:
   - {name: memory, emptyDir: {medium: Memory}}
   - {name: data, persistentVolumeClaim: {claimName: data}}
   - {name: host, hostPath: {path: /srv/private}}
+  - {name: socket, hostPath: {path: /run/dbus/system_bus_socket}}

@@ -88,7 +88,8 @@ fn reconcile(host: &Host, is_replaced: bool) -> Result<bool> {
     }
     let Ok(_lock) = node::lock() else { return Ok(false) };
     let refresh = || {
-        match runtime::refresh(host) {
+        // An upgrade of the host can bring a policy for containers, and the new configuration then labels them.
+        match node::selinux::install(host).and_then(|()| runtime::refresh(host)) {
             Ok(notes) => notes.iter().for_each(|note| warn!("{note}")),
             // A new binary still needs its restart, and reads the present file.
             Err(error) => {

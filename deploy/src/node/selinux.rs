@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::Host;
 use super::runtime::{cni, installed};
@@ -20,7 +20,8 @@ const SOURCE: &str = "/var/lib/selinux/windlass.cil";
 /// The module as last installed. Installing one rebuilds the whole policy, which is slow.
 const INSTALLED: &str = "/etc/windlass/selinux.cil";
 /// The host's directories whose labels the module changes.
-const RELABELLED: [&str; 3] = ["/usr/lib/cni", "/run/windlass", "/var/lib/windlass/containerd"];
+const RELABELLED: [&str; 4] =
+    ["/etc/windlass", "/usr/lib/cni", "/run/windlass", "/var/lib/windlass/containerd"];
 /// Directories that containerd uses. If wladm or a component creates one, it has its parent's label, not the policy's.
 const INHERITING: [&str; 4] = [cni::PRIVATE, "/etc/cni", "/opt/cni", "/var/log/pods"];
 
@@ -39,6 +40,10 @@ pub(crate) fn is_enabled() -> bool {
     Path::new(ENFORCE).exists()
 }
 
+fn is_enforcing() -> bool {
+    fs::read_to_string(ENFORCE).is_ok_and(|mode| mode.trim() == "1")
+}
+
 /// Whether the loaded policy has the types for containers, without which no labelled container starts.
 pub(crate) fn has_container_policy() -> bool {
     ["system_u:system_r:container_t:s0", "system_u:object_r:container_var_lib_t:s0"].into_iter().all(is_valid)
@@ -46,9 +51,11 @@ pub(crate) fn has_container_policy() -> bool {
 
 /// What keeps Windlass from running under this host's policy, each with its remedy.
 pub(crate) fn problems() -> Vec<String> {
-    let Ok(mode) = fs::read_to_string(ENFORCE) else { return Vec::new() };
+    if !is_enabled() {
+        return Vec::new();
+    }
     let policy = Policy {
-        is_enforcing: mode.trim() == "1",
+        is_enforcing: is_enforcing(),
         has_containers: has_container_policy(),
         has_unconfined: is_valid("unconfined_u:unconfined_r:unconfined_t:s0"),
         has_restorecon: installed::find("restorecon").is_some(),
@@ -58,7 +65,7 @@ pub(crate) fn problems() -> Vec<String> {
 }
 
 /// Installs the module if the host needs it and lacks this version, and labels the directories that containerd uses.
-pub(super) fn install(host: &Host) -> Result<()> {
+pub(crate) fn install(host: &Host) -> Result<()> {
     // A lab's nodes share the machine's policy.
     if host.supervisor == Supervisor::Lab || host.path("/") != Path::new("/") || !has_container_policy() {
         return Ok(());
@@ -70,7 +77,13 @@ pub(super) fn install(host: &Host) -> Result<()> {
         files::write_public(Path::new(SOURCE), MODULE)?;
         let outcome = tool("semodule", &["--install", SOURCE]);
         files::remove(Path::new(SOURCE))?;
-        outcome.context("cannot install the SELinux module")?;
+        if let Err(error) = outcome {
+            ensure!(!is_enforcing(), "cannot install the SELinux module: {error:#}");
+            eprintln!(
+                "Warning: cannot install the SELinux module, which is needed in enforcing mode: {error:#}"
+            );
+            return Ok(());
+        }
         restore_labels(&RELABELLED)?;
         files::write_public(Path::new(INSTALLED), MODULE)?;
     }

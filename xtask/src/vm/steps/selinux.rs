@@ -9,7 +9,7 @@ pub(in crate::vm) fn confine(guests: &[Guest]) -> Result<()> {
     let guest = &guests[0];
     guest.expect("getenforce", "Enforcing")?;
     guest.run("mkdir -p /srv/private; echo private >/srv/private/file; wlctl apply -f /root/selinux.yaml")?;
-    guest.poll("wlctl logs confined | grep -x started")?;
+    guest.poll("wlctl logs confined | grep ^started")?;
     guest.expect("ps -o label= -p $(pgrep -fx 'sleep 1000000')", "system_u:system_r:container_t:s0:c1,c2")?;
     guest.run(
         "wlctl exec confined -- sh -ec 'cat /greeting /secret/api-key; touch /empty/a /memory/a /data/a'",
