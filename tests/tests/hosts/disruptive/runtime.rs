@@ -1,11 +1,24 @@
-//! A host's containerd among leftovers, edits by hand, new runtimes and its own upgrade.
+//! A host's containerd behind a proxy, among leftovers, edits by hand, new runtimes and its own upgrade.
 
 use anyhow::{Context, Result, ensure};
 use windlass_tests::lab::{Lab, eventually, expect};
 
-use crate::{example_image, rejected};
+use crate::{config, example_image, rejected};
 
 const LEFTOVER: &str = r#"{"cniVersion": "0.3.1", "name": "other", "plugins": [{"type": "absent"}]}"#;
+/// A second interface with a routing table of its own, on which a registry and an HTTP proxy listen.
+const SIDE_NETWORK: &str = r#"
+ip link add side type veth peer side-peer; ip link set side-peer up; ip link set side up
+ip address add 198.51.100.1/24 dev side
+ip route add default via 198.51.100.254 table 100; ip rule add from 198.51.100.1 table 100
+cd /var/lib
+echo '{version: 0.1, storage: {inmemory: {}}, http: {addr: "198.51.100.1:5000"}}' >registry.yaml
+printf 'Listen 198.51.100.1\nPort 3128\nBasicAuth user secret\nLogFile "/var/lib/proxy.log"\n' >proxy.conf
+setsid -f docker-registry serve registry.yaml >/dev/null 2>&1
+setsid -f tinyproxy -d -c proxy.conf >/dev/null 2>&1
+"#;
+const BEHIND_PROXY: &str = "proxy: {http: 'http://user:secret@198.51.100.1:3128'}
+registries: {registry.invalid: {mirrors: ['http://198.51.100.1:5000']}}";
 
 #[test]
 fn containerd_follows_its_host() -> Result<()> {
@@ -17,10 +30,10 @@ fn containerd_follows_its_host() -> Result<()> {
         std::fs::write(&file, script)?;
         lab.wladm(&format!("exec cp1 -- sh -e {}", file.display()))
     };
-    let runs = |name: &str, spec: &str| {
+    let runs = |name: &str, image: &str, spec: &str| {
         let pod = format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, \
-             spec: {{containers: [{{name: web, image: 'example/web:1'}}], {spec}}}}}"
+             spec: {{containers: [{{name: web, image: '{image}'}}], {spec}}}}}"
         );
         eventually("the pod's admission", || lab.apply("default", &pod))?;
         lab.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=120s"))
@@ -30,11 +43,19 @@ fn containerd_follows_its_host() -> Result<()> {
         "mkdir -p /etc/cni/net.d /var/lib/sbin; echo '{LEFTOVER}' >/etc/cni/net.d/10-containerd-net.conflist
          cp /usr/bin/containerd /var/lib/sbin; mount --bind /var/lib/sbin /usr/local/sbin"
     ))?;
-    lab.wladm_on("cp1", "init")?;
+    shell(SIDE_NETWORK)?;
+    lab.wladm_on("cp1", &format!("init --config {}", config(directory.path(), BEHIND_PROXY)?))?;
     lab.set_kubeconfig(&lab.wladm_on("cp1", "kubeconfig admin --group system:masters")?)?;
     lab.wladm_on("cp1", &format!("image load {}", example_image(directory.path())?))?;
-    runs("before", "")?;
+    runs("before", "example/web:1", "")?;
+    expect(&lab.kubectl("get pod before -o jsonpath={.status.hostIP}")?, "10.234.26.11")?;
     rejected(lab.wladm_on("cp1", "image remove example/web:1"), &["default/before"])?;
+
+    let push = "ctr --address /run/windlass/containerd/containerd.sock -n k8s.io images push --plain-http \
+                198.51.100.1:5000/web:1 docker.io/example/web:1";
+    eventually("the registry", || shell(push))?;
+    runs("pulled", "registry.invalid/web:1", "")?;
+    shell("grep http://198.51.100.1:5000/v2/web/manifests/ /var/lib/proxy.log")?;
 
     shell("printf '[debug]\\nlevel = \"warn\"\\n' >>/etc/windlass/containerd.toml")?;
     lab.wladm_on("cp1", "config apply")?;
@@ -43,7 +64,7 @@ fn containerd_follows_its_host() -> Result<()> {
         "cd /var/lib/sbin; for file in {newer}/*; do cp $file new; mv new $(basename $file); done
          printf '#!/bin/sh\\nexec runc \"$@\"\\n' >new; chmod +x new; mv new crun"
     ))?;
-    runs("after", "runtimeClassName: crun")?;
+    runs("after", "example/web:1", "runtimeClassName: crun")?;
     let config = shell("cat /etc/windlass/containerd.toml")?;
     ensure!(config.contains("version = 3") && config.contains("level = \"warn\""), "{config}");
     expect(&lab.kubectl("get pod before -o jsonpath={.status.containerStatuses[0].restartCount}")?, "0")
