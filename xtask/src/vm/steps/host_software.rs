@@ -47,9 +47,9 @@ pub(in crate::vm) fn swap(guests: &[Guest]) -> Result<()> {
          wlctl rollout status daemonset/client --timeout=500s",
     )?;
     on_all(guests, |guest| {
-        guest.run("grep -rl canary-$((6*7))-secre[t] /var/lib/kubelet/pods; echo canary-$((6*7))-public >/dev/shm/canary")?;
-        // The write fails once nothing is left to reclaim.
-        guest.run("for _ in 1 2 3; do echo 3G >/sys/fs/cgroup/system.slice/memory.reclaim || true; done")?;
+        guest.run("grep -rl canary-$((6*7))-secre[t] /var/lib/kubelet/{pods,memory}; echo canary-$((6*7))-public >/dev/shm/canary")?;
+        // The write fails once nothing is left to reclaim, or goes on for as long as the services page their code in.
+        guest.run("timeout 300 sh -c 'echo 3G >/sys/fs/cgroup/system.slice/memory.reclaim' || true")?;
         let swap = String::from_utf8_lossy(&fs::read(guest.machine.file("swap"))?).into_owned();
         ensure!(swap.contains("canary-42-public"), "{} has not swapped the other file out", guest.name);
         ensure!(!swap.contains("canary-42-secret"), "the swap of {} has the Secret", guest.name);
