@@ -1,4 +1,4 @@
-# What windlass-ingress may do. A control plane's agent applies it once there is an Ingress or the Gateway API.
+# What the ingress's controller may do. A control plane's agent applies it once there is an Ingress or the Gateway API.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -59,8 +59,9 @@ metadata:
   name: windlass:ingress
   namespace: windlass-ingress
 rules:
+# The load balancers, and the proxies' copies of Secrets.
 - apiGroups: [""]
-  resources: [services]
+  resources: [secrets, services]
   verbs: [create, delete, patch]
 # ACME challenges and, with --exclusive-hosts, which namespace holds which host.
 - apiGroups: [""]
@@ -68,7 +69,7 @@ rules:
   verbs: [create, delete, list, patch, watch]
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
-  verbs: [create, patch]
+  verbs: [create, delete, patch]
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
   verbs: [create, get, update]

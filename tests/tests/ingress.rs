@@ -189,7 +189,7 @@ fn the_ingress_runs_on_control_planes_only_and_without_privileges() -> Result<()
         let field =
             |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("absent").trim();
         let found = ["Uid:", "Groups:", "CapPrm:", "CapBnd:", "NoNewPrivs:"].map(field).join(" ");
-        expect(&found, "65521\t65521\t65521\t65521  0000000000000400 0000000000000400 1")
+        expect(&found, "65522\t65522\t65522\t65522  0000000000000400 0000000000000400 1")
     })
 }
 
@@ -257,6 +257,23 @@ mod disruptive {
             let path = ".status.parents[0].conditions[*]['status','observedGeneration']";
             expect(&site.field("httproute/site", path)?, "True True 2 2")
         })?;
-        eventually("one backend", || reaches("green"))
+        eventually("one backend", || reaches("green"))?;
+
+        let spec = json!({"gatewayClassName": "site", "listeners": [listener]});
+        let version = "gateway.networking.k8s.io/v1";
+        site.apply(
+            json!({"apiVersion": version, "kind": "Gateway", "metadata": {"name": "other"}, "spec": spec}),
+        )?;
+        let other = site.field("gateway/other", ".status.addresses[0].value")?;
+        eventually("another Gateway with the same listener", || {
+            expect(&curl(&other, "--no-fail http://site.test:8080/")?, "no route")
+        })?;
+        reaches("green")?;
+        site.kubectl("delete gateways --all")?;
+        eventually("their addresses to be freed", || {
+            let left = site.lab.kubectl("-n windlass-ingress get services,endpointslices -o name")?;
+            ensure!(!left.contains("gw-"), "{left}");
+            Ok(())
+        })
     }
 }

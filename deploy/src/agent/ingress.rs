@@ -1,4 +1,4 @@
-//! Activates the host's windlass-ingress once the cluster has an Ingress or the Gateway API.
+//! Activates the host's windlass-ingress once the cluster has an Ingress, the Gateway API or chosen nodes.
 
 use anyhow::Result;
 use client::{Client, ListOptions, RawKind, Target};
@@ -9,40 +9,64 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use tracing::debug;
 
 use crate::cluster;
-use crate::node::ingress;
+use crate::cluster::record::Cluster;
+use crate::node::Host;
+use crate::node::ingress::{self, CONTROLLER, PROXY};
 use crate::task::HostWatch;
 
 const GATEWAY_CLASSES: &str = "metadata.name=gatewayclasses.gateway.networking.k8s.io";
 
-/// Activates the ingress when it is needed. Returns when it is disabled, or a watch ends.
+/// Activates the ingress when it is needed. Returns when its settings change, or a watch ends.
 pub(super) async fn run(client: Client, mut current: HostWatch) -> Result<()> {
-    if !ingress::is_wanted(&current.borrow()) {
-        ingress::deactivate(&current.borrow())?;
-        current.wait_for(ingress::is_wanted).await?;
-    }
-    let host = current.borrow().clone();
-    let activation = async {
-        let crds = Target::of::<CustomResourceDefinition>();
-        let is_needed = tokio::select! {
-            found = wait_for_event(&client, Target::of::<Ingress>(), "", RawKind::Added) => found?,
-            found = wait_for_event(&client, crds, GATEWAY_CLASSES, RawKind::Added) => found?,
-        };
-        if !is_needed {
-            return Ok(());
-        }
-        cluster::ingress::grant(&client).await?;
-        // The balancer shares this thread, and must not wait for the disk.
-        tokio::task::spawn_blocking(move || ingress::activate(&host)).await??;
-        debug!("activated the ingress");
-        // The ingress's permissions are deleted with its namespace; the next run applies them again.
-        let own = format!("metadata.name={}", cluster::ingress::NAMESPACE);
-        wait_for_event(&client, Target::of::<Namespace>(), &own, RawKind::Deleted).await.map(drop)
+    let settings = |host: &Host| {
+        (ingress::has_controller(host), ingress::has_proxy(host), ingress::proxy_nodes(&host.cluster))
     };
-    let disabled = async { current.wait_for(|host| !ingress::is_wanted(host)).await.map(drop) };
+    let host = current.borrow().clone();
+    let changed = async { current.wait_for(|new| settings(new) != settings(&host)).await.map(drop) };
     tokio::select! {
-        ended = activation => ended,
-        disabled = disabled => Ok(disabled?),
+        ended = activate(&client, &host) => ended,
+        changed = changed => Ok(changed?),
     }
+}
+
+async fn activate(client: &Client, host: &Host) -> Result<()> {
+    if !ingress::has_controller(host) {
+        write_kubeconfigs(host).await?;
+        return std::future::pending().await;
+    }
+    let crds = Target::of::<CustomResourceDefinition>();
+    // Workers cannot see whether there are routes, so their proxies start at once and need their permissions.
+    let is_needed = ingress::chosen_nodes(&host.cluster).is_some()
+        || CONTROLLER.is_active(host)
+        || tokio::select! {
+            found = wait_for_event(client, Target::of::<Ingress>(), "", RawKind::Added) => found?,
+            found = wait_for_event(client, crds, GATEWAY_CLASSES, RawKind::Added) => found?,
+        };
+    if !is_needed {
+        return Ok(());
+    }
+    // Not the host's copy: after a downtime, that may name nodes which are no longer chosen.
+    let record = Cluster::fetch(client).await?;
+    cluster::ingress::grant(client, &ingress::proxy_nodes(&record), ingress::chosen_nodes(&record).is_none())
+        .await?;
+    write_kubeconfigs(host).await?;
+    debug!("activated the ingress");
+    // The ingress's permissions are deleted with its namespace; the next run applies them again.
+    let own = format!("metadata.name={}", cluster::ingress::NAMESPACE);
+    wait_for_event(client, Target::of::<Namespace>(), &own, RawKind::Deleted).await.map(drop)
+}
+
+async fn write_kubeconfigs(host: &Host) -> Result<()> {
+    let (all, host) =
+        ([(CONTROLLER, ingress::has_controller(host)), (PROXY, ingress::has_proxy(host))], host.clone());
+    // The balancer shares this thread, and must not wait for the disk.
+    let write = move || {
+        all.into_iter().try_for_each(|(identity, is_wanted)| match is_wanted {
+            true => identity.activate(&host),
+            false => identity.deactivate(&host),
+        })
+    };
+    tokio::task::spawn_blocking(write).await?
 }
 
 /// True at the first event of that `kind` about an object that `fields` selects; false if the watch ends before.

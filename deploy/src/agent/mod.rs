@@ -54,13 +54,13 @@ pub async fn run() -> Result<()> {
     containerd::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);
     health::spawn(&client, &current, &drain).await;
+    let own = (client.clone(), current.clone());
+    spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
     let last = current.clone();
     if control_plane {
         crate::backup::spawn(&current, &drain);
         let own = current.clone();
         spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));
-        let own = (client.clone(), current.clone());
-        spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
         let approver = approver::Approver { client, current, claimed: Default::default() };
         let own = approver.clone();
         spawn_restarting(&drain, "claims", move || own.clone().bind_claims());

@@ -1,25 +1,31 @@
 //! The objects of the built-in ingress: its IngressClass and, once it is used, its namespace and RBAC.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use client::{Client, DeleteRequest, ListOptions, Raw, Target, WriteOptions};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
+use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, Role, RoleBinding};
 use serde_json::{Value, json};
 
 use super::MANAGED_BY;
 use crate::config::{BuiltIn, Component, Config};
 
 const CLASS: &str = "windlass";
-/// Holds the ingress's Service, EndpointSlices, Lease and ConfigMaps, so that it may write no others.
+/// Holds the ingress's Services, EndpointSlices, Lease, ConfigMaps and copies of Secrets, so that it may write no others.
 pub(crate) const NAMESPACE: &str = "windlass-ingress";
 const MANIFEST: &str = include_str!("../../manifests/ingress.yaml");
+const PROXY_MANIFEST: &str = include_str!("../../manifests/ingress-proxy.yaml");
+const REPLICA_MANIFEST: &str = include_str!("../../manifests/ingress-replica.yaml");
 const ACME_MANIFEST: &str = include_str!("../../manifests/acme.yaml");
 
 /// Creates the class; one that exists is not changed. If the ingress is disabled, deletes class and namespace.
 pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
     let (classes, all) = (Target::of::<IngressClass>(), ListOptions::default());
     if !config.has(BuiltIn::Ingress) {
+        delete_if_managed(client, &Target::of::<ClusterRoleBinding>().named("windlass:ingress-proxy"))
+            .await?;
         delete_if_managed(client, &classes.named(CLASS)).await?;
         return delete_if_managed(client, &Target::of::<Namespace>().named(NAMESPACE)).await;
     }
@@ -52,9 +58,45 @@ pub(super) async fn reconcile_acme(client: &Client, config: &Config) -> Result<(
     delete_if_managed(client, &Target::of::<ClusterRoleBinding>().named("windlass:acme-controller")).await
 }
 
-/// Applies the namespace and the permissions.
-pub(crate) async fn grant(client: &Client) -> Result<()> {
-    super::apply_manifest(client, MANIFEST).await
+/// The user of the proxy on a node. It has permissions only while that node is chosen.
+pub(crate) fn proxy_user(node: &str) -> String {
+    format!("windlass:ingress-proxy:{node}")
+}
+
+/// Applies the namespace, the controller's permissions, and those of the proxies on `nodes` and no others.
+pub(crate) async fn grant(client: &Client, nodes: &BTreeSet<String>, are_control_planes: bool) -> Result<()> {
+    super::apply_manifest(client, MANIFEST).await?;
+    let subject = |node: &String| json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": proxy_user(node)});
+    for mut object in api::yaml::documents(PROXY_MANIFEST)? {
+        if let Some(subjects) = object.get_mut("subjects") {
+            *subjects = nodes.iter().map(subject).collect();
+        }
+        super::apply(client, &object).await?;
+    }
+    for node in nodes {
+        super::apply_manifest(client, &REPLICA_MANIFEST.replace("$NODE", node)).await?;
+    }
+    let selector = if are_control_planes { super::CONTROL_PLANE_LABEL } else { "" };
+    let list = json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"namespace": NAMESPACE, "name": "nodes"},
+        "data": {"names": Vec::from_iter(nodes.iter().cloned()).join("\n"), "selector": selector},
+    });
+    super::apply(client, &list).await?;
+    revoke_others(client, nodes).await
+}
+
+async fn revoke_others(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
+    for kind in [Target::of::<RoleBinding>(), Target::of::<Role>()] {
+        let all = kind.in_namespace(NAMESPACE);
+        for object in parse(&client.list(&all, &ListOptions::default()).await?.items)? {
+            let name = object["metadata"]["name"].as_str().unwrap_or_default();
+            if name.strip_prefix(&proxy_user("")).is_some_and(|node| !nodes.contains(node)) {
+                delete_if_managed(client, &all.clone().named(name)).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether the class may become the default. Not where another controller may be at work: many serve Ingresses without

@@ -118,6 +118,7 @@ async fn apply(client: &Client, object: &Value) -> Result<()> {
         Some("Namespace") => Target::of::<Namespace>(),
         Some("ClusterRole") => Target::of::<ClusterRole>(),
         Some("ClusterRoleBinding") => Target::of::<ClusterRoleBinding>(),
+        Some("ConfigMap") => Target::of::<k8s_openapi::api::core::v1::ConfigMap>().in_namespace(namespace),
         Some("Role") => Target::of::<Role>().in_namespace(namespace),
         Some("RoleBinding") => Target::of::<RoleBinding>().in_namespace(namespace),
         other => bail!("no manifest of ours has the kind {other:?}"),

@@ -49,7 +49,8 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
         PathBuf::from(STORE_DATA),
         PAUSE_ARCHIVE.into(),
         runtime::images::PINNED.into(),
-        node::ingress::DIRECTORY.into(),
+        node::ingress::CONTROLLER.directory.into(),
+        node::ingress::PROXY.directory.into(),
         node::store_user::DIRECTORY.into(),
     ];
     if let Some(host) = &found {

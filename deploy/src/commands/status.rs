@@ -51,6 +51,10 @@ pub async fn run() -> Result<()> {
     match nodes {
         Ok(nodes) => {
             show_nodes(&nodes);
+            problems.extend(
+                ingress::missing_nodes(&host.cluster, |name| nodes.iter().any(|node| node.name() == name))
+                    .filter(|_| *control_plane),
+            );
             problems.extend(node_problems(&nodes, name, matches!(report, Ok(Some(_)))));
         }
         Err(error) => problems.push(format!("cannot read the nodes: {error:#}")),

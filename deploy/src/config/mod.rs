@@ -3,6 +3,7 @@
 mod acme;
 pub mod containerd;
 mod document;
+mod ingress;
 mod proxy;
 mod registry;
 mod validate;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::acme::Acme;
 pub use self::containerd::ContainerdConfig;
+pub use self::ingress::{GatewayAddresses, IngressConfig};
 pub use self::proxy::HttpProxy;
 pub use self::registry::{DEFAULT_REGISTRY, Registry};
 use crate::text::Text;
@@ -47,6 +49,9 @@ pub struct Config {
     /// Whether Services of type LoadBalancer get the nodes' addresses. If unset, that depends on the cluster's age.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_load_balancer: Option<bool>,
+    /// Not serialized when unset, as an earlier wladm rejects the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<IngressConfig>,
     /// The CA for the certificates of Ingresses. Not serialized when unset, as an earlier wladm rejects the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
@@ -274,6 +279,7 @@ impl Default for Config {
             cluster_domain: "cluster.local".to_owned(),
             load_balancer_range: None,
             node_load_balancer: None,
+            ingress: None,
             acme: None,
             cloud_provider: None,
             virtual_ip: None,

@@ -106,6 +106,8 @@ fn a_mistake_is_named() {
         ("acme: {directory: 'https://ca.test/'}", "acceptTermsOfService"),
         ("acme: {directory: 'https://ca.test/', acceptTermsOfService: true, email: me}", "acme: email"),
         ("acme: {directory: 'https://ca.test/', acceptTermsOfService: true, ca: x}", "acme: ca"),
+        ("ingress: {nodes: [Edge_1]}", "not a node name"),
+        ("ingress: {nodes: [edge]}\ndisable: [ingress]", "no effect"),
         ("acme: {directory: 'https://ca.test/', acceptTermsOfService: true}\ndisable: [ingress]", "needs"),
         ("profile: cis", "expected `default` or `hardened`"),
         ("backup: {keep: 0}", "backup.keep"),

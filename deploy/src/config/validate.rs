@@ -25,6 +25,13 @@ impl Config {
             self.node_load_balancer != Some(true) || !self.has_load_balancer_range(),
             "give nodeLoadBalancer: true or loadBalancerRange, not both"
         );
+        if let Some(ingress) = &self.ingress {
+            ingress.validate().context("ingress")?;
+            ensure!(
+                self.has(BuiltIn::Ingress),
+                "the section ingress has no effect while the ingress is disabled"
+            );
+        }
         if let Some(acme) = &self.acme {
             acme.validate().context("acme")?;
             ensure!(
@@ -176,6 +183,7 @@ impl Config {
 fn is_reserved(component: Component, name: &str) -> bool {
     match component {
         Component::Store | Component::Ingress if name == "run-as-user" => true,
+        Component::Ingress if matches!(name, "role" | "gateway-addresses") => true,
         Component::Store => {
             matches!(name, "name" | "data-dir" | "wal-dir" | "listen-client-urls" | "listen-peer-urls")
                 || name.starts_with("initial-") && name != "initial-corrupt-check"

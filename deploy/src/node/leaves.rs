@@ -23,8 +23,10 @@ pub(crate) const ADMIN: &str = "admin";
 pub(crate) const STORE_CLIENT: &str = "store-client";
 /// The identity of API servers towards aggregated API servers.
 pub(crate) const FRONT_PROXY: &str = "front-proxy-client";
-/// The identity of windlass-ingress, which reads Secrets.
+/// The identity of the ingress's controller, which reads all Secrets.
 pub(crate) const INGRESS_CLIENT: &str = "ingress-client";
+/// The identity of the ingress's proxy on this host.
+pub(crate) const INGRESS_PROXY_CLIENT: &str = "ingress-proxy-client";
 /// The proxy's user.
 pub(crate) const PROXY_USER: &str = "system:kube-proxy";
 /// The kubeconfig with [`ADMIN`], which is in `system:masters` in every profile.
@@ -69,6 +71,10 @@ pub(crate) fn required_by(host: &Host) -> Vec<Leaf> {
         requested("kubelet", Signer::KubeletServing, Subject { addresses: own.clone(), ..node }),
         requested("proxy-client", Signer::Client, Subject::user(PROXY_USER, None)),
     ];
+    if super::ingress::has_proxy(host) {
+        let subject = Subject::user(&crate::cluster::ingress::proxy_user(name), None);
+        leaves.push(requested(INGRESS_PROXY_CLIENT, Signer::Client, subject));
+    }
     if !host.machine.control_plane {
         return leaves;
     }

@@ -19,7 +19,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn service(host: &Host, service: &Service) -> Result<()> {
     match service.name.as_str() {
         "apiserver" => api_server(host, SocketAddr::new(host.machine.address, API_PORT)).await,
-        "ingress" if !ingress::is_active(host) => Ok(()),
+        "ingress" | ingress::CONTROLLER_SERVICE if ingress::is_dormant(host, service) => Ok(()),
         services::AGENT => api_server(host, LOCAL_API).await,
         services::CONTAINERD => match Containerd::of(host) {
             Some(containerd) => UnixStream::connect(containerd.socket).map(drop).context(containerd.socket),
@@ -60,6 +60,7 @@ fn endpoint(service: &Service) -> Option<(String, &'static str)> {
         "kubelet" => 10248,
         "proxy" => 10256,
         "ingress" => 10244,
+        ingress::CONTROLLER_SERVICE => ingress::CONTROLLER_OPS_PORT,
         _ => return None,
     };
     let address = flag("--ops-bind-address=").map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned);

@@ -40,7 +40,11 @@ pub fn all(host: &Host) -> Vec<Service> {
     let (servers, clients): (Vec<_>, Vec<_>) =
         components(host).partition(|component| *component <= Component::Apiserver);
     let of = |list: Vec<Component>| list.into_iter().map(|one| component(host, one));
-    container_runtime(host).into_iter().chain(of(servers)).chain([agent(host)]).chain(of(clients)).collect()
+    let (clients, proxy) = clients.into_iter().partition(|component| *component != Component::Ingress);
+    let controller = ingress::has_controller_service(host)
+        .then(|| ingress::controller_service(component(host, Component::Ingress)));
+    let all = container_runtime(host).into_iter().chain(of(servers)).chain([agent(host)]);
+    all.chain(of(clients)).chain(controller).chain(of(proxy)).collect()
 }
 
 /// containerd and the import of the pause image, unless the user runs the runtime.
@@ -336,6 +340,7 @@ fn reserved_ports(host: &Host) -> Flags {
     } else {
         (NODES.to_owned(), Some(CONTROL_PLANES.to_owned()))
     };
+    let node = comma_separated([&*node].into_iter().chain(ingress::target_ports(&host.cluster)));
     let mut flags = vec![("reserved-node-ports", node)];
     flags.extend(control_plane.map(|ports| ("reserved-control-plane-ports", ports)));
     flags

@@ -26,7 +26,7 @@ pub(crate) fn prepare_ca(directory: &Path) -> Result<&'static str> {
         "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": LIFETIME_SECONDS,
     }});
     fs::write(directory.join("pebble.json"), config.to_string())?;
-    Ok("nodeLoadBalancer: true\n\
+    Ok("nodeLoadBalancer: true\ningress: {nodes: [cp1, worker1]}\n\
          acme: {directory: 'https://127.0.0.1:14000/dir', acceptTermsOfService: true, email: a@example.test, caFile: pebble.crt}")
 }
 
@@ -35,9 +35,9 @@ pub(crate) fn it_gets_an_address_and_a_certificate(lab: &Lab, directory: &Path, 
     let address =
         |node| lab.kubectl(&format!("get node {node} -o jsonpath={{.status.addresses[0].address}}"));
     let (cp1, worker1) = (address("cp1")?, address("worker1")?);
-    let root = start_ca(lab, directory, &cp1)?;
-    lab.wladm_on("cp1", &format!("image load {image}"))?;
-    lab.kubectl("cordon worker1")?;
+    let root = start_ca(lab, directory, &worker1)?;
+    lab.wladm_on("worker1", &format!("image load {image}"))?;
+    lab.kubectl("cordon cp1")?;
     lab.kubectl(&format!("apply -f {ROOT}/deploy/example/web.yaml"))?;
     wait_for_addresses(lab, "web", &format!("{cp1} {worker1}"))?;
     wait_for_page(lab, "worker1", &format!("http://{cp1}/"))?;
@@ -48,14 +48,32 @@ pub(crate) fn it_gets_an_address_and_a_certificate(lab: &Lab, directory: &Path, 
         |page: String| page.lines().find(|line| line.starts_with("Serial Number")).map(str::to_owned);
     let first = serial(wait_for_page(lab, "worker1", &site)?);
     wait_for_event(lab, "web", "port 80 is used by the built-in ingress on node cp1")?;
-    wait_for_addresses(lab, "web", &worker1)?;
-    wait_for_page(lab, "cp1", &format!("http://{worker1}/"))?;
+    wait_for_addresses(lab, "web", "")?;
+    proxies_read_only_the_named_secrets(lab)?;
 
     mistakes_get_events(lab)?;
     eventually("a renewed certificate", || {
         ensure!(serial(curl(lab, "worker1", &site)?) != first, "still {first:?}");
         Ok(())
     })
+}
+
+/// The site of [`it_gets_an_address_and_a_certificate`], whose short-lived certificate can no longer be renewed.
+pub(crate) fn a_worker_serves_it_without_the_api(lab: &Lab) -> Result<()> {
+    let site = format!("--insecure --resolve {HOST}:443:127.0.0.1 https://{HOST}/");
+    curl(lab, "worker1", &site)?;
+    lab.kill("worker1", "ingress")?;
+    wait_for_page(lab, "worker1", &site).map(drop)
+}
+
+fn proxies_read_only_the_named_secrets(lab: &Lab) -> Result<()> {
+    let on =
+        |node: &str, arguments: &str| lab.kubectl(&format!("--as windlass:ingress-proxy:{node} {arguments}"));
+    let copies = on("worker1", "-n windlass-ingress get secrets -o name")?;
+    ensure!(copies.starts_with("secret/tls-default-shop-") && copies.lines().count() == 1, "{copies}");
+    rejected(on("worker1", "get secret web"), &["cannot get"])?;
+    rejected(on("worker1", "get secrets -A"), &["cannot list"])?;
+    rejected(on("worker2", "-n windlass-ingress get secrets"), &["cannot list"])
 }
 
 fn mistakes_get_events(lab: &Lab) -> Result<()> {

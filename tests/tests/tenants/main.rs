@@ -24,6 +24,7 @@ mod disruptive {
                 "apiserver",
                 "scheduler",
                 "controller-manager",
+                "ingress-controller",
                 "ingress",
                 "agent",
                 "kubelet",

@@ -13,7 +13,7 @@ use crate::machine::{API_PORT, LOCAL_API, STORE_PEER_PORT, STORE_PORT};
 use crate::network::endpoint::Endpoint;
 use crate::network::firewall::{Firewall, Hook};
 use crate::network::probes;
-use crate::node::{Host, services};
+use crate::node::{Host, ingress, services};
 use crate::text::comma_separated;
 
 const KUBELET_PORT: u16 = 10250;
@@ -42,6 +42,7 @@ pub(super) fn in_use(host: &Host) -> Findings {
     let ports = services::components(host).flat_map(|component| of(component).iter().copied());
     let mut problems: Vec<_> = ports
         .chain([LOCAL_API.port()])
+        .chain(ingress::has_controller_service(host).then_some(ingress::CONTROLLER_OPS_PORT))
         .filter(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err())
         .map(|port| format!("TCP port {port} is in use: stop what `ss -tlnp sport = {port}` shows"))
         .collect();

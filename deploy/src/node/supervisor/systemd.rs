@@ -21,7 +21,7 @@ macro_rules! units {
 }
 
 /// The unit files, in the order in which they start.
-const UNITS: [(&str, &str); 10] = units![
+const UNITS: [(&str, &str); 11] = units![
     "containerd",
     "pause-image",
     "store",
@@ -31,6 +31,7 @@ const UNITS: [(&str, &str); 10] = units![
     "controller-manager",
     "kubelet",
     "proxy",
+    "ingress-controller",
     "ingress"
 ];
 /// Units here hide the package's, so that installing or removing it changes nothing that runs.
@@ -249,6 +250,7 @@ mod tests {
         let (mut host, binaries) = (crate::node::Host::example(Path::new("/")), tempfile::tempdir().unwrap());
         host.binaries.directory = binaries.path().to_owned();
         fs::write(binaries.path().join("windlass-ingress"), "").unwrap();
+        host.cluster.defaults = crate::cluster::record::CURRENT_DEFAULTS;
         let services = crate::node::services::all(&host);
         assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), UNITS.map(|(name, _)| name));
     }

@@ -5,11 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::projection::PartialMetadata;
 use client::{Key, ReflectorEvent, Target};
 
-use super::objects::core::{Crd, HostRecord, Namespace, Node, Secret, Service, ServiceStatus, Slice};
+use super::objects::copies::{self, SecretCopy};
+use super::objects::core::{
+    HostRecord, Namespace, Node, NodeChoice, NodeList, Secret, Service, ServiceStatus, Slice,
+};
+use super::objects::crd::Crd;
 use super::objects::gateway::{self, GROUP, Gateway, Grant, Route, Status, TlsPolicy};
 use super::objects::ingress::{self, Ingress, IngressStatus};
 use super::objects::referenced::{Content, Data, Referent};
 use super::objects::{Spec, Store, Text};
+use super::options::Role;
 use super::publish::exposure::NAME;
 
 /// A kind that is watched.
@@ -20,10 +25,14 @@ pub(crate) enum Kind {
     Service,
     EndpointSlice,
     Secret,
+    /// The copies of what routes name, which `--role=all` neither makes nor reads.
+    SecretCopy,
     Node,
     Namespace,
     /// The ConfigMaps that record which namespace holds which hosts.
     HostRecord,
+    /// The ConfigMap that names the nodes which may have replicas.
+    NodeList,
     /// The ConfigMap of pending ACME challenges.
     Challenges,
     GatewayApi(GatewayApiKind),
@@ -90,11 +99,14 @@ impl GatewayApiKind {
 
 #[derive(Default)]
 pub(crate) struct Cluster {
+    pub role: Role,
+    node_list: Store<NodeList>,
     pub ingress_classes: Store<ingress::Class>,
     pub ingresses: Store<Ingress, IngressStatus>,
     pub services: Store<Spec<Service>, ServiceStatus>,
     pub slices: Store<Slice>,
-    pub secrets: Store<Secret>,
+    secrets: Store<Secret>,
+    pub copies: Store<SecretCopy>,
     pub nodes: Store<Node>,
     pub namespaces: Store<Namespace>,
     /// `None` until they are listed, which they are only with `--exclusive-hosts`.
@@ -133,7 +145,8 @@ impl Cluster {
             Kind::Ingress => self.ingresses.apply(event),
             Kind::Service => self.services.apply(event),
             Kind::Secret => self.secrets.apply(event),
-            Kind::Node => self.nodes.apply(event),
+            Kind::SecretCopy => self.copies.apply(event),
+            Kind::Node => self.nodes.apply(event) && matches!(event, ReflectorEvent::Replaced(..)),
             Kind::Namespace => self.namespaces.apply(event),
             Kind::HostRecord => self.host_records.get_or_insert_default().apply(event),
             Kind::GatewayApi(GatewayApiKind::GatewayClass) => self.gateway_classes.apply(event),
@@ -146,6 +159,7 @@ impl Cluster {
             }
             Kind::GatewayApi(GatewayApiKind::TlsRoute) => self.tls_routes.apply(event),
             Kind::GatewayApi(GatewayApiKind::TcpRoute) => self.tcp_routes.apply(event),
+            Kind::NodeList => self.node_list.apply(event),
             Kind::Challenges => self.challenges.apply(event),
             Kind::Crd(api_kind) => self.crds[api_kind as usize].apply(event),
         };
@@ -159,10 +173,10 @@ impl Cluster {
             Kind::Ingress => ("networking.k8s.io", "v1", "ingresses"),
             Kind::Service => ("", "v1", "services"),
             Kind::EndpointSlice => ("discovery.k8s.io", "v1", "endpointslices"),
-            Kind::Secret => ("", "v1", "secrets"),
+            Kind::Secret | Kind::SecretCopy => ("", "v1", "secrets"),
             Kind::Node => ("", "v1", "nodes"),
             Kind::Namespace => ("", "v1", "namespaces"),
-            Kind::HostRecord | Kind::Challenges => ("", "v1", "configmaps"),
+            Kind::HostRecord | Kind::NodeList | Kind::Challenges => ("", "v1", "configmaps"),
             Kind::Crd(_) => ("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
             Kind::GatewayApi(api_kind) => {
                 (GROUP, self.crds[api_kind as usize].iter().next()?.1.body.version()?, api_kind.resource())
@@ -170,11 +184,51 @@ impl Cluster {
         };
         let (group, version, resource) = (group.into(), version.into(), resource.into());
         let target = Target { group, version, resource, ..Target::default() };
-        Some(if matches!(kind, Kind::HostRecord | Kind::Challenges) {
-            target.in_namespace(NAME)
-        } else {
-            target
-        })
+        let is_own = matches!(kind, Kind::HostRecord | Kind::NodeList | Kind::Challenges | Kind::SecretCopy)
+            || kind == Kind::EndpointSlice && self.role == Role::Controller;
+        Some(if is_own { target.in_namespace(NAME) } else { target })
+    }
+
+    /// The nodes that may have replicas. Without a list, those are the control planes.
+    pub(crate) fn node_choice(&self) -> Option<&NodeChoice> {
+        self.node_list.iter().map(|(_, list)| &list.body.data).find(|choice| choice.names().next().is_some())
+    }
+
+    /// Whether a list of nodes leaves this one out.
+    pub(crate) fn excludes(&self, node: &str) -> bool {
+        self.node_choice().is_some_and(|choice| choice.names().all(|name| name != node))
+    }
+
+    /// The certificate and key of a TLS Secret.
+    pub(crate) fn tls_secret(&self, key: &Key) -> Option<&Content> {
+        match self.role {
+            Role::Proxy => self.copy(&copies::of_certificate(key)),
+            Role::All | Role::Controller => self.secrets.get(key).map(|secret| &secret.body.0),
+        }
+    }
+
+    /// Whether this process reads the referent itself, rather than its copy.
+    pub(crate) fn is_fetched(&self, referent: &Referent) -> bool {
+        self.role != Role::Proxy || matches!(referent, Referent::DnsName(_))
+    }
+
+    /// A referent's content; `None` until it is read or copied.
+    pub(crate) fn content(&self, referent: &Referent) -> Option<Result<&Content, &String>> {
+        match self.is_fetched(referent) {
+            true => self.referenced.get(referent).map(Result::as_ref),
+            false => self.copy(&copies::of_referent(referent)?).map(Ok),
+        }
+    }
+
+    pub(crate) fn copy(&self, key: &Key) -> Option<&Content> {
+        self.copies.get(key).map(|copy| &copy.body.0)
+    }
+
+    /// Whether the installed GatewayClass CRD has `status.supportedFeatures` in its present form.
+    pub(crate) fn stores_features(&self) -> bool {
+        self.crds[GatewayApiKind::GatewayClass as usize]
+            .iter()
+            .any(|(_, crd)| crd.body.has_supported_features())
     }
 
     /// The routes of each kind.

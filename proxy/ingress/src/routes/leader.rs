@@ -1,4 +1,4 @@
-//! The leader's loop, which writes statuses, events, host records and the LoadBalancer Service.
+//! The leader's loop, which writes statuses, events, host records, copies of Secrets and the LoadBalancer Services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,8 +16,9 @@ use super::cluster::{Cluster, GatewayApiKind};
 use super::objects::Text;
 use super::objects::gateway::GROUP;
 use super::objects::ingress::MANAGER;
+use super::options::Role;
 use super::plan::{Classes, Ports, Report, Warning};
-use super::publish::{self, exposure, hosts, status};
+use super::publish::{self, copies, exposure, gateway_services, hosts, status};
 use super::state::Shared;
 
 /// The pause between two passes, which batches a burst of changes.
@@ -60,7 +61,7 @@ impl Leader {
                 let state = self.shared.state.lock();
                 state.report.as_ref().map_or((Vec::new(), true), |report| {
                     (
-                        self.writes(&state.cluster, report),
+                        self.writes(&state.cluster, report, state.is_complete),
                         self.record_events(&state.cluster, report, &mut recorded, &recorder),
                     )
                 })
@@ -73,10 +74,20 @@ impl Leader {
         }
     }
 
-    fn writes(&self, cluster: &Cluster, report: &Report) -> Vec<publish::Write> {
+    fn writes(&self, cluster: &Cluster, report: &Report, is_complete: bool) -> Vec<publish::Write> {
         let mut writes = hosts::records(cluster, &report.holdings);
         writes.extend(exposure::lost_replicas(cluster));
-        writes.extend(exposure::service(cluster, &report.ports).filter(|_| self.has_load_balancer));
+        if cluster.role == Role::Controller {
+            writes.extend(copies::updates(cluster, report));
+        }
+        let shared_ports =
+            Vec::from_iter(report.ports.iter().copied().filter(|port| !self.ports.is_dedicated(*port)));
+        writes.extend(exposure::service(cluster, &shared_ports).filter(|_| self.has_load_balancer));
+        writes.extend(gateway_services::updates(cluster, &report.gateway));
+        if is_complete {
+            writes.extend(copies::deletions(cluster, report));
+            writes.extend(gateway_services::deletions(cluster, &report.gateway));
+        }
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         writes.extend(status::gateway_api(cluster, &report.gateway, self.has_load_balancer, &now));
         let addresses =

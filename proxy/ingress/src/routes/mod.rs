@@ -2,34 +2,35 @@
 //!
 //! Without an API server the last table stays in force.
 
+mod builder;
 mod cluster;
 mod fetch;
+mod journal;
 mod leader;
 mod objects;
+mod options;
 mod plan;
 mod publish;
 mod state;
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{ArgAction, Args};
+use client::Client;
 use client::leader::LeaseOptions;
-use client::{Client, Key};
 use process::Drain;
 use process::health::Check;
-use tokio::time::{Instant, sleep, timeout};
-use tracing::debug;
+use tokio::time::{sleep, timeout};
 
-use self::fetch::Fetchers;
+use self::builder::Builder;
 use self::leader::Leader;
-use self::plan::{ExternalNetwork, Ports, Settings};
+pub use self::options::Options;
+use self::options::{GatewayAddresses, Role};
+use self::plan::{Ports, Settings};
 use self::publish::exposure::{self, Replica};
-use self::state::{Shared, State};
+use self::state::Shared;
 use crate::serve::{PortStatus, Server};
 
 /// The name of the Lease, and its namespace.
@@ -38,47 +39,6 @@ pub const LEASE: &str = exposure::NAME;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for a stopping replica to mark its endpoint as not ready, and again for the proxies to see that.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the first table waits for its referents, instead of responding 503 without them.
-const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Flags of the controller.
-#[derive(Args, Clone, Debug)]
-#[group(id = "routes")]
-pub struct Options {
-    /// Port on which Ingresses are served over HTTP.
-    #[arg(long, default_value_t = 80, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-    http_port: u16,
-    /// Port on which Ingresses are served over HTTPS.
-    #[arg(long, default_value_t = 443, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-    https_port: u16,
-    /// Additional ports that Gateway listeners may bind on this host.
-    #[arg(long, default_value = "8000-8999", value_name = "PORT[-PORT],...", value_delimiter = ',', value_parser = port_range)]
-    gateway_ports: Vec<RangeInclusive<u16>>,
-    /// Name of this Node, if it differs from the host name.
-    #[arg(long, value_name = "NAME")]
-    hostname_override: Option<String>,
-    /// Addresses of this host to publish in statuses, at most one of each IP family. Without any, none is published.
-    #[arg(long, value_name = "IP[,IP]", value_delimiter = ',')]
-    node_ip: Vec<IpAddr>,
-    /// Publish the address of a Service of type LoadBalancer in place of the hosts' addresses.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
-    load_balancer: bool,
-    /// Serve a host only from the namespace that named it first, for as long as an Ingress or route there names it.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
-    exclusive_hosts: bool,
-    /// Addresses outside the cluster that ExternalName Services and auth-url annotations may lead to.
-    #[arg(long, default_value = "public", value_name = "public|none|CIDR,...", value_delimiter = ',')]
-    external_networks: Vec<ExternalNetwork>,
-    /// Let ExternalName Services and auth-url annotations name Services of other namespaces.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
-    cross_namespace_backends: bool,
-    /// Honour the annotation ssl-passthrough, with which a backend terminates TLS itself.
-    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
-    enable_ssl_passthrough: bool,
-    /// TLS Secret for the hosts that have no certificate of their own.
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_key)]
-    default_ssl_certificate: Option<Key>,
-}
 
 /// Why the controller cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +47,12 @@ pub enum Error {
     /// The HTTP and HTTPS ports are equal.
     #[error("--http-port and --https-port must differ")]
     SamePort,
+    /// A leader must not act on objects from before a restart.
+    #[error("--cache-dir needs --role=proxy")]
+    CacheRole,
+    /// A Gateway could be given the HTTP or HTTPS port.
+    #[error("--gateway-target-ports must not contain --http-port or --https-port")]
+    TargetPorts,
     /// Two node addresses have the same family, but a replica has one EndpointSlice for each.
     #[error("--node-ip takes at most one address of each IP family")]
     NodeAddresses,
@@ -109,6 +75,9 @@ pub fn start(
     if options.http_port == options.https_port {
         return Err(Error::SamePort);
     }
+    if options.cache_dir.is_some() && options.role != Role::Proxy {
+        return Err(Error::CacheRole);
+    }
     if [true, false]
         .iter()
         .any(|v4| options.node_ip.iter().filter(|address| address.is_ipv4() == *v4).count() > 1)
@@ -119,13 +88,31 @@ pub fn start(
         Some(name) => name,
         None => nix::unistd::gethostname().map_err(Error::Hostname)?.to_string_lossy().to_lowercase(),
     };
-    let ports = Ports { http: options.http_port, https: options.https_port, gateway: options.gateway_ports };
+    let dedicated =
+        (options.gateway_addresses == GatewayAddresses::Dedicated).then_some(options.gateway_target_ports);
+    if dedicated
+        .as_ref()
+        .is_some_and(|range| range.contains(&options.http_port) || range.contains(&options.https_port))
+    {
+        return Err(Error::TargetPorts);
+    }
+    let ports = Ports {
+        http: options.http_port,
+        https: options.https_port,
+        gateway: options.gateway_ports,
+        dedicated,
+    };
     let controller = Controller {
-        shared: Arc::new(Shared { is_exclusive: options.exclusive_hosts, ..Shared::default() }),
+        shared: Arc::new(Shared {
+            is_exclusive: options.exclusive_hosts,
+            cache_directory: options.cache_dir,
+            ..Shared::default()
+        }),
         client: client.clone(),
         server: server.clone(),
         drain: drain.clone(),
     };
+    controller.shared.state.lock().cluster.role = options.role;
     controller.shared.state.lock().cache.settings = Settings {
         external_networks: options.external_networks,
         cross_namespace_backends: options.cross_namespace_backends,
@@ -137,10 +124,14 @@ pub fn start(
         ports: ports.clone(),
         has_load_balancer: options.load_balancer,
     };
-    drain.spawn_until_drain("election", leader.run_election(client.clone(), lease, drain.clone()));
-    let replica = Replica { node, addresses: options.node_ip, ..Replica::default() };
-    drain.spawn("replica", controller.clone().announce(replica));
-    drain.spawn_until_drain("table", controller.build(ports, synced));
+    if options.role != Role::Proxy {
+        drain.spawn_until_drain("election", leader.run_election(client.clone(), lease, drain.clone()));
+    }
+    if options.role != Role::Controller {
+        let replica = Replica { node, addresses: options.node_ip, ..Replica::default() };
+        drain.spawn("replica", controller.clone().announce(replica));
+    }
+    drain.spawn_until_drain("table", Builder::new(controller, ports).run(synced));
     Ok(())
 }
 
@@ -153,45 +144,6 @@ struct Controller {
 }
 
 impl Controller {
-    async fn build(self, ports: Ports, synced: Check) {
-        let mut fetchers = Fetchers::default();
-        let mut startup_deadline = None;
-        loop {
-            let started = Instant::now();
-            if self.try_build(&ports, &mut fetchers, &mut startup_deadline) {
-                startup_deadline = Some(started);
-                synced.pass();
-                self.shared.changed.send_replace(());
-                // A stream of changes takes at most half of the thread.
-                sleep(started.elapsed()).await;
-                self.shared.stale.notified().await;
-            } else {
-                let _ = timeout(RETRY_INTERVAL, self.shared.stale.notified()).await;
-            }
-        }
-    }
-
-    /// Until `deadline`, which the first build sets, a table is not served while a referent is unread.
-    fn try_build(&self, ports: &Ports, fetchers: &mut Fetchers, deadline: &mut Option<Instant>) -> bool {
-        let (started, mut state) = (Instant::now(), self.shared.state.lock());
-        state.report = None;
-        if !self.shared.watch(&mut state, &self.client, &self.drain) {
-            return false;
-        }
-        let State { cluster, cache, report, .. } = &mut *state;
-        let (table, new) = plan::build(cluster, ports, self.shared.is_exclusive, cache);
-        fetchers.reconcile(&new.referents, &self.shared, &self.client, &self.drain);
-        cluster.referenced.retain(|referent, _| new.referents.contains(referent));
-        let may_wait = started < *deadline.get_or_insert(started + FIRST_FETCH_TIMEOUT);
-        if may_wait && cluster.referenced.len() < new.referents.len() {
-            return false;
-        }
-        self.server.replace(table);
-        debug!(ports = ?new.ports, took = ?started.elapsed(), "replaced the routing table");
-        *report = Some(new);
-        true
-    }
-
     /// Keeps this replica's EndpointSlices current, and marks them as not ready at the drain.
     async fn announce(self, mut replica: Replica) {
         let (mut ports, mut changed) = (self.server.ports(), self.shared.changed.subscribe());
@@ -231,21 +183,12 @@ impl Controller {
             // Ports of the table that the server has yet to try are not withdrawn.
             let is_tried = |port: &u16| replica.bound.contains(port) || replica.errors.contains_key(port);
             let is_settled = state.report.as_ref().is_some_and(|report| report.ports.iter().all(is_tried));
-            if is_settled { exposure::own_slices(&state.cluster, replica) } else { Vec::new() }
+            if is_settled && !state.is_restored() {
+                exposure::own_slices(&state.cluster, replica)
+            } else {
+                Vec::new()
+            }
         };
         publish::send(&self.client, writes).await
-    }
-}
-
-fn object_key(text: &str) -> Result<Key, &'static str> {
-    let parts = text.split_once('/').filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty());
-    parts.map(|(namespace, name)| Key::new(namespace, name)).ok_or("must be NAMESPACE/NAME")
-}
-
-fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    match (first.parse(), last.parse()) {
-        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
-        _ => Err("write a port or a range of ports, as 8080 or 8000-8999".to_owned()),
     }
 }

@@ -1,9 +1,11 @@
 //! The state that the controller's tasks share, and the reflectors that keep it current.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::projection::PartialMetadata;
 use client::{Client, ListOptions, ReflectorEvent, Target};
 use parking_lot::Mutex;
 use process::Drain;
@@ -11,7 +13,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, GatewayApiKind, Invalidated, Kind};
+use super::journal::Journal;
 use super::objects::gateway::GROUP;
+use super::options::Role;
 use super::plan::{BuildCache, CONTROLLER, Classes, Report, challenges};
 
 /// How long a Gateway API kind or a ConfigMap may fail to be listed before the table is built without them.
@@ -21,6 +25,7 @@ const OPTIONAL_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Shared {
     /// The value of `--exclusive-hosts`.
     pub is_exclusive: bool,
+    pub cache_directory: Option<PathBuf>,
     pub state: Mutex<State>,
     /// Signals that the table must be rebuilt.
     pub stale: Notify,
@@ -34,6 +39,8 @@ pub(super) struct State {
     pub cache: BuildCache,
     /// The report of the served table; `None` before the first, and while lists are awaited.
     pub report: Option<Report>,
+    /// Whether every kind had been listed when the report was made.
+    pub is_complete: bool,
     watches: BTreeMap<Kind, Watch>,
 }
 
@@ -42,12 +49,37 @@ struct Watch {
     drain: Drain,
     /// When the watch started, until its first list arrives.
     pending: Option<Instant>,
+    journal: Option<Journal>,
+    /// Whether the journal stands in for the first list.
+    is_restored: bool,
+}
+
+impl State {
+    /// Fills the kinds that are not listed yet from their journals. Returns whether there was any.
+    pub(super) fn restore(&mut self) -> bool {
+        let mut is_changed = false;
+        for (kind, watch) in
+            self.watches.iter_mut().filter(|(_, watch)| watch.pending.is_some() && !watch.is_restored)
+        {
+            if let Some(Ok(objects)) = watch.journal.as_ref().map(Journal::read) {
+                tracing::info!(?kind, "no list from the API server yet; using the cached objects");
+                self.cluster.apply(*kind, &ReflectorEvent::Replaced(objects, String::new()));
+                (watch.is_restored, is_changed) = (true, true);
+            }
+        }
+        is_changed
+    }
+
+    /// Whether some objects are from before the restart.
+    pub(super) fn is_restored(&self) -> bool {
+        self.watches.values().any(|watch| watch.is_restored)
+    }
 }
 
 impl Shared {
     /// Starts and stops watches as the cluster needs them. Returns whether the caches are complete.
     pub(super) fn watch(self: &Arc<Self>, state: &mut State, client: &Client, drain: &Drain) -> bool {
-        let State { cluster, watches, .. } = state;
+        let State { cluster, watches, is_complete, .. } = state;
         let obsolete: Vec<_> = watches
             .extract_if(.., |kind, watch| cluster.target(*kind).as_ref() != Some(&watch.target))
             .collect();
@@ -62,30 +94,54 @@ impl Shared {
             let Some(target) = cluster.target(kind).filter(|_| !watches.contains_key(&kind)) else {
                 continue;
             };
-            let watch = Watch { target: target.clone(), drain: drain.child(), pending: Some(Instant::now()) };
-            let (shared, client) = (self.clone(), client.clone());
+            let journal = self.cache_directory.as_ref().map(|directory| Journal::new(directory, kind));
+            let watch = Watch {
+                target: target.clone(),
+                drain: drain.child(),
+                pending: Some(Instant::now()),
+                journal,
+                is_restored: false,
+            };
+            let (shared, client, options) = (self.clone(), client.clone(), list_options(cluster, kind));
             watch.drain.spawn_until_drain("watch", async move {
-                client::list_and_watch(&client, &target, &list_options(kind), |event| {
-                    shared.apply(kind, &event)
-                })
-                .await;
+                client::list_and_watch(&client, &target, &options, |event| shared.apply(kind, &event)).await;
             });
             watches.insert(kind, watch);
         }
+        *is_complete = watches.values().all(|watch| watch.pending.is_none());
         watches.iter().all(|(kind, watch)| {
-            watch.pending.is_none_or(|since| {
-                matches!(kind, Kind::GatewayApi(_) | Kind::HostRecord | Kind::Challenges)
-                    && since.elapsed() > OPTIONAL_LIST_TIMEOUT
-            })
+            watch.is_restored
+                || watch.pending.is_none_or(|since| {
+                    matches!(kind, Kind::GatewayApi(_) | Kind::HostRecord | Kind::Challenges | Kind::NodeList)
+                        && since.elapsed() > OPTIONAL_LIST_TIMEOUT
+                })
         })
     }
 
     fn apply(&self, kind: Kind, event: &ReflectorEvent) {
         let mut guard = self.state.lock();
-        let State { cluster, cache, watches, .. } = &mut *guard;
+        if kind == Kind::Node && is_about_other_node(event, &guard.cluster) {
+            return;
+        }
+        let State { cluster, cache, watches, report, .. } = &mut *guard;
         let Some(watch) = watches.get_mut(&kind) else { return };
-        watch.pending = None;
-        match cluster.apply(kind, event) {
+        (watch.pending, watch.is_restored) = (None, false);
+        // Nodes are many, and no route depends on them.
+        let empty = ReflectorEvent::Replaced(Vec::new(), String::new());
+        watch
+            .journal
+            .iter_mut()
+            .for_each(|journal| journal.record(if kind == Kind::Node { &empty } else { event }));
+        let choice = (kind == Kind::NodeList).then(|| cluster.node_choice().cloned());
+        let invalidated = cluster.apply(kind, event);
+        if choice.is_some_and(|old| old.as_ref() != cluster.node_choice())
+            && let Some(nodes) = watches.remove(&Kind::Node)
+        {
+            // Nothing is published until the Nodes are listed again.
+            nodes.drain.begin();
+            *report = None;
+        }
+        match invalidated {
             Invalidated::Nothing => {}
             Invalidated::Table => {
                 if kind == Kind::EndpointSlice {
@@ -108,23 +164,37 @@ impl Shared {
 fn needed_kinds(cluster: &Cluster, is_exclusive: bool) -> Vec<Kind> {
     let mut kinds = vec![Kind::IngressClass, Kind::Ingress, Kind::GatewayApi(GatewayApiKind::GatewayClass)];
     kinds.extend(GatewayApiKind::ALL.map(Kind::Crd));
+    kinds.extend((cluster.role != Role::All).then_some(Kind::SecretCopy));
     let classes = Classes::of(cluster);
     let has_gateways =
-        cluster.gateway_classes.iter().any(|(_, object)| &*object.body.spec.controller_name == CONTROLLER);
+        cluster.gateway_classes.iter().any(|(_, object)| &*object.body.spec.controller_name == CONTROLLER)
+            || super::publish::gateway_services::all(cluster).next().is_some();
     if has_gateways {
         kinds.extend(GatewayApiKind::ALL.map(Kind::GatewayApi).into_iter().chain([Kind::Namespace]));
     }
     if has_gateways || cluster.ingresses.iter().any(|(_, object)| classes.select(&object.body).is_some()) {
-        kinds.extend([Kind::Service, Kind::EndpointSlice, Kind::Secret, Kind::Node, Kind::Challenges]);
+        kinds.extend([Kind::Service, Kind::EndpointSlice, Kind::Node, Kind::NodeList, Kind::Challenges]);
+        kinds.extend((cluster.role != Role::Proxy).then_some(Kind::Secret));
         kinds.extend(is_exclusive.then_some(Kind::HostRecord));
     }
     kinds
 }
 
-fn list_options(kind: Kind) -> ListOptions {
+/// Whether the event is a change of a Node that is not chosen. No selector can express several names.
+fn is_about_other_node(event: &ReflectorEvent, cluster: &Cluster) -> bool {
+    let ReflectorEvent::Changed(change) = event else { return false };
+    PartialMetadata::parse(&change.object).is_some_and(|node| cluster.excludes(&node.key.name))
+}
+
+fn list_options(cluster: &Cluster, kind: Kind) -> ListOptions {
     let (labels, fields) = match kind {
         Kind::Secret => ("", "type=kubernetes.io/tls".to_owned()),
-        Kind::Node => ("node-role.kubernetes.io/control-plane", String::new()),
+        Kind::SecretCopy => (super::objects::copies::LABEL, String::new()),
+        Kind::Node => (
+            cluster.node_choice().map_or("node-role.kubernetes.io/control-plane", |choice| &choice.selector),
+            String::new(),
+        ),
+        Kind::NodeList => ("", "metadata.name=nodes".to_owned()),
         Kind::HostRecord => (super::publish::hosts::LABEL, String::new()),
         Kind::Challenges => ("", format!("metadata.name={}", challenges::CONFIG_MAP)),
         Kind::Crd(api_kind) => ("", format!("metadata.name={}.{GROUP}", api_kind.resource())),

@@ -64,7 +64,7 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
     // A token of its own, as polling the port's would take a lock that all threads share.
     let closing = port.closing.child_token();
     let (shared, activity) = (worker.shared.clone(), Arc::new(Activity::new()));
-    if shared.options.proxy_protocol_from.iter().any(|network| network.contains(&peer.ip().to_canonical())) {
+    if shared.features.proxy_protocol_from.iter().any(|network| network.contains(&peer.ip().to_canonical())) {
         let header = timeout(shared.options.header_timeout, proxy_protocol::read(&mut stream)).await;
         match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(client) => peer = client.unwrap_or(peer),
@@ -89,7 +89,8 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
         Ok(opened) => opened,
         Err(error) => return debug!(%peer, %error, "connection ended before its first request"),
     };
-    let origin = Origin::new(peer.ip(), port.address.port(), port.tls.is_some());
+    let public_port = port.listener.load().routes.public_port.unwrap_or(port.address.port());
+    let origin = Origin::new(peer.ip(), public_port, port.tls.is_some());
     let (listener, tunnel) = (port.listener.clone(), Mutex::default());
     let client = Arc::new(Client { worker, listener, origin, server_name, activity, tunnel });
     let served = match mode {
@@ -132,7 +133,10 @@ async fn open_tls(
     options: &Options,
 ) -> io::Result<Opened> {
     let mut socket = ClientSocket::new(stream, activity.clone(), options.send_timeout);
-    let handshake = if port.listener.load().routes.has_passthrough() {
+    let may_pass_through = |listener: &Listener| {
+        listener.routes.has_passthrough() || listener.tls.as_ref().is_some_and(|all| all.is_empty())
+    };
+    let handshake = if may_pass_through(&port.listener.load()) {
         let (hello, read) = tls::read_hello(&mut socket).await?;
         let name = tls::host_name(hello.client_hello().server_name().unwrap_or_default());
         if let Some(rule) = port.listener.load().routes.passthrough(&name) {
@@ -141,6 +145,13 @@ async fn open_tls(
                 mode: Mode::Passthrough(rule.clone(), read),
                 server_name: None,
             });
+        }
+        // As a plain TCP proxy does: a TLS alert would look like the backend's.
+        let certificates = port.listener.load().tls.clone();
+        if certificates
+            .is_none_or(|all| all.select(&name, hello.client_hello().signature_schemes()).is_none())
+        {
+            return Err(io::Error::other("no route or certificate for the server name"));
         }
         StartHandshake::from_parts(hello, socket).into_stream(acceptor.config().clone())
     } else {

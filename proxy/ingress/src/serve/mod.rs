@@ -50,7 +50,7 @@ use tracing::{info, warn};
 use self::accept::{BoundPort, Dispatcher};
 use self::access_log::AccessLog;
 use self::metrics::Metrics;
-pub use self::options::Options;
+pub use self::options::{Features, Options};
 use self::workers::{Shared, Workers};
 use crate::table::{Listener, Table};
 
@@ -100,11 +100,22 @@ impl Server {
         access_log: Box<dyn Write + Send>,
         drain: &Drain,
     ) -> io::Result<Self> {
+        Self::start_with_features(options, Features::default(), registry, access_log, drain)
+    }
+
+    /// Like [`Server::start_with`], with optional features.
+    pub fn start_with_features(
+        options: Options,
+        features: Features,
+        registry: &Registry,
+        access_log: Box<dyn Write + Send>,
+        drain: &Drain,
+    ) -> io::Result<Self> {
         let metrics = Metrics::register(registry).map_err(io::Error::other)?;
         let log = options.access_log.then(|| AccessLog::start(access_log, metrics.dropped_lines.clone()));
         let server = Self(Arc::new(Inner {
             connection_permits: Arc::new(Semaphore::new(options.max_connections as usize)),
-            shared: Arc::new(Shared { options, metrics, log: log.transpose()? }),
+            shared: Arc::new(Shared { options, features, metrics, log: log.transpose()? }),
             connections: TaskTracker::new(),
             status: watch::Sender::default(),
             state: Mutex::default(),

@@ -23,13 +23,6 @@ pub struct Options {
     /// CIDRs of proxies whose X-Forwarded-* and Forwarded headers are kept; those of other clients are replaced.
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = Networks::parse_one)]
     pub trusted_proxies: Vec<IpNet>,
-    /// CIDRs of load balancers whose connections start with a PROXY protocol header, version 1 or 2.
-    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = Networks::parse_one)]
-    pub proxy_protocol_from: Vec<IpNet>,
-    /// Compress text responses for clients that accept gzip.
-    #[arg(long, action = clap::ArgAction::Set, default_value = "false", value_name = "BOOL")]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub gzip: bool,
     /// Write a line of JSON for each request to standard output.
     #[arg(long, action = clap::ArgAction::Set, default_value = "false", value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -80,6 +73,20 @@ pub struct Options {
     /// How long requests in flight may take to finish when their port closes or the process shuts down.
     #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = timeout)]
     pub drain_timeout: Duration,
+}
+
+/// The optional features of the data plane. [`Options`] is exhaustive, so new flags go here.
+#[derive(Args, Clone, Debug, Default)]
+#[group(skip)]
+#[non_exhaustive]
+pub struct Features {
+    /// CIDRs of load balancers whose connections start with a PROXY protocol header, version 1 or 2.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = Networks::parse_one)]
+    pub proxy_protocol_from: Vec<IpNet>,
+    /// Compress text responses for clients that accept gzip.
+    #[arg(long, action = clap::ArgAction::Set, default_value = "false", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub gzip: bool,
 }
 
 impl Default for Options {

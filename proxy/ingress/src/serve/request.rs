@@ -148,7 +148,7 @@ async fn forward(
             balance::session_cookie(affinity, upstream, endpoint, forwarded::is_https(&request.headers));
         effects.response_headers.extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
     }
-    let gzip = options.gzip.then(|| Gzip::negotiate(request, &mut response)).flatten();
+    let gzip = client.worker.shared.features.gzip.then(|| Gzip::negotiate(request, &mut response)).flatten();
     Ok((response.map(|incoming| Content::Backend(incoming, deadline, gzip)), lease))
 }
 

@@ -8,7 +8,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::access_log::AccessLog;
 use super::metrics::Metrics;
-use super::options::Options;
+use super::options::{Features, Options};
 use super::pool::Pool;
 
 /// The most threads that are started unless a flag asks for more.
@@ -18,6 +18,7 @@ const MAX_DEFAULT_THREADS: usize = 8;
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) options: Options,
+    pub(super) features: Features,
     pub(super) metrics: Metrics,
     pub(super) log: Option<AccessLog>,
 }

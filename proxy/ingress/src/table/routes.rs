@@ -26,6 +26,8 @@ pub struct Routes {
     has_passthrough: bool,
     /// A host that belongs to a namespace is served by that namespace's rules alone.
     owners: Arc<HostOwners>,
+    /// The port that clients connect to, if a Service maps it to the bound one.
+    pub(crate) public_port: Option<u16>,
 }
 
 /// A [`Match`] that many hosts and ports can share without a copy.

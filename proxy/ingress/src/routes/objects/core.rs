@@ -1,18 +1,14 @@
-//! Services, EndpointSlices, Secrets, Nodes, Namespaces and CRDs.
+//! Services, EndpointSlices, Secrets, Nodes and Namespaces.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::OnceLock;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::{Deserialize, Deserializer};
 
+use super::referenced::{Content, Data};
 use super::{ObservedCondition, Text, is_condition_true};
-use crate::table::Certificate;
-
-/// The size of `tls.crt`, which every handshake sends.
-const MAX_CHAIN_BYTES: usize = 128 << 10;
 
 #[derive(Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
@@ -56,7 +52,23 @@ impl Port {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ServiceStatus {
+    metadata: ServiceMetadata,
     status: LoadBalancerStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ServiceMetadata {
+    annotations: ServiceAnnotations,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ServiceAnnotations {
+    #[serde(rename = "windlass.dev/gateway-digest")]
+    digest: Text,
+    #[serde(rename = "windlass.dev/gateway")]
+    gateway: Text,
 }
 
 #[derive(Default, Deserialize)]
@@ -82,6 +94,20 @@ pub(crate) struct Address {
 }
 
 impl ServiceStatus {
+    /// The Gateway whose Service this is.
+    pub(crate) fn gateway(&self) -> Option<client::Key> {
+        self.metadata
+            .annotations
+            .gateway
+            .split_once('/')
+            .map(|(namespace, name)| client::Key::new(namespace, name))
+    }
+
+    /// The digest of what was last applied to a Gateway's Service; empty for any other.
+    pub(crate) fn digest(&self) -> &str {
+        &self.metadata.annotations.digest
+    }
+
     pub(crate) fn addresses(&self) -> &[Address] {
         &self.status.load_balancer.ingress
     }
@@ -163,52 +189,26 @@ impl Endpoint {
     }
 }
 
-/// A Secret of type `kubernetes.io/tls`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Secret {
-    data: KeyPair,
-    #[serde(skip)]
-    parsed: OnceLock<Result<Certificate, String>>,
-}
+/// The keys `tls.crt` and `tls.key` of a Secret of type `kubernetes.io/tls`.
+#[derive(Deserialize, PartialEq)]
+#[serde(from = "Data<ByteString>")]
+pub(crate) struct Secret(pub Content);
 
-#[derive(Default, Deserialize, PartialEq)]
-#[serde(default)]
-struct KeyPair {
-    #[serde(rename = "tls.crt")]
-    chain: ByteString,
-    #[serde(rename = "tls.key")]
-    key: ByteString,
-}
-
-impl PartialEq for Secret {
-    fn eq(&self, other: &Self) -> bool {
-        self.data == other.data
-    }
-}
-
-impl Secret {
-    /// The certificate and key, parsed at the first call.
-    pub(crate) fn certificate(&self) -> &Result<Certificate, String> {
-        self.parsed.get_or_init(|| {
-            if self.data.chain.0.len() > MAX_CHAIN_BYTES {
-                return Err(format!("tls.crt is larger than {MAX_CHAIN_BYTES} bytes"));
-            }
-            let parsed = process::contain(|| Certificate::from_pem(&self.data.chain.0, &self.data.key.0));
-            let parsed = parsed.map_err(|panicked| panicked.to_string())?;
-            parsed.map_err(|error| process::error_chain(&error))
-        })
+impl From<Data<ByteString>> for Secret {
+    fn from(Data { mut data }: Data<ByteString>) -> Self {
+        let entry = |key: &str| (key.to_owned(), data.remove(key).unwrap_or_default().0);
+        Self(Content::of_data(["tls.crt", "tls.key"].map(entry).into()))
     }
 }
 
 #[derive(Default, Deserialize, PartialEq)]
 #[serde(default)]
-struct Conditions {
+pub(super) struct Conditions {
     conditions: Option<Box<[ObservedCondition]>>,
 }
 
 impl Conditions {
-    fn is_true(&self, kind: &str) -> bool {
+    pub(super) fn is_true(&self, kind: &str) -> bool {
         is_condition_true(self.conditions.as_deref().unwrap_or_default(), kind)
     }
 }
@@ -222,6 +222,28 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn is_ready(&self) -> bool {
         self.status.is_true("Ready")
+    }
+}
+
+/// The ConfigMap `nodes`. It is no flag, since all replicas must agree on it while hosts are reconfigured one by one.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct NodeList {
+    pub data: NodeChoice,
+}
+
+#[derive(Clone, Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub(crate) struct NodeChoice {
+    /// One name on each line.
+    names: Text,
+    /// A label selector that all of them match, which narrows the watch of Nodes.
+    pub selector: Text,
+}
+
+impl NodeChoice {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.names.lines()
     }
 }
 
@@ -249,36 +271,4 @@ pub(crate) struct Namespace {
 #[serde(default)]
 pub(crate) struct Labels {
     pub labels: BTreeMap<String, String>,
-}
-
-#[derive(Default, Deserialize, PartialEq)]
-#[serde(default)]
-pub(crate) struct Crd {
-    spec: CrdSpec,
-    status: Conditions,
-}
-
-#[derive(Default, Deserialize, PartialEq)]
-#[serde(default)]
-struct CrdSpec {
-    versions: Box<[CrdVersion]>,
-}
-
-#[derive(Default, Deserialize, PartialEq)]
-#[serde(default)]
-struct CrdVersion {
-    name: Text,
-    served: bool,
-}
-
-impl Crd {
-    /// The version of Gateway API to read, once one is served.
-    pub(crate) fn version(&self) -> Option<&'static str> {
-        let is_served =
-            |name: &&str| self.spec.versions.iter().any(|version| version.served && *version.name == **name);
-        ["v1", "v1beta1", "v1alpha3", "v1alpha2"]
-            .into_iter()
-            .find(is_served)
-            .filter(|_| self.status.is_true("Established"))
-    }
 }

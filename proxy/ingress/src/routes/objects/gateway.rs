@@ -1,5 +1,8 @@
 //! The kinds of Gateway API. An `IgnoredAny` is a field that is not supported and must be reported.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -39,9 +42,17 @@ pub(crate) struct Gateway {
     pub tls: Option<IgnoredAny>,
 }
 
+impl Gateway {
+    pub(crate) fn requested_ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.iter().filter_map(|address| address.value.parse().ok())
+    }
+}
+
 #[derive(Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Infrastructure {
+    pub labels: BTreeMap<Text, Text>,
+    pub annotations: BTreeMap<Text, Text>,
     pub parameters_ref: Option<IgnoredAny>,
 }
 
@@ -61,7 +72,7 @@ pub(crate) struct Listener {
 pub(crate) struct ListenerTls {
     pub mode: Option<Text>,
     pub certificate_refs: Box<[Reference]>,
-    pub options: std::collections::BTreeMap<Text, IgnoredAny>,
+    pub options: BTreeMap<Text, IgnoredAny>,
     pub frontend_validation: Option<IgnoredAny>,
 }
 
@@ -229,7 +240,7 @@ pub(crate) struct Cors {
 pub(crate) struct TlsPolicy {
     pub target_refs: Box<[Reference]>,
     pub validation: TlsValidation,
-    pub options: std::collections::BTreeMap<Text, IgnoredAny>,
+    pub options: BTreeMap<Text, IgnoredAny>,
 }
 
 #[derive(Default, Deserialize, PartialEq)]

@@ -1,6 +1,8 @@
 //! Projections of the watched kinds, with only the fields that the ingress uses, and the reflector store of one kind.
 
+pub(crate) mod copies;
 pub(crate) mod core;
+pub(crate) mod crd;
 pub(crate) mod gateway;
 pub(crate) mod ingress;
 pub(crate) mod referenced;
@@ -49,6 +51,20 @@ pub(crate) fn is_condition_true(conditions: &[ObservedCondition], kind: &str) ->
     conditions.iter().any(|condition| *condition.r#type == *kind && &*condition.status == "True")
 }
 
+/// The first half of the text's SHA-256.
+pub(crate) fn digest(text: &str) -> u128 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    digest.as_ref()[..16].iter().fold(0, |all, byte| all << 8 | u128::from(*byte))
+}
+
+/// A DNS label for an object that stands for `source`. Its 96 bits of hash keep tenants from choosing another's.
+pub(crate) fn derived_name(prefix: &str, source: &Key) -> String {
+    let source = source.to_string();
+    let valid = |character| if matches!(character, 'a'..='z' | '0'..='9') { character } else { '-' };
+    let readable: String = source.chars().map(valid).take(37 - prefix.len()).collect();
+    format!("{prefix}-{readable}-{:024x}", digest(&source) >> 32)
+}
+
 /// The objects of one kind.
 pub(crate) struct Store<B, S = NoStatus>(client::Store<Box<Object<B, S>>>);
 
@@ -87,18 +103,19 @@ impl<B: DeserializeOwned + PartialEq, S: DeserializeOwned> Store<B, S> {
     pub(crate) fn apply(&mut self, event: &ReflectorEvent) -> bool {
         let mut is_same = false;
         self.0.apply(event, |metadata, json, old| {
-let PartialMetadata { key, uid, resource_version, generation, creation_timestamp, .. } = metadata;
-let parsed = serde_json::from_slice(json).and_then(|body: B| Ok((body, serde_json::from_slice(json)?)));
-// The error's message is not logged, because it may quote a Secret.
-let log = |error: &serde_json::Error| warn!(%key, column = error.column(), "ignoring an object that cannot be decoded");
-let (body, status) = parsed.inspect_err(log).ok()?;
-// The old body is kept, with what was derived from it.
-let same = old.filter(|old| *old.uid == *uid && old.generation == generation && old.body == body);
-is_same = same.is_some();
-let body = same.map_or(body, |old| old.body);
-let (version, created) = (resource_version.into(), creation_timestamp.into());
-Some(Box::new(Object { uid: uid.into(), version, generation, created, body, status }))
-});
+            let PartialMetadata { key, uid, resource_version, generation, creation_timestamp, .. } = metadata;
+            let parsed =
+                serde_json::from_slice(json).and_then(|body: B| Ok((body, serde_json::from_slice(json)?)));
+            // The error's message is not logged, because it may quote a Secret.
+            let log = |column: &usize| warn!(%key, column, "ignoring an object that cannot be decoded");
+            let (body, status) = parsed.map_err(|error| error.column()).inspect_err(log).ok()?;
+            // The old body is kept, with what was derived from it.
+            let same = old.filter(|old| *old.uid == *uid && old.generation == generation && old.body == body);
+            is_same = same.is_some();
+            let body = same.map_or(body, |old| old.body);
+            let (version, created) = (resource_version.into(), creation_timestamp.into());
+            Some(Box::new(Object { uid: uid.into(), version, generation, created, body, status }))
+        });
         !is_same || matches!(event, ReflectorEvent::Replaced(..))
     }
 }

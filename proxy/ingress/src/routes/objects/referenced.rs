@@ -9,10 +9,16 @@ use client::Key;
 use k8s_openapi::ByteString;
 use serde::Deserialize;
 
-use crate::table::Htpasswd;
+use crate::table::{Certificate, Htpasswd};
 
 /// Enough for a system's whole CA bundle.
 pub(crate) const MAX_DATA_BYTES: usize = 256 << 10;
+/// The size of `tls.crt`, which every handshake sends.
+const MAX_CHAIN_BYTES: usize = 128 << 10;
+/// Stands for every key of an object's data.
+pub(crate) const ALL_KEYS: &str = "*";
+/// Starts the error of a referent that may well exist.
+pub(crate) const UNREADABLE: &str = "cannot be read";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Referent {
@@ -36,6 +42,7 @@ impl fmt::Display for Referent {
 pub(crate) struct Content {
     pub data: BTreeMap<String, Vec<u8>>,
     pub addresses: Vec<IpAddr>,
+    certificate: OnceLock<Result<Certificate, String>>,
     users: [OnceLock<Result<Arc<Htpasswd>, String>>; 2],
 }
 
@@ -53,6 +60,10 @@ pub(crate) struct Data<T> {
 }
 
 impl Content {
+    pub(crate) fn of_data(data: BTreeMap<String, Vec<u8>>) -> Self {
+        Self { data, ..Self::default() }
+    }
+
     pub(crate) fn of_addresses(addresses: Vec<IpAddr>) -> Self {
         Self { addresses, ..Self::default() }
     }
@@ -70,12 +81,24 @@ impl Content {
         if data.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > MAX_DATA_BYTES {
             return Err(format!("has more than {MAX_DATA_BYTES} bytes of data"));
         }
-        Ok(Self { data, ..Self::default() })
+        Ok(Self::of_data(data))
     }
 
     pub(crate) fn get(&self, key: &str) -> Result<&[u8], String> {
         let value = self.data.get(key).filter(|value| !value.is_empty());
         value.map(Vec::as_slice).ok_or_else(|| format!("the key {key} is missing or empty"))
+    }
+
+    /// The certificate in `tls.crt` and `tls.key`, parsed at the first call.
+    pub(crate) fn certificate(&self) -> &Result<Certificate, String> {
+        self.certificate.get_or_init(|| {
+            let (chain, key) = (self.get("tls.crt")?, self.get("tls.key")?);
+            if chain.len() > MAX_CHAIN_BYTES {
+                return Err(format!("tls.crt is larger than {MAX_CHAIN_BYTES} bytes"));
+            }
+            let parsed = process::contain(|| Certificate::from_pem(chain, key));
+            parsed.map_err(|panicked| panicked.to_string())?.map_err(|error| process::error_chain(&error))
+        })
     }
 
     /// The htpasswd file in the key `auth` or, with `is_map`, a user for each key. Parsed at the first call.

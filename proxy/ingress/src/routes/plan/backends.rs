@@ -207,7 +207,7 @@ impl Upstreams {
 }
 
 pub(super) fn certificate(cluster: &Cluster, key: Key) -> Result<Certificate, Unresolved> {
-    match cluster.secrets.get(&key).map(|secret| secret.body.certificate()) {
+    match cluster.tls_secret(&key).map(|secret| secret.certificate()) {
         Some(Ok(certificate)) => Ok(certificate.clone()),
         Some(Err(reason)) => Err(Unresolved::BadSecret(key, reason.clone())),
         None => Err(Unresolved::NoSecret(key)),

@@ -91,7 +91,8 @@ impl BuildCache {
         let addresses = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(address) => &vec![address.to_canonical()],
             Err(_) => {
-                let content = self.references.get(cluster, namespace, Referent::DnsName(host.to_owned()));
+                let content =
+                    self.references.get(cluster, namespace, Referent::DnsName(host.to_owned()), &[]);
                 &content.map_err(Unresolved::Host)?.addresses
             }
         };

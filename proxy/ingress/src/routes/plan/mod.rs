@@ -28,7 +28,7 @@ use self::tls_clients::TlsClients;
 pub(crate) use self::warnings::Warning;
 use self::warnings::{Failures, Warnings};
 use super::cluster::{Cluster, GatewayApiKind};
-use super::objects::referenced::Referent;
+
 use crate::table::{
     Certificate, Certificates, Host, HostOwners, Listener, Permits, RateLimiter, Routes, Table,
 };
@@ -43,6 +43,14 @@ pub(crate) struct Ports {
     pub https: u16,
     /// The additional ports for Gateway listeners.
     pub gateway: Vec<RangeInclusive<u16>>,
+    /// The target ports, if each Gateway has an address of its own.
+    pub dedicated: Option<RangeInclusive<u16>>,
+}
+
+impl Ports {
+    pub(crate) fn is_dedicated(&self, port: u16) -> bool {
+        self.dedicated.as_ref().is_some_and(|range| range.contains(&port))
+    }
 }
 
 /// The flags of the same names.
@@ -107,7 +115,9 @@ pub(crate) struct Report {
     /// Empty without `--exclusive-hosts`.
     pub holdings: Holdings,
     /// What must be read for the table, apart from the watched kinds.
-    pub referents: BTreeSet<Referent>,
+    pub referents: references::Referents,
+    /// The TLS Secrets that the served objects name and may use.
+    pub certificates: BTreeSet<Key>,
 }
 
 /// A port of the table while it is built.
@@ -178,6 +188,8 @@ pub(crate) fn build(
     if let (Some(shared), Some(secure)) = (shared, listeners.get_mut(&ports.https)) {
         secure.routes = shared;
     }
+    let mut certificates = std::mem::take(&mut ingresses.tls.secret_keys);
+    certificates.extend(gateways.secrets().chain(&cache.settings.default_certificate).cloned());
     let ports = listeners.keys().copied().collect();
     (
         Table { listeners },
@@ -186,6 +198,7 @@ pub(crate) fn build(
             warnings: ingresses.warnings.all,
             gateway: gateways.report(),
             holdings,
+            certificates,
             referents: cache.references.take(),
         },
     )

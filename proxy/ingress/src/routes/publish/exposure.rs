@@ -29,6 +29,9 @@ pub(crate) struct Replica {
 
 /// The writes that bring a replica's own slices up to date: none while it has never had a port.
 pub(crate) fn own_slices(cluster: &Cluster, replica: &Replica) -> Vec<Write> {
+    if cluster.excludes(&replica.node) {
+        return Vec::new();
+    }
     let is_ready = !replica.is_stopping && !replica.bound.is_empty() && is_available(cluster, &replica.node);
     let errors = if replica.errors.is_empty() { String::new() } else { json!(replica.errors).to_string() };
     let node_uid = cluster.nodes.get(&Key::new("", &*replica.node)).map_or("", |node| &node.uid);
@@ -66,10 +69,13 @@ pub(crate) fn own_slices(cluster: &Cluster, replica: &Replica) -> Vec<Write> {
     replica.addresses.iter().filter_map(write).collect()
 }
 
-/// The leader's writes for replicas whose hosts are lost.
+/// The leader's writes for replicas whose hosts are lost, or no longer chosen.
 pub(crate) fn lost_replicas(cluster: &Cluster) -> Vec<Write> {
     let write = |(key, slice): (&Key, &Object<Slice>)| {
         let mut endpoints = slice.body.endpoints().iter();
+        if endpoints.clone().any(|endpoint| cluster.excludes(&endpoint.node_name)) {
+            return Write::deletion(cluster, Kind::EndpointSlice, key, &slice.uid);
+        }
         let lost = endpoints
             .find(|candidate| candidate.is_ready() && !is_available(cluster, &candidate.node_name))?;
         let endpoints = [endpoint(lost.address()?, &lost.node_name, false)];
@@ -88,26 +94,36 @@ pub(crate) fn service(cluster: &Cluster, desired: &[u16]) -> Option<Write> {
     if desired.is_empty() || present == desired {
         return None;
     }
-    let service = json!({
+    Write::new(cluster, Kind::Service, &key, PatchKind::Apply, &load_balancer(NAME, ports(desired)))
+}
+
+/// A Service in front of the replicas.
+pub(super) fn load_balancer(name: &str, ports: Vec<Value>) -> Value {
+    json!({
         "apiVersion": "v1", "kind": "Service",
-        "metadata": {"namespace": NAME, "name": NAME},
+        "metadata": {"namespace": NAME, "name": name},
         "spec": {
             "type": "LoadBalancer",
             // The address is held by a host with a replica, which then sees the client's address.
             "externalTrafficPolicy": "Local",
             "allocateLoadBalancerNodePorts": false,
             "ipFamilyPolicy": "PreferDualStack",
-            "ports": ports(desired),
+            "ports": ports,
         },
-    });
-    Write::new(cluster, Kind::Service, &key, PatchKind::Apply, &service)
+    })
+}
+
+/// The replicas that have bound one of `ports`.
+pub(super) fn serving<'a>(cluster: &'a Cluster, ports: &[u16]) -> Vec<&'a Endpoint> {
+    let slices = replicas(cluster).map(|(_, slice)| &slice.body);
+    // A replica lists its ports in order.
+    let has = |slice: &Slice, port| slice.ports().binary_search_by_key(port, |entry| entry.port).is_ok();
+    slices.filter(|slice| ports.iter().any(|port| has(slice, port))).flat_map(Slice::endpoints).collect()
 }
 
 /// The addresses at which one of `ports` is served.
 pub(crate) fn addresses(cluster: &Cluster, has_load_balancer: bool, ports: &[u16]) -> Vec<Address> {
-    let slices = replicas(cluster).map(|(_, slice)| &slice.body);
-    let serving = slices.filter(|slice| slice.ports().iter().any(|entry| ports.contains(&entry.port)));
-    let mut endpoints: Vec<&Endpoint> = serving.flat_map(Slice::endpoints).collect();
+    let mut endpoints = serving(cluster, ports);
     if has_load_balancer {
         let service = cluster.services.get(&Key::new(NAME, NAME)).filter(|_| !endpoints.is_empty());
         return service.map_or_else(Vec::new, |service| service.status.addresses().to_vec());
@@ -125,7 +141,12 @@ pub(crate) fn bind_error(cluster: &Cluster, port: u16) -> Option<String> {
     replicas(cluster).find_map(|(_, slice)| {
         let errors: BTreeMap<u16, String> =
             serde_json::from_str(&slice.body.metadata.annotations.bind_errors).ok()?;
-        let node = &slice.body.endpoints().first()?.node_name;
+        let node = &slice
+            .body
+            .endpoints()
+            .first()
+            .filter(|endpoint| is_available(cluster, &endpoint.node_name))?
+            .node_name;
         Some(format!("cannot bind port {port} on {node}: {}", errors.get(&port)?))
     })
 }
@@ -141,17 +162,27 @@ fn replicas(cluster: &Cluster) -> impl Iterator<Item = (&Key, &Object<Slice>)> {
     cluster.slices.in_namespace(NAME).filter(|(_, slice)| &*slice.body.metadata.labels.service == NAME)
 }
 
-/// Whether a replica's Node is Ready. While none is, all count as available: only their kubelets may be down.
+/// Whether a replica's Node is Ready. While none is Ready, all count: only their kubelets may be down.
 fn is_available(cluster: &Cluster, node: &str) -> bool {
-    let mut ready = cluster.nodes.iter().filter(|(_, node)| node.body.is_ready()).peekable();
-    ready.peek().is_none() || ready.any(|(key, _)| key.name == node)
+    let is_ready =
+        |name: &str| cluster.nodes.get(&Key::new("", name)).is_some_and(|node| node.body.is_ready());
+    is_ready(node)
+        || match cluster.node_choice() {
+            Some(choice) => !choice.names().any(is_ready),
+            None => !cluster.nodes.iter().any(|(_, node)| node.body.is_ready()),
+        }
+}
+
+pub(super) fn port_name(port: u16) -> String {
+    format!("port-{port}")
+}
+
+pub(super) fn copy_endpoint(from: &Endpoint) -> Option<Value> {
+    Some(endpoint(from.address()?, &from.node_name, from.is_ready()))
 }
 
 fn ports(numbers: &[u16]) -> Vec<Value> {
-    numbers
-        .iter()
-        .map(|port| json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP"}))
-        .collect()
+    numbers.iter().map(|port| json!({"name": port_name(*port), "port": port, "protocol": "TCP"})).collect()
 }
 
 fn endpoint(address: IpAddr, node: &str, is_ready: bool) -> Value {

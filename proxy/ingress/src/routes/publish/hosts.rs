@@ -29,6 +29,8 @@ pub(crate) fn records(cluster: &Cluster, holdings: &Holdings) -> Vec<Write> {
         }
     }
     let unused = records.iter().filter(|(_, record)| !holdings.contains_key(&*record.body.data.namespace));
-    writes.extend(unused.filter_map(|(key, _)| Write::deletion(cluster, Kind::HostRecord, key)));
+    writes.extend(
+        unused.filter_map(|(key, record)| Write::deletion(cluster, Kind::HostRecord, key, &record.uid)),
+    );
     writes
 }

@@ -1,12 +1,15 @@
 //! Writes to the API server: pure functions compute them, and [`send`] performs them.
 
+pub(crate) mod copies;
 pub(crate) mod exposure;
+mod features;
+pub(crate) mod gateway_services;
 pub(crate) mod hosts;
 pub(crate) mod status;
 
 use client::{Client, DeleteRequest, Key, PatchKind, Raw, Target, WriteOptions};
 use futures_util::StreamExt;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tracing::warn;
 
 use super::cluster::{Cluster, Kind};
@@ -18,7 +21,7 @@ const CONCURRENCY: usize = 16;
 /// A patch or the deletion of one object.
 pub(crate) struct Write {
     pub target: Target,
-    /// `None` for a deletion.
+    /// `None` for a deletion, whose body is its DeleteOptions.
     pub kind: Option<PatchKind>,
     pub body: Raw,
 }
@@ -30,8 +33,9 @@ impl Write {
         Some(Self { target, kind: Some(kind), body: body.to_string().into() })
     }
 
-    fn deletion(cluster: &Cluster, of: Kind, key: &Key) -> Option<Self> {
-        Self::new(cluster, of, key, PatchKind::Merge, &Value::Null).map(|write| Self { kind: None, ..write })
+    fn deletion(cluster: &Cluster, of: Kind, key: &Key, uid: &str) -> Option<Self> {
+        let options = json!({"preconditions": {"uid": uid}});
+        Self::new(cluster, of, key, PatchKind::Merge, &options).map(|write| Self { kind: None, ..write })
     }
 
     fn on_status(self) -> Self {
@@ -46,7 +50,9 @@ pub(crate) async fn send(client: &Client, writes: Vec<Write>) -> bool {
         let options = WriteOptions { field_manager: MANAGER, force, ..WriteOptions::default() };
         let result = match kind {
             Some(kind) => client.patch(&target, kind, body, &options).await,
-            None => client.delete(&target, &DeleteRequest { options: None }).await,
+            None => {
+                client.delete(&target, &DeleteRequest { options: serde_json::from_slice(&body).ok() }).await
+            }
         };
         match result {
             Err(error) if !force && (error.is_conflict() || error.is_not_found()) => None,

@@ -3,12 +3,12 @@
 use client::{Key, PatchKind};
 use serde_json::{Value, json};
 
-use super::{Write, exposure};
+use super::{Write, exposure, features, gateway_services};
 use crate::routes::cluster::{Cluster, GatewayApiKind, Kind};
 use crate::routes::objects::Object;
 use crate::routes::objects::core::Address;
 use crate::routes::objects::gateway::{GROUP, Status};
-use crate::routes::plan::gateway::{Condition, ListenerReport, Parent, Report};
+use crate::routes::plan::gateway::{Condition, ListenerReport, Parent, Problem, Report};
 use crate::routes::plan::{CONTROLLER, Classes};
 
 /// The most addresses that a Gateway's status may hold.
@@ -38,14 +38,15 @@ pub(crate) fn gateway_api(
     has_load_balancer: bool,
     now: &str,
 ) -> Vec<Write> {
-    let mut writer = Writer { cluster, has_load_balancer, now, writes: Vec::new() };
+    let mut writer =
+        Writer { cluster, has_load_balancer, is_dedicated: report.is_dedicated, now, writes: Vec::new() };
     for (key, (generation, accepted)) in &report.classes {
         writer.update(
             GatewayApiKind::GatewayClass,
             key,
             cluster.gateway_classes.get(key),
             *generation,
-            |renderer, present| json!({"conditions": renderer.conditions([accepted], &present["conditions"])}),
+            |renderer, present| renderer.class(accepted, present),
         );
     }
     for (key, (generation, accepted, listeners)) in &report.gateways {
@@ -54,7 +55,7 @@ pub(crate) fn gateway_api(
             key,
             cluster.gateways.get(key),
             *generation,
-            |renderer, present| renderer.gateway(accepted, listeners, present),
+            |renderer, present| renderer.gateway(key, accepted, listeners, present),
         );
     }
     for (kind, store) in cluster.routes() {
@@ -84,6 +85,7 @@ fn patch(cluster: &Cluster, kind: Kind, key: &Key, version: &str, status: &Value
 struct Writer<'a> {
     cluster: &'a Cluster,
     has_load_balancer: bool,
+    is_dedicated: bool,
     now: &'a str,
     writes: Vec<Write>,
 }
@@ -120,17 +122,37 @@ struct StatusRenderer<'a> {
 }
 
 impl StatusRenderer<'_> {
-    fn gateway(&self, accepted: &Condition, listeners: &[ListenerReport], present: &Value) -> Value {
-        let ports: Vec<_> =
-            listeners.iter().filter(|listener| listener.is_served).map(|listener| listener.port).collect();
+    fn class(&self, accepted: &Condition, present: &Value) -> Value {
+        let mut status = json!({"conditions": self.conditions([accepted], &present["conditions"])});
+        if self.writer.cluster.stores_features() {
+            status["supportedFeatures"] = features::supported(self.writer.is_dedicated);
+        }
+        status
+    }
+
+    fn addresses(&self, gateway: &Key, listeners: &[ListenerReport]) -> (Vec<Address>, Option<Problem>) {
+        if self.writer.is_dedicated {
+            return gateway_services::addresses(self.writer.cluster, gateway, listeners);
+        }
+        let ports: Vec<_> = listeners.iter().filter_map(ListenerReport::served_port).collect();
         let addresses = exposure::addresses(self.writer.cluster, self.writer.has_load_balancer, &ports);
-        let problem = if ports.is_empty() {
-            Some(("Invalid", "no listener is served".to_owned()))
-        } else {
-            addresses
-                .is_empty()
-                .then(|| ("AddressNotAssigned", "no replica serves it at an address yet".to_owned()))
-        };
+        let problem = addresses
+            .is_empty()
+            .then(|| ("AddressNotAssigned", "no replica serves it at an address yet".to_owned()));
+        (addresses, problem)
+    }
+
+    fn gateway(
+        &self,
+        key: &Key,
+        accepted: &Condition,
+        listeners: &[ListenerReport],
+        present: &Value,
+    ) -> Value {
+        let (addresses, mut problem) = self.addresses(key, listeners);
+        if !listeners.iter().any(|listener| listener.is_served) {
+            problem = Some(("Invalid", "no listener is served".to_owned()));
+        }
         let address = |address: &Address| match &address.ip {
             Some(ip) => json!({"type": "IPAddress", "value": ip}),
             None => json!({"type": "Hostname", "value": address.hostname}),
@@ -146,10 +168,11 @@ impl StatusRenderer<'_> {
         let cluster = self.writer.cluster;
         let problem = if !listener.is_served {
             Some(("Invalid", "see the other conditions of the listener and the Gateway".to_owned()))
-        } else if let Some(error) = exposure::bind_error(cluster, listener.port) {
+        } else if let Some(error) = listener.host_port().and_then(|port| exposure::bind_error(cluster, port))
+        {
             Some(("Pending", error))
         } else {
-            let is_unbound = exposure::addresses(cluster, false, &[listener.port]).is_empty();
+            let is_unbound = exposure::serving(cluster, listener.host_port().as_slice()).is_empty();
             is_unbound.then(|| ("Pending", "no replica has bound the port yet".to_owned()))
         };
         let programmed = Condition::unless("Programmed", problem);
@@ -159,7 +182,7 @@ impl StatusRenderer<'_> {
             "name": listener.name,
             "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()})).collect::<Value>(),
             "attachedRoutes": listener.attached_routes,
-            "conditions": self.conditions(listener.conditions.iter().chain([&programmed]), present),
+            "conditions": self.conditions(listener.conditions.iter().chain([&programmed]).chain(&listener.overlap), present),
         })
     }
 
@@ -191,9 +214,9 @@ impl StatusRenderer<'_> {
     ) -> Vec<Value> {
         let own_conditions: Vec<_> = own_conditions.into_iter().collect();
         let mut all = items(present).to_vec();
-        // PartiallyInvalid is the only condition that is absent rather than False.
+        // These conditions are absent rather than False.
         all.retain(|existing| {
-            existing["type"] != "PartiallyInvalid"
+            !matches!(existing["type"].as_str(), Some("PartiallyInvalid" | "OverlappingTLSConfig"))
                 || own_conditions.iter().any(|own| existing["type"] == own.kind)
         });
         for own in own_conditions {

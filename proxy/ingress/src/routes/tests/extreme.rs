@@ -71,6 +71,23 @@ fn generated_gateway_api_objects_are_translated() {
                 objects[3]["spec"]["gatewayClassName"] = "ours".into();
             }
             built(&objects);
+            // Their schemas are subsets of GRPCRoute's.
+            if generated["kind"] == "GRPCRoute" {
+                objects[0]["spec"]["listeners"] = json!([
+                    {"name": "a", "port": 8000, "protocol": "TCP"},
+                    {"name": "b", "port": 8001, "protocol": "TLS", "tls": {"mode": "Passthrough"}},
+                ]);
+                for kind in ["TLSRoute", "TCPRoute"] {
+                    objects[3]["kind"] = kind.into();
+                    built(&objects);
+                }
+            }
+            if generated["kind"] == "Gateway" {
+                let mut dedicated = with_listeners("");
+                objects.iter().for_each(|object| _ = dedicated.change(RawKind::Modified, object));
+                dedicated.target_ports = Some(29000..=29199);
+                super::dedicated::settle(&mut dedicated);
+            }
         },
     );
 }

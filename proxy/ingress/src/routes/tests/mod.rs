@@ -1,5 +1,7 @@
 //! Objects in; routes, warnings and writes out.
 
+mod copies;
+mod dedicated;
 mod exclusive;
 mod extreme;
 mod gateway;
@@ -32,6 +34,7 @@ struct Fixture {
     cluster: Cluster,
     cache: BuildCache,
     is_exclusive: bool,
+    target_ports: Option<std::ops::RangeInclusive<u16>>,
 }
 
 impl Fixture {
@@ -56,10 +59,12 @@ impl Fixture {
             "Ingress" => Kind::Ingress,
             "Service" => Kind::Service,
             "EndpointSlice" => Kind::EndpointSlice,
+            "Secret" if object["metadata"]["namespace"] == "windlass-ingress" => Kind::SecretCopy,
             "Secret" => Kind::Secret,
             "Node" => Kind::Node,
             "Namespace" => Kind::Namespace,
             "ConfigMap" => Kind::HostRecord,
+            "NodeList" => Kind::NodeList,
             "Challenges" => Kind::Challenges,
             "CRD" => Kind::Crd(api_kind(&object["metadata"]["name"], GatewayApiKind::resource)),
             _ => Kind::GatewayApi(api_kind(&object["kind"], GatewayApiKind::name)),
@@ -84,7 +89,7 @@ impl Fixture {
     fn build(&mut self) -> (Table, Report) {
         plan::build(
             &self.cluster,
-            &Ports { http: 80, https: 443, gateway: vec![8000..=8999] },
+            &Ports { http: 80, https: 443, gateway: vec![8000..=8999], dedicated: self.target_ports.clone() },
             self.is_exclusive,
             &mut self.cache,
         )

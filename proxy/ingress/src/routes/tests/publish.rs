@@ -5,7 +5,7 @@ use crate::routes::objects::core::Address;
 use crate::routes::publish::exposure::{self, Replica};
 use crate::routes::publish::{Write, status};
 
-fn bodies(writes: impl IntoIterator<Item = Write>) -> Vec<Value> {
+pub(super) fn bodies(writes: impl IntoIterator<Item = Write>) -> Vec<Value> {
     writes.into_iter().map(|write| serde_json::from_slice(&write.body).unwrap()).collect()
 }
 
@@ -16,7 +16,7 @@ fn node(fixture: &mut Fixture, name: &str, ready: &str) {
 }
 
 /// Stores the slice of the replica on `cpN`, and checks that it then has nothing to write.
-fn announce(fixture: &mut Fixture, number: u8, bound: &[u16]) -> Replica {
+pub(super) fn announce(fixture: &mut Fixture, number: u8, bound: &[u16]) -> Replica {
     let (node, addresses) = (format!("cp{number}"), vec![[192, 0, 2, number].into()]);
     let replica = Replica { node, addresses, bound: bound.to_vec(), ..Replica::default() };
     for slice in bodies(exposure::own_slices(&fixture.cluster, &replica)) {
@@ -69,6 +69,27 @@ fn addresses_are_those_that_serve() {
     assert_eq!(addresses(&fixture, false), "192.0.2.1");
     ["cp1", "cp3"].into_iter().for_each(|name| node(&mut fixture, name, "Unknown"));
     assert!(exposure::lost_replicas(&fixture.cluster).is_empty());
+}
+
+#[test]
+fn a_replica_on_a_node_that_is_no_longer_chosen_is_withdrawn() {
+    let mut fixture = Fixture::new();
+    for number in [1, 2] {
+        node(&mut fixture, &format!("cp{number}"), "True");
+        announce(&mut fixture, number, &[80]);
+    }
+    let mut first = announce(&mut fixture, 1, &[80]);
+    fixture.add("{kind: NodeList, metadata: {name: nodes}, data: {names: cp2}}");
+    first.bound.push(443);
+    assert!(exposure::own_slices(&fixture.cluster, &first).is_empty());
+    for ready in ["True", "Unknown"] {
+        node(&mut fixture, "cp2", ready);
+        let lost = exposure::lost_replicas(&fixture.cluster);
+        assert_eq!(
+            Vec::from_iter(lost.iter().map(|write| (write.kind, &*write.target.name))),
+            [(None, "cp1-ipv4")]
+        );
+    }
 }
 
 #[test]

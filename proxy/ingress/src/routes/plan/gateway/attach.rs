@@ -157,9 +157,10 @@ impl<'a> Gateways<'a> {
         cache: &mut BuildCache,
         warnings: &mut Warnings,
     ) {
-        let holding = self.listeners.iter().filter(|holder| holder.holds_port).map(|holder| holder.spec);
-        let held: HashSet<_> =
-            holding.map(|holder| (holder.port, holder.hostname.trim_start_matches('*'))).collect();
+        let holding = self.listeners.iter().filter(|holder| holder.holds_port);
+        let held: HashSet<_> = holding
+            .map(|holder| (holder.report.host_port(), holder.spec.hostname.trim_start_matches('*')))
+            .collect();
         let mut tls_policies = TlsPolicies::evaluate(self.cluster, cache);
         for route in std::mem::take(&mut self.routes) {
             let rules = self.rules(&route, cache, &tls_policies, warnings);
@@ -169,7 +170,7 @@ impl<'a> Gateways<'a> {
             for (index, names) in &route.hostnames {
                 let listener = &mut self.listeners[*index];
                 listener.report.attached_routes += usize::from(rules.rejection().is_none());
-                let mut draft = drafts.get_mut(&listener.spec.port).filter(|_| listener.report.is_served);
+                let mut draft = listener.report.served_port().and_then(|port| drafts.get_mut(&port));
                 for name in names {
                     let host = Host::gateway(name);
                     if owners.is_foreign(&host, &route.key.namespace) {
@@ -235,11 +236,13 @@ fn conditions(parent: &Reference, problem: Option<Problem>, rules: &Rules) -> Pa
 }
 
 /// Whether requests for `hostname`, which `listener` covers, belong to it and not to a more specific one on its port.
-/// `held` has the port and hostname of each listener, a wildcard's as `.example.com`.
-fn owns(listener: &EvaluatedListener<'_>, hostname: &str, held: &HashSet<(u16, &str)>) -> bool {
+/// `held` has the host port and hostname of each listener, a wildcard's as `.example.com`.
+fn owns(listener: &EvaluatedListener<'_>, hostname: &str, held: &HashSet<(Option<u16>, &str)>) -> bool {
     let own = listener.spec.hostname.trim_start_matches('*');
     let covering = hostname.match_indices('.').map(|(at, _)| &hostname[at..]).chain([hostname]);
-    !covering.filter(|other| other.len() > own.len()).any(|other| held.contains(&(listener.spec.port, other)))
+    !covering
+        .filter(|other| other.len() > own.len())
+        .any(|other| held.contains(&(listener.report.host_port(), other)))
 }
 
 /// The intersection of the hostnames of a listener and a route.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use api::selector::Labels;
 use client::Key;
 
+use super::target_ports::TargetPort;
 use super::{Condition, ListenerReport, Problem, check_reference_grant};
 use crate::routes::cluster::{Cluster, GatewayApiKind};
 use crate::routes::objects::gateway::{GROUP, Listener, Reference};
@@ -16,6 +17,8 @@ pub(super) struct EvaluatedListener<'a> {
     pub gateway: &'a Key,
     pub spec: &'a Listener,
     pub certificates: Vec<Certificate>,
+    /// The Secrets that it names and may use, whether they exist or not.
+    pub secrets: Vec<Key>,
     /// Whether younger listeners conflict with it. It does not depend on Secrets, which come and go.
     pub holds_port: bool,
     pub report: ListenerReport,
@@ -76,7 +79,8 @@ impl<'a> EvaluatedListener<'a> {
         let unsupported = unsupported(ports, spec);
         let conflict = if unsupported.is_none() { conflict(ports, spec, others) } else { None };
         let (kinds, invalid_kinds) = kinds(spec);
-        let (certificates, invalid_certificate) = match certificates(cluster, key, spec) {
+        let mut secrets = Vec::new();
+        let (certificates, invalid_certificate) = match certificates(cluster, key, spec, &mut secrets) {
             Ok(certificates) => (certificates, None),
             Err(problem) => (Vec::new(), Some(problem)),
         };
@@ -90,14 +94,34 @@ impl<'a> EvaluatedListener<'a> {
             Condition::unless("ResolvedRefs", invalid_certificate.or(invalid_kinds)),
         ];
         let (name, port) = (spec.name.clone(), spec.port);
-        let report = ListenerReport { name, port, kinds, attached_routes: 0, conditions, is_served };
+        let report = ListenerReport {
+            name,
+            port,
+            target: None,
+            kinds,
+            attached_routes: 0,
+            conditions,
+            overlap: None,
+            is_served,
+        };
         let selector = spec
             .allowed_routes
             .namespaces
             .selector
             .as_ref()
             .and_then(|labels| Labels::from_object(labels).ok());
-        Self { gateway: key, spec, certificates, holds_port, report, selector }
+        Self { gateway: key, spec, certificates, secrets, holds_port, report, selector }
+    }
+
+    /// Sets the target port, or stops serving the listener for want of one.
+    pub(super) fn set_target(&mut self, target: Result<TargetPort, String>) {
+        match target {
+            Ok(target) => self.report.target = Some(target),
+            Err(message) => {
+                (self.holds_port, self.report.is_served) = (false, false);
+                self.report.conditions[0] = Condition::unless("Accepted", Some(("PortUnavailable", message)));
+            }
+        }
     }
 
     /// Stops serving the listener, because another namespace holds its hostname.
@@ -106,6 +130,34 @@ impl<'a> EvaluatedListener<'a> {
         (self.holds_port, self.report.is_served) = (false, false);
         self.report.conditions[0] = Condition::unless("Accepted", Some((reason, message.clone())));
         self.report.conditions[1] = Condition { kind: "Conflicted", holds: true, reason, message };
+    }
+}
+
+/// Marks the TLS listeners of one Gateway whose hostnames overlap on a port (GEP-3567).
+pub(super) fn mark_overlaps(listeners: &mut [EvaluatedListener<'_>]) {
+    let secure =
+        listeners.iter().enumerate().filter(|(_, one)| one.holds_port && wire_protocol(one.spec) == "HTTPS");
+    let specs = secure.map(|(index, listener)| (index, listener.spec));
+    let by_name: HashMap<_, _> =
+        specs.map(|(index, spec)| ((spec.port, spec.hostname.trim_start_matches('*')), index)).collect();
+    for (&(port, name), &index) in &by_name {
+        let wider = name
+            .match_indices('.')
+            .map(|(at, _)| &name[at..])
+            .chain([""])
+            .filter(|wider| wider.len() < name.len());
+        for marked in wider.filter_map(|wider| by_name.get(&(port, wider))).flat_map(|other| [index, *other])
+        {
+            let message =
+                "another listener's hostname overlaps; a client that reuses a connection for it gets 421"
+                    .to_owned();
+            listeners[marked].report.overlap = Some(Condition {
+                kind: "OverlappingTLSConfig",
+                holds: true,
+                reason: "OverlappingHostnames",
+                message,
+            });
+        }
     }
 }
 
@@ -125,8 +177,10 @@ fn route_kinds(listener: &Listener) -> &'static [GatewayApiKind] {
 
 fn unsupported(ports: &Ports, listener: &Listener) -> Option<Problem> {
     let (port, tls) = (listener.port, &listener.tls);
-    let is_open =
-        port == ports.http || port == ports.https || ports.gateway.iter().any(|range| range.contains(&port));
+    let is_open = ports.dedicated.is_some()
+        || port == ports.http
+        || port == ports.https
+        || ports.gateway.iter().any(|range| range.contains(&port));
     let mode = if &*listener.protocol == "TLS" { "Passthrough" } else { "Terminate" };
     if !matches!(wire_protocol(listener), "HTTP" | "HTTPS" | "TCP") {
         Some(("UnsupportedProtocol", "the protocol must be HTTP, HTTPS, TLS or TCP".to_owned()))
@@ -144,7 +198,9 @@ fn unsupported(ports: &Ports, listener: &Listener) -> Option<Problem> {
 /// Finds a listener's conflict. Within one Gateway all conflicting listeners lose; between Gateways the older wins.
 fn conflict<'a>(ports: &Ports, listener: &'a Listener, others: [&ListenerIndex<'a>; 2]) -> Option<Problem> {
     let port = listener.port;
-    let fixed = [(ports.http, "HTTP"), (ports.https, "HTTPS")].into_iter().find(|(own, _)| *own == port);
+    let fixed = [(ports.http, "HTTP"), (ports.https, "HTTPS")]
+        .into_iter()
+        .find(|(own, _)| *own == port && ports.dedicated.is_none());
     if let Some((_, protocol)) = fixed.filter(|(_, protocol)| *protocol != wire_protocol(listener)) {
         return Some(("ProtocolConflict", format!("port {port} is for {protocol}")));
     }
@@ -164,7 +220,12 @@ fn kinds(listener: &Listener) -> (Vec<GatewayApiKind>, Option<Problem>) {
     (supported.iter().copied().filter(is_wanted).collect(), problem)
 }
 
-fn certificates(cluster: &Cluster, gateway: &Key, listener: &Listener) -> Result<Vec<Certificate>, Problem> {
+fn certificates(
+    cluster: &Cluster,
+    gateway: &Key,
+    listener: &Listener,
+    secrets: &mut Vec<Key>,
+) -> Result<Vec<Certificate>, Problem> {
     let invalid = |message: String| ("InvalidCertificateRef", message);
     if &*listener.protocol != "HTTPS" {
         return Ok(Vec::new());
@@ -178,7 +239,9 @@ fn certificates(cluster: &Cluster, gateway: &Key, listener: &Listener) -> Result
         }
         let key = reference.key(&gateway.namespace);
         check_reference_grant(cluster, GatewayApiKind::Gateway, &gateway.namespace, "Secret", &key)?;
+        secrets.push(key.clone());
         backends::certificate(cluster, key).map_err(|error| invalid(error.to_string()))
     };
-    listener.tls.certificate_refs.iter().map(resolve).collect()
+    // Past an error too, so that `secrets` is complete.
+    Vec::from_iter(listener.tls.certificate_refs.iter().map(resolve)).into_iter().collect()
 }

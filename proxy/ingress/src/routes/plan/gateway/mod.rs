@@ -1,14 +1,16 @@
 //! Gateway API: accepts Gateways and their listeners, attaches routes, and computes the conditions of each.
 //!
-//! All Gateways share the same addresses and ports, so their listeners must be distinct.
+//! Unless each has an address of its own, the listeners of all Gateways must be distinct.
 
 mod attach;
 mod filters;
 mod listeners;
 mod rules;
+mod target_ports;
 mod tls_policy;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,12 +18,14 @@ use client::Key;
 
 use self::attach::BoundRoute;
 use self::listeners::{EvaluatedListener, ListenerIndex};
+pub(crate) use self::target_ports::service_of;
+use self::target_ports::{TargetPort, TargetPorts};
 use super::exclusive::{self, Claim};
 use super::warnings::Warnings;
 use super::{BuildCache, CONTROLLER, ListenerDraft, Ports};
 use crate::routes::cluster::{Cluster, GatewayApiKind};
 use crate::routes::objects::Text;
-use crate::routes::objects::gateway::{GROUP, Gateway, Reference};
+use crate::routes::objects::gateway::{GROUP, Gateway, Reference, TypedValue};
 use crate::table::{Host, HostOwners, Rule};
 
 /// The most listeners of one Gateway; four times what the CRD accepts.
@@ -30,6 +34,8 @@ const MAX_LISTENERS: usize = 256;
 /// The conditions of all Gateway API objects, each with its observed generation.
 #[derive(Default)]
 pub(crate) struct Report {
+    /// Whether each Gateway has an address of its own.
+    pub is_dedicated: bool,
     pub classes: BTreeMap<Key, (i64, Condition)>,
     pub gateways: BTreeMap<Key, (i64, Condition, Vec<ListenerReport>)>,
     pub routes: BTreeMap<(GatewayApiKind, Key), (i64, Vec<Parent>)>,
@@ -42,12 +48,27 @@ pub(crate) type Parent = (Reference, Vec<Condition>);
 pub(crate) struct ListenerReport {
     pub name: Text,
     pub port: u16,
+    /// Set if the Gateway has an address of its own, and the listener holds its port.
+    pub target: Option<TargetPort>,
     pub kinds: Vec<GatewayApiKind>,
     pub attached_routes: usize,
     /// All conditions but `Programmed`, which depends on the replicas.
     pub conditions: [Condition; 3],
-    /// Whether the listener is in the table.
+    /// The condition `OverlappingTLSConfig`.
+    pub overlap: Option<Condition>,
+    /// Whether the listener is in the table, once it has a host port.
     pub is_served: bool,
+}
+
+impl ListenerReport {
+    /// The port of the table, for a listener that holds its port.
+    pub(crate) fn host_port(&self) -> Option<u16> {
+        self.target.map_or(Some(self.port), |target| target.is_recorded.then_some(target.number))
+    }
+
+    pub(crate) fn served_port(&self) -> Option<u16> {
+        self.host_port().filter(|_| self.is_served)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -103,12 +124,15 @@ impl<'a> Gateways<'a> {
                     .insert(key.clone(), (class.generation, Condition::unless("Accepted", problem)));
             }
         }
+        let mut target_ports = ports.dedicated.clone().map(|range| TargetPorts::new(cluster, range));
+        all.report.is_dedicated = target_ports.is_some();
         for (key, object) in cluster.gateways.by_age() {
             let gateway = &object.body.spec;
             let Some((_, class)) = all.report.classes.get(&Key::new("", &*gateway.gateway_class_name)) else {
                 continue;
             };
-            let (problem, first) = (unsupported(gateway, class), all.listeners.len());
+            let (problem, first) =
+                (unsupported(gateway, class, all.report.is_dedicated), all.listeners.len());
             let (listeners, mut siblings) =
                 (gateway.listeners.iter().take(MAX_LISTENERS), ListenerIndex::default());
             listeners.clone().for_each(|listener| siblings.add(None, listener));
@@ -116,11 +140,15 @@ impl<'a> Gateways<'a> {
                 let mut accepted = EvaluatedListener::new(cluster, ports, key, listener, [&siblings, &older]);
                 accepted.holds_port &= problem.is_none();
                 accepted.report.is_served &= problem.is_none();
+                if let Some(target_ports) = target_ports.as_mut().filter(|_| accepted.holds_port) {
+                    accepted.set_target(target_ports.assign(key, listener.port));
+                }
                 all.listeners.push(accepted);
             }
+            listeners::mark_overlaps(&mut all.listeners[first..]);
             let own = &all.listeners[first..];
             own.iter()
-                .filter(|sibling| sibling.holds_port)
+                .filter(|sibling| sibling.holds_port && target_ports.is_none())
                 .for_each(|sibling| older.add(Some(key), sibling.spec));
             all.report
                 .gateways
@@ -164,7 +192,12 @@ impl<'a> Gateways<'a> {
     }
 
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
-        self.listeners.iter().filter(|listener| listener.report.is_served).map(|listener| listener.spec.port)
+        self.listeners.iter().filter_map(|listener| listener.report.served_port())
+    }
+
+    /// The TLS Secrets that the listeners need.
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &Key> {
+        self.listeners.iter().filter(|listener| listener.holds_port).flat_map(|listener| &listener.secrets)
     }
 
     /// The served listeners on the HTTPS port `port`, by hostname.
@@ -179,7 +212,7 @@ impl<'a> Gateways<'a> {
                 TlsListener { gateway, created: &cluster.gateways.get(gateway)?.created, secrets },
             ))
         };
-        let served = self.listeners.iter().filter(|entry| entry.report.is_served && entry.spec.port == port);
+        let served = self.listeners.iter().filter(|entry| entry.report.served_port() == Some(port));
         served.filter_map(tls_listeners).collect()
     }
 
@@ -193,13 +226,10 @@ impl<'a> Gateways<'a> {
     ) {
         // A listener that lacks its Secret keeps its hostname, or a wider listener would get its requests.
         let open: BTreeSet<_> = self.ports().collect();
-        for listener in self
-            .listeners
-            .iter()
-            .filter(|candidate| candidate.holds_port && open.contains(&candidate.spec.port))
-        {
-            let (draft, host) =
-                (drafts.entry(listener.spec.port).or_default(), Host::gateway(&listener.spec.hostname));
+        for listener in self.listeners.iter().filter(|candidate| candidate.holds_port) {
+            let Some(port) = listener.report.host_port().filter(|port| open.contains(port)) else { continue };
+            let (draft, host) = (drafts.entry(port).or_default(), Host::gateway(&listener.spec.hostname));
+            draft.routes.public_port = listener.report.target.map(|_| listener.spec.port);
             for certificate in listener.certificates.iter().filter(|_| listener.report.is_served) {
                 let users = self.users.get(listener.gateway).cloned();
                 draft.tls.get_or_insert_default().add_for(&host, certificate.clone(), users);
@@ -207,19 +237,17 @@ impl<'a> Gateways<'a> {
             if &*listener.spec.protocol == "TLS" {
                 draft.tls.get_or_insert_default();
             }
-            if host != Host::Any {
+            // On a shared port, Ingresses serve the hosts that no listener names.
+            if host != Host::Any || self.report.is_dedicated {
                 draft.routes.isolate(&host);
             }
         }
         self.attach_routes(drafts, owners, cache, warnings);
         // A TCP listener without a route closes its connections, instead of speaking HTTP.
-        for listener in self
-            .listeners
-            .iter()
-            .filter(|listener| listener.report.is_served && &*listener.spec.protocol == "TCP")
-        {
+        let tcp = self.listeners.iter().filter(|listener| &*listener.spec.protocol == "TCP");
+        for port in tcp.filter_map(|listener| listener.report.served_port()) {
             drafts
-                .entry(listener.spec.port)
+                .entry(port)
                 .or_default()
                 .routes
                 .add_passthrough(&Host::Any, Arc::new(Rule::default()).into());
@@ -236,7 +264,7 @@ impl<'a> Gateways<'a> {
     }
 }
 
-/// A Gateway's condition `EvaluatedListener`.
+/// A Gateway's condition `Accepted`.
 fn accepted_condition(problem: Option<Problem>, listeners: &[EvaluatedListener<'_>]) -> Condition {
     let invalid: Vec<_> = listeners
         .iter()
@@ -256,8 +284,11 @@ fn no_parameters() -> Problem {
 }
 
 /// A Gateway's unsupported setting, if any. Serving without it might expose what its owner meant to restrict.
-fn unsupported(gateway: &Gateway, class: &Condition) -> Option<Problem> {
-    let mut addresses = gateway.addresses.iter();
+fn unsupported(gateway: &Gateway, class: &Condition, is_dedicated: bool) -> Option<Problem> {
+    let is_ip = |address: &TypedValue| {
+        address.r#type.as_deref().is_none_or(|kind| kind == "IPAddress")
+            && (address.value.is_empty() || address.value.parse::<IpAddr>().is_ok())
+    };
     if !class.holds {
         Some(("Invalid", "the GatewayClass is not accepted".to_owned()))
     } else if gateway.listeners.len() > MAX_LISTENERS {
@@ -266,9 +297,9 @@ fn unsupported(gateway: &Gateway, class: &Condition) -> Option<Problem> {
         Some(no_parameters())
     } else if gateway.tls.is_some() {
         Some(("Invalid", "spec.tls is not supported".to_owned()))
-    } else if addresses.any(|address| {
-        !address.value.is_empty() || address.r#type.as_deref().is_some_and(|kind| kind != "IPAddress")
-    }) {
+    } else if !gateway.addresses.iter().all(is_ip) {
+        Some(("UnsupportedAddress", "spec.addresses may have only IP addresses".to_owned()))
+    } else if !is_dedicated && gateway.requested_ips().next().is_some() {
         Some((
             "UnsupportedAddress",
             "all Gateways share the same addresses; none can be requested".to_owned(),

@@ -130,7 +130,7 @@ fn client(
         } else {
             return Err(("InvalidKind", format!("{} is neither a ConfigMap nor a Secret", reference.name)));
         };
-        let content = cache.references.get(cluster, namespace, referent.clone());
+        let content = cache.references.get(cluster, namespace, referent.clone(), &["ca.crt"]);
         let pem =
             content.and_then(|content| content.get("ca.crt").map_err(|error| format!("{referent}: {error}")));
         ca.extend_from_slice(pem.map_err(|error| ("InvalidCACertificateRef", error))?);

@@ -18,6 +18,8 @@ const MAX_HOSTLESS_TLS: usize = 8;
 pub(in crate::routes::plan) struct IngressTls<'a> {
     /// The certificates, each with its host and namespace.
     pub certificates: Vec<(Host, Certificate, &'a str)>,
+    /// The Secrets that were looked up, whether they exist or not.
+    pub secret_keys: BTreeSet<Key>,
     /// Whether an Ingress with ingress-nginx's defaults has TLS, so that no handshake should fail.
     pub needs_default: bool,
     /// The hosts that an entry of `spec.tls` names, with or without a valid Secret.
@@ -87,14 +89,15 @@ impl<'a> IngressTls<'a> {
                 }
                 continue;
             }
-            let certificate =
-                match backends::certificate(cluster, Key::new(&*key.namespace, &*tls.secret_name)) {
-                    Ok(certificate) => certificate,
-                    Err(error) => {
-                        warn("InvalidCertificate", error.to_string());
-                        continue;
-                    }
-                };
+            let secret = Key::new(&*key.namespace, &*tls.secret_name);
+            self.secret_keys.insert(secret.clone());
+            let certificate = match backends::certificate(cluster, secret) {
+                Ok(certificate) => certificate,
+                Err(error) => {
+                    warn("InvalidCertificate", error.to_string());
+                    continue;
+                }
+            };
             for host in hosts {
                 if let Some(older) = self.listeners.get(host).filter(|listener| listener.created < created) {
                     if !older.secrets.contains(&Key::new(&*key.namespace, &*tls.secret_name)) {

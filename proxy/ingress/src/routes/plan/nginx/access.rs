@@ -6,6 +6,7 @@ use http::uri::Authority;
 use http::{HeaderName, HeaderValue};
 
 use super::{Translator, boolean, headers, items, one_of, typed};
+use crate::routes::objects::referenced::ALL_KEYS;
 use crate::routes::plan::backends::Transport;
 use crate::routes::plan::external::service_of;
 use crate::table::{
@@ -36,7 +37,9 @@ impl Translator<'_> {
             header_value(&format!("Basic realm=\"{}\"", realm.replace('\\', "\\\\").replace('"', "\\\"")))
         })?;
         let is_map = self.parse("auth-secret-type", one_of(&["auth-file", "auth-map"]))? == Some("auth-map");
-        let secret = self.secret("auth-secret")?.ok_or("auth-type: needs auth-secret")?;
+        let secret = self
+            .secret("auth-secret", &[if is_map { ALL_KEYS } else { "auth" }])?
+            .ok_or("auth-type: needs auth-secret")?;
         self.settings.policy.access.basic = Some(BasicAuth {
             challenge: challenge.unwrap_or(HeaderValue::from_static("Basic realm=\"\"")),
             permits: self.cache.permits(&self.key.namespace),

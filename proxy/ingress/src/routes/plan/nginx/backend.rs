@@ -22,7 +22,7 @@ impl Translator<'_> {
         let verifies = self.parse("proxy-ssl-verify", boolean)? == Some(true);
         let sends_name = self.parse("proxy-ssl-server-name", boolean)? == Some(true);
         let server_name = self.text("proxy-ssl-name").filter(|_| verifies || sends_name).map(str::to_owned);
-        let secret = self.secret("proxy-ssl-secret")?;
+        let secret = self.secret("proxy-ssl-secret", &["ca.crt", "tls.crt", "tls.key"])?;
         let value = |key| Some(secret?.get(key).ok()?.to_vec());
         let ca = match secret {
             _ if !verifies => None,

@@ -116,11 +116,11 @@ impl<'a> Translator<'a> {
     }
 
     /// The Secret that an annotation names as `NAME` or `NAMESPACE/NAME`.
-    fn secret(&mut self, name: &'static str) -> Result<Option<&'a Content>, String> {
+    fn secret(&mut self, name: &'static str, keys: &[&'static str]) -> Result<Option<&'a Content>, String> {
         let (Some(text), own) = (self.text(name), &*self.key.namespace) else { return Ok(None) };
         let content = match text.split_once('/').unwrap_or((own, text)) {
             (namespace, secret) if namespace == own => {
-                self.cache.references.get(self.cluster, own, Referent::Secret(Key::new(own, secret)))
+                self.cache.references.get(self.cluster, own, Referent::Secret(Key::new(own, secret)), keys)
             }
             _ => Err("the Secret must be in the Ingress's namespace".to_owned()),
         };

@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::routes::objects::referenced::{Content, Referent};
-use crate::serve::{Options, PortStatus, Server};
+use crate::serve::{Features, Options, PortStatus, Server};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -66,9 +66,9 @@ impl Site {
         Self::with(Fixture::new(), |_| {}).await
     }
 
-    async fn with(fixture: Fixture, change: impl FnOnce(&mut Options)) -> Self {
+    async fn with(fixture: Fixture, change: impl FnOnce(&mut Features)) -> Self {
         let (bind_address, worker_threads) = (Some([127, 0, 0, 1].into()), Some(1));
-        let mut options = Options {
+        let options = Options {
             bind_address,
             worker_threads,
             connect_timeout: HOUR,
@@ -76,10 +76,16 @@ impl Site {
             backend_timeout: HOUR,
             ..Options::default()
         };
-        change(&mut options);
-        let server =
-            Server::start_with(options, &Default::default(), Box::new(std::io::sink()), &Drain::new())
-                .unwrap();
+        let mut features = Features::default();
+        change(&mut features);
+        let server = Server::start_with_features(
+            options,
+            features,
+            &Default::default(),
+            Box::new(std::io::sink()),
+            &Drain::new(),
+        )
+        .unwrap();
         let mut site = Self { fixture, server, log: Default::default(), port: 80, preamble: "" };
         for name in ["a", "b", "auth"] {
             site.backend(name, name, None).await;

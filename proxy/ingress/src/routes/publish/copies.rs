@@ -1,0 +1,59 @@
+//! Keeps the [copies](crate::routes::objects::copies) equal to what the routes name.
+
+use std::collections::{BTreeMap, HashSet};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use client::{Key, PatchKind};
+use serde_json::json;
+
+use super::Write;
+use crate::routes::cluster::{Cluster, Kind};
+use crate::routes::objects::copies::{self, LABEL};
+use crate::routes::objects::referenced::{ALL_KEYS, UNREADABLE};
+use crate::routes::plan::Report;
+
+type Entries<'a> = Vec<(&'a String, &'a Vec<u8>)>;
+
+/// The writes for the copies that are missing or outdated.
+pub(crate) fn updates(cluster: &Cluster, report: &Report) -> Vec<Write> {
+    let write = |(key, content): (Key, Option<Entries<'_>>)| {
+        let content = content.filter(|content| {
+            cluster.copy(&key).is_none_or(|copy| copy.data.iter().ne(content.iter().copied()))
+        })?;
+        let data: BTreeMap<_, _> =
+            content.into_iter().map(|(key, value)| (key, BASE64_STANDARD.encode(value))).collect();
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret",
+            "metadata": {"namespace": key.namespace, "name": key.name, "labels": {LABEL: ""}},
+            "data": data,
+        });
+        Write::new(cluster, Kind::SecretCopy, &key, PatchKind::Apply, &secret)
+    };
+    desired(cluster, report).filter_map(write).collect()
+}
+
+/// The deletions of the copies that no route names, or whose source is gone. The caches must be complete.
+pub(crate) fn deletions(cluster: &Cluster, report: &Report) -> Vec<Write> {
+    let needed: HashSet<_> = desired(cluster, report).map(|(key, _)| key).collect();
+    let unused = cluster.copies.iter().filter(|(key, _)| !needed.contains(key));
+    unused.filter_map(|(key, copy)| Write::deletion(cluster, Kind::SecretCopy, key, &copy.uid)).collect()
+}
+
+/// Each copy's key and content. A source that could not be read yet has none, and its copy stays as it is.
+fn desired<'a>(cluster: &'a Cluster, report: &'a Report) -> impl Iterator<Item = (Key, Option<Entries<'a>>)> {
+    let certificates = report.certificates.iter().filter_map(|key| {
+        let content = cluster.tls_secret(key).filter(|content| content.certificate().is_ok())?;
+        Some((copies::of_certificate(key), Some(content.data.iter().collect())))
+    });
+    let referents = report.referents.iter().filter_map(|(referent, keys)| {
+        let is_read = |key: &str| keys.contains(key) || keys.contains(ALL_KEYS);
+        let content = match cluster.referenced.get(referent) {
+            Some(Ok(content)) => Some(content.data.iter().filter(|(key, _)| is_read(key)).collect()),
+            Some(Err(error)) if !error.starts_with(UNREADABLE) => return None,
+            _ => None,
+        };
+        Some((copies::of_referent(referent)?, content))
+    });
+    certificates.chain(referents)
+}
