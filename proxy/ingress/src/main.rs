@@ -14,6 +14,10 @@ use process::{Drain, Health, OpsArgs};
 use tracing::info;
 use windlass_ingress::{routes, serve, startup};
 
+/// The system's allocator took a tenth of the time of an HTTP/2 request.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The default address of health and metrics. It avoids ingress-nginx's host ports, 10245 to 10247 and 10254.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10244);
 /// The time for the controller to hand over to other replicas at shutdown.

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::activity::{Activity, ClientSocket, Phase};
+use super::cork::Corked;
 use super::exchange::Client;
 use super::forwarded::Origin;
 use super::options::{MAX_BUFFER, Options};
@@ -35,6 +36,8 @@ use crate::table::{Listener, Rule};
 /// The HTTP/2 flow-control windows for request bodies, of one stream and of the whole connection.
 const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
+/// hyper's default limit.
+const HYPER_MAX_HEADERS: u16 = 100;
 
 /// The state that the connections of one port share.
 pub(super) struct Port {
@@ -173,7 +176,11 @@ async fn serve_http1(
     let options = &client.worker.shared.options;
     let mut builder = http1::Builder::new();
     builder.header_read_timeout(None).max_buf_size(MAX_BUFFER);
-    builder.max_headers(options.max_headers.into()).max_header_size(options.max_header_bytes as usize);
+    // With any explicit limit, hyper fills its arrays of headers anew for each request.
+    if options.max_headers != HYPER_MAX_HEADERS {
+        builder.max_headers(options.max_headers.into());
+    }
+    builder.max_header_size(options.max_header_bytes as usize);
     let own = client.clone();
     let service = service_fn(move |request: Request<Incoming>| respond(own.clone(), request));
     let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
@@ -198,9 +205,19 @@ async fn serve_http2(
     builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     builder.max_send_buf_size(MAX_BUFFER);
     let own = client.clone();
-    let service = service_fn(move |request: Request<Incoming>| respond(own.clone(), request));
-    let connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    drive(connection, |connection| connection.graceful_shutdown(), true, client, closing).await
+    // Boxed, since the future is large and is moved several times on its way into a task.
+    let service = service_fn(move |request: Request<Incoming>| Box::pin(respond(own.clone(), request)));
+    let stream = Corked::new(stream);
+    let connection = pin!(builder.serve_connection(TokioIo::new(stream.clone()), service));
+    stream
+        .flush_after_polls(drive(
+            connection,
+            |connection| connection.graceful_shutdown(),
+            true,
+            client,
+            closing,
+        ))
+        .await
 }
 
 /// Polls a connection to its end. Starts a graceful shutdown when it is idle for too long or its port closes, and

@@ -10,6 +10,7 @@ mod activity;
 mod backend;
 mod balance;
 mod connection;
+mod cork;
 mod exchange;
 mod failure;
 mod forward_auth;

@@ -23,6 +23,9 @@ use super::upload::Upload;
 use super::{balance, forwarded, headers, mirror};
 use crate::table::{Policy, Protocol};
 
+/// Host, and the forwarding headers.
+const ADDED_HEADERS: usize = 7;
+
 /// Responds to a request. It counts as in flight from this call, not from the first poll.
 pub(super) fn respond(
     client: Arc<Client>,
@@ -66,6 +69,7 @@ async fn proxy(
     if request.method == Method::CONNECT {
         return Err(Failure::UnsupportedMethod);
     }
+    request.headers.reserve(ADDED_HEADERS);
     let authority = headers::normalize_host(request)?;
     let host = authority.as_ref().map(headers::host_name).transpose()?.unwrap_or_default();
     // Before matching, so that rules see the headers that the backend will see.

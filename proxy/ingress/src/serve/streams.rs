@@ -37,9 +37,9 @@ pub(super) struct StreamExecutor {
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
-        let limit = self.send_timeout;
+        let (limit, stream) = (self.send_timeout, process::contained(stream).map(drop));
         tokio::spawn(SENDING.scope(Cell::new(Sending::Nothing), async move {
-            let (mut stream, mut stall) = (pin!(process::contained(stream).map(drop)), StallTimer::default());
+            let (mut stream, mut stall) = (pin!(stream), StallTimer::default());
             poll_fn(|context| match (stream.as_mut().poll(context), SENDING.with(Cell::get)) {
                 (Poll::Pending, Sending::NewFrame) => {
                     SENDING.with(|sending| sending.set(Sending::SameFrame));
