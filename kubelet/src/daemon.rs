@@ -155,10 +155,12 @@ async fn shared(
 fn start_plugins(pods: &PodWorkers, client: &Client, drain: &Drain) -> anyhow::Result<()> {
     let shared = pods.shared();
     let mut watcher = plugins::PluginWatcher::new(&shared.settings.root_dir);
+    let settings = shared.settings.clone();
     let start = volumes::Start {
         client: client.clone(),
         node: shared.node.name.clone(),
         flags: shared.settings.volumes.clone(),
+        disk_threshold: Box::new(move |capacity| settings.eviction.disk_threshold(capacity)),
         events: shared.events.clone(),
         status_changed: shared.node.status_changed.clone(),
     };

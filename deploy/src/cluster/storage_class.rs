@@ -1,4 +1,4 @@
-//! The StorageClass of the built-in local provisioner.
+//! The StorageClasses of the built-in local provisioner.
 
 use anyhow::Result;
 use client::{Client, Key, ListOptions, Object};
@@ -10,26 +10,33 @@ use super::{MANAGED_BY, is_managed};
 use crate::config::{BuiltIn, Config};
 
 const NAME: &str = "windlass-local";
+const SIZED: &str = "windlass-sized";
 const IS_DEFAULT: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// Creates the class, or deletes it if it is disabled. One that exists is not changed, and volumes stay.
+/// Creates the classes, or deletes them if they are disabled. One that exists is not changed, and volumes stay.
 pub(super) async fn reconcile(client: &Client, config: &Config) -> Result<()> {
-    let (api, key, all) = (client.api::<StorageClass>(), Key::new("", NAME), ListOptions::default());
+    reconcile_class(client, config, NAME).await?;
+    reconcile_class(client, config, SIZED).await
+}
+
+async fn reconcile_class(client: &Client, config: &Config, name: &str) -> Result<()> {
+    let (api, key, all) = (client.api::<StorageClass>(), Key::new("", name), ListOptions::default());
     match (api.get(&key).await?, config.has(BuiltIn::LocalStorage)) {
         (Some(present), false) if is_managed(&present.metadata) => {
             Ok(api.delete(&key, present.uid()).await?)
         }
         (None, true) => {
             let volumes = client.api::<PersistentVolume>().list("", &all).await?;
-            let is_default = may_be_default(&api.list("", &all).await?, &volumes);
+            let is_default = name == NAME && may_be_default(&api.list("", &all).await?, &volumes);
             let class = json!({
                 "metadata": {
-                    "name": NAME,
+                    "name": name,
                     "labels": { MANAGED_BY: "wladm" },
                     "annotations": { IS_DEFAULT[0]: is_default.to_string() },
                 },
                 "provisioner": "windlass.dev/local",
+                "parameters": (name == SIZED).then(|| json!({ "enforceSize": "true" })),
                 "volumeBindingMode": "WaitForFirstConsumer",
                 "reclaimPolicy": "Delete",
                 "allowVolumeExpansion": true,

@@ -140,6 +140,12 @@ impl Flags {
         all
     }
 
+    /// The highest hard or soft threshold for the space on a disk of `capacity` bytes.
+    pub(crate) fn disk_threshold(&self, capacity: u64) -> Option<u64> {
+        let all = self.thresholds(false).into_iter();
+        all.filter(|one| one.signal.resource() == Resource::Storage).map(|one| one.minimum.of(capacity)).max()
+    }
+
     fn grace(&self, signal: Signal) -> Option<Duration> {
         last(&self.eviction_soft_grace_period, signal)
     }

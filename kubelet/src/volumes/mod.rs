@@ -19,6 +19,7 @@ mod payload;
 mod pod_spec;
 mod provisioner;
 mod refresh;
+mod sized;
 mod source;
 mod stats;
 mod unmount;
@@ -319,7 +320,16 @@ impl VolumeManager {
             spec.local.as_ref().map(|local| &local.path).or(spec.host_path.as_ref().map(|host| &host.path));
         let is_exclusive = matches!(spec.access_modes.as_deref(), Some([mode]) if mode == "ReadWriteOncePod");
         let path = Path::new(path.map_or(volume.name(), String::as_str));
+        // Before the pod counts as a user, since only an unused volume is imported or resized offline.
+        let is_sized = self.prepare_sized(&volume).await?;
         self.users.add_user(pod.uid(), volume.name(), path, is_exclusive && purpose == Purpose::Start)?;
+        if is_sized {
+            if purpose == Purpose::Start {
+                // Only now can the volume no longer be unmounted.
+                self.prepare_sized(&volume).await?;
+            }
+            self.meters.add(pod.uid(), name, stats::Method::Filesystem(path.into()));
+        }
 
         let options = spec.mount_options.as_deref().unwrap_or_default();
         let ready = if let Some(source) = &spec.csi {
@@ -346,6 +356,11 @@ impl VolumeManager {
             return Err(format!("volume {} is not of type csi, local, nfs or hostPath", volume.name()).into());
         };
         Ok(MountedVolume { read_only: ready.read_only || wanted.read_only, ..ready })
+    }
+
+    async fn prepare_sized(&self, volume: &PersistentVolume) -> io::Result<bool> {
+        let Some(started) = self.started.get() else { return Ok(false) };
+        started.provisioner.prepare(volume).await
     }
 
     /// Has the driver publish a volume, and applies `fsGroup` where that is left to the kubelet.
@@ -517,11 +532,14 @@ impl VolumeManager {
             node: key.clone(),
             directory: start.flags.local_volume_dir,
             users: self.users.clone(),
+            sized: sized::SizedVolumes::new(
+                self.users.clone(),
+                sized::Space::new(&self.root, start.disk_threshold),
+            ),
         });
-        let queue = WorkQueue::<String>::new();
-        queue.run("local-volumes", PROVISIONER_WORKERS, drain, move |name| {
-            provisioner.clone().reconcile(name)
-        });
+        drain.spawn_until_drain("sized volumes", provisioner.clone().mount_all());
+        let (queue, worker) = (WorkQueue::<String>::new(), provisioner.clone());
+        queue.run("local-volumes", PROVISIONER_WORKERS, drain, move |name| worker.clone().reconcile(name));
 
         let (notified_csi, waiting) = (csi.clone(), self.waiting.clone());
         let informer = Informer::<Node>::new(&start.client).fields(&format!("metadata.name={}", key.name));
@@ -538,7 +556,7 @@ impl VolumeManager {
                 waiting.notify();
             }
         });
-        let started = Started { csi, node: informer.start(drain), key, drain: drain.clone() };
+        let started = Started { csi, provisioner, node: informer.start(drain), key, drain: drain.clone() };
         assert!(self.started.set(started).is_ok(), "volumes are started once");
     }
 
@@ -617,6 +635,7 @@ pub(crate) struct Start {
     /// The node's name.
     pub(crate) node: String,
     pub(crate) flags: Flags,
+    pub(crate) disk_threshold: sized::DiskThreshold,
     pub(crate) events: Events,
     /// Triggers an update of the Node's status.
     pub(crate) status_changed: Arc<Notify>,
@@ -625,6 +644,7 @@ pub(crate) struct Start {
 /// The parts that exist after [`VolumeManager::start`].
 struct Started {
     csi: Arc<Csi>,
+    provisioner: Arc<Provisioner>,
     node: Cache<Node>,
     key: Key,
     drain: Drain,

@@ -1,4 +1,4 @@
-//! The node's half of the `windlass.dev/local` provisioner: creates and deletes volume directories as the
+//! The node's half of the `windlass.dev/local` provisioner: creates, expands and deletes volumes as the
 //! controller orders in the Node's annotations.
 //!
 //! Whoever has the node's credentials can write those, so an order alone erases no data: the PersistentVolume,
@@ -16,6 +16,7 @@ use process::error_chain;
 use serde_json::json;
 use tracing::{info, warn};
 
+use super::sized::{self, SizedVolumes};
 use super::users::VolumeUsers;
 use super::{blocking, unmount};
 use crate::error::io_error;
@@ -31,6 +32,9 @@ const UNFINISHED: u32 = 0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
     Create,
+    /// Creates a volume that holds at most this many bytes.
+    CreateSized(u64),
+    Grow(u64),
     Delete,
     /// What a `delete` becomes if no PersistentVolume confirms it.
     DeleteIfEmpty,
@@ -42,6 +46,7 @@ pub(super) struct Provisioner {
     pub(super) node: Key,
     pub(super) directory: PathBuf,
     pub(super) users: Arc<VolumeUsers>,
+    pub(super) sized: SizedVolumes,
 }
 
 /// The names of the volumes with an order that has no response yet.
@@ -51,9 +56,11 @@ pub(super) fn requested_volumes(node: &Node) -> impl Iterator<Item = &str> {
 
 fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
     node.metadata.annotations.iter().flatten().filter_map(|(key, value)| {
-        let order = match value.as_str() {
-            "create" => Order::Create,
-            "delete" => Order::Delete,
+        let order = match value.split_once(':').unwrap_or((value, "")) {
+            ("create", "") => Order::Create,
+            ("create", bytes) => Order::CreateSized(bytes.parse().ok()?),
+            ("grow", bytes) => Order::Grow(bytes.parse().ok()?),
+            ("delete", "") => Order::Delete,
             _ => return None,
         };
         Some((key.strip_prefix(PREFIX)?, order))
@@ -61,6 +68,39 @@ fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
 }
 
 impl Provisioner {
+    /// Mounts all sized volumes, so that backups and administrators find the data of those without a pod.
+    pub(super) async fn mount_all(self: Arc<Self>) {
+        for name in sized::names(&self.directory).filter(|name| is_volume_name(name)) {
+            let (this, path) = (self.clone(), self.directory.join(&name));
+            if let Err(error) = blocking(move || this.sized.lock(&std::path::absolute(path)?).mount()).await {
+                warn!(volume = name, error = error_chain(&error), "cannot mount a sized volume");
+            }
+        }
+    }
+
+    /// Mounts the PersistentVolume at its path if it is a sized one, and returns whether it is.
+    pub(super) async fn prepare(self: &Arc<Self>, volume: &PersistentVolume) -> io::Result<bool> {
+        let Some((spec, local)) = volume.spec.as_ref().and_then(|spec| Some((spec, spec.local.as_ref()?)))
+        else {
+            return Ok(false);
+        };
+        let (this, path) = (self.clone(), PathBuf::from(&local.path));
+        if !path.file_name().and_then(|name| name.to_str()).is_some_and(is_volume_name) {
+            return Ok(false);
+        }
+        let is_provisioned = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(NODE));
+        if is_provisioned && local.fs_type.as_deref() == Some(sized::FS_TYPE) {
+            let capacity = api::pod::parsed(spec.capacity.as_ref()).remove("storage").unwrap_or_default();
+            blocking(move || this.sized.lock(&path).prepare(capacity.value().unsigned_abs())).await?;
+        } else if sized::has_image(&path) {
+            // A PersistentVolume that an administrator wrote for a retained image.
+            blocking(move || this.sized.lock(&path).mount()).await?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
     /// Carries out the order for a volume, if the live Node has one, and writes the response.
     pub(super) async fn reconcile(self: Arc<Self>, name: String) -> Result<Next, Error> {
         let nodes = self.client.api::<Node>();
@@ -80,7 +120,7 @@ impl Provisioner {
         };
         let (this, volume, confirmed) = (self.clone(), name.clone(), order.clone());
         let done = blocking(move || {
-            execute(confirmed.map_err(io::Error::other)?, &this.directory, &volume, &this.users)
+            execute(confirmed.map_err(io::Error::other)?, &this.directory, &volume, &this.users, &this.sized)
         })
         .await;
         match &done {
@@ -115,29 +155,38 @@ fn confirm(volume: Option<&PersistentVolume>, node: &str) -> Result<Order, Strin
     Err(format!("the PersistentVolume {why}"))
 }
 
-/// Returns the response to the order. Repeating an order has no further effect.
-fn execute(order: Order, parent: &Path, name: &str, users: &VolumeUsers) -> io::Result<String> {
+fn is_volume_name(name: &str) -> bool {
     let is_uuid = |text: &str| uuid::Uuid::try_parse(text).is_ok_and(|uuid| uuid.to_string() == text);
-    if !name.strip_prefix("pvc-").is_some_and(is_uuid) {
+    name.strip_prefix("pvc-").is_some_and(is_uuid)
+}
+
+/// Returns the response to the order. Repeating an order has no further effect.
+fn execute(
+    order: Order,
+    parent: &Path,
+    name: &str,
+    users: &VolumeUsers,
+    sized: &SizedVolumes,
+) -> io::Result<String> {
+    if !is_volume_name(name) {
         return Err(io::Error::other(format!("{name:?} is not a name of the form pvc-UUID")));
     }
     let parent = std::path::absolute(parent)?;
     let path = parent.join(name);
+    let created = |result: io::Result<()>| match result {
+        Ok(()) => Ok(format!("created:{}", path.display())),
+        Err(error) => Err(io_error(format!("cannot create {}", path.display()), error)),
+    };
     match order {
-        Order::Create => match create(&parent, &path) {
-            Ok(()) => Ok(format!("created:{}", path.display())),
-            Err(error) => Err(io_error(format!("cannot create {}", path.display()), error)),
-        },
-        Order::Delete => delete(&parent, name, users).map(|()| "deleted".to_owned()),
-        Order::DeleteIfEmpty => {
-            users.run_if_unused(&path, || remove_empty(&path)).map(|()| "deleted".to_owned())
-        }
+        Order::Create => created(create(&parent, &path, || create_directory(&path))),
+        Order::CreateSized(bytes) => created(create(&parent, &path, || sized.lock(&path).create(bytes))),
+        Order::Grow(bytes) => sized.lock(&path).grow(bytes).map(|()| format!("grown:{bytes}")),
+        Order::Delete => delete(&parent, name, users, sized).map(|()| "deleted".to_owned()),
+        Order::DeleteIfEmpty => remove_empty(&path, users, sized).map(|()| "deleted".to_owned()),
     }
 }
 
-fn create(parent: &Path, path: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(parent)?;
-    std::fs::set_permissions(parent, Permissions::from_mode(0o700))?;
+fn create_directory(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(UNFINISHED).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
         created => created?,
@@ -147,6 +196,14 @@ fn create(parent: &Path, path: &Path) -> io::Result<()> {
         Label::Shared.apply_if_enabled(path);
         std::fs::set_permissions(path, Permissions::from_mode(0o777))?;
     }
+    Ok(())
+}
+
+/// Creates the volume at `path` durably with `make`, and its parent before it.
+fn create(parent: &Path, path: &Path, make: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    std::fs::create_dir_all(parent)?;
+    std::fs::set_permissions(parent, Permissions::from_mode(0o700))?;
+    make()?;
     // Any of the parents may be new.
     for directory in path.ancestors() {
         // A read-only root filesystem cannot be synced.
@@ -155,8 +212,9 @@ fn create(parent: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn remove_empty(path: &Path) -> io::Result<()> {
-    match std::fs::remove_dir(path) {
+fn remove_empty(path: &Path, users: &VolumeUsers, sized: &SizedVolumes) -> io::Result<()> {
+    let deleted = sized.lock(path).delete_if_empty();
+    match deleted.and_then(|()| users.run_if_unused(path, || std::fs::remove_dir(path))) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Err(io::Error::other(format!(
             "{} holds data, and this node can read no PersistentVolume that releases it",
@@ -167,10 +225,11 @@ fn remove_empty(path: &Path) -> io::Result<()> {
 }
 
 /// Deletes a volume's directory. It is renamed first, so that no pod can start on a half-deleted volume.
-fn delete(parent: &Path, name: &str, users: &VolumeUsers) -> io::Result<()> {
+fn delete(parent: &Path, name: &str, users: &VolumeUsers, sized: &SizedVolumes) -> io::Result<()> {
     let (path, trash) = (parent.join(name), parent.join(format!(".deleting-{name}")));
     let directory = ignoring(&[ErrorKind::NotFound, ErrorKind::NotADirectory], File::open(parent.join(".")))?;
     let Some(directory) = directory else { return Ok(()) };
+    sized.lock(&path).delete()?;
     process::remove_tree(&trash)?;
     users.run_if_unused(&path, || {
         if let Some(point) = unmount::mount_points(&path)?.first() {
@@ -191,11 +250,16 @@ mod tests {
 
     const NAME: &str = "pvc-0c9f4b0e-5a4c-4c0e-9d59-6f1f6d3e8a01";
 
-    fn node() -> (tempfile::TempDir, PathBuf, VolumeUsers) {
+    fn execute(order: Order, parent: &Path, name: &str, users: &Arc<VolumeUsers>) -> io::Result<String> {
+        let sized = SizedVolumes::new(users.clone(), sized::Space::new(parent, Box::new(|_| None)));
+        super::execute(order, parent, name, users, &sized)
+    }
+
+    fn node() -> (tempfile::TempDir, PathBuf, Arc<VolumeUsers>) {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("pods")).unwrap();
         let (parent, users) = (root.path().join("volumes"), VolumeUsers::new(root.path()));
-        (root, parent, users)
+        (root, parent, Arc::new(users))
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Default for Meters {
 }
 
 impl Meters {
-    /// Starts to measure a volume when asked.
+    /// Starts to measure a volume when asked. The first method given for a volume stays.
     pub(super) fn add(&self, uid: &str, volume: &str, method: Method) {
         let meter = || Arc::new(Meter { method, reading: watch::Sender::default() });
         self.meters.lock().entry(uid.to_owned()).or_default().entry(volume.to_owned()).or_insert_with(meter);

@@ -136,7 +136,7 @@ pub(super) struct Csi {
 impl Csi {
     /// Rebuilds the state from the records on disk. A volume stays published until its pod is released.
     pub(super) fn start(start: &Start, root: &Path, waiting: Arc<BlockedPods>, drain: &Drain) -> Arc<Self> {
-        let Start { client, node, events, status_changed, flags: _ } = start;
+        let Start { client, node, events, status_changed, flags: _, disk_threshold: _ } = start;
         let layout = Layout { root: root.to_owned(), node: node.clone() };
         let mut state = State::default();
         // Publications come first, and their records say more than upstream's for a staged volume.

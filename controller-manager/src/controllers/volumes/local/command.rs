@@ -7,15 +7,19 @@ use k8s_openapi::api::core::v1::Node;
 use crate::annotations;
 
 const PREFIX: &str = "local.windlass.dev/";
+const MALFORMED: Command<'static> = Command::Failed("the Node's annotation for the volume is malformed");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command<'a> {
     Create,
     /// The directory was created at this path.
     Created(&'a str),
+    Grow,
+    /// The volume now has at least this many bytes.
+    Grown(i64),
     Delete,
     Deleted,
-    /// Creation or deletion failed, for this reason.
+    /// The command failed, for this reason.
     Failed(&'a str),
 }
 
@@ -23,12 +27,14 @@ impl<'a> Command<'a> {
     pub(super) fn read(node: &'a Node, volume: &str) -> Option<Self> {
         let text = annotations::get(node, &annotation(volume))?;
         Some(match text.split_once(':').unwrap_or((text, "")) {
-            ("create", "") => Self::Create,
+            ("create", _) => Self::Create,
+            ("grow", _) => Self::Grow,
+            ("grown", bytes) => bytes.parse().map_or(MALFORMED, Self::Grown),
             ("delete", "") => Self::Delete,
             ("deleted", "") => Self::Deleted,
             ("created", path) if is_directory_of(Path::new(path), volume) => Self::Created(path),
             ("failed", why) => Self::Failed(why),
-            _ => Self::Failed("the Node's annotation for the volume is malformed"),
+            _ => MALFORMED,
         })
     }
 }

@@ -102,6 +102,8 @@ impl Provisioner {
         }
         if plan.is_attempt() {
             self.record_attempt(&key);
+        } else if plan.steps.contains(&Step::GrowClaim) {
+            self.attempts.lock().remove(&key);
         }
         if let Some((about, kind, reason, message)) = plan.event {
             self.ctx.recorder.event(about, kind, reason, message);
@@ -170,6 +172,9 @@ impl Provisioner {
         let ctx = &self.ctx;
         match (step, observed.volume.as_deref(), observed.claim.as_deref()) {
             (Step::Command(command), ..) => self.command(observed, Some(command)).await?,
+            (Step::SizedCommand(command, bytes), ..) => {
+                self.command(observed, Some(&format!("{command}:{bytes}"))).await?
+            }
             (Step::Withdraw, ..) => self.command(observed, None).await?,
             (Step::CreateVolume(volume), ..) => drop(ctx.create(&**volume).await?),
             (Step::Reschedule, _, Some(claim)) => {

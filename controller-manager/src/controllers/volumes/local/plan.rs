@@ -33,6 +33,8 @@ pub(super) struct Observed {
 pub(super) enum Step {
     /// Sends the kubelet a command.
     Command(&'static str),
+    /// Sends the kubelet a command with a size in bytes.
+    SizedCommand(&'static str, i64),
     /// Removes the command's annotation from the Node.
     Withdraw,
     /// Removes the claim's selected node, so that the scheduler chooses again.
@@ -69,7 +71,9 @@ impl Plan {
 
     /// Whether a lasting failure would repeat the plan, so that it is subject to back-off.
     pub(super) fn is_attempt(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Step::Command(_) | Step::Reschedule))
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::Command(_) | Step::SizedCommand(..) | Step::Reschedule))
     }
 }
 
@@ -121,9 +125,11 @@ fn provision(
             failed(Plan::of([Step::Reschedule]), "the node is not ready")
         }
         Some(Command::Create | Command::Delete) => Plan::default(),
-        None | Some(Command::Deleted) => {
+        None | Some(Command::Deleted | Command::Grow | Command::Grown(_)) => {
             let message = format!("Waiting for the kubelet of node {node_name:?} to create volume {name}");
-            Plan::of([Step::Command("create")]).normal_event(claim, "Provisioning", message)
+            let sized = volume::enforces_size(class)
+                .then(|| Step::SizedCommand("create", volume::size(claim).value()));
+            Plan::of([sized.unwrap_or(Step::Command("create"))]).normal_event(claim, "Provisioning", message)
         }
     }
 }
@@ -140,7 +146,7 @@ fn discard(observed: &Observed, command: Option<Command<'_>>) -> Plan {
     match command {
         Command::Create | Command::Created(_) => Plan::of([Step::Command("delete")]),
         Command::Delete => Plan::default(),
-        Command::Deleted => Plan::of([Step::Withdraw]),
+        Command::Deleted | Command::Grow | Command::Grown(_) => Plan::of([Step::Withdraw]),
         Command::Failed(why) => {
             let message = format!("failed to remove the unused directory {}: {why}", observed.name);
             Plan::of([Step::Command("delete")]).warn(&**node, "VolumeFailedDelete", message)
@@ -163,6 +169,9 @@ fn existing(
     let recorded = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     if deletes && !is_done && phase == "Released" && recorded == Some(phase) {
         return reclaim(observed, volume, command, now);
+    }
+    if let Some(plan) = claim.and_then(|claim| grow_on_node(observed, volume, claim, command)) {
+        return plan;
     }
     match command {
         Some(Command::Deleted) if !is_done => {
@@ -196,13 +205,50 @@ fn reclaim(
         return forget().warn(volume, "VolumeFailedDelete", message);
     }
     match command {
-        None | Some(Command::Create | Command::Created(_)) => Plan::of([Step::Command("delete")]),
+        None | Some(Command::Create | Command::Created(_) | Command::Grow | Command::Grown(_)) => {
+            Plan::of([Step::Command("delete")])
+        }
         Some(Command::Delete) => Plan::default(),
         Some(Command::Deleted) => forget(),
         Some(Command::Failed(why)) => {
             let message = format!("failed to delete volume on node {node:?}: {why}");
             Plan::of([Step::Command("delete")]).warn(volume, "VolumeFailedDelete", message)
         }
+    }
+}
+
+/// Has the kubelet expand a sized volume before its capacity is recorded. `None` if there is no such expansion.
+fn grow_on_node(
+    observed: &Observed,
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    command: Option<Command<'_>>,
+) -> Option<Plan> {
+    let is_too_small =
+        expand::is_pending(claim, volume) && expand::capacity(volume) < expand::requested(claim);
+    if !volume::is_sized(volume) || !is_too_small {
+        return None;
+    }
+    let (node, bytes) = (&observed.node_name, volume::size(claim).value());
+    let failed = |plan: Plan, why: &str| {
+        plan.warn(claim, "VolumeResizeFailed", format!("failed to expand volume on node {node:?}: {why}"))
+    };
+    if observed.node.is_none() {
+        return Some(failed(
+            Plan { recheck: Some(RESYNC_PERIOD), ..Plan::default() },
+            "the node does not exist",
+        ));
+    }
+    match command {
+        None => {
+            let message =
+                format!("Waiting for the kubelet of node {node:?} to expand volume {}", observed.name);
+            Some(Plan::of([Step::SizedCommand("grow", bytes)]).normal_event(claim, "Resizing", message))
+        }
+        Some(Command::Grow) => Some(Plan::default()),
+        Some(Command::Grown(grown)) if grown >= bytes => Some(Plan::of([Step::GrowVolume])),
+        Some(Command::Failed(why)) => Some(failed(Plan::of([Step::Withdraw]), why)),
+        Some(_) => None,
     }
 }
 

@@ -53,6 +53,7 @@ fn decide(node: &Value, volume: &Value, claim: &Value, second: i64) -> String {
     let plan = plan::plan(&observed, Timestamp::from_second(second).unwrap());
     let steps = plan.steps.iter().map(|step| match step {
         Step::Command(command) => (*command).to_owned(),
+        Step::SizedCommand(command, bytes) => format!("{command}:{bytes}"),
         Step::CreateVolume(_) => "CreateVolume".to_owned(),
         step => format!("{step:?}"),
     });
@@ -205,6 +206,26 @@ fn expansion_is_recorded_in_the_volume_and_then_in_the_claim() {
 }
 
 #[test]
+fn a_sized_volume_gets_its_capacity_only_after_the_kubelet_has_expanded_it() {
+    let grown = with(&bound(), "spec.resources.requests.storage", json!("2G"));
+    let small = with(&volume("Bound"), "spec.local.fsType", json!("ext4"));
+    let large = with(&small, "spec.capacity.storage", json!("2G"));
+    for (command, volume, claim, expected) in [
+        (None, &small, &bound(), ""),
+        (None, &small, &grown, "grow:2000000000 (Resizing)"),
+        (Some("grow:2000000000"), &small, &grown, ""),
+        (Some("failed:disk full"), &small, &grown, "Withdraw (VolumeResizeFailed)"),
+        (Some("grown:1500000000"), &small, &grown, "Withdraw"),
+        (Some("grown:2000000000"), &small, &grown, "GrowVolume"),
+        (Some("grown:2000000000"), &large, &grown, "Withdraw"),
+        (None, &large, &grown, "GrowClaim (VolumeResizeSuccessful)"),
+    ] {
+        assert_eq!(decide(&node(command), volume, claim, 0), expected, "{command:?} {volume} {claim}");
+    }
+    assert_eq!(decide(&Value::Null, &small, &grown, 0), "(VolumeResizeFailed)");
+}
+
+#[test]
 fn unsupported_features_are_named_in_the_error() {
     let why = |claim: &Value, class: &Value| volume::check(&parse(claim), Some(&parse(class))).unwrap_err();
     for (path, value, named) in [
@@ -219,6 +240,7 @@ fn unsupported_features_are_named_in_the_error() {
         assert!(why(&with(&claim(), path, value), &class()).contains(named), "{named}");
     }
     assert!(why(&claim(), &with(&class(), "parameters", json!({"type": "ssd"}))).contains("\"type\""));
+    assert!(why(&claim(), &with(&class(), "parameters", json!({"enforceSize": "yes"}))).contains("\"yes\""));
     let block = with(&claim(), "spec.volumeMode", json!("Block"));
     assert_eq!(decide(&node(None), &Value::Null, &block, 0), "(ProvisioningFailed)");
 }

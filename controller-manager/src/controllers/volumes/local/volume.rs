@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use api::quantity::{Notation, Quantity};
 use client::{Object, reference};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
     PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::annotations;
@@ -20,6 +22,25 @@ pub(super) const FINALIZER: &str = "windlass.dev/local-volume";
 pub(super) const NAME_PREFIX: &str = "pvc-";
 const NODE: &str = "local.windlass.dev/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
+/// The StorageClass parameter that gives each volume a filesystem of its own.
+const ENFORCE_SIZE: &str = "enforceSize";
+/// The `local.fsType` of a volume with an enforced size.
+const SIZED_FS_TYPE: &str = "ext4";
+/// The smallest enforced size in bytes. The journal takes a quarter of it.
+const MIN_SIZE: i64 = 16 << 20;
+
+pub(super) fn enforces_size(class: &StorageClass) -> bool {
+    class.parameters.as_ref().and_then(|all| all.get(ENFORCE_SIZE)).is_some_and(|value| value == "true")
+}
+
+pub(super) fn is_sized(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().and_then(|spec| spec.local.as_ref()?.fs_type.as_deref()) == Some(SIZED_FS_TYPE)
+}
+
+/// The size to enforce for a claim.
+pub(super) fn size(claim: &PersistentVolumeClaim) -> Quantity {
+    expand::requested(claim).unwrap_or_default().max(Quantity::from_value(MIN_SIZE))
+}
 
 pub(super) fn name(claim: &PersistentVolumeClaim) -> String {
     format!("{NAME_PREFIX}{}", claim.uid())
@@ -49,8 +70,12 @@ pub(super) fn check<'a>(
     };
     let spec = claim.spec.clone().unwrap_or_default();
     let is_shared = |mode: &&String| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany");
-    let unsupported = if let Some((parameter, _)) = class.parameters.iter().flatten().next() {
-        format!("the StorageClass parameter {parameter:?}: it has no parameters")
+    let is_unknown =
+        |(name, value): &(&String, &String)| *name != ENFORCE_SIZE || value.parse::<bool>().is_err();
+    let unsupported = if let Some((parameter, value)) = class.parameters.iter().flatten().find(is_unknown) {
+        format!(
+            "the StorageClass parameter {parameter:?}: {value:?}; it has only {ENFORCE_SIZE}, true or false"
+        )
     } else if let Some(mode) = spec.access_modes.iter().flatten().find(is_shared) {
         format!("the access mode {mode}: use ReadWriteOnce or ReadWriteOncePod")
     } else if spec.volume_mode.as_deref() == Some("Block") {
@@ -85,11 +110,16 @@ pub(super) fn new(
         finalizers: Some(vec![FINALIZER.to_owned()]),
         ..Default::default()
     };
+    let mut capacity = expand::requests(claim).cloned();
+    if enforces_size(class) && expand::requested(claim) < Some(size(claim)) {
+        capacity = Some([("storage".to_owned(), Text(size(claim).text(Notation::Binary)))].into());
+    }
+    let fs_type = enforces_size(class).then(|| SIZED_FS_TYPE.to_owned());
     let spec = PersistentVolumeSpec {
         access_modes: claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()),
-        capacity: expand::requests(claim).cloned(),
+        capacity,
         claim_ref: Some(reference(claim)),
-        local: Some(LocalVolumeSource { path: path.to_owned(), fs_type: None }),
+        local: Some(LocalVolumeSource { path: path.to_owned(), fs_type }),
         mount_options: class.mount_options.clone(),
         node_affinity: Some(affinity(node)),
         persistent_volume_reclaim_policy: Some(

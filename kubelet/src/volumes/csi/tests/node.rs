@@ -206,7 +206,14 @@ async fn start(api: &Api, root: &std::path::Path, drain: &Drain) -> Arc<VolumeMa
     let (flags, events) = (Flags { local_volume_dir: root.join("local") }, Events::to(|_, _, _, _| {}));
     let mut watcher = PluginWatcher::new(root);
     volumes.start(
-        Start { client, node: "n1".to_owned(), flags, events, status_changed: status_changed.clone() },
+        Start {
+            client,
+            node: "n1".to_owned(),
+            flags,
+            disk_threshold: Box::new(|_| None),
+            events,
+            status_changed: status_changed.clone(),
+        },
         &mut watcher,
         drain,
     );

@@ -1,0 +1,146 @@
+//! Formats, checks, mounts and resizes ext4 images with the host's e2fsprogs and util-linux.
+//!
+//! The commands have no timeout: their time grows with the volume, and killing a repair or a resize can damage it.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use tracing::debug;
+
+use crate::error::io_error;
+use crate::volumes::unmount::is_mounted;
+
+/// The bit of CAP_SYS_RESOURCE in a capability set.
+const CAP_SYS_RESOURCE: u64 = 1 << 24;
+/// The highest exit code with which e2fsck leaves a sound filesystem.
+const FSCK_CORRECTED: i32 = 3;
+/// Bounds the wait for a mount or a loop device to be released.
+const MAX_POLLS: usize = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most characters of a command's output in an error, which travels in an annotation of the Node.
+const MAX_OUTPUT: usize = 500;
+
+/// Creates a filesystem in a file that reads as zeros.
+pub(super) fn format(image: &Path) -> io::Result<()> {
+    // The geometry of a large filesystem, which a small one may grow into. Discarding would undo the reservation.
+    let options =
+        "-q -F -t ext4 -b 4096 -i 16384 -I 256 -m 0 -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+    run(command("mke2fs").args(options.split(' ')).arg(image), 0).map(drop)
+}
+
+/// Checks the image and mounts it on a loop device that detaches itself with its last mount.
+pub(super) fn mount(image: &Path, target: &Path) -> io::Result<()> {
+    // An attached image is still mounted in another mount namespace. mount(8) then reuses its device.
+    if loop_device(image)?.is_none() {
+        run(offline("e2fsck", image)?.arg("-p").arg(image), FSCK_CORRECTED)?;
+    }
+    // Zeroing the inode tables would punch holes into the image.
+    let options = ["-t", "ext4", "-o", "loop,noinit_itable,errors=remount-ro"];
+    run(command("mount").args(options).arg(image).arg(target), 0)?;
+    if let Err(error) = run(command("losetup").arg("--direct-io=on").arg(attached(image)?), 0) {
+        debug!(%error, "cannot use direct I/O; the volume's data is cached twice");
+    }
+    // Databases initialize only an empty directory. With recovered files in it, this one stays.
+    _ = std::fs::remove_dir(target.join("lost+found"));
+    Ok(())
+}
+
+/// Unmounts `target` if it is mounted. Fails while it is busy.
+pub(super) fn unmount(target: &Path) -> io::Result<()> {
+    if !is_mounted(target)? {
+        return Ok(());
+    }
+    // A child that another thread is starting holds copies of the kubelet's open files until its exec.
+    let is_unmounted = poll(|| match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
+        Ok(()) => Ok(true),
+        Err(Errno::EBUSY) => Ok(false),
+        Err(error) => Err(io_error(format!("cannot unmount {}", target.display()), error)),
+    })?;
+    if is_unmounted { Ok(()) } else { Err(io::Error::other(format!("{} is busy", target.display()))) }
+}
+
+/// Copies the files, owner and mode of `directory` into the filesystem mounted at `root`.
+pub(super) fn populate(root: &Path, directory: &Path) -> io::Result<()> {
+    run(command("cp").arg("-aT").arg(directory).arg(root), 0).map(drop)
+}
+
+/// Whether the kernel lets the kubelet resize a mounted filesystem. In a container it may not.
+pub(super) fn can_resize_online() -> io::Result<bool> {
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let effective = effective.and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
+    Ok(effective.is_some_and(|set| set & CAP_SYS_RESOURCE != 0))
+}
+
+/// Grows the filesystem of a mounted image to the image's length.
+pub(super) fn resize_online(image: &Path) -> io::Result<()> {
+    let device = attached(image)?;
+    run(command("losetup").args(["--set-capacity", &device]), 0)?;
+    run(command("resize2fs").arg(&device), 0).map(drop)
+}
+
+/// Grows the filesystem of an unmounted image to the image's length.
+pub(super) fn resize_offline(image: &Path) -> io::Result<()> {
+    // A loop device detaches itself at its last close, which udev may delay.
+    if !poll(|| Ok(loop_device(image)?.is_none()))? {
+        return Err(io::Error::other(format!("{} is still mounted elsewhere", image.display())));
+    }
+    // Not the full check that resize2fs asks for: without a free inode for lost+found, it fails.
+    run(offline("e2fsck", image)?.arg("-p").arg(image), FSCK_CORRECTED)?;
+    run(offline("resize2fs", image)?.arg("-f").arg(image), 0).map(drop)
+}
+
+fn poll(is_done: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
+    for _ in 0..MAX_POLLS {
+        if is_done()? {
+            return Ok(true);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(false)
+}
+
+/// The loop device that is backed by `image`.
+fn loop_device(image: &Path) -> io::Result<Option<String>> {
+    let devices =
+        run(command("losetup").args(["--noheadings", "--output=NAME", "--associated"]).arg(image), 0)?;
+    Ok(devices.split_whitespace().next().map(str::to_owned))
+}
+
+fn attached(image: &Path) -> io::Result<String> {
+    loop_device(image)?.ok_or_else(|| io::Error::other(format!("{} has no loop device", image.display())))
+}
+
+fn command(binary: &str) -> Command {
+    let mut command = Command::new(binary);
+    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    command
+}
+
+/// A command that holds a lock on `image`, so that a restarted kubelet waits for one that outlived its predecessor.
+fn offline(binary: &str, image: &Path) -> io::Result<Command> {
+    let (mut command, file) = (command(binary), File::open(image)?);
+    file.lock()?;
+    command.stdin(file);
+    Ok(command)
+}
+
+/// Returns the standard output of a command that exits with at most `max_code`.
+fn run(command: &mut Command, max_code: i32) -> io::Result<String> {
+    let binary = command.get_program().to_string_lossy().into_owned();
+    let output = command.output().map_err(|error| {
+        io_error(format!("cannot run {binary} (sized volumes need e2fsprogs and util-linux)"), error)
+    })?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    if output.status.code().is_some_and(|code| code <= max_code) {
+        return Ok(stdout.into_owned());
+    }
+    let words = Vec::from_iter(stderr.split_whitespace().chain(stdout.split_whitespace()));
+    let message = String::from_iter(words.join(" ").chars().take(MAX_OUTPUT));
+    Err(io::Error::other(format!("{binary} failed ({}): {message}", output.status)))
+}

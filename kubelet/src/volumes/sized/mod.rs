@@ -1,0 +1,280 @@
+//! Local volumes with an enforced size: a preallocated ext4 image, mounted at the volume's path for as long as the
+//! volume exists. Upstream has no counterpart.
+//!
+//! | in `--local-volume-dir` | is |
+//! |---|---|
+//! | `NAME` | the mount point; empty and of mode 0 while nothing is mounted |
+//! | `NAME.img` | the image |
+//! | `.new-NAME`, `.new-NAME.img` | an image that is being built, and its mount point |
+//! | `.imported-NAME` | a plain directory that has been copied into the image completely |
+//! | `.growing-NAME` | a marker: the filesystem may be smaller than the image |
+//!
+//! A plain directory `NAME` without an image, as a restore leaves it, is imported into a new one. All functions block,
+//! and one that was interrupted can be repeated.
+
+mod ext4;
+mod space;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashSet;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex};
+use process::error_chain;
+use tracing::warn;
+
+use super::unmount;
+use super::users::VolumeUsers;
+use crate::error::io_error;
+use crate::host::files::{entries, ignoring, optional};
+use crate::host::selinux::Label;
+
+pub(super) use space::{DiskThreshold, Space};
+
+/// The `local.fsType` by which the provisioner marks the PersistentVolume of an image.
+pub(super) const FS_TYPE: &str = "ext4";
+const IMAGE_SUFFIX: &str = ".img";
+/// Distinguishes the mount point of a lost image from a restored directory.
+const MOUNT_POINT_MODE: u32 = 0;
+
+/// The node's sized volumes.
+pub(super) struct SizedVolumes {
+    users: Arc<VolumeUsers>,
+    space: Space,
+    locked: Mutex<HashSet<PathBuf>>,
+    unlocked: Condvar,
+}
+
+/// Exclusive access to one volume.
+pub(super) struct SizedVolume<'a> {
+    all: &'a SizedVolumes,
+    path: &'a Path,
+    image: PathBuf,
+}
+
+/// The names of the volumes that have an image in `directory`.
+pub(super) fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    entries(directory).filter_map(|(name, _)| Some(name.strip_suffix(IMAGE_SUFFIX)?.to_owned()))
+}
+
+/// Whether the volume at `path` has an image.
+pub(super) fn has_image(path: &Path) -> bool {
+    sibling(path, "", IMAGE_SUFFIX).exists()
+}
+
+impl SizedVolumes {
+    pub(super) fn new(users: Arc<VolumeUsers>, space: Space) -> Self {
+        Self { users, space, locked: Mutex::default(), unlocked: Condvar::new() }
+    }
+
+    /// Waits until no other operation runs on the volume at `path`.
+    pub(super) fn lock<'a>(&'a self, path: &'a Path) -> SizedVolume<'a> {
+        let mut locked = self.locked.lock();
+        while !locked.insert(path.to_owned()) {
+            self.unlocked.wait(&mut locked);
+        }
+        SizedVolume { all: self, path, image: sibling(path, "", IMAGE_SUFFIX) }
+    }
+}
+
+impl Drop for SizedVolume<'_> {
+    fn drop(&mut self) {
+        self.all.locked.lock().remove(self.path);
+        self.all.unlocked.notify_all();
+    }
+}
+
+impl SizedVolume<'_> {
+    /// Creates and mounts the volume. One that exists keeps its data.
+    pub(super) fn create(&self, bytes: u64) -> io::Result<()> {
+        self.finish_import()?;
+        if !self.image.try_exists()? && !self.path.try_exists()? {
+            fs::rename(self.build(bytes, None)?, &self.image)?;
+            self.sync_directory()?;
+        }
+        self.grow(bytes)
+    }
+
+    /// Mounts the volume for a pod, and continues its expansion. A volume that cannot grow is still usable.
+    pub(super) fn prepare(&self, bytes: u64) -> io::Result<()> {
+        self.open(bytes)?;
+        if let Err(error) = self.expand(bytes) {
+            warn!(volume = %self.path.display(), error = error_chain(&error), "cannot give a volume its full size");
+        }
+        Ok(())
+    }
+
+    /// Expands the volume to at least `bytes`.
+    pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
+        self.open(bytes)?;
+        self.expand(bytes)
+    }
+
+    /// Mounts the image, unless it is mounted or there is none.
+    pub(super) fn mount(&self) -> io::Result<()> {
+        if unmount::is_mounted(self.path)? || !self.image.try_exists()? {
+            return Ok(());
+        }
+        ignoring(&[ErrorKind::AlreadyExists], DirBuilder::new().mode(MOUNT_POINT_MODE).create(self.path))?;
+        if !is_empty(self.path)? {
+            return Err(io::Error::other(format!(
+                "{} holds files that mounting {} would hide: move away the one that is not the volume's data",
+                self.path.display(),
+                self.image.display()
+            )));
+        }
+        fs::set_permissions(self.path, Permissions::from_mode(MOUNT_POINT_MODE))?;
+        ext4::mount(&self.image, self.path)
+    }
+
+    /// Deletes the image, if there is one. The mount point stays.
+    pub(super) fn delete(&self) -> io::Result<()> {
+        self.finish_import()?;
+        self.discard_build()?;
+        if self.image.try_exists()? {
+            self.check_unused()?;
+            ext4::unmount(self.path)?;
+            optional(fs::remove_file(self.growing()))?;
+            fs::remove_file(&self.image)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the image only if the volume has no files.
+    pub(super) fn delete_if_empty(&self) -> io::Result<()> {
+        self.finish_import()?;
+        self.mount()?;
+        if self.image.try_exists()? && !is_empty(self.path)? {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.delete()
+    }
+
+    fn open(&self, bytes: u64) -> io::Result<()> {
+        self.finish_import()?;
+        if !self.image.try_exists()? {
+            let found = optional(self.path.symlink_metadata())?;
+            let is_plain = found.is_some_and(|one| one.is_dir() && one.mode() & 0o777 != MOUNT_POINT_MODE);
+            if !is_plain || !unmount::mount_points(self.path)?.is_empty() {
+                return Err(io::Error::other(format!("path {:?} does not exist", self.image)));
+            }
+            self.import(bytes).map_err(|error| {
+                io_error(format!("cannot copy {} into an image of its size", self.path.display()), error)
+            })?;
+        }
+        self.mount()
+    }
+
+    fn import(&self, bytes: u64) -> io::Result<()> {
+        self.check_unused()?;
+        self.build(bytes, Some(self.path))?;
+        fs::rename(self.path, self.imported())?;
+        self.sync_directory()?;
+        self.finish_import()
+    }
+
+    fn finish_import(&self) -> io::Result<()> {
+        if !self.imported().try_exists()? {
+            return Ok(());
+        }
+        if !self.image.try_exists()? {
+            fs::rename(self.staging().0, &self.image)?;
+            self.sync_directory()?;
+        }
+        process::remove_tree(&self.imported())
+    }
+
+    /// Builds a complete image under a temporary name, which it returns.
+    fn build(&self, bytes: u64, contents: Option<&Path>) -> io::Result<PathBuf> {
+        self.discard_build()?;
+        let (image, root) = self.staging();
+        let build = || {
+            let file = File::options().write(true).create_new(true).mode(0o600).open(&image)?;
+            self.all.space.reserve(&image, bytes)?;
+            ext4::format(&image)?;
+            fs::create_dir(&root)?;
+            ext4::mount(&image, &root)?;
+            Label::Shared.apply_if_enabled(&root);
+            match contents {
+                Some(directory) => ext4::populate(&root, directory)?,
+                None => fs::set_permissions(&root, Permissions::from_mode(0o777))?,
+            }
+            // Unmounting reports no write errors.
+            rustix::fs::syncfs(File::open(&root)?)?;
+            ext4::unmount(&root)?;
+            fs::remove_dir(&root)?;
+            file.sync_all()
+        };
+        build().inspect_err(|_| _ = self.discard_build())?;
+        Ok(image)
+    }
+
+    fn discard_build(&self) -> io::Result<()> {
+        let (image, root) = self.staging();
+        unmount::remove(&root)?;
+        optional(fs::remove_file(image)).map(drop)
+    }
+
+    fn expand(&self, bytes: u64) -> io::Result<()> {
+        let (length, marker) = (self.image.metadata()?.len(), self.growing());
+        let bytes = bytes.max(length);
+        if bytes > length {
+            self.all.space.check(&self.image, bytes)?;
+            File::create(&marker)?;
+            self.sync_directory()?;
+        }
+        // Also without growth: `fstrim` on the volume punches holes into the image.
+        self.all.space.reserve(&self.image, bytes)?;
+        if !marker.try_exists()? {
+            return Ok(());
+        }
+        if ext4::can_resize_online()? {
+            ext4::resize_online(&self.image)?;
+        } else {
+            self.check_unused().map_err(|error| {
+                io_error("without CAP_SYS_RESOURCE a mounted volume cannot grow; recreate its pods", error)
+            })?;
+            ext4::unmount(self.path)?;
+            let resized = ext4::resize_offline(&self.image);
+            resized.and(self.mount())?;
+        }
+        // resize2fs may punch holes, or cut off a last block group that is too small.
+        self.all.space.reserve(&self.image, bytes)?;
+        fs::remove_file(marker)
+    }
+
+    /// The result holds while the volume is locked: a pod locks it after it is recorded as a user.
+    fn check_unused(&self) -> io::Result<()> {
+        self.all.users.run_if_unused(self.path, || Ok(()))
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        self.path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    }
+
+    /// The image that is being built, and its mount point.
+    fn staging(&self) -> (PathBuf, PathBuf) {
+        (sibling(self.path, ".new-", IMAGE_SUFFIX), sibling(self.path, ".new-", ""))
+    }
+
+    fn imported(&self) -> PathBuf {
+        sibling(self.path, ".imported-", "")
+    }
+
+    fn growing(&self) -> PathBuf {
+        sibling(self.path, ".growing-", "")
+    }
+}
+
+fn sibling(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
+    path.with_file_name(format!("{prefix}{}{suffix}", path.file_name().unwrap_or_default().to_string_lossy()))
+}
+
+fn is_empty(directory: &Path) -> io::Result<bool> {
+    Ok(directory.read_dir()?.next().is_none())
+}
