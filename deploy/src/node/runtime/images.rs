@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use proto::cri::image_service_client::ImageServiceClient;
@@ -19,11 +19,24 @@ use crate::{command, files};
 /// The names of the loaded images, one in each line. The kubelet reads it, as containerd before 1.6.22 reports no pins.
 pub(crate) const PINNED: &str = "/var/lib/windlass/images/pinned";
 const PIN_LABEL: &str = "io.cri-containerd.pinned=pinned";
+/// The binary for each extension of a compressed archive, which not every ctr reads.
+const DECOMPRESSORS: [(&str, &str); 3] = [("gz", "gzip"), ("tgz", "gzip"), ("zst", "zstd")];
 
 /// Imports an archive, or standard input for `-`, and pins its images.
 pub fn load(host: &Host, archive: &Path) -> Result<()> {
+    import(host, archive)?.iter().for_each(|name| println!("Loaded {name}"));
+    Ok(())
+}
+
+/// The names of all images in containerd.
+pub(crate) fn names(host: &Host) -> Result<BTreeSet<String>> {
+    Ok(command::run("ctr", &ctr(own(host)?, &["list", "--quiet"]))?.lines().map(str::to_owned).collect())
+}
+
+/// Imports an archive, which may be compressed, pins its images and returns their names.
+pub(crate) fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
     let containerd = own(host)?;
-    let input = if archive == Path::new("-") {
+    let mut input = if archive == Path::new("-") {
         Stdio::inherit()
     } else {
         File::open(archive).with_context(|| format!("cannot read {}", archive.display()))?.into()
@@ -33,7 +46,25 @@ pub fn load(host: &Host, archive: &Path) -> Result<()> {
     // The transfer service of containerd 2 does not print the names in full.
     import.args((installed::version(Path::new("ctr"))? >= (2, 0)).then_some("--local"));
     import.args(snapshotter(host).map(|name| format!("--snapshotter={name}")));
-    let output = import.arg("-").stdin(input).output().map_err(|error| command::spawn_error("ctr", error))?;
+    let mut decompressor = None;
+    if let Some((_, binary)) =
+        DECOMPRESSORS.iter().find(|(suffix, _)| archive.extension() == Some(suffix.as_ref()))
+    {
+        let child = Command::new(binary)
+            .arg("-dcf")
+            .stdin(input)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
+        let child = decompressor.insert(child.map_err(|error| command::spawn_error(binary, error))?);
+        input = child.stdout.take().expect("it is piped").into();
+    }
+    let output = import.arg("-").stdin(input).output();
+    // Closes the pipe, which ends a decompressor whose output ctr has not read.
+    drop(import);
+    let decompressed = decompressor.map(Child::wait_with_output).transpose()?;
+    let mut output = output.map_err(|error| command::spawn_error("ctr", error))?;
+    output.stderr.extend(decompressed.into_iter().flat_map(|output| output.stderr));
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "containerd did not import {}: {}", archive.display(), stderr.trim());
     let stdout = String::from_utf8_lossy(&output.stdout);
@@ -53,8 +84,7 @@ pub fn load(host: &Host, archive: &Path) -> Result<()> {
     File::open(&root)
         .and_then(|root| Ok(nix::unistd::syncfs(root)?))
         .with_context(|| format!("cannot sync {}", root.display()))?;
-    names.iter().for_each(|name| println!("Loaded {name}"));
-    Ok(())
+    Ok(names.into_iter().map(str::to_owned).collect())
 }
 
 /// Prints a line for each name of each image.

@@ -1,0 +1,168 @@
+//! What is parsed, applied and pruned, without a cluster.
+
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::directory::Listing;
+use super::helm::{self, Action};
+use super::inventory::{self, Claim, Inventory, Peers};
+use super::manifest::{self, ObjectId, PRUNE};
+use super::objects::{CREATED, reason_to_keep};
+use super::{images, reconciler};
+use crate::files;
+
+const A: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {k: one}}";
+const B: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: b}}";
+const CHART: &str = "{apiVersion: wladm/v1, kind: HelmChart, metadata: {name: c}, spec: {chart: chart}}";
+
+/// The names of the objects to apply for a directory with these files.
+fn plan(inventory: &mut Inventory, contents: &[(&str, &str)]) -> Vec<String> {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, text) in contents {
+        files::write_public(&directory.path().join(name), text).unwrap();
+    }
+    let parsed = manifest::read_all(&Listing::of(directory.path()));
+    reconciler::plan(&parsed, |one| Ok(one.id.clone()), inventory)
+        .into_iter()
+        .map(|one| one.id.name)
+        .collect()
+}
+
+fn inventory(contents: &[(&str, &str)]) -> Inventory {
+    let mut inventory = Inventory::default();
+    plan(&mut inventory, contents);
+    inventory
+}
+
+fn id(name: &str) -> ObjectId {
+    format!("/ConfigMap//{name}").try_into().unwrap()
+}
+
+#[test]
+fn namespaces_come_first_and_charts_last() {
+    let list = format!("{{apiVersion: v1, kind: List, items: [{B}, {A}]}}");
+    let contents = [
+        ("1.yaml", CHART),
+        ("2.yml", &list),
+        ("sub/3.json", r#"{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ns"}}"#),
+        ("chart/Chart.yaml", "name: c"),
+        ("chart/templates/a.yaml", "{{"),
+        (".hidden.yaml", "{{"),
+        ("README.md", "{{"),
+    ];
+    let mut inventory = Inventory::default();
+    assert_eq!(plan(&mut inventory, &contents), ["ns", "b", "a", "c"]);
+    assert!(!inventory.has_errors() && inventory.files["README.md"].ignored);
+}
+
+#[test]
+fn a_bad_file_stops_all_pruning_but_no_other_file() {
+    for (text, error) in [
+        ("a: [".to_owned(), "line"),
+        (" \n".to_owned(), "empty"),
+        ("\0\0".to_owned(), "NUL"),
+        ("404: Not Found".to_owned(), "apiVersion is missing"),
+        ("text".to_owned(), "apiVersion is missing"),
+        (format!("{A}\n---\n{{apiVersion: v1, kind: Pod}}"), "document 2: metadata.name is missing"),
+        (format!("{A}\n---\n{}", A.replace("one", "two")), "a.yaml declares it differently"),
+        (A.replace("name: a", "name: '..'"), "not a valid name"),
+        (A.replace("name: a", "name: a, annotations: []"), "must be a map"),
+        (A.replace("name: a", &format!("name: a, annotations: {{{PRUNE}: never}}")), "in quotes"),
+        (CHART.to_owned(), "does not exist"),
+        (CHART.replace("chart: chart", "chart: c, value: {}"), "unknown field `value`"),
+        (CHART.replace("chart: chart", "chart: 'oci://registry.test/c'"), "spec.version"),
+    ] {
+        let mut inventory = inventory(&[("old.yaml", A)]);
+        assert_eq!(plan(&mut inventory, &[("a.yaml", &text), ("b.yaml", B)]), ["b"], "{text}");
+        assert!(inventory.files["a.yaml"].errors[0].contains(error), "{inventory:?}");
+        assert_eq!(inventory.release(), []);
+        plan(&mut inventory, &[("renamed.yaml", B)]);
+        assert_eq!(inventory.release(), [id("a")]);
+    }
+}
+
+#[test]
+fn another_control_plane_holds_an_object_until_it_releases_it() {
+    let own = inventory(&[("a.yaml", A)]);
+    let Claim::Declared(digest) = &own.objects[&id("a")] else { panic!("{own:?}") };
+    let reformatted = "kind: ConfigMap\r\ndata: {k: 'one'} # note\r\napiVersion: v1\r\nmetadata: {name: a}";
+    for (text, conflicts, holds) in [
+        (reformatted, false, true),
+        (&A.replace("one", "two"), true, true),
+        ("{{", false, true),
+        (B, false, false),
+    ] {
+        let mut peer = own.clone();
+        plan(&mut peer, &[("other.yaml", text)]);
+        peer.release();
+        let peers = Peers([("cp2".to_owned(), peer)].into());
+        let found = (peers.conflict(&id("a"), digest).is_some(), peers.holder(&id("a")).is_some());
+        assert_eq!(found, (conflicts, holds), "{text}");
+    }
+}
+
+#[test]
+fn data_and_adopted_objects_are_pruned_only_on_request() {
+    for (marks, kind, is_pruned) in [
+        (json!({CREATED: "true"}), "Deployment", true),
+        (json!({}), "Deployment", false),
+        (json!({CREATED: "true", PRUNE: "false"}), "Deployment", false),
+        (json!({CREATED: "true"}), "Namespace", false),
+        (json!({CREATED: "true"}), "PersistentVolumeClaim", false),
+        (json!({PRUNE: "true"}), "Namespace", true),
+    ] {
+        let reason = reason_to_keep(&serde_json::from_value(marks.clone()).unwrap(), &[kind]);
+        assert_eq!(reason.is_none(), is_pruned, "{marks} {kind}");
+    }
+}
+
+#[test]
+fn a_chart_changes_with_its_files_and_not_with_its_host() {
+    let claims = |version| inventory(&[("c.yaml", CHART), ("chart/Chart.yaml", version)]).objects;
+    assert_eq!(claims("version: 1"), claims("version: 1"));
+    assert_ne!(claims("version: 1"), claims("version: 2"));
+}
+
+#[test]
+fn helm_runs_only_for_a_release_that_is_not_current() {
+    for (status, source, second, expected) in [
+        ("deployed", "2-d", 0, Action::Nothing),
+        ("deployed", "2-other", 0, Action::Upgrade(3)),
+        ("deployed", "1-d", 0, Action::Upgrade(3)),
+        ("failed", "2-d", 0, Action::Upgrade(3)),
+        ("pending-upgrade", "2-d", 360, Action::Wait),
+        ("pending-upgrade", "2-d", 600, Action::Unlock),
+        ("pending-upgrade", "1-d", 600, Action::Wait),
+    ] {
+        let labels = json!({"version": "2", "status": status, (helm::SOURCE): source});
+        let secret = json!({"metadata": {"labels": labels, "creationTimestamp": "1970-01-01T00:00:00Z"}});
+        let (secret, now) =
+            (serde_json::from_value(secret).unwrap(), Timestamp::from_second(second).unwrap());
+        assert_eq!(helm::plan(Some(&secret), "d", now), expected, "{status} {source}");
+    }
+}
+
+#[test]
+fn broken_and_looping_links_are_errors() {
+    for target in ["missing", "."] {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["a", "b", "c"] {
+            std::os::unix::fs::symlink(target, directory.path().join(name)).unwrap();
+        }
+        assert!(manifest::read_all(&Listing::of(directory.path())).values().any(Result::is_err), "{target}");
+    }
+}
+
+#[test]
+fn state_of_version_1_opens() {
+    let manifests = br#"{"version": 1, "fingerprint": "f",
+        "objects": {"/ConfigMap//a": "held", "/ConfigMap//b": "released", "apps/Deployment/n/c": {"declared": "d"}},
+        "files": {"c.yaml": {"ignored": false, "objects": 1, "applied": 1, "errors": []}}}"#;
+    assert_eq!(inventory::FORMAT.decode::<Inventory>(manifests, "").unwrap().release(), [id("a"), id("b")]);
+    let archives =
+        br#"{"version": 1, "archives": {"a.tar": {"stamp": "s", "images": ["a:1"], "error": null}}}"#;
+    assert_eq!(
+        images::FORMAT.decode::<images::Loaded>(archives, "").unwrap().archives["a.tar"].images,
+        ["a:1"]
+    );
+}
