@@ -15,6 +15,9 @@ use tracing::debug;
 use crate::error::io_error;
 use crate::volumes::unmount::is_mounted;
 
+/// The size of a block group, and its inodes. A partial group gets as many, since added groups copy its number.
+const GROUP_BYTES: u64 = 128 << 20;
+const GROUP_INODES: u64 = 8192;
 /// The bit of CAP_SYS_RESOURCE in a capability set.
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
 /// The highest exit code with which e2fsck leaves a sound filesystem.
@@ -28,9 +31,9 @@ const MAX_OUTPUT: usize = 500;
 /// Creates a filesystem in a file that reads as zeros.
 pub(super) fn format(image: &Path) -> io::Result<()> {
     // The geometry of a large filesystem, which a small one may grow into. Discarding would undo the reservation.
-    let options =
-        "-q -F -t ext4 -b 4096 -i 16384 -I 256 -m 0 -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-    run(command("mke2fs").args(options.split(' ')).arg(image), 0).map(drop)
+    let options = "-q -F -t ext4 -b 4096 -I 256 -m 0 -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+    let inodes = (image.metadata()?.len().div_ceil(GROUP_BYTES) * GROUP_INODES).min(u32::MAX.into());
+    run(command("mke2fs").args(options.split(' ')).arg(format!("-N{inodes}")).arg(image), 0).map(drop)
 }
 
 /// Checks the image and mounts it on a loop device that detaches itself with its last mount.

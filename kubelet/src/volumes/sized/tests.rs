@@ -56,7 +56,7 @@ fn a_volume_has_its_size_whatever_others_write() {
     assert!(is_empty(&path).unwrap() && path.metadata().unwrap().mode() & 0o777 == 0o777);
     assert_eq!(write(&other.join("data"), 16), Err(ErrorKind::StorageFull));
     assert_eq!(write(&path.with_file_name("log"), 100), Err(ErrorKind::StorageFull));
-    assert_eq!(write(&path.join("data"), 10), Ok(()));
+    assert_eq!(write(&path.join("data"), 9), Ok(()));
 }
 
 #[test]
@@ -66,8 +66,13 @@ fn a_volume_without_free_blocks_or_inodes_grows_and_never_shrinks() {
     volume.create(16 * MI).unwrap();
     fs::write(path.join("kept"), "kept").unwrap();
     fs::write(path.join("data"), "").unwrap();
-    assert!((0..2000).any(|name| File::create(path.join(name.to_string())).is_err()));
+    assert!((0..10_000).any(|name| File::create(path.join(name.to_string())).is_err()));
     assert_eq!(write(&path.join("data"), 20), Err(ErrorKind::StorageFull));
+    node.volumes.users.add_user("u", "v", &path, false).unwrap();
+    if !ext4::can_resize_online().unwrap() {
+        assert_fails(volume.grow(50_000_001), "recreate its pods");
+        process::remove_tree(&node.root.path().join("pods/u")).unwrap();
+    }
     volume.grow(50_000_001).unwrap();
     volume.grow(16 * MI).unwrap();
     assert_eq!(write(&path.join("data"), 35), Ok(()));
