@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use super::files::entries;
+
 /// The mount table of the kubelet's namespace.
 pub(crate) const MOUNT_INFO: &str = "/proc/self/mountinfo";
 
@@ -12,6 +14,8 @@ pub(crate) const MOUNT_INFO: &str = "/proc/self/mountinfo";
 pub(crate) struct Mount<'a> {
     /// The filesystem's `MAJOR:MINOR`. Unlike `st_dev`, it is the same for all subvolumes of one btrfs.
     pub(crate) device: &'a [u8],
+    /// The mounted directory within its filesystem, still escaped.
+    root: &'a [u8],
     pub(crate) point: PathBuf,
     /// The fields after the mount point.
     rest: &'a [u8],
@@ -34,7 +38,12 @@ impl Mount<'_> {
 pub(crate) fn parse(info: &[u8]) -> impl Iterator<Item = Mount<'_>> {
     info.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.splitn(6, |byte| *byte == b' ');
-        Some(Mount { device: fields.nth(2)?, point: unescaped(fields.nth(1)?), rest: fields.next()? })
+        Some(Mount {
+            device: fields.nth(2)?,
+            root: fields.next()?,
+            point: unescaped(fields.next()?),
+            rest: fields.next()?,
+        })
     })
 }
 
@@ -49,6 +58,22 @@ pub(crate) fn containing<'a>(info: &'a [u8], path: &Path) -> Option<Mount<'a>> {
 pub(crate) fn inspect<T>(path: &Path, read: impl FnOnce(Mount<'_>) -> T) -> io::Result<T> {
     let info = std::fs::read(MOUNT_INFO)?;
     containing(&info, &path.canonicalize()?).map(read).ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// The PID of a process whose mount namespace has a bind mount of `directory` or of a path in it. Any directory of
+/// the same name on the same filesystem matches.
+pub(crate) fn find_bind_mount(directory: &Path) -> io::Result<Option<u32>> {
+    let device = inspect(directory, |mount| mount.device.to_vec())?;
+    let name = directory.file_name().unwrap_or_default();
+    Ok(entries(Path::new("/proc")).find_map(|(pid, path)| {
+        let pid = pid.parse::<u32>().ok()?;
+        // The process may have exited.
+        let info = std::fs::read(path.join("mountinfo")).ok()?;
+        let is_bound = parse(&info).any(|mount| {
+            mount.device == device.as_slice() && unescaped(mount.root).iter().any(|part| part == name)
+        });
+        is_bound.then_some(pid)
+    }))
 }
 
 /// Decodes the octal escapes of mountinfo, such as `\040` for a space.

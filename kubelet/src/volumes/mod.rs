@@ -320,7 +320,7 @@ impl VolumeManager {
             spec.local.as_ref().map(|local| &local.path).or(spec.host_path.as_ref().map(|host| &host.path));
         let is_exclusive = matches!(spec.access_modes.as_deref(), Some([mode]) if mode == "ReadWriteOncePod");
         let path = Path::new(path.map_or(volume.name(), String::as_str));
-        // Before the pod counts as a user, since only an unused volume is imported or resized offline.
+        // Before the pod counts as a user, since only an unused volume is resized offline.
         let is_sized = self.prepare_sized(&volume).await?;
         self.users.add_user(pod.uid(), volume.name(), path, is_exclusive && purpose == Purpose::Start)?;
         if is_sized {

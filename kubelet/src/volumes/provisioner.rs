@@ -16,7 +16,7 @@ use process::error_chain;
 use serde_json::json;
 use tracing::{info, warn};
 
-use super::sized::{self, SizedVolumes};
+use super::sized::{self, SizedVolume, SizedVolumes};
 use super::users::VolumeUsers;
 use super::{blocking, unmount};
 use crate::error::io_error;
@@ -72,7 +72,8 @@ impl Provisioner {
     pub(super) async fn mount_all(self: Arc<Self>) {
         for name in sized::names(&self.directory).filter(|name| is_volume_name(name)) {
             let (this, path) = (self.clone(), self.directory.join(&name));
-            if let Err(error) = blocking(move || this.sized.lock(&std::path::absolute(path)?).mount()).await {
+            if let Err(error) = blocking(move || this.sized.lock(&std::path::absolute(path)?)?.mount()).await
+            {
                 warn!(volume = name, error = error_chain(&error), "cannot mount a sized volume");
             }
         }
@@ -91,10 +92,10 @@ impl Provisioner {
         let is_provisioned = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(NODE));
         if is_provisioned && local.fs_type.as_deref() == Some(sized::FS_TYPE) {
             let capacity = api::pod::parsed(spec.capacity.as_ref()).remove("storage").unwrap_or_default();
-            blocking(move || this.sized.lock(&path).prepare(capacity.value().unsigned_abs())).await?;
+            blocking(move || this.sized.lock(&path)?.prepare(capacity.value().unsigned_abs())).await?;
         } else if sized::has_image(&path) {
             // A PersistentVolume that an administrator wrote for a retained image.
-            blocking(move || this.sized.lock(&path).mount()).await?;
+            blocking(move || this.sized.lock(&path)?.mount()).await?;
         } else {
             return Ok(false);
         }
@@ -109,12 +110,9 @@ impl Provisioner {
             return Ok(Next::Wait);
         };
         let order = match order {
-            Order::Delete => {
-                match self.client.api::<PersistentVolume>().get(&Key::new("", name.as_str())).await {
-                    // The Node authorizer returns 403 both for a missing volume and for another node's.
-                    Err(error) if error.code() == Some(403) => Ok(Order::DeleteIfEmpty),
-                    found => confirm(found?.as_ref(), &self.node.name),
-                }
+            Order::Delete => confirm(self.live_volume(&name).await?.as_ref(), &self.node.name),
+            Order::Grow(bytes) => {
+                confirm_grow(self.live_volume(&name).await?.as_ref(), &self.node.name, bytes)
             }
             other => Ok(other),
         };
@@ -135,6 +133,24 @@ impl Provisioner {
         nodes.patch(&self.node, PatchKind::Merge, &json!({"metadata": metadata})).await?;
         Ok(Next::Wait)
     }
+
+    async fn live_volume(&self, name: &str) -> Result<Option<PersistentVolume>, Error> {
+        match self.client.api::<PersistentVolume>().get(&Key::new("", name)).await {
+            // The Node authorizer returns 403 both for a missing volume and for another node's.
+            Err(error) if error.code() == Some(403) => Ok(None),
+            found => found,
+        }
+    }
+}
+
+/// Growing imports a plain directory, so the live PersistentVolume must be a sized one.
+fn confirm_grow(volume: Option<&PersistentVolume>, node: &str, bytes: u64) -> Result<Order, String> {
+    let owner = volume.and_then(|volume| volume.metadata.annotations.as_ref()?.get(NODE));
+    let fs_type = volume.and_then(|volume| volume.spec.as_ref()?.local.as_ref()?.fs_type.as_deref());
+    if owner.is_some_and(|owner| owner == node) && fs_type == Some(sized::FS_TYPE) {
+        return Ok(Order::Grow(bytes));
+    }
+    Err("this node can read no PersistentVolume that gives the volume an enforced size here".to_owned())
 }
 
 /// What the live PersistentVolume allows of an order to delete its directory.
@@ -179,8 +195,8 @@ fn execute(
     };
     match order {
         Order::Create => created(create(&parent, &path, || create_directory(&path))),
-        Order::CreateSized(bytes) => created(create(&parent, &path, || sized.lock(&path).create(bytes))),
-        Order::Grow(bytes) => sized.lock(&path).grow(bytes).map(|()| format!("grown:{bytes}")),
+        Order::CreateSized(bytes) => created(create(&parent, &path, || sized.lock(&path)?.create(bytes))),
+        Order::Grow(bytes) => sized.lock(&path)?.grow(bytes).map(|()| format!("grown:{bytes}")),
         Order::Delete => delete(&parent, name, users, sized).map(|()| "deleted".to_owned()),
         Order::DeleteIfEmpty => remove_empty(&path, users, sized).map(|()| "deleted".to_owned()),
     }
@@ -213,8 +229,12 @@ fn create(parent: &Path, path: &Path, make: impl FnOnce() -> io::Result<()>) -> 
 }
 
 fn remove_empty(path: &Path, users: &VolumeUsers, sized: &SizedVolumes) -> io::Result<()> {
-    let deleted = sized.lock(path).delete_if_empty();
-    match deleted.and_then(|()| users.run_if_unused(path, || std::fs::remove_dir(path))) {
+    let deleted = lock_for_deletion(path, sized).and_then(|volume| {
+        volume.as_ref().map_or(Ok(()), SizedVolume::delete_if_empty)?;
+        optional(users.run_if_unused(path, || std::fs::remove_dir(path)))?;
+        volume.map_or(Ok(()), SizedVolume::remove_lock)
+    });
+    match deleted {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Err(io::Error::other(format!(
             "{} holds data, and this node can read no PersistentVolume that releases it",
@@ -229,7 +249,8 @@ fn delete(parent: &Path, name: &str, users: &VolumeUsers, sized: &SizedVolumes) 
     let (path, trash) = (parent.join(name), parent.join(format!(".deleting-{name}")));
     let directory = ignoring(&[ErrorKind::NotFound, ErrorKind::NotADirectory], File::open(parent.join(".")))?;
     let Some(directory) = directory else { return Ok(()) };
-    sized.lock(&path).delete()?;
+    let volume = lock_for_deletion(&path, sized)?;
+    volume.as_ref().map_or(Ok(()), SizedVolume::delete)?;
     process::remove_tree(&trash)?;
     users.run_if_unused(&path, || {
         if let Some(point) = unmount::mount_points(&path)?.first() {
@@ -239,7 +260,16 @@ fn delete(parent: &Path, name: &str, users: &VolumeUsers, sized: &SizedVolumes) 
         renamed.map(drop).map_err(|error| io_error(format!("cannot remove {}", path.display()), error))
     })?;
     process::remove_tree(&trash)?;
+    volume.map_or(Ok(()), SizedVolume::remove_lock)?;
     directory.sync_all()
+}
+
+/// `None` if the disk is too full for a new lock file. A plain volume has none yet, and must still be deletable.
+fn lock_for_deletion<'a>(path: &'a Path, sized: &'a SizedVolumes) -> io::Result<Option<SizedVolume<'a>>> {
+    match sized.lock(path) {
+        Err(error) if error.kind() == ErrorKind::StorageFull && !sized::has_image(path) => Ok(None),
+        locked => locked.map(Some),
+    }
 }
 
 #[cfg(test)]
@@ -274,6 +304,25 @@ mod tests {
         std::fs::set_permissions(&path, Permissions::from_mode(0o750)).unwrap();
         create();
         assert_eq!((mode(&path), path.join("data").exists()), (0o750, true));
+    }
+
+    #[test]
+    fn an_order_alone_does_not_convert_a_plain_volume() {
+        for (owner, fs_type, expected) in
+            [("n1", Some("ext4"), true), ("n2", Some("ext4"), false), ("n1", None, false)]
+        {
+            let volume = json!({
+                "metadata": {"annotations": {NODE: owner}},
+                "spec": {"local": {"path": "/v", "fsType": fs_type}},
+            });
+            let volume: PersistentVolume = serde_json::from_value(volume).unwrap();
+            assert_eq!(confirm_grow(Some(&volume), "n1", 1).is_ok(), expected);
+        }
+        assert!(confirm_grow(None, "n1", 1).is_err());
+        let (_root, parent, users) = node();
+        execute(Order::Create, &parent, NAME, &users).unwrap();
+        let error = execute(Order::CreateSized(16 << 20), &parent, NAME, &users).unwrap_err();
+        assert!(error_chain(&error).contains("without an image"));
     }
 
     #[test]

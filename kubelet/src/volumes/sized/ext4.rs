@@ -72,6 +72,15 @@ pub(super) fn populate(root: &Path, directory: &Path) -> io::Result<()> {
     run(command("cp").arg("-aT").arg(directory).arg(root), 0).map(drop)
 }
 
+/// The bytes that the files of `directory` occupy.
+pub(super) fn disk_usage(directory: &Path) -> io::Result<u64> {
+    let output = run(command("du").arg("-sk").arg(directory), 0)?;
+    let kibibytes = output.split_whitespace().next().and_then(|field| field.parse::<u64>().ok());
+    kibibytes
+        .map(|size| size << 10)
+        .ok_or_else(|| io::Error::other(format!("du printed no size: {output:?}")))
+}
+
 /// Whether the kernel lets the kubelet resize a mounted filesystem. In a container it may not.
 pub(super) fn can_resize_online() -> io::Result<bool> {
     let status = std::fs::read_to_string("/proc/self/status")?;

@@ -8,6 +8,8 @@
 //! | `.new-NAME`, `.new-NAME.img` | an image that is being built, and its mount point |
 //! | `.imported-NAME` | a plain directory that has been copied into the image completely |
 //! | `.growing-NAME` | a marker: the filesystem may be smaller than the image |
+//! | `.lock-NAME` | flocked by whoever changes the volume, a restore too; removed only with the volume |
+//! | `replaced-TIME-NAME` | an `.imported-NAME` whose image was lost |
 //!
 //! A plain directory `NAME` without an image, as a restore leaves it, is imported into a new one. All functions block,
 //! and one that was interrupted can be repeated.
@@ -17,14 +19,12 @@ mod space;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
 use process::error_chain;
 use tracing::warn;
 
@@ -32,6 +32,7 @@ use super::unmount;
 use super::users::VolumeUsers;
 use crate::error::io_error;
 use crate::host::files::{entries, ignoring, optional};
+use crate::host::mounts;
 use crate::host::selinux::Label;
 
 pub(super) use space::{DiskThreshold, Space};
@@ -39,6 +40,8 @@ pub(super) use space::{DiskThreshold, Space};
 /// The `local.fsType` by which the provisioner marks the PersistentVolume of an image.
 pub(super) const FS_TYPE: &str = "ext4";
 const IMAGE_SUFFIX: &str = ".img";
+const IMPORTED_PREFIX: &str = ".imported-";
+const LOCK_PREFIX: &str = ".lock-";
 /// Distinguishes the mount point of a lost image from a restored directory.
 const MOUNT_POINT_MODE: u32 = 0;
 
@@ -46,8 +49,6 @@ const MOUNT_POINT_MODE: u32 = 0;
 pub(super) struct SizedVolumes {
     users: Arc<VolumeUsers>,
     space: Space,
-    locked: Mutex<HashSet<PathBuf>>,
-    unlocked: Condvar,
 }
 
 /// Exclusive access to one volume.
@@ -55,11 +56,14 @@ pub(super) struct SizedVolume<'a> {
     all: &'a SizedVolumes,
     path: &'a Path,
     image: PathBuf,
+    _lock: File,
 }
 
-/// The names of the volumes that have an image in `directory`.
+/// The names of the volumes that have an image or an unfinished import in `directory`.
 pub(super) fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
-    entries(directory).filter_map(|(name, _)| Some(name.strip_suffix(IMAGE_SUFFIX)?.to_owned()))
+    entries(directory).filter_map(|(name, _)| {
+        Some(name.strip_suffix(IMAGE_SUFFIX).or(name.strip_prefix(IMPORTED_PREFIX))?.to_owned())
+    })
 }
 
 /// Whether the volume at `path` has an image.
@@ -69,31 +73,38 @@ pub(super) fn has_image(path: &Path) -> bool {
 
 impl SizedVolumes {
     pub(super) fn new(users: Arc<VolumeUsers>, space: Space) -> Self {
-        Self { users, space, locked: Mutex::default(), unlocked: Condvar::new() }
+        Self { users, space }
     }
 
-    /// Waits until no other operation runs on the volume at `path`.
-    pub(super) fn lock<'a>(&'a self, path: &'a Path) -> SizedVolume<'a> {
-        let mut locked = self.locked.lock();
-        while !locked.insert(path.to_owned()) {
-            self.unlocked.wait(&mut locked);
+    /// Waits until no other operation, of any process, runs on the volume at `path`.
+    pub(super) fn lock<'a>(&'a self, path: &'a Path) -> io::Result<SizedVolume<'a>> {
+        let name = sibling(path, LOCK_PREFIX, "");
+        let failed = |error: io::Error| {
+            io::Error::new(error.kind(), format!("cannot lock {}: {error}", name.display()))
+        };
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&name)
+            .map_err(failed)?;
+        file.lock().map_err(failed)?;
+        if file.metadata()?.nlink() == 0 {
+            return Err(failed(io::Error::other("the volume was deleted meanwhile")));
         }
-        SizedVolume { all: self, path, image: sibling(path, "", IMAGE_SUFFIX) }
-    }
-}
-
-impl Drop for SizedVolume<'_> {
-    fn drop(&mut self) {
-        self.all.locked.lock().remove(self.path);
-        self.all.unlocked.notify_all();
+        Ok(SizedVolume { all: self, path, image: sibling(path, "", IMAGE_SUFFIX), _lock: file })
     }
 }
 
 impl SizedVolume<'_> {
-    /// Creates and mounts the volume. One that exists keeps its data.
+    /// Creates and mounts the volume. One that exists keeps its data, and a plain directory is not imported.
     pub(super) fn create(&self, bytes: u64) -> io::Result<()> {
         self.finish_import()?;
-        if !self.image.try_exists()? && !self.path.try_exists()? {
+        if !self.image.try_exists()? {
+            if self.path.try_exists()? {
+                return Err(io::Error::other("it exists without an image: move it away"));
+            }
             fs::rename(self.build(bytes, None)?, &self.image)?;
             self.sync_directory()?;
         }
@@ -115,8 +126,9 @@ impl SizedVolume<'_> {
         self.expand(bytes)
     }
 
-    /// Mounts the image, unless it is mounted or there is none.
+    /// Finishes an interrupted import and mounts the image, unless it is mounted or there is none.
     pub(super) fn mount(&self) -> io::Result<()> {
+        self.finish_import()?;
         if unmount::is_mounted(self.path)? || !self.image.try_exists()? {
             return Ok(());
         }
@@ -147,12 +159,16 @@ impl SizedVolume<'_> {
 
     /// Deletes the image only if the volume has no files.
     pub(super) fn delete_if_empty(&self) -> io::Result<()> {
-        self.finish_import()?;
         self.mount()?;
         if self.image.try_exists()? && !is_empty(self.path)? {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         self.delete()
+    }
+
+    /// Removes the lock file of a deleted volume.
+    pub(super) fn remove_lock(self) -> io::Result<()> {
+        fs::remove_file(sibling(self.path, LOCK_PREFIX, ""))
     }
 
     fn open(&self, bytes: u64) -> io::Result<()> {
@@ -171,8 +187,26 @@ impl SizedVolume<'_> {
     }
 
     fn import(&self, bytes: u64) -> io::Result<()> {
-        self.check_unused()?;
+        // Not `check_unused`: a pod's link outlives a reboot and the loss of the disk. Only a kubelet of an earlier
+        // release starts containers on the plain directory.
+        if let Some(pid) = mounts::find_bind_mount(self.path)? {
+            return Err(io::Error::other(format!(
+                "it is in use: process {pid} has it mounted; recreate its pods"
+            )));
+        }
+        // While it is open, its inode number is not reused.
+        let source = File::open(self.path)?;
         self.build(bytes, Some(self.path))?;
+        self.commit_import(&source)
+    }
+
+    /// Replaces the plain directory with the image that was built from `source`.
+    fn commit_import(&self, source: &File) -> io::Result<()> {
+        let (copied, present) = (source.metadata()?, self.path.symlink_metadata()?);
+        if (copied.dev(), copied.ino()) != (present.dev(), present.ino()) {
+            self.discard_build()?;
+            return Err(io::Error::other("it was replaced during the copy"));
+        }
         fs::rename(self.path, self.imported())?;
         self.sync_directory()?;
         self.finish_import()
@@ -183,7 +217,13 @@ impl SizedVolume<'_> {
             return Ok(());
         }
         if !self.image.try_exists()? {
-            fs::rename(self.staging().0, &self.image)?;
+            if optional(fs::rename(self.staging().0, &self.image))?.is_none() {
+                let aside =
+                    sibling(self.path, &format!("replaced-{}-", jiff::Timestamp::now().as_second()), "");
+                fs::rename(self.imported(), &aside)?;
+                warn!(directory = %aside.display(), "kept the data of an import whose image is missing");
+                return self.sync_directory();
+            }
             self.sync_directory()?;
         }
         process::remove_tree(&self.imported())
@@ -195,7 +235,13 @@ impl SizedVolume<'_> {
         let (image, root) = self.staging();
         let build = || {
             let file = File::options().write(true).create_new(true).mode(0o600).open(&image)?;
-            self.all.space.reserve(&image, bytes)?;
+            if let Some(directory) = contents {
+                // Sparse until the directory is gone; `expand` then reserves the rest.
+                self.all.space.check(&image, ext4::disk_usage(directory)?.min(bytes))?;
+                file.set_len(bytes)?;
+            } else {
+                self.all.space.reserve(&image, bytes)?;
+            }
             ext4::format(&image)?;
             fs::create_dir(&root)?;
             ext4::mount(&image, &root)?;
@@ -263,7 +309,7 @@ impl SizedVolume<'_> {
     }
 
     fn imported(&self) -> PathBuf {
-        sibling(self.path, ".imported-", "")
+        sibling(self.path, IMPORTED_PREFIX, "")
     }
 
     fn growing(&self) -> PathBuf {

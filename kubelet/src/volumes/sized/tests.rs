@@ -25,6 +25,7 @@ impl Node {
 
     fn files(&self) -> Vec<String> {
         let mut names = Vec::from_iter(entries(self.root.path()).map(|(name, _)| name));
+        names.retain(|name| !name.starts_with(LOCK_PREFIX));
         names.sort();
         names
     }
@@ -52,7 +53,7 @@ fn assert_fails(result: io::Result<()>, text: &str) {
 fn a_volume_has_its_size_whatever_others_write() {
     let (node, path) = Node::new();
     let other = path.with_file_name("other");
-    [&path, &other].iter().for_each(|path| node.volumes.lock(path).create(16 * MI).unwrap());
+    [&path, &other].iter().for_each(|path| node.volumes.lock(path).unwrap().create(16 * MI).unwrap());
     assert!(is_empty(&path).unwrap() && path.metadata().unwrap().mode() & 0o777 == 0o777);
     assert_eq!(write(&other.join("data"), 16), Err(ErrorKind::StorageFull));
     assert_eq!(write(&path.with_file_name("log"), 100), Err(ErrorKind::StorageFull));
@@ -62,7 +63,7 @@ fn a_volume_has_its_size_whatever_others_write() {
 #[test]
 fn a_volume_without_free_blocks_or_inodes_grows_and_never_shrinks() {
     let (node, path) = Node::new();
-    let volume = node.volumes.lock(&path);
+    let volume = node.volumes.lock(&path).unwrap();
     volume.create(16 * MI).unwrap();
     fs::write(path.join("kept"), "kept").unwrap();
     fs::write(path.join("data"), "").unwrap();
@@ -83,7 +84,7 @@ fn a_volume_without_free_blocks_or_inodes_grows_and_never_shrinks() {
 #[test]
 fn a_reservation_that_would_cause_evictions_fails_and_leaves_nothing() {
     let (node, path) = Node::new();
-    let volume = node.volumes.lock(&path);
+    let volume = node.volumes.lock(&path).unwrap();
     assert_fails(volume.create(100 * MI), "to avoid evictions");
     assert_eq!(node.files(), ["pods"]);
     volume.create(16 * MI).unwrap();
@@ -95,7 +96,7 @@ fn a_reservation_that_would_cause_evictions_fails_and_leaves_nothing() {
 #[test]
 fn an_unmounted_volume_returns_with_its_data_or_not_at_all() {
     let (node, path) = Node::new();
-    let (volume, away) = (node.volumes.lock(&path), path.with_file_name("away"));
+    let (volume, away) = (node.volumes.lock(&path).unwrap(), path.with_file_name("away"));
     volume.create(16 * MI).unwrap();
     fs::write(path.join("kept"), "kept").unwrap();
     ext4::unmount(&path).unwrap();
@@ -117,7 +118,7 @@ fn an_unmounted_volume_returns_with_its_data_or_not_at_all() {
 fn a_restored_directory_is_imported_only_if_it_fits() {
     for is_interrupted in [false, true] {
         let (node, path) = Node::new();
-        let volume = node.volumes.lock(&path);
+        let volume = node.volumes.lock(&path).unwrap();
         DirBuilder::new().mode(0o700).create(&path).unwrap();
         std::os::unix::fs::chown(&path, Some(7), None).unwrap();
         write(&path.join("data"), 17).unwrap();
@@ -126,6 +127,9 @@ fn a_restored_directory_is_imported_only_if_it_fits() {
         if is_interrupted {
             volume.build(32 * MI, Some(&path)).unwrap();
             fs::rename(&path, volume.imported()).unwrap();
+            assert!(names(node.root.path()).any(|name| name == "v"));
+            volume.mount().unwrap();
+            assert!(unmount::is_mounted(&path).unwrap());
         }
         volume.prepare(32 * MI).unwrap();
         let root = path.metadata().unwrap();
@@ -138,7 +142,7 @@ fn a_restored_directory_is_imported_only_if_it_fits() {
 #[test]
 fn a_volume_in_use_is_not_deleted() {
     let (node, path) = Node::new();
-    let volume = node.volumes.lock(&path);
+    let volume = node.volumes.lock(&path).unwrap();
     volume.create(16 * MI).unwrap();
     fs::write(path.join("data"), "").unwrap();
     assert_eq!(volume.delete_if_empty().unwrap_err().kind(), ErrorKind::DirectoryNotEmpty);
@@ -148,4 +152,50 @@ fn a_volume_in_use_is_not_deleted() {
     volume.delete().unwrap();
     assert_eq!(node.files(), ["pods", "v"]);
     assert!(!unmount::is_mounted(&path).unwrap());
+}
+
+#[test]
+fn an_import_waits_for_a_bind_mount_but_not_for_a_waiting_pod() {
+    let (node, path) = Node::new();
+    let (volume, target) = (node.volumes.lock(&path).unwrap(), path.with_file_name("container"));
+    node.volumes.users.add_user("u", "v", &path, false).unwrap();
+    fs::create_dir(&path).and_then(|()| fs::create_dir(&target)).unwrap();
+    mount(Some(&path), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+    assert_fails(volume.prepare(16 * MI), "in use");
+    ext4::unmount(&target).unwrap();
+    volume.prepare(16 * MI).unwrap();
+    assert!(unmount::is_mounted(&path).unwrap());
+}
+
+#[test]
+fn an_import_reserves_the_size_once_the_directory_is_gone() {
+    let (node, path) = Node::new();
+    let volume = node.volumes.lock(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    write(&path.join("data"), 20).unwrap();
+    volume.prepare(80 * MI).unwrap();
+    assert!(volume.image.metadata().unwrap().blocks() * 512 >= 80 * MI);
+}
+
+#[test]
+fn an_import_locks_out_a_restore_and_keeps_a_directory_that_it_did_not_copy() {
+    let (node, path) = Node::new();
+    let volume = node.volumes.lock(&path).unwrap();
+    assert!(File::open(path.with_file_name(".lock-v")).unwrap().try_lock().is_err());
+    fs::create_dir(&path).unwrap();
+    let source = File::open(&path).unwrap();
+    fs::write(volume.staging().0, "").unwrap();
+    fs::remove_dir(&path).and_then(|()| fs::create_dir(&path)).unwrap();
+    assert_fails(volume.commit_import(&source), "replaced");
+    assert_eq!(node.files(), ["pods", "v"]);
+}
+
+#[test]
+fn an_import_without_an_image_is_moved_aside() {
+    let (node, path) = Node::new();
+    let volume = node.volumes.lock(&path).unwrap();
+    fs::create_dir_all(volume.imported().join("kept")).unwrap();
+    volume.mount().unwrap();
+    let aside = node.files().into_iter().find(|name| name.starts_with("replaced-")).unwrap();
+    assert!(path.with_file_name(aside).join("kept").exists());
 }
