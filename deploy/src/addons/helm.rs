@@ -18,7 +18,7 @@ use tracing::info;
 
 use super::directory::Listing;
 use super::manifest::{ObjectId, PRUNE};
-use super::objects::{CREATED, reason_to_keep};
+use super::objects::{CREATED, deleted_kind, reason_to_keep};
 use crate::machine::ETC;
 use crate::node::runtime::installed;
 use crate::node::supervisor::SERVICE_PATH;
@@ -31,6 +31,9 @@ pub(super) const SOURCE: &str = "addons.windlass.dev/source";
 const TIMEOUT: Duration = Duration::from_secs(360);
 /// The age at which a pending revision can no longer have a Helm that works on it.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(420);
+/// What each revision adds to the back-off. It counts from the failed revision's start, so it exceeds [`TIMEOUT`].
+const BACKOFF_STEP_MINUTES: u64 = 10;
+const MAX_BACKOFF_MINUTES: u64 = 60;
 /// Helm's limit for a release's name.
 const MAX_NAME_BYTES: usize = 53;
 
@@ -52,6 +55,8 @@ pub(super) enum Action {
     Nothing,
     /// Creates the revision with this number.
     Upgrade(u64),
+    /// The same document has failed, and is retried this many minutes after that attempt began.
+    BackOff(u64),
     /// Another Helm is at work.
     Wait,
     /// Deletes the pending revision of an agent that was interrupted, which blocks all others.
@@ -120,7 +125,10 @@ pub(super) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp) -> Act
     let Some(newest) = newest else { return Action::Upgrade(1) };
     let source = label(newest, SOURCE).strip_prefix(&format!("{}-", revision(newest)));
     let created = newest.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    let minutes = revision(newest).saturating_mul(BACKOFF_STEP_MINUTES).min(MAX_BACKOFF_MINUTES);
+    let is_due = now.duration_since(created).unsigned_abs().as_secs() >= minutes * 60;
     match label(newest, "status") {
+        "failed" if source == Some(digest) && !is_due => Action::BackOff(minutes),
         "deployed" if source == Some(digest) => Action::Nothing,
         status if !status.starts_with("pending-") => Action::Upgrade(revision(newest).saturating_add(1)),
         _ if source.is_some() && now.duration_since(created) > ABANDONED_AFTER => Action::Unlock,
@@ -135,6 +143,9 @@ impl Release<'_> {
         let revision = match (plan(newest.as_ref(), digest, Timestamp::now()), &newest) {
             (Action::Nothing, _) => return Ok(()),
             (Action::Upgrade(revision), _) => revision,
+            (Action::BackOff(minutes), _) => {
+                bail!("helm failed, and is retried after {minutes} minutes; see `helm history`")
+            }
             (Action::Unlock, Some(pending)) => {
                 self.client.api::<Secret>().delete(&pending.key(), pending.uid()).await?;
                 revision(pending)
@@ -174,8 +185,9 @@ impl Release<'_> {
             .flat_map(|object| {
                 object["items"].as_array().map_or(std::slice::from_ref(object), Vec::as_slice)
             });
-        let reason =
-            reason_to_keep(&marks, &Vec::from_iter(deleted.filter_map(|object| object["kind"].as_str())));
+        let kinds =
+            deleted.filter_map(|object| Some(deleted_kind(object["kind"].as_str()?, &object["spec"])));
+        let reason = reason_to_keep(&marks, &Vec::from_iter(kinds));
         if reason.is_none() {
             self.helm(&["uninstall", &self.id.name], "").await?;
         }

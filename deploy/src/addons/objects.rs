@@ -27,6 +27,8 @@ pub(super) struct Objects {
 #[derive(Deserialize)]
 struct PartialObject {
     metadata: ObjectMeta,
+    #[serde(default)]
+    spec: Value,
 }
 
 /// Why something with these annotations, which consists of objects of these kinds, outlives its manifest.
@@ -39,6 +41,13 @@ pub(super) fn reason_to_keep(marks: &BTreeMap<String, String>, kinds: &[&str]) -
             kinds.iter().find(|kind| DATA_KINDS.contains(kind)).map(|kind| format!("a {kind} may hold data"))
         }
     }
+}
+
+/// The kind that an object counts as in [`reason_to_keep`]: a StatefulSet that owns its claims counts as a claim.
+pub(super) fn deleted_kind<'a>(kind: &'a str, spec: &Value) -> &'a str {
+    let owns_claims =
+        kind == "StatefulSet" && spec["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete";
+    if owns_claims { "PersistentVolumeClaim" } else { kind }
 }
 
 impl Objects {
@@ -66,7 +75,7 @@ impl Objects {
         applied: Option<&String>,
     ) -> Result<String> {
         let target = target(self.resource(id, version)?, id);
-        let live = self.metadata(&target).await?;
+        let live = self.get(&target).await?.map(|live| live.metadata);
         if let Some(live) = &live {
             ensure!(live.deletion_timestamp.is_none(), "it is being deleted, and will be created again");
             if let Some(unchanged) = applied.filter(|_| live.resource_version.as_ref() == applied) {
@@ -96,8 +105,10 @@ impl Objects {
             return Ok(None);
         };
         let target = target(resource, id);
-        let Some(live) = self.metadata(&target).await? else { return Ok(None) };
-        if let Some(reason) = reason_to_keep(&live.annotations.unwrap_or_default(), &[&id.kind]) {
+        let Some(PartialObject { metadata: live, spec }) = self.get(&target).await? else { return Ok(None) };
+        if let Some(reason) =
+            reason_to_keep(&live.annotations.unwrap_or_default(), &[deleted_kind(&id.kind, &spec)])
+        {
             return Ok(Some(reason));
         }
         let options = DeleteOptions {
@@ -112,10 +123,10 @@ impl Objects {
         }
     }
 
-    async fn metadata(&self, target: &Target) -> Result<Option<ObjectMeta>> {
+    async fn get(&self, target: &Target) -> Result<Option<PartialObject>> {
         match self.client.get(target).await {
             Err(error) if error.is_not_found() => Ok(None),
-            found => Ok(Some(serde_json::from_slice::<PartialObject>(&found?)?.metadata)),
+            found => Ok(Some(serde_json::from_slice::<PartialObject>(&found?)?)),
         }
     }
 

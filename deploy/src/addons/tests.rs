@@ -7,7 +7,7 @@ use super::directory::Listing;
 use super::helm::{self, Action};
 use super::inventory::{self, Claim, Inventory, Peers};
 use super::manifest::{self, ObjectId, PRUNE};
-use super::objects::{CREATED, reason_to_keep};
+use super::objects::{CREATED, deleted_kind, reason_to_keep};
 use super::{images, reconciler};
 use crate::files;
 
@@ -124,12 +124,23 @@ fn a_chart_changes_with_its_files_and_not_with_its_host() {
 }
 
 #[test]
+fn a_stateful_set_that_would_delete_its_claims_is_kept() {
+    for (policy, is_kept) in [("Delete", true), ("Retain", false)] {
+        let spec = json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": policy}});
+        let marks = [(CREATED.to_owned(), "true".to_owned())].into();
+        assert_eq!(reason_to_keep(&marks, &[deleted_kind("StatefulSet", &spec)]).is_some(), is_kept);
+    }
+}
+
+#[test]
 fn helm_runs_only_for_a_release_that_is_not_current() {
     for (status, source, second, expected) in [
         ("deployed", "2-d", 0, Action::Nothing),
         ("deployed", "2-other", 0, Action::Upgrade(3)),
         ("deployed", "1-d", 0, Action::Upgrade(3)),
-        ("failed", "2-d", 0, Action::Upgrade(3)),
+        ("failed", "2-d", 1199, Action::BackOff(20)),
+        ("failed", "2-d", 1200, Action::Upgrade(3)),
+        ("failed", "2-other", 0, Action::Upgrade(3)),
         ("pending-upgrade", "2-d", 360, Action::Wait),
         ("pending-upgrade", "2-d", 600, Action::Unlock),
         ("pending-upgrade", "1-d", 600, Action::Wait),
