@@ -14,7 +14,7 @@ Summary: Kubernetes-compatible container orchestrator
 License: %{windlass_license}
 Requires: (containerd >= 1.6 or containerd.io >= 1.6)
 Requires: runc, containernetworking-plugins, nftables, iproute, kmod
-Recommends: ca-certificates
+Recommends: ca-certificates, e2fsprogs
 
 %description
 Windlass serves the Kubernetes API and runs pods on containerd. This package

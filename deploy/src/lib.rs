@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "internal to wladm; many fields mirror formats that docs/ describes")]
 
+pub mod addons;
 pub mod address;
 pub mod agent;
 pub mod backup;

@@ -53,6 +53,7 @@ pub async fn run() -> Result<()> {
     let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);
+    crate::addons::spawn(&client, &current, &changes, &drain);
     health::spawn(&client, &current, &drain).await;
     let own = (client.clone(), current.clone());
     spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));

@@ -76,6 +76,7 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     for directory in directories.iter().chain(&[machine::PKI.into()]) {
         remove(directory)?;
     }
+    let warnings = found.as_ref().map(unmount_volumes).transpose()?.unwrap_or_default();
     node::selinux::uninstall(supervisor)?;
     files::remove(&Path::new(ETC).join("host.json"))?;
     remove(Path::new(ETC))?;
@@ -84,6 +85,9 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
         files::remove(&link)?;
     }
     drop(progress);
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
     println!("This host is reset. Backups and the data of persistent volumes were kept.");
     if let Some(host) = found.filter(|host| args.force && host.joined || !host.machine.control_plane) {
         println!("If the cluster still lists it: wladm node remove {} --force", host.machine.name);
@@ -182,6 +186,31 @@ fn remove(path: &Path) -> Result<()> {
         process::remove_tree(&entry?.path())?;
     }
     Ok(())
+}
+
+/// Unmounts sized volumes and keeps their images. Returns a warning for each that stays mounted.
+fn unmount_volumes(host: &Host) -> Result<Vec<String>> {
+    let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();
+    let given = flags.filter_map(|flag| flag.strip_prefix("--local-volume-dir=")).next_back();
+    let Ok(directory) = Path::new(given.unwrap_or("/var/lib/windlass/volumes")).canonicalize() else {
+        return Ok(Vec::new());
+    };
+    let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
+    let mut warnings = Vec::new();
+    for mount in mounts.iter().rev().filter(|mount| mount.starts_with(&directory) && is_sized_volume(mount)) {
+        // Never lazily: an image that is still written to would look safe to copy or check.
+        match umount2(mount, MntFlags::UMOUNT_NOFOLLOW) {
+            // EINVAL: it was unmounted with a peer.
+            Ok(()) | Err(nix::errno::Errno::EINVAL) => {}
+            Err(error) => warnings.push(format!("the volume {} stays mounted: {error}", mount.display())),
+        }
+    }
+    Ok(warnings)
+}
+
+fn is_sized_volume(mount: &Path) -> bool {
+    let name = mount.file_name().unwrap_or_default().to_string_lossy();
+    name.trim_start_matches(".new-").starts_with("pvc-") && mount.with_added_extension("img").is_file()
 }
 
 fn mount_points(mountinfo: &str) -> Vec<PathBuf> {

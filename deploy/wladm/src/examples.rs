@@ -142,6 +142,10 @@ Build the Dockerfile in ./web as the image web:1
 wladm image build web --tag web:1 --output web.tar
 Make an image available to this host's pods
 wladm image load web.tar
+Show which manifests are applied and which image archives are loaded
+wladm addons status
+Parse a manifest before it goes into /var/lib/windlass/manifests
+wladm addons check web.yaml
 List this host's images, and which are pinned
 wladm image list
 Remove an image that was loaded

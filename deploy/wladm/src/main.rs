@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use deploy::{address, agent, backup, block_on, certs, commands, federation, upgrade};
+use deploy::{addons, address, agent, backup, block_on, certs, commands, federation, upgrade};
 use process::logging::{self, LogArgs};
 
 /// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.
@@ -62,6 +62,9 @@ enum Command {
     /// Build container images without a container engine, and load them.
     #[command(subcommand)]
     Image(lab::image::ImageCommand),
+    /// Show and check the manifests, charts and image archives that the agent installs.
+    #[command(subcommand)]
+    Addons(addons::AddonsCommand),
     /// Write an example application, with a README, into a directory.
     Example {
         /// The directory to write to; it is created.
@@ -121,6 +124,7 @@ fn run(command: Command) -> Result<()> {
         Command::Federation(args) => block_on(federation::run(args)),
         Command::Lab(args) => lab::run(args),
         Command::Image(command) => lab::image::run(command),
+        Command::Addons(command) => block_on(addons::run(command)),
         Command::Example { directory } => commands::example::run(&directory),
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Arguments::command(), "wladm", &mut std::io::stdout());

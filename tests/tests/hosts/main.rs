@@ -1,5 +1,6 @@
 //! Clusters that `wladm init` and `wladm join` make of empty hosts, and a federation of clusters.
 
+mod addons;
 mod guards;
 mod site;
 mod writer;

@@ -4,6 +4,7 @@ mod disruptive;
 mod driver;
 mod local;
 mod redis;
+mod sized;
 
 /// The source of a pod's volume for a claim.
 fn claim(name: &str) -> String {
