@@ -96,15 +96,27 @@ pub(crate) fn holder<'a>(
     nodes: &'a [NodeIdentity],
     claims: &'a [Claim],
 ) -> Option<(&'a str, String)> {
-    let by_name: HashMap<_, _> = nodes.iter().map(|node| (node.metadata.name.as_str(), node)).collect();
-    let reported = nodes.iter().flat_map(|node| {
+    let mut reported = nodes.iter().flat_map(|node| {
         let name = node.metadata.name.as_str();
         node.addresses().chain([name]).map(move |one| (name, reserved::canonical(one)))
     });
+    reported
+        .find(|(node, name)| *node != own && wanted.contains(name))
+        .or_else(|| claimant(own, wanted, nodes, claims))
+}
+
+/// Finds a node other than `own` that has a certificate for one of the `wanted` addresses, whatever nodes report.
+pub(crate) fn claimant<'a>(
+    own: &str,
+    wanted: &BTreeSet<String>,
+    nodes: &[NodeIdentity],
+    claims: &'a [Claim],
+) -> Option<(&'a str, String)> {
+    let by_name: HashMap<_, _> = nodes.iter().map(|node| (node.metadata.name.as_str(), node)).collect();
     let live = claims.iter().filter(|claim| !claim.has_ended(by_name.get(claim.node.as_str()).copied()));
-    let certified =
+    let mut certified =
         live.flat_map(|claim| claim.addresses.iter().map(|one| (claim.node.as_str(), one.to_string())));
-    reported.chain(certified).find(|(node, name)| *node != own && wanted.contains(name))
+    certified.find(|(node, name)| *node != own && wanted.contains(name))
 }
 
 /// The ConfigMap of a claim. A node's name may be too long for a prefix.

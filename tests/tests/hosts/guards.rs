@@ -84,6 +84,11 @@ pub(crate) fn a_worker_reaches_no_other_node(lab: &Lab) -> Result<()> {
         let user = format!("--as=system:node:{node}");
         ensure_denied(decision(lab, [&user, "--as-group=system:nodes"], node, &key, &[name]), why)?;
     }
+    // An address of worker1 that no Node reports and no certificate has.
+    lab.wladm("exec worker1 -- ip address add 10.234.0.98/32 dev lo")?;
+    let stranger = ["--as=system:node:stranger", "--as-group=system:nodes"];
+    ensure_denied(decision(lab, stranger, "stranger", &key, &["10.234.0.98"]), "has not proved")?;
+    lab.wladm("exec worker1 -- ip address del 10.234.0.98/32 dev lo")?;
     let can_i = "auth can-i update lease/windlass-upgrade -n kube-system --as=system:kube-proxy";
     let response = lab.try_kubectl(&can_i.split(' ').collect::<Vec<_>>(), "")?;
     expect(String::from_utf8(response.stdout)?.trim(), "no")

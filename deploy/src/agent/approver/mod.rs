@@ -1,7 +1,9 @@
 //! Approves the CSRs that the controller manager's csrapproving controller leaves alone: a joining node's client
-//! certificate, a node's serving certificate, and its proxy's. `rules` decides; this file reads the cluster and writes
-//! the Approved or Denied condition.
+//! certificate, a node's serving certificate, and its proxy's. `rules` and `possession` decide; this file reads the
+//! cluster and writes the Approved or Denied condition.
 
+mod possession;
+mod probes;
 mod request;
 mod rules;
 
@@ -21,6 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
+use self::probes::{Challenge, Probes, Responses};
 use self::request::Request;
 use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::csr::Signer;
@@ -54,24 +57,31 @@ impl Approver {
     pub(super) async fn run(self) -> Result<()> {
         let target = Target::of::<CertificateSigningRequest>();
         let mut events = self.client.watch(&target, &ListOptions::default()).await?;
-        let mut retry = None;
+        let (mut probes, mut retry) = (Probes::default(), None);
         loop {
-            let event = tokio::select! {
+            let (csr, responses) = tokio::select! {
                 // The backlog first: a new watch would begin with the same request.
                 biased;
-                event = events.next() => event.transpose()?,
-                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => None,
+                Some(probed) = probes.next() => probed,
+                event = events.next() => match event.transpose()? {
+                    Some(event) if matches!(event.kind, RawKind::Added | RawKind::Modified) => {
+                        (event.object, Responses::new())
+                    }
+                    Some(_) => continue,
+                    None => return Ok(()),
+                },
+                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => return Ok(()),
             };
-            let Some(event) = event else { return Ok(()) };
-            if !matches!(event.kind, RawKind::Added | RawKind::Modified) {
-                continue;
-            }
-            let handled = process::contained(self.handle(&event.object)).await;
-            if let Err(error) = handled.unwrap_or_else(|panicked| Err(panicked.into())) {
-                warn!("cannot approve or deny a CSR: {error:#}");
-                if is_transient(&error) {
-                    retry.get_or_insert(Instant::now() + RETRY_DELAY);
+            let handled = process::contained(self.handle(&csr, &responses)).await;
+            let needs_retry = match handled.unwrap_or_else(|panicked| Err(panicked.into())) {
+                Ok(challenge) => challenge.is_some_and(|challenge| !probes.start(csr, challenge)),
+                Err(error) => {
+                    warn!("cannot approve or deny a CSR: {error:#}");
+                    is_transient(&error)
                 }
+            };
+            if needs_retry {
+                retry.get_or_insert(Instant::now() + RETRY_DELAY);
             }
         }
     }
@@ -107,7 +117,8 @@ impl Approver {
         }
     }
 
-    async fn handle(&self, json: &[u8]) -> Result<()> {
+    /// Decides a CSR, or returns the addresses to probe before it is handled again with their `responses`.
+    async fn handle(&self, json: &[u8], responses: &Responses) -> Result<Option<Challenge>> {
         // Not the typed object: nothing in its metadata or status may keep it from being decided.
         let mut object: Value = serde_json::from_slice(json)?;
         let spec = read_spec(&object)?;
@@ -118,17 +129,18 @@ impl Approver {
             if is_issued && spec.signer_name == Signer::KubeletClient.name() {
                 self.record_key(&Request::parse(&spec.request.0)?, created).await.context(name)?;
             }
-            return Ok(());
+            return Ok(None);
         }
-        let Some(signer) = signer_to_decide(&spec) else { return Ok(()) };
-        let mut decision = self.decide(signer, &spec, created).await;
+        let Some(signer) = signer_to_decide(&spec) else { return Ok(None) };
+        let mut decision = self.decide(signer, &spec, created, responses).await;
         for _ in 1..MAX_ATTEMPTS {
             if decision.as_ref().is_err_and(|error| error.downcast_ref().is_some_and(is_race)) {
-                decision = self.decide(signer, &spec, created).await;
+                decision = self.decide(signer, &spec, created, responses).await;
             }
         }
         let (type_, message) = match decision {
-            Ok(()) => ("Approved", "the requester may have this certificate".to_owned()),
+            Ok(Some(challenge)) => return Ok(Some(challenge)),
+            Ok(None) => ("Approved", "the requester may have this certificate".to_owned()),
             Err(error) if is_transient(&error) => return Err(error.context(name)),
             Err(error) => ("Denied", format!("{error:#}")),
         };
@@ -138,7 +150,8 @@ impl Approver {
         object["status"] = json!({ "conditions": [condition] });
         let target = Target::of::<CertificateSigningRequest>().named(&name).sub("approval");
         let written = self.client.update(&target, object.to_string().into(), &WriteOptions::default()).await;
-        written.map(drop).or_else(ignore_race).context(name)
+        written.map(drop).or_else(ignore_race).context(name)?;
+        Ok(None)
     }
 
     /// An error that is not [transient](is_transient) denies the request.
@@ -147,17 +160,19 @@ impl Approver {
         signer: Signer,
         spec: &CertificateSigningRequestSpec,
         created: Timestamp,
-    ) -> Result<()> {
+        responses: &Responses,
+    ) -> Result<Option<Challenge>> {
         let request = Request::parse(&spec.request.0)?;
         let cluster = self.current.borrow().cluster.clone();
         match signer {
-            Signer::Client => rules::proxy(&request),
+            Signer::Client => rules::proxy(&request).map(|()| None),
             Signer::KubeletClient => {
-                self.admit(&request, spec.groups.as_deref().unwrap_or_default(), &cluster, created).await
+                self.admit(&request, spec.groups.as_deref().unwrap_or_default(), &cluster, created).await?;
+                Ok(None)
             }
             Signer::KubeletServing => {
                 rules::serving(&request, requesting_node(spec).unwrap_or_default(), &cluster)?;
-                self.claim_addresses(&request, created).await
+                self.claim_addresses(&request, responses, &cluster, created).await
             }
         }
     }
@@ -181,7 +196,13 @@ impl Approver {
         self.save(claim, node).await
     }
 
-    async fn claim_addresses(&self, request: &Request, at: Timestamp) -> Result<()> {
+    async fn claim_addresses(
+        &self,
+        request: &Request,
+        responses: &Responses,
+        cluster: &Cluster,
+        at: Timestamp,
+    ) -> Result<Option<Challenge>> {
         let (client, name) = (&self.client, request.node()?);
         let (claim, node) = claims::find(client, name).await?;
         if let (None, Some(node)) = (&claim, &node) {
@@ -189,15 +210,26 @@ impl Approver {
         }
         let mut claim = claim.unwrap_or_else(|| Claim::new(name));
         if rules::is_renewal(request, &claim)? {
-            return Ok(());
+            return Ok(None);
         }
-        rules::unused(request, &NodeIdentity::list(client).await?, &claims::list(client, false).await?)?;
         self.ensure_no_service(request).await?;
+        let addresses = &request.addresses - &claim.addresses;
+        if !addresses.iter().eq(responses.keys()) {
+            return Ok(Some(Challenge { node: name.to_owned(), addresses }));
+        }
+        let (nodes, claims) = (NodeIdentity::list(client).await?, claims::list(client, false).await?);
+        if possession::is_certified(request, responses, cluster) {
+            // Any worker can report any address, which must not block a renewal.
+            rules::unclaimed(request, &nodes, &claims)?;
+        } else {
+            rules::unused(request, &nodes, &claims)?;
+        }
+        possession::check(request, responses, cluster, previous_release::may_join(client).await?)?;
         claim.addresses.extend(&request.addresses);
         if claim.key.is_empty() && node.is_none() {
             claim.requested = at;
         }
-        self.save(claim, node).await
+        self.save(claim, node).await.map(|()| None)
     }
 
     /// Rejects what the configuration does not cover: ServiceCIDRs added later, and the short name `SERVICE.NAMESPACE`.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, bail, ensure};
 use sha2::{Digest, Sha256};
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension};
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, SubjectPublicKeyInfo};
 
 /// Limit of the PEM text. A request with an RSA key of 8192 bits has 3 KB.
 const MAX_REQUEST_BYTES: usize = 16 << 10;
@@ -45,7 +45,7 @@ impl Request {
             group: group.map(str::to_owned),
             dns_names: Vec::new(),
             addresses: BTreeSet::new(),
-            key: crate::text::hex(&Sha256::digest(info.subject_pki.raw)),
+            key: key_digest(&info.subject_pki),
         };
         for extension in parsed.requested_extensions().into_iter().flatten() {
             match extension {
@@ -65,6 +65,11 @@ impl Request {
         self.common_name
             .strip_prefix("system:node:")
             .context("the common name does not begin with system:node:")
+    }
+
+    /// The subjectAltNames as text.
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        self.addresses.iter().map(ToString::to_string).chain(self.dns_names.iter().cloned()).collect()
     }
 
     /// Counts the subjectAltNames.
@@ -89,4 +94,9 @@ impl Request {
         self.addresses.insert(address.to_canonical());
         Ok(())
     }
+}
+
+/// A public key in the form of [`Request::key`].
+pub(super) fn key_digest(key: &SubjectPublicKeyInfo<'_>) -> String {
+    crate::text::hex(&Sha256::digest(key.raw))
 }

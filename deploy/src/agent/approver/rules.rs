@@ -91,10 +91,16 @@ fn moved(node: &str, own: &IpAddr, address: &IpAddr) -> anyhow::Error {
 
 /// Fails if another node reports one of the request's names or addresses, or has a certificate for one.
 pub(super) fn unused(request: &Request, nodes: &[NodeIdentity], claims: &[Claim]) -> Result<()> {
-    let own = request.node()?;
-    let wanted: BTreeSet<_> =
-        request.addresses.iter().map(ToString::to_string).chain(request.dns_names.iter().cloned()).collect();
-    if let Some((other, name)) = claims::holder(own, &wanted, nodes, claims) {
+    ensure_free(claims::holder(request.node()?, &request.names(), nodes, claims))
+}
+
+/// Fails if another node has a certificate for one of the request's addresses.
+pub(super) fn unclaimed(request: &Request, nodes: &[NodeIdentity], claims: &[Claim]) -> Result<()> {
+    ensure_free(claims::claimant(request.node()?, &request.names(), nodes, claims))
+}
+
+fn ensure_free(holder: Option<(&str, String)>) -> Result<()> {
+    if let Some((other, name)) = holder {
         bail!("{name} belongs to the node {other}; if that is gone, run `wladm node remove {other}`");
     }
     Ok(())

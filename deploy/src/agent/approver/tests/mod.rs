@@ -1,6 +1,7 @@
 //! Which requests are approved.
 
 mod extreme;
+mod proof;
 
 use rcgen::{CertificateParams, DnType, SanType};
 
