@@ -91,11 +91,10 @@ impl Elements {
         }
     }
 
-    /// Every desired element, by set and key.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&'static str, &str, &str)> {
-        self.desired.iter().filter_map(|((set, key), claims)| {
-            claims.first().map(|(_, value)| (*set, key.as_str(), value.as_str()))
-        })
+    /// The key and value of each desired element of one set.
+    pub(super) fn of(&self, set: &'static str) -> impl Iterator<Item = (&String, &String)> {
+        let own = self.desired.range((set, String::new())..).take_while(move |(id, _)| id.0 == set);
+        own.filter_map(|((_, key), claims)| Some((key, &claims.first()?.1)))
     }
 
     /// The difference to the kernel's state, as removals and additions by set. The changes count as applied, so a

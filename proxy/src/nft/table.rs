@@ -1,15 +1,16 @@
 //! The desired state of one table, and the commands that bring the kernel's copy up to date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
 
 use super::elements::{Changes, Elements, write_elements};
 use super::{Element, Family, Owner, Transaction, clear, wire};
 
 /// The kernel rewrites a concatenated interval set for each element that it removes, without yielding the CPU, while
-/// a whole table is dropped at once. Up to this many removals cost less than filling the set again.
+/// a whole set is dropped at once. Up to this many removals cost less than filling the set again.
 const MAX_INTERVAL_REMOVALS: usize = 2;
-/// More removals are still made one by one while their number times the set's size is at most this. A step takes
-/// up to 12 µs for IPv4 and 37 µs for IPv6.
+/// More removals are still made one by one while their number times the set's size, summed over the sets, is at most
+/// this. A step takes up to 12 µs for IPv4 and 37 µs for IPv6.
 const MAX_INTERVAL_REMOVAL_STEPS: usize = 25_000;
 
 /// A set or map as declared: `set` or `map`, its name, and what stands between its braces.
@@ -21,6 +22,8 @@ pub struct Table {
     family: Family,
     name: &'static str,
     sets: Vec<SetDeclaration>,
+    /// Sets that are left out, with the rules that read them, until one of them gets an element.
+    dormant: BTreeSet<&'static str>,
     chains: BTreeMap<String, Vec<String>>,
     elements: Elements,
     /// The kernel's copy is unknown, and must be replaced as a whole.
@@ -36,7 +39,20 @@ impl Table {
         chains: Vec<(&str, Vec<String>)>,
     ) -> Self {
         let chains = chains.into_iter().map(|(name, rules)| (name.to_owned(), rules)).collect();
-        Self { family, name, sets, chains, elements: Elements::default(), needs_replacement: true }
+        Self {
+            family,
+            name,
+            sets,
+            dormant: BTreeSet::new(),
+            chains,
+            elements: Elements::default(),
+            needs_replacement: true,
+        }
+    }
+
+    /// Keeps these sets, and the rules that read them, out of the kernel until one of them gets an element.
+    pub(crate) fn with_dormant_sets(self, dormant: BTreeSet<&'static str>) -> Self {
+        Self { dormant, ..self }
     }
 
     /// The table's IP family.
@@ -60,6 +76,10 @@ impl Table {
 
     /// Replaces everything that `owner` wants in the table.
     pub fn set(&mut self, owner: &Owner, elements: Vec<Element>) {
+        if elements.iter().any(|element| self.dormant.contains(element.set)) {
+            self.dormant.clear();
+            self.needs_replacement = true;
+        }
         self.elements.set(owner, elements);
     }
 
@@ -76,12 +96,18 @@ impl Table {
 
     /// Adds the pending changes to a transaction. They count as applied: after a failure call [`Table::invalidate`].
     pub fn take_changes(&mut self, transaction: &mut Transaction) {
-        let changes = self.elements.take_changes();
-        if std::mem::take(&mut self.needs_replacement) || self.has_slow_removals(&changes) {
+        let mut changes = self.elements.take_changes();
+        if std::mem::take(&mut self.needs_replacement) {
             if self.sets.iter().any(|(_, name, _)| *name == clear::AFFINITY) {
                 transaction.with_affinity.push((self.family, self.name));
             }
             return transaction.push(&self.replacement(), None);
+        }
+        let slow = self.slow_removals(&changes);
+        if !slow.is_empty() {
+            changes.removed.retain(|set, _| !slow.contains(set));
+            changes.added.retain(|set, _| !slow.contains(set));
+            transaction.push(&self.recreation(&slow), None);
         }
         let plain = changes.removed.keys().chain(changes.added.keys()).all(|set| !self.is_interval(set));
         let messages = if plain { wire::messages(self.family, self.name, &changes) } else { None };
@@ -92,14 +118,56 @@ impl Table {
         self.sets.iter().any(|(_, name, body)| *name == set && body.contains("interval"))
     }
 
-    fn has_slow_removals(&self, changes: &Changes) -> bool {
-        changes.removed.iter().any(|(set, removed)| {
-            let size = || removed.len() + self.elements.iter().filter(|(name, ..)| name == set).count();
-            removed.len() > MAX_INTERVAL_REMOVALS
-                && self.is_interval(set)
-                && removed[0].0.contains(" . ")
-                && removed.len().saturating_mul(size()) > MAX_INTERVAL_REMOVAL_STEPS
-        })
+    /// The sets that are faster to recreate than to remove from.
+    fn slow_removals(&self, changes: &Changes) -> BTreeSet<&'static str> {
+        let (mut slow, mut budget) = (BTreeSet::new(), MAX_INTERVAL_REMOVAL_STEPS);
+        for (&set, removed) in &changes.removed {
+            if removed.len() > MAX_INTERVAL_REMOVALS && self.is_interval(set) && removed[0].0.contains(" . ")
+            {
+                let size = removed.len() + self.elements.of(set).count();
+                match budget.checked_sub(removed.len().saturating_mul(size)) {
+                    Some(rest) => budget = rest,
+                    None => _ = slow.insert(set),
+                }
+            }
+        }
+        slow
+    }
+
+    /// The commands that replace `sets` alone. A set can be deleted only after the rules that read it.
+    fn recreation(&self, sets: &BTreeSet<&'static str>) -> String {
+        let table = self.full_name();
+        let is_reader = |rules: &[String]| rules.iter().any(|rule| reads_any(rule, sets));
+        let readers = self.chains.iter().filter(|(_, rules)| is_reader(rules));
+        let flushes = readers.map(|(chain, _)| format!("flush chain {table} {chain}\n"));
+        let deletions = sets.iter().map(|set| format!("delete set {table} {set}\n"));
+        flushes.chain(deletions).chain([self.definition(sets, is_reader)]).collect()
+    }
+
+    /// Some sets and chains in nft's language. Elements may name chains and rules name sets, so the sets are declared
+    /// before the chains and filled after them.
+    fn definition(&self, sets: &BTreeSet<&'static str>, has_chain: impl Fn(&[String]) -> bool) -> String {
+        let mut text = format!("table {} {{\n", self.full_name());
+        for (kind, name, body) in self.sets.iter().filter(|(_, name, _)| sets.contains(name)) {
+            let _ = writeln!(text, "  {kind} {name} {{ {body} }}");
+        }
+        // A rule may jump to a chain that is declared later: nft sorts that out within a table.
+        for (name, rules) in self.chains.iter().filter(|(_, rules)| has_chain(rules)) {
+            let _ = writeln!(text, "  chain {name} {{");
+            for rule in rules.iter().filter(|rule| !reads_any(rule, &self.dormant)) {
+                let _ = writeln!(text, "    {rule}");
+            }
+            text.push_str("  }\n");
+        }
+        text.push_str("}\n");
+        for set in sets {
+            let elements: Vec<_> =
+                self.elements.of(set).map(|(key, value)| (key.clone(), value.clone())).collect();
+            if !elements.is_empty() {
+                write_elements(&mut text, &format!("add element {} {set}", self.full_name()), &elements);
+            }
+        }
+        text
     }
 
     /// The commands that replace the kernel's copy of the table with this one.
@@ -114,33 +182,16 @@ impl Table {
     }
 }
 
-/// The whole table in nft's language. Chains come first, because elements may name them; rules name
-/// sets, so the sets are declared before and filled after.
+/// The whole table in nft's language.
 impl std::fmt::Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        writeln!(f, "table {} {{", self.full_name())?;
-        for (kind, name, body) in &self.sets {
-            writeln!(f, "  {kind} {name} {{ {body} }}")?;
-        }
-        // A rule may jump to a chain that is declared later: nft sorts that out within a table.
-        for (name, rules) in &self.chains {
-            writeln!(f, "  chain {name} {{")?;
-            for rule in rules {
-                writeln!(f, "    {rule}")?;
-            }
-            writeln!(f, "  }}")?;
-        }
-        writeln!(f, "}}")?;
-        let mut sets: BTreeMap<&str, Vec<(String, String)>> = BTreeMap::new();
-        for (set, key, value) in self.elements.iter() {
-            sets.entry(set).or_default().push((key.to_owned(), value.to_owned()));
-        }
-        let mut text = String::new();
-        for (set, elements) in &sets {
-            write_elements(&mut text, &format!("add element {} {set}", self.full_name()), elements);
-        }
-        f.write_str(&text)
+        let sets = self.sets.iter().map(|(_, name, _)| *name).filter(|name| !self.dormant.contains(name));
+        f.write_str(&self.definition(&sets.collect(), |_| true))
     }
+}
+
+fn reads_any(rule: &str, sets: &BTreeSet<&'static str>) -> bool {
+    rule.split(' ').filter_map(|word| word.strip_prefix('@')).any(|set| sets.contains(set))
 }
 
 #[cfg(test)]
@@ -148,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_removals_from_a_large_interval_set_replace_the_table() {
+    fn many_removals_from_a_large_interval_set_replace_that_set() {
         for (flags, before, after, is_replaced) in [
             ("flags interval;", 5_000, 0, true),
             ("flags interval;", 20_000, 19_800, true),
@@ -166,7 +217,7 @@ mod tests {
                 table.take_changes(&mut transaction);
                 transaction.commands
             });
-            let found = (text.contains("delete table"), text.contains("delete element"));
+            let found = (text.contains("delete set"), text.contains("delete element"));
             assert_eq!(found, (is_replaced, !is_replaced), "{flags} {before} to {after}");
         }
     }

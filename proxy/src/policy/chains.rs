@@ -1,6 +1,6 @@
 //! The fixed rules of the policy table.
 
-use super::{EGRESS, INGRESS, TABLE};
+use super::{EGRESS, INGRESS, TABLE, shards};
 use crate::nft::{Family, RANGED_PROTOCOL, SetDeclaration, Table};
 use crate::pods::attachments::LINK_PREFIX;
 
@@ -24,16 +24,20 @@ pub fn table(family: Family) -> Table {
         sets.push(("set", direction.isolated, format!("type {address};")));
         sets.push(("set", direction.pods, format!("type {address} . {address};")));
         sets.push(("set", direction.ports, with_port.clone()));
-        sets.push(("set", direction.ranges, format!("{with_port} flags interval;")));
-        let rules = vec![
+        let mut rules = vec![
             format!("{key} @{} return", direction.pods),
             format!("{key} . meta l4proto . th dport @{} return", direction.ports),
-            format!("{key} . {RANGED_PROTOCOL} . th dport @{} return", direction.ranges),
-            "drop".to_owned(),
         ];
+        for set in [direction.ranges].into_iter().chain(shards::names(&direction).iter().map(String::as_str))
+        {
+            sets.push(("set", set, format!("{with_port} flags interval;")));
+            rules.push(format!("{key} . {RANGED_PROTOCOL} . th dport @{set} return"));
+        }
+        rules.push("drop".to_owned());
         chains.push((name, rules));
     }
-    Table::new(family, TABLE, sets, chains)
+    let shards = [INGRESS, EGRESS].iter().flat_map(shards::names).map(String::as_str).collect();
+    Table::new(family, TABLE, sets, chains).with_dormant_sets(shards)
 }
 
 /// The gate comes before the rule for established connections, which may be those of an address's former

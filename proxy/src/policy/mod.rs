@@ -7,6 +7,7 @@ pub(crate) mod gate;
 pub(crate) mod inherited;
 mod peer;
 mod ranges;
+mod shards;
 mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,7 +172,11 @@ impl Renderer<'_> {
             *one = render(namespace, ranges, spans);
         }
         let mut elements = Vec::new();
-        for (_, one) in all {
+        let unsharded = fair_share(all.iter().map(|(_, one)| one.ranges), shards::MAX_UNSHARDED_RANGES);
+        for (_, mut one) in all {
+            if unsharded.is_some_and(|share| one.ranges > share) {
+                shards::spread(&mut one.elements);
+            }
             elements.extend(one.elements);
             for (key, (object, problems)) in one.found {
                 self.found.entry(key).or_insert_with(|| (object, BTreeSet::new())).1.extend(problems);

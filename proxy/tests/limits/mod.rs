@@ -111,3 +111,59 @@ fn an_address_that_cannot_be_added_does_not_hold_back_the_others() {
     assert!(result.unwrap_err().to_string().contains("cannot add :: to eth0"));
     assert!(lab.output("ip addr").contains("fd00::7"));
 }
+
+/// A pod in a namespace of its own, which may reach `peer` and `others` more addresses, on `ports` ports from 8080.
+fn tenant(name: &str, address: &str, peer: &str, (others, ports): (usize, usize)) -> String {
+    let blocks: String = (0..others).map(|n| format!(", {{ipBlock: {{cidr: 198.18.{n}.0/25}}}}")).collect();
+    let ports: Vec<_> = (0..ports).map(|n| format!("{{port: {}}}", 8080 + 2 * n)).collect();
+    format!(
+        "kind: Pod\nmetadata: {{name: p, namespace: {name}}}\nspec: {{nodeName: here, containers: [{{name: c}}]}}\n\
+         status: {{podIPs: [{{ip: {address}}}]}}\n---\n\
+         kind: NetworkPolicy\nmetadata: {{name: p, namespace: {name}}}\nspec: {{podSelector: {{}}, policyTypes: [Egress], \
+         egress: [{{to: [{{ipBlock: {{cidr: {peer}/32}}}}{blocks}], ports: [{}]}}]}}\n---\n",
+        ports.join(", ")
+    )
+}
+
+#[test]
+fn a_large_and_a_small_namespace_do_not_refill_each_others_ranges() {
+    let lab = with_servers("shards");
+    lab.serve("out", "10.0.0.9:8080", "world");
+    let mut network = lab.network();
+    // Returns the headers of the small namespace's set and of a shard. A set that is recreated gets a new handle.
+    let mut sync = |small: (&str, usize), large: (&str, usize)| {
+        let text = tenant("small", "10.244.1.5", small.0, (small.1, 40))
+            + &tenant("large", "10.244.1.6", large.0, (large.1, 40));
+        lab.sync(&mut network, &cluster(&text), &METRICS);
+        for (pod, peer) in [("a", small.0), ("b", large.0)] {
+            lab.call(pod, &format!("{peer}:8080")).unwrap();
+        }
+        ["egress-ranges", "egress-ranges-9"]
+            .map(|set| lab.output(&format!("nft -a -t list set ip windlass-policy {set}")))
+    };
+    let first = sync(("10.244.2.7", 10), ("10.0.0.9", 150));
+    let second = sync(("10.0.0.9", 0), ("10.0.0.9", 150));
+    assert!(first[0] != second[0] && first[1] == second[1], "{first:?} {second:?}");
+    let third = sync(("10.0.0.9", 0), ("10.244.2.7", 80));
+    assert!(second[0] == third[0] && second[1] != third[1], "{second:?} {third:?}");
+    lab.assert_dropped(&[("a", "10.244.2.7:8080"), ("b", "10.0.0.9:8080")]);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_syncs_beside_the_largest_policy() {
+    let lab = Lab::new("measure");
+    let mut network = lab.network();
+    for (what, small, large) in [
+        ("start", 10, (0, 1)),
+        ("large policy added", 10, (18, 2500)),
+        ("other namespace shrinks", 0, (18, 2500)),
+        ("large policy shrinks", 0, (17, 2500)),
+    ] {
+        let text = tenant("small", "10.244.1.5", "10.0.0.9", (small, 40))
+            + &tenant("large", "10.244.1.6", "10.0.0.9", large);
+        let (cluster, started) = (cluster(&text), std::time::Instant::now());
+        lab.sync(&mut network, &cluster, &METRICS);
+        println!("{what}: {:?}", started.elapsed());
+    }
+}
