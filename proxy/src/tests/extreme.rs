@@ -84,46 +84,54 @@ fn derive(objects: &[Value]) -> (String, Vec<String>) {
     update(&mut rules(), &cluster)
 }
 
-/// The number of elements that the ruleset adds to a set.
+/// The number of elements that the ruleset adds to a set and its shards.
 fn size(text: &str, set: &str) -> usize {
-    let line =
-        text.lines().find(|line| line.starts_with("add element ip ") && line.contains(&format!(" {set} {{")));
-    line.map_or(0, |line| line.split(", ").count())
+    let is_own = |name: &str| name.trim_end_matches(char::is_numeric).trim_end_matches('-') == set;
+    let lines = text.lines().filter(|line| line.starts_with("add element ip "));
+    lines.filter(|line| line.split(' ').nth(4).is_some_and(is_own)).map(|line| line.split(", ").count()).sum()
 }
 
 #[test]
 fn generated_objects_become_rules_and_records() {
-    extremes::check(&["Service", "EndpointSlice", "NetworkPolicy", "Pod", "Node"], |generated: &Value| {
-        let (mut generated, mut beside) = (generated.clone(), vec![pod(0, "here", json!([]))]);
-        let kind = generated["kind"].as_str().unwrap().to_owned();
-        generated["metadata"]["name"] = "s".into();
-        generated["metadata"]["namespace"] = if kind == "Node" { "" } else { "a" }.into();
-        match kind.as_str() {
-            "Service" => {
-                if generated["spec"]["clusterIP"] != "None" {
-                    generated["spec"]["clusterIP"] = "10.96.0.20".into();
-                    generated["spec"]["clusterIPs"] = json!(["10.96.0.20", "fd00:96::20"]);
-                }
-                beside.push(slice(1, 2));
+    extremes::check(&["Service", "EndpointSlice", "NetworkPolicy", "Pod", "Node"], derive_generated);
+}
+
+#[test]
+fn generated_products_cost_linearly() {
+    extremes::check_products(&["Service", "EndpointSlice", "NetworkPolicy"], derive_generated);
+}
+
+/// Derives from a generated object, beside those that it needs to have an effect.
+fn derive_generated(generated: &Value) {
+    let (mut generated, mut beside) = (generated.clone(), vec![pod(0, "here", json!([]))]);
+    let kind = generated["kind"].as_str().unwrap().to_owned();
+    generated["metadata"]["name"] = "s".into();
+    generated["metadata"]["namespace"] = if kind == "Node" { "" } else { "a" }.into();
+    match kind.as_str() {
+        "Service" => {
+            if generated["spec"]["clusterIP"] != "None" {
+                generated["spec"]["clusterIP"] = "10.96.0.20".into();
+                generated["spec"]["clusterIPs"] = json!(["10.96.0.20", "fd00:96::20"]);
             }
-            "EndpointSlice" => {
-                generated["metadata"]["labels"]["kubernetes.io/service-name"] = "s".into();
-                let port = &generated["ports"][0];
-                let ports = [json!({"name": port["name"], "protocol": port["protocol"], "port": 80})];
-                derive(&[service(json!({"clusterIP": "None"})), generated.clone()]);
-                beside.push(service(json!({"clusterIP": "10.96.0.20", "ports": ports})));
-            }
-            "NetworkPolicy" => generated["spec"]["podSelector"] = json!({}),
-            "Pod" => {
-                generated["spec"]["nodeName"] = "here".into();
-                generated["status"] = json!({"podIPs": [{"ip": "10.244.1.9"}]});
-                beside.push(policy("named", json!([{"podSelector": {}}]), json!([{"port": "web"}])));
-            }
-            _ => {}
+            beside.push(slice(1, 2));
         }
-        beside.push(generated);
-        derive(&beside);
-    });
+        "EndpointSlice" => {
+            generated["metadata"]["labels"]["kubernetes.io/service-name"] = "s".into();
+            let port = &generated["ports"][0];
+            let ports = [json!({"name": port["name"], "protocol": port["protocol"], "port": 80})];
+            derive(&[service(json!({"clusterIP": "None"})), generated.clone()]);
+            beside.push(service(json!({"clusterIP": "10.96.0.20", "ports": ports})));
+        }
+        "NetworkPolicy" => generated["spec"]["podSelector"] = json!({}),
+        "Pod" => {
+            generated["spec"]["nodeName"] = "here".into();
+            generated["status"] = json!({"podIPs": [{"ip": "10.244.1.9"}]});
+            beside.push(policy("named", json!([{"podSelector": {}}]), json!([{"port": "web"}])));
+        }
+        _ => {}
+    }
+    beside.push(generated);
+    derive(&beside);
 }
 
 #[test]
@@ -263,26 +271,48 @@ fn nested_ranges_and_named_ports_cost_linearly() {
     extremes::assert_linear("named ports and pods", 50, named, |objects| _ = derive(&objects[..]));
 }
 
-/// The API server rejects most such products, so the generator has none. A stored or upstream object may.
-#[test]
-fn products_of_addresses_and_ports_cost_linearly() {
-    let exposed = |n| {
-        let external = list(n, |n| address("198.18", n).into());
-        vec![service(json!({"clusterIP": "10.96.0.20", "ports": ports(n), "externalIPs": external}))]
-    };
-    extremes::assert_linear("externalIPs and ports", 50, exposed, |objects| _ = derive(&objects[..]));
-}
-
-#[test]
-fn products_of_peers_and_ports_cost_linearly() {
-    let wide = |n| vec![pod(0, "here", json!([])), policy("wide", blocks(n), numbered(n))];
-    extremes::assert_linear("ipBlocks and ports", 30, wide, |objects| _ = derive(&objects[..]));
-}
-
 #[test]
 fn a_dns_response_is_bounded() {
     let cluster = cluster(&[service(json!({"clusterIP": "None"})), slice(300, 5000)]);
     let name = "s.a.svc.cluster.local.";
     assert_eq!([RecordType::A, RecordType::SRV].map(|kind| lookup(&cluster, name, kind)), [4096, 4096]);
     assert_eq!(lookup(&cluster, &format!("10-245-19-135.{name}"), RecordType::A), 1);
+}
+
+/// In place of a fuzz target, which would have to build hickory.
+#[test]
+fn no_word_of_a_corefile_or_hosts_file_breaks_its_parser() {
+    let text = "a.test:53 { \n hosts /etc/coredns/custom/h a.test { \n 192.0.2.1 b.a.test \n ttl 5 \n } \n \
+        forward . 192.0.2.2 { \n except c.a.test \n } \n rewrite name exact d.a.test e.test \n } | fd00::1 f.a.test *.a.test";
+    let (words, zone) = (Vec::from_iter(text.split(' ')), Zone::new("cluster.local").unwrap());
+    let problems = |text: &str| {
+        let data =
+            ["a.server", "h"].into_iter().zip(text.split('|')).map(|(key, text)| (key.into(), text.into()));
+        crate::dns::CustomConfig::parse(data.collect(), &zone, &[]).1
+    };
+    assert_eq!(problems(text), [""; 0]);
+    let long = ["é", "a", "a.", "{ "].map(|unit| unit.repeat(300));
+    let odd = [
+        "",
+        "\"",
+        "\"\"",
+        "\\",
+        "\\999",
+        "\0",
+        "*",
+        "..",
+        ":",
+        "%",
+        "#",
+        "-1",
+        "::/0",
+        "10.0.0.0/8",
+        "dns://",
+    ];
+    for word in odd.into_iter().chain(long.iter().map(String::as_str)).chain(words.iter().copied()) {
+        for index in 0..words.len() {
+            let text = [&words[..index], &[word], &words[index + 1..]].concat().join(" ");
+            assert!(problems(&text).concat().len() < 4096, "the event of {text:?} is too long");
+        }
+    }
 }

@@ -24,6 +24,8 @@ const FAR_BYTES: usize = 1_200_000;
 const PROBE_SIZE: usize = 130;
 /// Tried in turn for a list that may not be as long as the larger size.
 const LIMITED_SIZES: [usize; 5] = [100, 64, 32, 16, 8];
+/// The sizes of two lists that grow together: the square of one is within the limits on products, and the other's far past.
+const PRODUCT_SIZES: [usize; 2] = [50, 500];
 /// Cases for each example in which several numbers are extreme at once.
 const COMBINATIONS: usize = 24;
 
@@ -39,7 +41,7 @@ pub(crate) enum Mutation {
     Set(Vec<(Rc<Field>, Value)>),
     /// A field grows, with items that differ in the first way that is valid unless a way is given.
     Grow(Rc<Field>, Option<Growth>),
-    /// All the lists and maps below a field grow at once, which shows a product of two.
+    /// Several lists and maps grow at once, which shows a product of two.
     GrowAll(Vec<Rc<Field>>),
 }
 
@@ -60,16 +62,45 @@ pub fn requests(kinds: &[&str], seed: u64) -> impl Iterator<Item = (String, Valu
     small.into_iter().zip(large).flat_map(<[Case; 2]>::from).filter_map(body)
 }
 
-pub(crate) fn of(kinds: &[&str], seed: u64) -> Vec<Case> {
+fn examples_of(kinds: &[&str]) -> Vec<&'static Example> {
     let examples = examples::all().iter();
     let examples: Vec<_> =
         examples.filter(|one| kinds.is_empty() || kinds.contains(&&*one.resource.kind)).collect();
     for kind in kinds {
         assert!(examples.iter().any(|example| example.resource.kind == *kind), "{kind} has no example");
     }
+    examples
+}
+
+/// A case for each pair of lists and maps that an example has outside its metadata.
+pub(crate) fn pairs(kinds: &[&str], seed: u64) -> Vec<Case> {
+    let label = |field: &Field| match field.class {
+        _ if !field.absent.is_empty() || field.pointer.starts_with("/metadata") => None,
+        Class::List(index) => Some(format!("{}/{index}", field.pointer)),
+        Class::Map => Some(field.pointer.clone()),
+        _ => None,
+    };
+    let mut cases = Vec::new();
+    for example in examples_of(kinds) {
+        let lists: Vec<_> = fields::of(example)
+            .into_iter()
+            .filter_map(|field| Some((label(&field)?, Rc::new(field))))
+            .collect();
+        for (index, (first, one)) in lists.iter().enumerate() {
+            for (second, other) in &lists[index + 1..] {
+                let both = Mutation::GrowAll(vec![one.clone(), other.clone()]);
+                cases.push(case(example, &format!("{first} times {second}"), both));
+            }
+        }
+    }
+    cases.shuffle(&mut StdRng::seed_from_u64(seed));
+    cases
+}
+
+pub(crate) fn of(kinds: &[&str], seed: u64) -> Vec<Case> {
     let mut random = StdRng::seed_from_u64(seed);
     let (mut cases, mut all_fields) = (Vec::new(), Vec::new());
-    for example in examples {
+    for example in examples_of(kinds) {
         let fields: Vec<_> = fields::of(example).into_iter().map(Rc::new).collect();
         cases.extend(of_example(example, &fields, &mut random));
         all_fields.extend(fields.into_iter().map(|field| (example, field)));
@@ -190,6 +221,18 @@ impl Case {
                 .into_iter()
                 .find_map(|size| self.stored(self.at_two_sizes(&self.valid_growths(fields, size)?))),
         }
+    }
+
+    /// Stored objects whose lists may each be this long, whether or not the API server accepts them together.
+    pub(crate) fn products(&self) -> Option<Bodies> {
+        let Mutation::GrowAll(fields) = &self.mutation else { return None };
+        let (growths, stored) =
+            (self.valid_growths(fields, PRODUCT_SIZES[1])?, self.validate(&self.example.object)?);
+        Some(Bodies::Two(PRODUCT_SIZES.map(|size| {
+            let mut object = stored.clone();
+            growths.iter().for_each(|(field, growth)| growth.apply(field, size, &mut object));
+            object
+        })))
     }
 
     /// For a list or map of distinct items, valid objects with up to ten times as many as [`Case::objects`] has.

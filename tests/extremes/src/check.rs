@@ -30,7 +30,9 @@ const STEEP_RATIO: f64 = 11.5;
 /// The short run's number of cases that grow all lists, that grow one field, and that set values.
 const SAMPLE: [usize; 3] = [1, 12, 120];
 /// Cases that have found a fault. The short run has them whatever its seed.
-const REGRESSIONS: [&str; 3] = [
+const REGRESSIONS: [&str; 5] = [
+    "Service web: /spec/externalIPs/0 times /spec/ports/0",
+    "NetworkPolicy web: /spec/ingress/0/from/0 times /spec/ingress/0/ports/0",
     "StatefulSet parallel: /spec/replicas = 2147483647",
     r#"CronJob web: /spec/schedule = ", * * * *""#,
     "Pod environment: /spec/containers/0/env grows by References",
@@ -42,12 +44,18 @@ const REGRESSIONS: [&str; 3] = [
 /// more than 15 times the allocations or instructions.
 /// Call it from a test's own thread: to count instructions, the test is run again by its name.
 pub fn check(kinds: &[&str], work: impl Fn(&Value)) {
-    run(kinds, Case::objects, false, &work);
+    run(kinds, cases::of, Case::objects, false, &work);
 }
 
 /// Like [`check`], with request bodies, which may be invalid. The long run grows every list as far as it goes.
 pub fn check_requests(kinds: &[&str], work: impl Fn(&Value)) {
-    run(kinds, Case::bodies, true, &work);
+    run(kinds, cases::of, Case::bodies, true, &work);
+}
+
+/// Like [`check`], with objects in which two lists grow together, past the API server's limits on their product. An
+/// earlier release or kube-apiserver stores such objects.
+pub fn check_products(kinds: &[&str], work: impl Fn(&Value)) {
+    run(kinds, cases::pairs, Case::products, false, &work);
 }
 
 /// Checks the cost of `work` as [`check`] does, on `input(size)` and `input(10 * size)`.
@@ -66,7 +74,13 @@ pub fn assert_linear<T, R>(what: &str, size: usize, input: impl Fn(usize) -> T, 
     }
 }
 
-fn run(kinds: &[&str], generate: fn(&Case) -> Option<Bodies>, grows_all_far: bool, work: &dyn Fn(&Value)) {
+fn run(
+    kinds: &[&str],
+    list: fn(&[&str], u64) -> Vec<Case>,
+    generate: fn(&Case) -> Option<Bodies>,
+    grows_all_far: bool,
+    work: &dyn Fn(&Value),
+) {
     let counter = match instructions::role() {
         Role::Check(counter) => counter,
         Role::Replay(inputs) => instructions::replay(&inputs, work),
@@ -78,7 +92,7 @@ fn run(kinds: &[&str], generate: fn(&Case) -> Option<Bodies>, grows_all_far: boo
     let filter = variable("WINDLASS_EXTREMES_CASE");
     let is_long = variable("WINDLASS_EXTREMES").is_some_and(|run| run == "long") || filter.is_some();
     let (watchdog, mut failures, mut counts) = (Watchdog::start(), Vec::new(), [0; 4]);
-    for case in cases::of(kinds, seed) {
+    for case in list(kinds, seed) {
         let group = match &case.mutation {
             Mutation::GrowAll(_) => 0,
             Mutation::Grow(..) => 1,

@@ -115,7 +115,8 @@ fn vary_fields(value: &mut Value, number: usize, variation: Variation) {
                 if IDENTITY_FIELDS.contains(&name.as_str())
                     && (variation != Variation::KeepNames || name != "name")
                 {
-                    vary(value, number);
+                    // Adjacent ports would merge into one range.
+                    vary(value, if name == "port" { 2 * number } else { number });
                 }
                 if variation != Variation::Shallow {
                     vary_fields(value, number, variation);

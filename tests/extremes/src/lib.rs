@@ -21,6 +21,6 @@ mod values;
 mod watchdog;
 
 pub use cases::requests;
-pub use check::{assert_linear, check, check_requests};
+pub use check::{assert_linear, check, check_products, check_requests};
 pub use cost::{Allocator, Cost, measure};
 pub use examples::{resource_of, validate};
