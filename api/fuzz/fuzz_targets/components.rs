@@ -20,17 +20,9 @@ mod proxy_protocol;
 mod scrape;
 #[path = "../../../client/src/spdy.rs"]
 mod spdy;
-#[path = "../../../proxy/ingress/src/table/template.rs"]
-mod template;
 
 use std::pin::pin;
 use std::task::{Context, Waker};
-
-/// The fields of the ingress's type that `template` reads.
-struct Source {
-    namespace: String,
-    name: String,
-}
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (context, mut streams) = (&mut Context::from_waker(Waker::noop()), [input; 2]);
@@ -40,7 +32,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let _ = log_line::Line::parse(input).map(|line| (line.padded_time(), line.timestamp()));
 
     let text = &*String::from_utf8_lossy(input);
-    let _ = (corefile::parse(text), scrape::parse(text, 1.0), template::Template::parse(text));
+    let _ = (corefile::parse(text), scrape::parse(text, 1.0));
     let _ = (image_name::with_tag(text), image_name::repository(text));
 
     let reference = probe_target::Reference::parse(text);
