@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
@@ -32,6 +33,8 @@ pub(crate) enum Response {
     Refused,
     /// The address is unused, filtered or behind NAT.
     Unreachable,
+    /// This host lacked descriptors or memory for the probe.
+    Failed,
 }
 
 /// Reads the certificate of the server at `address`. Sends nothing but a handshake.
@@ -39,6 +42,9 @@ pub(crate) async fn probe(address: SocketAddr) -> Response {
     let socket = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(socket)) => socket,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Response::Refused,
+        Ok(Err(error)) if matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOBUFS | ENOMEM)) => {
+            return Response::Failed;
+        }
         _ => return Response::Unreachable,
     };
     let handshake = async {

@@ -59,6 +59,8 @@ impl Approver {
         let mut events = self.client.watch(&target, &ListOptions::default()).await?;
         let (mut probes, mut retry) = (Probes::default(), None);
         loop {
+            // A restart would cancel the probes, so they end first, and no more begin.
+            let is_restart_due = retry.is_some_and(|at| at <= Instant::now());
             let (csr, responses) = tokio::select! {
                 // The backlog first: a new watch would begin with the same request.
                 biased;
@@ -70,11 +72,13 @@ impl Approver {
                     Some(_) => continue,
                     None => return Ok(()),
                 },
-                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => return Ok(()),
+                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() && probes.is_empty() => return Ok(()),
             };
             let handled = process::contained(self.handle(&csr, &responses)).await;
             let needs_retry = match handled.unwrap_or_else(|panicked| Err(panicked.into())) {
-                Ok(challenge) => challenge.is_some_and(|challenge| !probes.start(csr, challenge)),
+                Ok(challenge) => {
+                    challenge.is_some_and(|challenge| is_restart_due || !probes.start(csr, challenge))
+                }
                 Err(error) => {
                     warn!("cannot approve or deny a CSR: {error:#}");
                     is_transient(&error)
@@ -132,6 +136,17 @@ impl Approver {
             return Ok(None);
         }
         let Some(signer) = signer_to_decide(&spec) else { return Ok(None) };
+        if !responses.is_empty() {
+            // A CSR that was denied during the probe must claim nothing. The watch delivers any other change.
+            let current: Value =
+                match self.client.get(&Target::of::<CertificateSigningRequest>().named(&name)).await {
+                    Err(error) if error.is_not_found() => return Ok(None),
+                    found => serde_json::from_slice(&found?)?,
+                };
+            if current["metadata"]["resourceVersion"] != object["metadata"]["resourceVersion"] {
+                return Ok(None);
+            }
+        }
         let mut decision = self.decide(signer, &spec, created, responses).await;
         for _ in 1..MAX_ATTEMPTS {
             if decision.as_ref().is_err_and(|error| error.downcast_ref().is_some_and(is_race)) {

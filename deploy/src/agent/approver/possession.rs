@@ -34,6 +34,7 @@ pub(super) fn check(
             Response::Refused => "refuses connections",
             Response::Unreachable if is_certified || !cluster.config.is_hardened() => continue,
             Response::Unreachable => "is unreachable",
+            Response::Failed => "could not be probed for lack of descriptors or memory",
         };
         bail!(
             "{node} has not proved that it has the address {address}: seen from a control plane, TCP port {PORT} there \

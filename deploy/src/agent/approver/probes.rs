@@ -43,6 +43,10 @@ impl Probes {
         true
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
     /// The next CSR whose probes have ended; `None` if none is in flight. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<(Raw, Responses)> {
         let (task, probed) =
