@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use serde_json::Value;
 use toml_edit::{DocumentMut, Item, TableLike};
 
@@ -80,8 +80,10 @@ impl FromStr for Toml {
                 error.message()
             )
         })?;
+        let values = from_table(document.as_table());
+        ensure!(is_finite(&values), "the TOML values nan and inf are not supported");
         let mut flat = Self::default();
-        flat.insert(Key::new(), from_table(document.as_table()));
+        flat.insert(Key::new(), values);
         Ok(flat)
     }
 }
@@ -102,6 +104,15 @@ impl Display for Toml {
             }
         }
         Ok(())
+    }
+}
+
+/// JSON has null for `nan` and `inf`, which TOML cannot spell.
+fn is_finite(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().all(is_finite),
+        Value::Object(entries) => entries.values().all(is_finite),
+        scalar => !scalar.is_null(),
     }
 }
 

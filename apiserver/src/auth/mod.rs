@@ -10,6 +10,7 @@ mod oidc;
 pub(crate) mod policy;
 mod rbac;
 pub(crate) mod references;
+mod token_file;
 mod tokens;
 mod webhook;
 

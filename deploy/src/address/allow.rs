@@ -46,6 +46,10 @@ pub(super) async fn run(AllowArgs { node: name, address, force }: &AllowArgs) ->
     let mut claim = claim.unwrap_or_else(|| Claim::new(name));
     claim.addresses.retain(|own| wanted.iter().all(|new| new.is_ipv4() != own.is_ipv4()));
     claim.addresses.extend(&wanted);
+    if node.is_none() {
+        // The addresses of a host without a Node are released 15 minutes after this time.
+        claim.requested = jiff::Timestamp::now();
+    }
     claim.save(&client, node.as_ref()).await?;
     let addresses = comma_separated(wanted);
     println!("{name} may move to {addresses}. If its old address is gone, it does so within a minute.");

@@ -1,5 +1,6 @@
 //! The cluster as wladm sees it through the API server and the store.
 
+pub(crate) mod address_proof;
 pub mod claims;
 pub mod connect;
 pub mod csr;

@@ -48,6 +48,11 @@ pub(super) async fn revoke_record(client: &Client) -> Result<()> {
     delete::<RoleBinding>(client, Key::new(NAMESPACE, JOIN)).await
 }
 
+/// Whether the wladm of an earlier release can still join.
+pub(crate) async fn may_join(client: &Client) -> Result<bool> {
+    Ok(client.api::<RoleBinding>().get(&Key::new(NAMESPACE, JOIN)).await?.is_some())
+}
+
 /// Deletes the binding of [`grant_proxy`]. The role stays, for an administrator to bind before a rollback.
 pub async fn revoke_proxy(client: &Client) -> Result<()> {
     delete::<ClusterRoleBinding>(client, Key::new("", PROXY)).await
@@ -62,7 +67,7 @@ pub(crate) async fn reminder(client: &Client) -> Result<Option<String>> {
              none is to be rolled back, run: wlctl delete clusterrolebinding {PROXY}"
         ));
     }
-    if client.api::<RoleBinding>().get(&Key::new(NAMESPACE, JOIN)).await?.is_some() {
+    if may_join(client).await? {
         notes.push(format!(
             "A join token may read the registry passwords, as the wladm of earlier releases must. Once no host is to \
              join with such a release, run: wlctl -n {NAMESPACE} delete rolebinding {JOIN}"

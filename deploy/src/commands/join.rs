@@ -230,7 +230,7 @@ async fn start(host: &mut Host, grant: Option<JoinGrant>, progress: &mut Progres
         let client = host.connect().await?;
         for leaf in leaves::required_by(host).iter().filter(|leaf| !leaf.exists(host)) {
             let text = format!("Waiting for the certificate {}", leaf.name);
-            progress.step(&text, leaf.request(host, &client)).await?;
+            progress.step(&text, leaf.request_with_proof(host, &client)).await?;
         }
     }
     setup::finish(host, progress).await

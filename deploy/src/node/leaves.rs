@@ -202,6 +202,15 @@ impl Leaf {
         self.request_for(host, client, &key).await
     }
 
+    /// As [`Leaf::request`], and proves the leaf's addresses in place of a kubelet that is not running.
+    pub(crate) async fn request_with_proof(&self, host: &Host, client: &Client) -> Result<()> {
+        let (key, addresses) =
+            (self.key(host)?, host.addresses().filter(|_| !self.subject.addresses.is_empty()));
+        files::write_secret(&self.path(host, "key"), key.serialize_pem())?;
+        crate::cluster::address_proof::serve_during(addresses, &key, self.request_for(host, client, &key))
+            .await
+    }
+
     /// As [`Leaf::request`], and `key` becomes the leaf's key.
     pub(crate) async fn request_for(&self, host: &Host, client: &Client, key: &KeyPair) -> Result<()> {
         let signer = self.signer.with_context(|| format!("only a control plane can sign {}", self.name))?;
