@@ -26,6 +26,9 @@ pub struct ReservedArgs {
     /// Ports of the control planes' addresses that no externalIP may take over, such as 80,443 for the built-in ingress.
     #[arg(long, value_name = "PORT[-PORT]", value_delimiter = ',', value_parser = ports)]
     reserved_control_plane_ports: Vec<RangeInclusive<u16>>,
+    /// Further Nodes to whose addresses --reserved-control-plane-ports applies, as they run the built-in ingress.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub(crate) ingress_nodes: Vec<String>,
     /// Load balancer in front of the API servers. No Service may use its port, or a reserved one, at its IPs.
     #[arg(long, value_name = "HOST:PORT")]
     control_plane_endpoint: Option<String>,
@@ -39,6 +42,7 @@ impl Default for ReservedArgs {
             reserved_addresses: Vec::new(),
             reserved_node_ports: NODE_PORTS.split(',').flat_map(ports).collect(),
             reserved_control_plane_ports: Vec::new(),
+            ingress_nodes: Vec::new(),
             control_plane_endpoint: None,
             node_port_range: NODE_PORT_RANGE,
         }
@@ -68,7 +72,7 @@ pub(crate) struct Reserved {
     /// The addresses of nodes and API servers.
     pub hosts: BTreeSet<IpAddr>,
     pub api_servers: BTreeSet<SocketAddr>,
-    /// The addresses of control-plane nodes and API servers.
+    /// The addresses of control-plane nodes, `--ingress-nodes` and API servers.
     pub control_planes: BTreeSet<IpAddr>,
 }
 

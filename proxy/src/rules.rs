@@ -161,7 +161,10 @@ impl Rules {
             flags: self.reserved.flags.clone(),
             service_ranges: dns.chain(cluster.service_ranges()).collect(),
             pod_ranges: IpNet::aggregate(&pod_ranges),
-            control_planes: nodes.control_plane_addresses().chain(api_addresses()).collect(),
+            control_planes: nodes
+                .control_plane_addresses(&self.reserved.flags.ingress_nodes)
+                .chain(api_addresses())
+                .collect(),
             hosts: nodes.all_addresses().chain(api_addresses()).collect(),
             api_servers,
         };

@@ -75,7 +75,8 @@ pub(super) async fn run(args: &RenewArgs) -> Result<()> {
 pub(crate) fn repair(host: &Host) -> Result<()> {
     if !host.machine.control_plane {
         pki::certificate::Certificate::parse_all(&host.cluster.ca).context("the record's CA bundle")?;
-        return files::write_public(&host.pki("ca.crt"), &host.cluster.ca).map(drop);
+        files::write_public(&host.pki("ca.crt"), &host.cluster.ca)?;
+        return node::ingress::refresh(host);
     }
     let keys = host.keys()?;
     for (leaf, renewal_reason) in due_leaves(host)? {
@@ -142,6 +143,7 @@ impl Renewer {
         let results =
             join_all(due.iter().map(|(leaf, renewal_reason)| self.request(&host, leaf, *renewal_reason)))
                 .await;
+        node::ingress::refresh(&host)?;
         self.publish(&host)?;
         due.iter().zip(results).try_for_each(|((leaf, _), result)| result.context(leaf.name))
     }

@@ -343,6 +343,9 @@ fn reserved_ports(host: &Host) -> Flags {
     let node = comma_separated([&*node].into_iter().chain(ingress::target_ports(&host.cluster)));
     let mut flags = vec![("reserved-node-ports", node)];
     flags.extend(control_plane.map(|ports| ("reserved-control-plane-ports", ports)));
+    flags.extend(
+        ingress::chosen_nodes(&host.cluster).map(|nodes| ("ingress-nodes", comma_separated(nodes.iter()))),
+    );
     flags
 }
 

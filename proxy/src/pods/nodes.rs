@@ -116,9 +116,9 @@ impl Nodes {
         self.all().flat_map(|info| info.addresses.iter().chain(&info.external)).copied()
     }
 
-    /// The internal and external addresses of the control-plane nodes.
-    pub(crate) fn control_plane_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let nodes = self.all().filter(|node| node.is_control_plane);
+    /// The internal and external addresses of the control-plane nodes, and of the nodes in `also`.
+    pub(crate) fn control_plane_addresses(&self, also: &[String]) -> impl Iterator<Item = IpAddr> {
+        let nodes = self.all().filter(|node| node.is_control_plane || also.contains(&node.name));
         nodes.flat_map(|node| node.addresses.iter().chain(&node.external)).copied()
     }
 

@@ -180,7 +180,9 @@ impl Approver {
         let request = Request::parse(&spec.request.0)?;
         let cluster = self.current.borrow().cluster.clone();
         match signer {
-            Signer::Client => rules::proxy(&request).map(|()| None),
+            Signer::Client => {
+                rules::proxy(&request, requesting_node(spec).unwrap_or_default()).map(|()| None)
+            }
             Signer::KubeletClient => {
                 self.admit(&request, spec.groups.as_deref().unwrap_or_default(), &cluster, created).await?;
                 Ok(None)

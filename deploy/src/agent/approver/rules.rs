@@ -12,11 +12,13 @@ use crate::cluster::reserved;
 use crate::cluster::token::NodeScope;
 use crate::node::leaves::PROXY_USER;
 
-/// Checks a node's request for its proxy's client certificate.
-pub(super) fn proxy(request: &Request) -> Result<()> {
+/// Checks a node's request for the client certificate of its proxy, or of its ingress.
+pub(super) fn proxy(request: &Request, node: &str) -> Result<()> {
+    let ingress = crate::cluster::ingress::proxy_user(node);
+    let is_own = [PROXY_USER, &ingress].contains(&&*request.common_name);
     ensure!(
-        request.common_name == PROXY_USER && request.group.is_none() && request.alt_names() == 0,
-        "a node may ask only for the user {PROXY_USER}"
+        is_own && request.group.is_none() && request.alt_names() == 0,
+        "a node may ask only for the user {PROXY_USER} or {ingress}"
     );
     Ok(())
 }

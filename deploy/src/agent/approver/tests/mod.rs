@@ -148,8 +148,11 @@ fn a_name_that_is_taken_needs_its_key_or_a_token_for_it() {
 }
 
 #[test]
-fn the_only_client_certificate_of_a_node_is_the_proxys() {
-    let check = |name, group, names: &[&str]| rules::proxy(&parsed(name, group, names).unwrap());
+fn a_node_gets_client_certificates_only_for_its_own_proxies() {
+    let check = |name, group, names: &[&str]| rules::proxy(&parsed(name, group, names).unwrap(), "w1");
+    check("windlass:ingress-proxy:w1", None, &[]).unwrap();
+    assert!(check("windlass:ingress-proxy:w2", None, &[]).is_err());
+    assert!(check("windlass:ingress", None, &[]).is_err());
     check(PROXY_USER, None, &[]).unwrap();
     assert!(check("admin", None, &[]).is_err());
     assert!(check(PROXY_USER, Some("system:masters"), &[]).is_err());
