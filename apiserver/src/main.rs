@@ -16,6 +16,7 @@ mod offload;
 mod registry;
 mod request;
 mod resource_metrics;
+mod revocation;
 mod scheme;
 mod server;
 mod settings;

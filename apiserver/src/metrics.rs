@@ -50,6 +50,18 @@ static TERMINATIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     )
 });
 
+/// `wladm certs revoke` waits for this to reach its write.
+pub(crate) static REVOCATION_LIST_REVISION: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let help = "The resourceVersion of the certificate revocation list in force; 0 if there is none.";
+    gauges("windlass_apiserver_revocation_list_revision", help, &["name"])
+});
+
+/// Present only with automatic reload. `wladm certs rotate-encryption-key` waits for it at each step.
+pub(crate) static ENCRYPTION_CONFIG: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let help = "The hash of the encryption configuration in force.";
+    gauges("apiserver_encryption_config_controller_last_config_info", help, &["hash"])
+});
+
 /// Requests in flight by kind: `readOnly`, `mutating`.
 pub(crate) static IN_FLIGHT: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     gauges(

@@ -60,6 +60,9 @@ pub(crate) struct StoreArgs {
     /// EncryptionConfiguration file with the keys for encryption at rest.
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_provider_config: Option<PathBuf>,
+    /// Reload --encryption-provider-config when the file changes.
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) encryption_provider_config_automatic_reload: bool,
 }
 
 /// The flags of the listener and its limits.
@@ -116,6 +119,9 @@ pub(crate) struct AuthenticationArgs {
     /// CA bundle that verifies client certificates.
     #[arg(long, value_name = "FILE")]
     pub(crate) client_ca_file: Option<PathBuf>,
+    /// Name of the Secret in kube-system that lists revoked client certificates.
+    #[arg(long, value_name = "NAME", value_parser = secret_name)]
+    pub(crate) client_revocation_list: Option<String>,
     /// CSV file of static bearer tokens, one per line: token,user,uid,"group1,group2".
     #[arg(long, value_name = "FILE")]
     pub(crate) token_auth_file: Option<PathBuf>,
@@ -384,6 +390,12 @@ impl Settings {
         let own = &self.authentication.api_audiences;
         if own.is_empty() { &self.authentication.service_account_issuer[..1] } else { own }
     }
+}
+
+fn secret_name(name: &str) -> Result<String, &'static str> {
+    let is_valid =
+        !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+    is_valid.then(|| name.to_owned()).ok_or("expected the name of a Secret, without a namespace")
 }
 
 #[cfg(test)]

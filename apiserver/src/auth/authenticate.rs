@@ -19,6 +19,7 @@ use super::webhook::Webhook;
 use crate::error::Error;
 use crate::metrics::AUTHENTICATIONS;
 use crate::request::{User, Warnings};
+use crate::revocation::Revocations;
 use crate::settings::{Settings, read_file};
 use crate::storage::{Caches, Store};
 
@@ -28,6 +29,7 @@ pub(crate) struct Authenticator {
     pub(crate) tokens: Tokens,
     pub(crate) issuers: Issuers,
     pub(crate) certificates: Certificates,
+    pub(crate) revocations: Revocations,
     webhook: Option<Webhook>,
     anonymous: Anonymous,
     accepts_bootstrap: bool,
@@ -52,6 +54,7 @@ impl Authenticator {
             tokens: Tokens::new(settings)?,
             issuers,
             certificates: Certificates::new(flags)?,
+            revocations: Revocations::new(flags.client_revocation_list.is_some()),
             webhook: Webhook::for_tokens(flags)?,
             anonymous: anonymous(settings, configured)?,
             accepts_bootstrap: flags.enable_bootstrap_token_auth,
@@ -73,6 +76,7 @@ impl Authenticator {
             let certificate_user = self.certificates.user(&peer.certificates, headers);
             let is_invalid = certificate_user.is_none() && !peer.certificates.is_empty();
             if let Some(user) = certificate_user.filter(|user| !user.name.is_empty()) {
+                self.revocations.check(&user.name, &peer.certificates[0], path).await?;
                 return Ok(authenticated(user));
             }
             let token = bearer(headers);

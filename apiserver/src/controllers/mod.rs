@@ -10,6 +10,7 @@ mod identity;
 mod loopback;
 mod retired_roles;
 mod retries;
+mod revocation_list;
 mod roles;
 mod service_ranges;
 mod store_check;
@@ -54,6 +55,10 @@ impl Controllers {
             "store check",
             store_check::run(client.clone(), health.check("etcd"), members),
         );
+        if let Some(name) = settings.authentication.client_revocation_list.clone() {
+            let loaded = health.check("revocation-list");
+            revocation_list::spawn(&drain, client.clone(), name, authenticator.clone(), loaded);
+        }
         let ready = health.check("poststarthook/start-system-objects");
         let [crds_synced, api_services_synced] = EXTENSION_CHECKS.map(|name| health.check(name));
         while let Err(why) = create_bootstrap_objects(&client).await {

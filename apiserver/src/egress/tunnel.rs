@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::error::{Error, Source};
+use crate::revocation::Subscription;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,6 +44,7 @@ pub(crate) async fn proxy(
 ) -> Result<Response, Error> {
     let upgrade = request.headers().get(header::UPGRADE).is_some();
     let client = upgrade.then(|| hyper::upgrade::on(&mut request));
+    let revocation = request.extensions_mut().remove::<Subscription>();
     let unreachable =
         |source: Source| Error::Unreachable { target: format!("{}:{}", target.host, target.port), source };
     let stream =
@@ -71,7 +73,12 @@ pub(crate) async fn proxy(
         && let Some(client) = client
     {
         let server = hyper::upgrade::on(&mut reply);
-        drain.spawn_until_drain("tunnel", join(client, server));
+        drain.spawn_until_drain("tunnel", async move {
+            tokio::select! {
+                () = join(client, server) => {}
+                () = Subscription::revoked(revocation) => {}
+            }
+        });
     }
     let (parts, body) = reply.into_parts();
     Ok(Response::from_parts(parts, Body::new(body)))

@@ -35,7 +35,7 @@ pub(super) async fn run(handlers: &Handlers, request: &Request, review: Review) 
             (object["metadata"], object["spec"]) = (json!({}), json!({}));
             status
         }
-        Review::Access | Review::SelfAccess => access(&handlers.authorizer, request, review, &object).await?,
+        Review::Access | Review::SelfAccess => access(handlers, request, review, &object).await?,
     };
     handlers.admission.validate(&attributes, &object).await?;
     object["status"] = status;
@@ -57,7 +57,7 @@ async fn token(authenticator: &Authenticator, object: &Value) -> Result<Value, E
 }
 
 async fn access(
-    authorizer: &Authorizer,
+    handlers: &Handlers,
     request: &Request,
     review: Review,
     object: &Value,
@@ -78,7 +78,13 @@ async fn access(
             extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
         },
     };
-    let decision = authorizer.authorize(&user, &access_of(spec)).await?;
+    // A kubelet verifies certificates itself, and does not say which one it saw.
+    let is_from_kubelet = matches!(review, Review::Access) && request.user.is_in("system:nodes");
+    if is_from_kubelet && handlers.authenticator.revocations.has_user(&user.name) {
+        let reason = "a certificate of this user is revoked; connect through the API server";
+        return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
+    }
+    let decision = handlers.authorizer.authorize(&user, &access_of(spec)).await?;
     let mut status = json!({"allowed": decision.allowed});
     if decision.denied {
         status["denied"] = true.into();

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tracing::error;
 
 use super::contents::{Contents, Objects, Undo, Unreadable};
-use super::encryption::Encryption;
+use super::encryption::DynamicEncryption;
 use super::node_index::{NodeIndex, is_indexed_by_node};
 use super::notify::Notifier;
 use super::object::Object;
@@ -52,7 +52,7 @@ pub(crate) struct Cache {
     pub(crate) resource: Arc<Resource>,
     /// The resource's key prefix in the store.
     pub(super) prefix: String,
-    encryption: Arc<Encryption>,
+    encryption: Arc<DynamicEncryption>,
     contents: RwLock<Contents>,
     /// The number of the next event.
     next_event: watch::Sender<u64>,
@@ -64,7 +64,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(super) fn new(resource: Arc<Resource>, prefix: String, encryption: Arc<Encryption>) -> Self {
+    pub(super) fn new(resource: Arc<Resource>, prefix: String, encryption: Arc<DynamicEncryption>) -> Self {
         let contents = Contents { waiting: Some(Vec::new()), ..Contents::default() };
         Self {
             resource,

@@ -313,7 +313,7 @@ impl Caches {
                 batch.push(next);
             }
             for record in &batch {
-                self.store.encryption.fetch_key(&cache.resource, &record.value, KMS_TIMEOUT).await;
+                self.store.encryption.current().fetch_key(&cache.resource, &record.value, KMS_TIMEOUT).await;
             }
             cache.change_all(batch);
         }
@@ -371,7 +371,7 @@ async fn fill(store: &Store, cache: &Cache, kms_timeout: Duration) -> Result<(),
             at = revision(page.header);
         }
         for record in &page.kvs {
-            store.encryption.fetch_key(&cache.resource, &record.value, kms_timeout).await;
+            store.encryption.current().fetch_key(&cache.resource, &record.value, kms_timeout).await;
             cache.decode_into(record, &mut objects);
         }
         match page.kvs.last() {

@@ -23,7 +23,7 @@ mod watcher;
 pub(crate) use cache::{Cache, Event, Page};
 pub(crate) use cacher::Caches;
 pub(crate) use channel::sleep_ignoring_pauses;
-pub(crate) use encryption::Encryption;
+pub(crate) use encryption::DynamicEncryption;
 pub(crate) use kv::{Kv, KvError, Outcome};
 pub(crate) use namespaces::namespace;
 pub(crate) use object::{Object, total_size};

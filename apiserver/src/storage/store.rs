@@ -9,7 +9,7 @@ use api::json::JsonExt;
 use proto::kv::KeyValue;
 use serde_json::Value;
 
-use super::encryption::{Encryption, EncryptionError};
+use super::encryption::{DynamicEncryption, EncryptionError};
 use super::headroom;
 use super::kv::{Kv, KvError, Outcome};
 use super::object::{Object, encode, is_readable};
@@ -26,7 +26,7 @@ pub(crate) struct Store {
     pub(crate) kv: Kv,
     /// `--etcd-prefix`, such as `/registry`.
     pub(crate) prefix: String,
-    pub(crate) encryption: Arc<Encryption>,
+    pub(crate) encryption: Arc<DynamicEncryption>,
 }
 
 /// Deeper JSON could not be parsed again.
@@ -131,12 +131,12 @@ impl Store {
         let is_event = resource.plural == "events" && resource.group.is_empty();
         let lease = if is_event { offload::io(self.kv.lease(EVENT_TTL)).await? } else { 0 };
         let key = self.key(resource, namespace, name);
-        let sealed = self.encryption.encrypt(resource, &key, text.clone())?;
+        let sealed = self.encryption.current().encrypt(resource, &key, text.clone())?;
         let mut puts = vec![(key, sealed, revision)];
         for (resource, other, revision) in others {
             let (namespace, name) = names(other);
             let key = self.key(resource, namespace, name);
-            let sealed = self.encryption.encrypt(resource, &key, encode(other).into())?;
+            let sealed = self.encryption.current().encrypt(resource, &key, encode(other).into())?;
             puts.push((key, sealed, *revision));
         }
         let mut padding = headroom::usual(text.len());
@@ -222,7 +222,7 @@ impl Store {
         found: Option<KeyValue>,
     ) -> Result<Option<Object>, Error> {
         let Some(record) = found else { return Ok(None) };
-        offload::io(self.encryption.fetch_key(resource, &record.value, Duration::MAX)).await;
+        offload::io(self.encryption.current().fetch_key(resource, &record.value, Duration::MAX)).await;
         // Callers decode it.
         offload::charge(record.value.len()).await;
         open(&self.encryption, resource, namespace, name, &record).map(Some)
@@ -247,13 +247,13 @@ fn names(object: &Value) -> (&str, &str) {
 
 /// Decrypts and decodes a record, using only cached KMS seeds.
 pub(super) fn open(
-    encryption: &Encryption,
+    encryption: &DynamicEncryption,
     resource: &Resource,
     namespace: &str,
     name: &str,
     record: &KeyValue,
 ) -> Result<Object, Error> {
-    let (text, is_stale) = encryption.decrypt(resource, &record.key, &record.value)?;
+    let (text, is_stale) = encryption.current().decrypt(resource, &record.key, &record.value)?;
     let mut object = Object::from_stored(namespace, name, record.mod_revision, &text)
         .map_err(|error| Error::internal(Corrupt(error)))?;
     object.is_stale = is_stale;

@@ -36,6 +36,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One KMS plugin.
 pub(super) struct Kms {
+    /// The endpoint and the timeout.
+    pub(super) settings: (String, Duration),
     client: KeyManagementServiceClient<Channel>,
     seeds: Mutex<Seeds>,
 }
@@ -58,9 +60,10 @@ struct WriteSeed {
 impl Kms {
     /// `endpoint` is `unix:///path`. Connects with the first call.
     pub(super) fn new(endpoint: String, timeout: Duration) -> Result<Self, tonic::transport::Error> {
+        let settings = (endpoint.clone(), timeout);
         let channel =
             Endpoint::from_shared(endpoint)?.connect_timeout(timeout).timeout(timeout).connect_lazy();
-        Ok(Self { client: KeyManagementServiceClient::new(channel), seeds: Mutex::default() })
+        Ok(Self { settings, client: KeyManagementServiceClient::new(channel), seeds: Mutex::default() })
     }
 
     /// Checks the plugin's status, makes a new seed if its key ID changed, and retries failed seeds.

@@ -6,14 +6,15 @@
 mod ciphers;
 mod config;
 mod kms;
+mod reload;
 
-use std::path::Path;
+pub(crate) use reload::DynamicEncryption;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::Resource;
 use bytes::Bytes;
-use process::{Drain, Health};
 use thiserror::Error as ThisError;
 
 use self::ciphers::Cipher;
@@ -21,8 +22,6 @@ use self::kms::Kms;
 
 /// The prefix of every encrypted value.
 const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
-/// How often the status of KMS plugins is checked.
-const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A failure to load the configuration, or to encrypt or decrypt a value.
 #[derive(Debug, ThisError)]
@@ -69,34 +68,11 @@ impl std::fmt::Debug for Encryption {
 }
 
 impl Encryption {
-    /// Reads an `EncryptionConfiguration`.
-    pub(crate) fn load(path: &Path) -> Result<Self, EncryptionError> {
-        config::parse(&std::fs::read_to_string(path)?)
-    }
-
-    /// Polls the KMS plugins, if there are any. The server is ready while all respond.
-    pub(crate) fn start(&self, health: &Health, drain: &Drain) {
-        let services =
-            self.rules.iter().flat_map(|rule| &rule.keys).filter_map(|key| match &key.transformer {
-                Transformer::Service(service) => Some(service.clone()),
-                _ => None,
-            });
-        let services: Vec<_> = services.collect();
-        if services.is_empty() {
-            return;
-        }
-        let check = health.check("kms-providers");
-        drain.spawn_until_drain("KMS plugins", async move {
-            loop {
-                let responses =
-                    futures_util::future::join_all(services.iter().map(|service| service.refresh())).await;
-                match responses.into_iter().find_map(Result::err) {
-                    Some(status) => check.fail(status.message()),
-                    None => check.pass(),
-                }
-                tokio::time::sleep(STATUS_INTERVAL).await;
-            }
-        });
+    fn plugins(&self) -> impl Iterator<Item = &Arc<Kms>> {
+        self.rules.iter().flat_map(|rule| &rule.keys).filter_map(|key| match &key.transformer {
+            Transformer::Service(service) => Some(service),
+            _ => None,
+        })
     }
 
     /// Fetches the seed that [`Encryption::decrypt`] needs for a value, if it comes from a KMS plugin.

@@ -17,6 +17,7 @@ use crate::handlers::{
     BODY_TIMEOUT, LARGE_BODY_BYTES, MAX_BODY_BYTES, PerUserLimit, Permit, enter_large_body,
 };
 use crate::request::{User, Warnings};
+use crate::revocation::Subscription;
 
 /// The size up to which a message is buffered without authentication.
 const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
@@ -26,9 +27,11 @@ const MAX_LARGE_MESSAGES_PER_TENANT: usize = 64;
 
 /// Forwards a call once its message is complete.
 pub(super) async fn receive(authenticator: Arc<Authenticator>, request: Request, next: Next) -> Response {
+    let is_watch = request.uri().path().ends_with("/Watch");
+    let revocation = authenticator.revocations.subscribe(request.extensions().get().filter(|_| is_watch));
     let whole = tokio::time::timeout(BODY_TIMEOUT, buffer_message(&authenticator, request)).await;
     match whole.unwrap_or_else(|_| Err(Error::timed_out())) {
-        Ok((request, _large)) => next.run(request).await,
+        Ok((request, _large)) => Subscription::guard(revocation, next.run(request).await),
         Err(error) => Status::from(error).into_http(),
     }
 }

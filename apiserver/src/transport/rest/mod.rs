@@ -40,6 +40,7 @@ use crate::offload;
 use crate::request::query::is_encoded;
 use crate::request::{Access, Query, Request, RequestInfo, User, Verb, Warnings};
 use crate::resource_metrics::Collector;
+use crate::revocation::Subscription;
 use crate::scheme::Scheme;
 use crate::storage::is_custom;
 
@@ -64,11 +65,18 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     let context =
         Context::new(request.headers().get("audit-id").and_then(|id| id.to_str().ok()), &route.access);
     let socket = WebSocketUpgrade::requested(&mut request, &route);
+    let revocation = rest.filters.authenticator.revocations.subscribe(request.extensions().get());
+    if let Some(revocation) = revocation.as_ref().filter(|_| request.headers().contains_key(header::UPGRADE))
+    {
+        // For the tunnel, which outlives the response.
+        request.extensions_mut().insert(revocation.clone());
+    }
     let result = match has_good_token {
         true => dispatch(&rest, request, &route, &query, &context).instrument(context.span.clone()).await,
         false => Err(Error::Unauthorized),
     };
     context.finish(result.as_ref().err());
+    let result = result.map(|response| Subscription::guard(revocation, response));
     let response = match (result, socket) {
         (Ok(response), Some(socket)) if response.status().is_success() => {
             socket.upgrade(&rest.egress.drain, response)
