@@ -2,6 +2,7 @@
 //! back in time does not bring back a CA that was dropped.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use client::{Client, ListOptions, RawKind, Target};
@@ -10,19 +11,37 @@ use k8s_openapi::api::core::v1::Secret;
 use tokio::sync::Notify;
 use tracing::info;
 
+use super::api_servers;
 use crate::cluster::{NAMESPACE, shared_keys};
-use crate::files;
 use crate::machine::PKI;
 use crate::node::{Host, store_user};
-use crate::pki::keys::SEALING_KEY;
+use crate::pki::keys::Keys;
+
+/// Timeout for getting the keys from another control plane.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Watches the Secret until the watch ends, and notifies `new_keys` when a file has changed.
 pub(super) async fn run(client: Client, host: Host, new_keys: Arc<Notify>) -> Result<()> {
+    let Err(error) = watch(&client, &host, &new_keys).await else { return Ok(()) };
+    // If this host joined during a rotation, its own API server may lack the key that decrypts the Secret.
+    if error.downcast_ref().and_then(client::Error::code) == Some(500) {
+        for peer in host.cluster.control_planes.iter().filter(|one| **one != host.machine) {
+            let client = api_servers::client(&host, peer)?;
+            if let Ok(Ok(_)) = tokio::time::timeout(PEER_TIMEOUT, reconcile(&client, &host)).await {
+                new_keys.notify_one();
+                break;
+            }
+        }
+    }
+    Err(error)
+}
+
+async fn watch(client: &Client, host: &Host, new_keys: &Notify) -> Result<()> {
     let options =
         ListOptions { fields: format!("metadata.name={}", shared_keys::NAME), ..ListOptions::default() };
     let mut events = client.watch(&Target::of::<Secret>().in_namespace(NAMESPACE), &options).await?;
     loop {
-        if reconcile(&client, &host).await? {
+        if reconcile(client, host).await? {
             new_keys.notify_one();
         }
         loop {
@@ -40,7 +59,7 @@ async fn reconcile(client: &Client, host: &Host) -> Result<bool> {
     if let Ok(own) = host.keys() {
         shared_keys::store_if_newer(client, &own).await?;
     }
-    let (stored, _) = shared_keys::share_bundle(client, &files::read(&host.pki(SEALING_KEY))?).await?;
+    let (stored, _) = shared_keys::share_bundle(client, &Keys::read_sealing_keys(&host.path(PKI))?).await?;
     let (generation, host) = (stored.generation(), host.clone());
     // The balancer shares this thread, and must not wait for the disk.
     let write = move || {

@@ -1,9 +1,12 @@
 //! Certificate management: `wladm certs`, and the agent's tasks that renew certificates and apply key rotations.
 
+mod api_servers;
 mod check;
 mod key_sync;
+mod reencrypt;
 mod renew;
 mod report;
+mod revoke;
 mod rotate;
 
 use std::sync::Arc;
@@ -15,10 +18,44 @@ use process::Drain;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::renew::repair;
-use crate::pki::rotation::Rotation;
+pub(crate) use self::revoke::revoke;
+use crate::pki::shared_key::SharedKey;
 use crate::task::{self, HostWatch};
 
 /// The subcommands of `wladm certs`.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum Command {
+    #[command(flatten)]
+    Signing(CertsCommand),
+    /// Replace the key that encrypts Secrets in the store, and re-encrypt them.
+    ///
+    /// Every control plane must be up. The old key stays until `--finish`.
+    RotateEncryptionKey(rotate::RotateSymmetricArgs),
+    /// Replace the key under which control planes share their keys.
+    ///
+    /// Every control plane must be up. Earlier tokens no longer admit control planes.
+    RotateSealingKey(rotate::RotateSymmetricArgs),
+    /// Make all API servers reject a user's or a worker's certificates, and end their open watches and sessions.
+    Revoke(revoke::RevokeArgs),
+    /// List the revocations.
+    Revoked,
+}
+
+impl Command {
+    /// Runs `wladm certs`.
+    pub async fn run(self) -> Result<()> {
+        match self {
+            Self::Signing(command) => run(command).await,
+            Self::RotateEncryptionKey(args) => rotate::run(SharedKey::Encryption, &args.into()).await,
+            Self::RotateSealingKey(args) => rotate::run(SharedKey::Sealing, &args.into()).await,
+            Self::Revoke(args) => revoke::run(&args).await,
+            Self::Revoked => revoke::list().await,
+        }
+    }
+}
+
+/// The subcommands of `wladm certs` that maintain certificates and signing keys.
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
     /// List this host's CAs and certificates. Fails if any is expired, unreadable or untrusted.
@@ -35,13 +72,13 @@ pub enum CertsCommand {
     RotateServiceAccountKey(rotate::RotateArgs),
 }
 
-/// Runs `wladm certs`.
+/// Runs a [`CertsCommand`].
 pub async fn run(command: CertsCommand) -> Result<()> {
     match command {
         CertsCommand::Check => check::run(),
         CertsCommand::Renew(args) => renew::run(&args).await,
-        CertsCommand::RotateCa(args) => rotate::run(Rotation::Cas, &args).await,
-        CertsCommand::RotateServiceAccountKey(args) => rotate::run(Rotation::ServiceAccountKey, &args).await,
+        CertsCommand::RotateCa(args) => rotate::run(SharedKey::CAS, &args).await,
+        CertsCommand::RotateServiceAccountKey(args) => rotate::run(SharedKey::SERVICE_ACCOUNT, &args).await,
     }
 }
 

@@ -1,4 +1,4 @@
-//! `wladm certs rotate-ca` and `rotate-service-account-key`: each step is stored once every host has the one before.
+//! The `wladm certs rotate-*` commands: each step is stored once every host has the one before.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,13 +11,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::report;
+use super::{reencrypt, report};
 use crate::cluster::record::Cluster;
 use crate::cluster::{self, NAMESPACE, shared_keys};
-use crate::files;
+use crate::machine::PKI;
 use crate::node::Host;
-use crate::pki::keys::{Keys, SEALING_KEY};
-use crate::pki::rotation::{Phase, Rotation};
+use crate::pki::keys::Keys;
+use crate::pki::rotation::Phase;
+use crate::pki::shared_key::SharedKey;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
 
@@ -27,7 +28,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Hosts that the progress line names at most.
 const MAX_NAMED: usize = 5;
 
-/// Flags of both rotations.
+/// Flags of the rotations of signing keys.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
     /// Finish a rotation: stop trusting the old CAs or key.
@@ -40,11 +41,26 @@ pub struct RotateArgs {
     timeout: Timeout,
 }
 
+/// Flags of the rotations of symmetric keys. They skip no control plane: it could not decrypt the new keys later.
+#[derive(Args, Debug)]
+pub struct RotateSymmetricArgs {
+    /// Finish a rotation: delete the old key.
+    #[arg(long)]
+    finish: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+impl From<RotateSymmetricArgs> for RotateArgs {
+    fn from(RotateSymmetricArgs { finish, timeout }: RotateSymmetricArgs) -> Self {
+        Self { finish, skip: Vec::new(), timeout }
+    }
+}
+
 struct RotationRun<'a> {
-    rotation: Rotation,
+    rotation: SharedKey,
     args: &'a RotateArgs,
     host: Host,
-    sealing_key: String,
 }
 
 /// The keys, record and Nodes as one poll read them.
@@ -56,22 +72,30 @@ struct ClusterState {
 }
 
 /// Starts the rotation, resumes it or finishes it.
-pub(super) async fn run(rotation: Rotation, args: &RotateArgs) -> Result<()> {
+pub(super) async fn run(rotation: SharedKey, args: &RotateArgs) -> Result<()> {
     let host = Host::open_control_plane()?;
-    let run = RotationRun { rotation, args, sealing_key: files::read(&host.pki(SEALING_KEY))?, host };
+    let run = RotationRun { rotation, args, host };
     let mut progress = Progress::new(args.timeout);
     let first = progress.step("Reading the cluster's keys", run.observe()).await?;
     check_skipped(&args.skip, &first.cluster, &first.nodes)?;
+    if rotation == SharedKey::Encryption {
+        reencrypt::ensure_managed(&first.cluster)?;
+    }
     let initial_phase = run.phase(&first.keys)?;
     let last = loop {
         let observed = run.wait_for_hosts(&mut progress).await?;
-        if run.phase(&observed.keys)? == if args.finish { Phase::Idle } else { Phase::Switched } {
+        let phase = run.phase(&observed.keys)?;
+        if (rotation, phase) == (SharedKey::Encryption, Phase::Switched) {
+            // Again for --finish: the run that switched may have been interrupted.
+            reencrypt::rewrite_secrets(&observed.client, &mut progress).await?;
+        }
+        if phase == if args.finish { Phase::Idle } else { Phase::Switched } {
             break observed;
         }
         let next = rotation.advance(&observed.keys, Timestamp::now())?;
         progress.step("Storing the keys", shared_keys::store_if_newer(&observed.client, &next)).await?;
     };
-    if args.finish && rotation == Rotation::Cas {
+    if args.finish && rotation == SharedKey::CAS {
         progress.step("Updating the CAs of aggregated API servers", withdraw_old_cas(&last)).await?;
     }
     drop(progress);
@@ -84,7 +108,7 @@ impl RotationRun<'_> {
         let phase = self.rotation.phase(keys)?;
         ensure!(
             !(self.args.finish && phase == Phase::Staged),
-            "the rotation was interrupted before the new key signed anything: run `wladm certs {}` without \
+            "the rotation was interrupted before the switch to the new key: run `wladm certs {}` without \
              --finish first",
             self.rotation.command()
         );
@@ -94,7 +118,8 @@ impl RotationRun<'_> {
     /// Reads the cluster's state, on a new connection because the agent replaces this host's certificate meanwhile.
     async fn observe(&self) -> Result<ClusterState> {
         let client = self.host.connect().await?;
-        let (keys, cluster) = shared_keys::share_bundle(&client, &self.sealing_key).await?;
+        let sealing_keys = Keys::read_sealing_keys(&self.host.path(PKI))?;
+        let (keys, cluster) = shared_keys::share_bundle(&client, &sealing_keys).await?;
         let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
         Ok(ClusterState { client, keys, cluster, nodes })
     }
@@ -110,15 +135,21 @@ impl RotationRun<'_> {
                     let ClusterState { keys, cluster, nodes, .. } = &observed;
                     let mut behind = behind(self.rotation, keys, cluster, nodes)?;
                     behind.retain(|name, _| !self.args.skip.contains(name));
+                    if behind.is_empty() && self.rotation == SharedKey::Encryption {
+                        behind.extend(reencrypt::behind(&self.host, keys, cluster).await?);
+                    }
                     if behind.is_empty() {
                         return Ok(observed);
                     }
                     progress.show(&waiting(self.rotation.phase(keys)?, &behind));
                     let lines: String =
                         behind.iter().map(|(name, why)| format!("\n- {name} {why}")).collect();
+                    let skip = match self.rotation {
+                        SharedKey::Signing(_) => ", leave them behind with --skip,",
+                        _ => "",
+                    };
                     anyhow!(
-                        "these hosts hold it up:{lines}\nBring them back, remove them with `wladm node remove`, \
-                         or leave them behind with --skip"
+                        "these hosts hold it up:{lines}\nBring them back{skip} or remove them with `wladm node remove`"
                     )
                 }
                 Err(error) => error,
@@ -144,9 +175,9 @@ fn check_skipped(names: &[String], cluster: &Cluster, nodes: &[Node]) -> Result<
     Ok(())
 }
 
-/// The hosts that do not use `keys` yet, each with the reason. Workers have no service-account key.
+/// The hosts that do not use `keys` yet, each with the reason. Workers have only the CA.
 fn behind(
-    rotation: Rotation,
+    rotation: SharedKey,
     keys: &Keys,
     cluster: &Cluster,
     nodes: &[Node],
@@ -157,12 +188,12 @@ fn behind(
     for node in nodes {
         let is_control_plane = behind.remove(node.name()).is_some();
         let why = match report::reported(node) {
-            _ if !is_control_plane && rotation == Rotation::ServiceAccountKey => continue,
+            _ if !is_control_plane && rotation != SharedKey::CAS => continue,
             Some(state) if state == expected[usize::from(is_control_plane)] => continue,
             _ if !cluster::is_ready(node) => "is not Ready",
             None => "has no wladm agent that reports",
             Some(report::REISSUING) => "does not get new certificates: see its agent's log",
-            Some(_) => "has not installed the keys: see its agent's log",
+            Some(_) => "has not installed the keys: see its agent's log, and upgrade it if it is older",
         };
         behind.insert(node.name().to_owned(), why);
     }
@@ -195,22 +226,32 @@ async fn withdraw_old_cas(ClusterState { client, keys, .. }: &ClusterState) -> R
     }
 }
 
-fn summary(rotation: Rotation, finish: bool, initial_phase: Phase) -> &'static str {
+fn summary(rotation: SharedKey, finish: bool, initial_phase: Phase) -> &'static str {
     match (rotation, finish) {
         (_, true) if initial_phase == Phase::Idle => {
             "No rotation is under way: only the current keys are trusted."
         }
-        (Rotation::Cas, true) => {
+        (SharedKey::CAS, true) => {
             "The old CAs are no longer trusted. Take a new backup: older ones have the old keys."
         }
-        (Rotation::ServiceAccountKey, true) => {
+        (SharedKey::SERVICE_ACCOUNT, true) => {
             "Tokens of the old key are no longer accepted. Take a new backup: older ones have the old key."
         }
-        (Rotation::Cas, false) => {
+        (SharedKey::Encryption | SharedKey::Sealing, true) => {
+            "The old key is deleted. Take a new backup: older ones have the old key."
+        }
+        (SharedKey::Encryption, false) => {
+            "The new key encrypts all Secrets. To delete the old one, run:\n  wladm certs rotate-encryption-key --finish"
+        }
+        (SharedKey::Sealing, false) => {
+            "The new key seals the shared keys, and earlier tokens no longer admit control planes. To delete the old \
+             key, run:\n  wladm certs rotate-sealing-key --finish"
+        }
+        (SharedKey::CAS, false) => {
             "The new CAs sign, and the old ones are still trusted. Give users new kubeconfigs (`wladm kubeconfig`) \
              and restart pods that read their ca.crt only once. Then run:\n  wladm certs rotate-ca --finish"
         }
-        (Rotation::ServiceAccountKey, false) => {
+        (SharedKey::SERVICE_ACCOUNT, false) => {
             "The new key signs, and the old one is still trusted. Pods get new tokens within an hour, or a day if \
              they asked for longer ones; recreate token Secrets and tokens in use elsewhere. Then run:\n  \
              wladm certs rotate-service-account-key --finish"
@@ -235,7 +276,7 @@ mod tests {
     #[test]
     fn a_step_waits_for_every_host_that_it_concerns_and_only_a_stopped_control_plane_is_skipped() {
         let old = Keys::create(tempfile::tempdir().unwrap().path()).unwrap();
-        let new = Rotation::Cas.advance(&old, Timestamp::now()).unwrap();
+        let new = SharedKey::CAS.advance(&old, Timestamp::now()).unwrap();
         let state = |keys, control_plane| report::expected(keys, control_plane).unwrap();
         let mut cluster = Host::example("/".as_ref()).cluster;
         for name in ["off", "joining"] {
@@ -251,8 +292,8 @@ mod tests {
             node("foreign", "True", None),
         ];
         let names = |rotation| comma_separated(behind(rotation, &new, &cluster, &nodes).unwrap().keys());
-        assert_eq!(names(Rotation::Cas), "foreign,joining,off,slow");
-        assert_eq!(names(Rotation::ServiceAccountKey), "joining,off");
+        assert_eq!(names(SharedKey::CAS), "foreign,joining,off,slow");
+        assert_eq!(names(SharedKey::SERVICE_ACCOUNT), "joining,off");
 
         let may_skip = |name: &str| check_skipped(&[name.to_owned()], &cluster, &nodes).is_ok();
         assert!(

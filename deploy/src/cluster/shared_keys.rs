@@ -29,25 +29,32 @@ pub(crate) async fn publish(client: &Client, keys: &Keys) -> Result<()> {
 }
 
 /// Reads and decrypts the stored keys.
-pub(crate) async fn fetch(client: &Client, sealing_key: &str) -> Result<Keys> {
-    opened(&read_secret(client, NAME).await?, sealing_key)
+pub(crate) async fn fetch(client: &Client, sealing_keys: &[String]) -> Result<Keys> {
+    opened(&read_secret(client, NAME).await?, sealing_keys)
 }
 
 /// Stores `keys` unless the cluster has that generation or a later one.
 pub(crate) async fn store_if_newer(client: &Client, keys: &Keys) -> Result<()> {
     let store_if_newer = |data: &mut Data| {
-        if !data.contains_key(KEYS) || opened(data, keys.file(SEALING_KEY)?)?.generation() < keys.generation()
-        {
-            data.insert(KEYS.to_owned(), sealed(keys)?);
+        if data.contains_key(KEYS) {
+            let stored = opened(data, &keys.sealing_keys())?;
+            if stored.generation() >= keys.generation() {
+                return Ok(());
+            }
+            if stored.file(SEALING_KEY)? != keys.file(SEALING_KEY)? {
+                // The grants hold the old sealing key.
+                data.retain(|entry, _| !entry.starts_with(TOKEN_PREFIX));
+            }
         }
+        data.insert(KEYS.to_owned(), sealed(keys)?);
         Ok(())
     };
     update_secret(client, NAME, store_if_newer).await.map(drop)
 }
 
 /// Copies the stored keys' CA bundle to the cluster's record, where workers read it. Returns both.
-pub(crate) async fn share_bundle(client: &Client, sealing_key: &str) -> Result<(Keys, Cluster)> {
-    let mut keys = fetch(client, sealing_key).await?;
+pub(crate) async fn share_bundle(client: &Client, sealing_keys: &[String]) -> Result<(Keys, Cluster)> {
+    let mut keys = fetch(client, sealing_keys).await?;
     loop {
         let copy = |cluster: &mut Cluster| {
             keys.file("ca.crt")?.clone_into(&mut cluster.ca);
@@ -58,7 +65,7 @@ pub(crate) async fn share_bundle(client: &Client, sealing_key: &str) -> Result<(
             cluster = Cluster::update(client, copy).await?;
         }
         // No transaction covers two Secrets: somebody may have stored and shared newer keys meanwhile.
-        let newest = fetch(client, sealing_key).await?;
+        let newest = fetch(client, sealing_keys).await?;
         if newest == keys {
             return Ok((keys, cluster));
         }
@@ -96,17 +103,21 @@ pub(crate) async fn fetch_with(client: &Client, token: &Token) -> Result<Keys> {
     let remedy = "this token does not admit control planes: `wladm token create --control-plane` makes one";
     let key = token.key.as_deref().context(remedy)?;
     let data = read_secret(client, NAME).await?;
+    let remedy =
+        "this token is from before a rotation of the sealing key: run `wladm token create --control-plane`";
     let wrapped = data.get(&format!("{TOKEN_PREFIX}{}", token.id)).context(remedy)?;
     let sealing_key = seal::open(key, &wrapped.0).context("the token's last part is wrong: copy it again")?;
-    opened(&data, &String::from_utf8(sealing_key)?)
+    opened(&data, &[String::from_utf8(sealing_key)?])
 }
 
 fn sealed(keys: &Keys) -> Result<ByteString> {
     Ok(ByteString(seal::seal(keys.file(SEALING_KEY)?, FORMAT.encode(keys)?.as_bytes())?))
 }
 
-fn opened(data: &Data, sealing_key: &str) -> Result<Keys> {
+fn opened(data: &Data, sealing_keys: &[String]) -> Result<Keys> {
     let origin = format!("the Secret {NAME}");
     let sealed = data.get(KEYS).with_context(|| format!("{origin} has no keys"))?;
-    FORMAT.decode(&seal::open(sealing_key, &sealed.0).context(origin.clone())?, &origin)
+    let plain = sealing_keys.iter().map(|key| seal::open(key, &sealed.0)).reduce(Result::or);
+    let plain = plain.with_context(|| format!("this host has no {SEALING_KEY}"))?;
+    FORMAT.decode(&plain.context(origin.clone())?, &origin)
 }

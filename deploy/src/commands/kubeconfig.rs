@@ -19,7 +19,7 @@ pub struct KubeconfigArgs {
     /// The user's group; system:masters may do everything, and so may windlass:cluster-admins in a hardened cluster.
     #[arg(long)]
     group: Option<String>,
-    /// How long the certificate is valid. It cannot be revoked, short of a CA rotation.
+    /// How long the certificate is valid, unless `wladm certs revoke` ends it.
     #[arg(long, default_value = "8760h", value_name = "DURATION", value_parser = process::flags::duration)]
     ttl: Duration,
     /// The API server's URL [default: the virtual IP, else this host]

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
 use crate::cluster::record::Cluster;
+use crate::cluster::revocations::Revocation;
 use crate::cluster::{self, claims};
 use crate::machine::Machine;
 use crate::node::Host;
@@ -16,7 +17,7 @@ use crate::progress::{Progress, Timeout};
 /// The subcommands of `wladm node`.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Drain a node within its disruption budgets, remove its store member and delete it.
+    /// Drain a node within its disruption budgets, remove its store member, revoke its certificates and delete it.
     Remove {
         /// The name of the node to remove.
         name: String,
@@ -68,6 +69,11 @@ pub async fn run(command: NodeCommand) -> Result<()> {
     }
     if let Some(machine) = control_plane {
         remove_control_plane(&host, machine, &mut progress).await?;
+    }
+    host.cluster.control_planes.retain(|one| one.name != name);
+    // Before the deletion, so that the kubelet cannot register again.
+    for problem in crate::certs::revoke(&host, &client, Revocation::node(&name), &mut progress).await? {
+        progress.note(&format!("The certificates of {name} are revoked, but {problem}"));
     }
     if let Some(node) = node {
         client.api::<Node>().delete(&node.key(), node.uid()).await?;

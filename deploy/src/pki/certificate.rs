@@ -41,6 +41,24 @@ impl Certificate {
         both.is_some_and(|(own, ca)| own.verify_signature(Some(ca.public_key())).is_ok())
     }
 
+    /// Whether its basic constraints make it a CA.
+    pub(crate) fn is_ca(&self) -> bool {
+        self.x509().is_some_and(|own| own.is_ca())
+    }
+
+    /// The user that an API server sees: the last common name.
+    pub(crate) fn user(&self) -> String {
+        let last = |own: X509Certificate<'_>| {
+            Some(own.subject().iter_common_name().last()?.as_str().ok()?.to_owned())
+        };
+        self.x509().and_then(last).unwrap_or_default()
+    }
+
+    /// The [pin](super::pin) of its public key.
+    pub(crate) fn pin(&self) -> Result<String> {
+        super::pin(&self.der)
+    }
+
     fn x509(&self) -> Option<X509Certificate<'_>> {
         X509Certificate::from_der(&self.der).ok().map(|(_, parsed)| parsed)
     }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::certificate::Certificate;
-use super::{Ca, new_key, parse_key};
+use super::encryption::{self, EncryptionKeys};
+use super::{Ca, new_key, new_secret, parse_key};
 use crate::files;
 
 /// The CA of API servers, kubelets and their clients.
@@ -25,14 +24,22 @@ pub(crate) const CAS: [&str; 3] = [CLUSTER_CA, STORE_CA, FRONT_PROXY_CA];
 pub(crate) const ENCRYPTION: &str = "encryption.yaml";
 /// Encrypts these keys where the cluster stores them. It is never stored in the cluster in the clear.
 pub(crate) const SEALING_KEY: &str = "sealing.key";
+/// The new sealing key before a rotation's switch.
+pub(super) const NEXT_SEALING_KEY: &str = "sealing.next.key";
+/// The old sealing key after a rotation's switch.
+pub(super) const PREVIOUS_SEALING_KEY: &str = "sealing.previous.key";
+/// Holds [`Keys::cluster_id`] from the first rotation of the sealing key on.
+pub(super) const CLUSTER_ID: &str = "cluster-id";
 /// The new cluster CA as signed by the old one, during a rotation.
 pub(crate) const CROSS_CERTIFICATE: &str = "ca.cross.crt";
 /// Counts the steps of all rotations, so that older keys never replace newer ones.
 pub(crate) const GENERATION: &str = "generation";
 
-/// The files that no rotation changes.
-const FIXED: [&str; 2] = [ENCRYPTION, SEALING_KEY];
-/// The files that rotations change, in the order of writing. A bundle precedes its key: it has the certificate of the
+/// In the order in which a key passes through them, so that a reader misses none during a step.
+const SEALING_KEYS: [&str; 3] = [NEXT_SEALING_KEY, SEALING_KEY, PREVIOUS_SEALING_KEY];
+/// The files that agents install and report only from their first rotation on, as earlier releases never do.
+const SYMMETRIC: [&str; 2] = [ENCRYPTION, SEALING_KEY];
+/// The signing keys and their bundles, in the order of writing. A bundle precedes its key: it has the certificate of the
 /// key before as well, so the pair is usable at every moment.
 const ROTATED: [&str; 8] = [
     "ca.crt",
@@ -45,12 +52,15 @@ const ROTATED: [&str; 8] = [
     "sa.key",
 ];
 /// The files that only rotations create. The last proves that all before it were written.
-const OPTIONAL: [&str; 6] = [
+const OPTIONAL: [&str; 9] = [
     "ca.next.key",
     "store-ca.next.key",
     "front-proxy-ca.next.key",
     "sa.next.key",
     CROSS_CERTIFICATE,
+    CLUSTER_ID,
+    PREVIOUS_SEALING_KEY,
+    NEXT_SEALING_KEY,
     GENERATION,
 ];
 
@@ -74,12 +84,11 @@ impl Keys {
             files::write_secret(&directory.join("sa.key"), key.serialize_pem())?;
             files::write_public(&directory.join("sa.pub"), key.public_key_pem())?;
         }
-        let secret = || STANDARD.encode(rand::random::<[u8; 32]>());
         if is_missing(ENCRYPTION) {
-            files::write_secret(&directory.join(ENCRYPTION), encryption_config(&secret()))?;
+            files::write_secret(&directory.join(ENCRYPTION), EncryptionKeys::create().render())?;
         }
         if is_missing(SEALING_KEY) {
-            files::write_secret(&directory.join(SEALING_KEY), secret())?;
+            files::write_secret(&directory.join(SEALING_KEY), new_secret())?;
         }
         Self::read(directory)
     }
@@ -87,7 +96,7 @@ impl Keys {
     /// Reads the keys in `directory`. Only the files of a rotation may be missing.
     pub fn read(directory: &Path) -> Result<Self> {
         let mut all = BTreeMap::new();
-        for name in ROTATED.into_iter().chain(FIXED) {
+        for name in ROTATED.into_iter().chain(SYMMETRIC) {
             all.insert(name.to_owned(), files::read(&directory.join(name))?);
         }
         for name in OPTIONAL {
@@ -99,25 +108,60 @@ impl Keys {
     /// Writes the keys into `directory`. Returns whether a file changed.
     pub fn write(&self, directory: &Path) -> Result<bool> {
         let mut changed = false;
-        for name in FIXED {
+        for name in SYMMETRIC {
             changed |= files::write_secret(&directory.join(name), self.file(name)?)?;
         }
         Ok(self.write_rotated(directory)? | changed)
     }
 
-    /// As [`Keys::write`], but leaves the encryption keys in `directory` alone.
+    /// As [`Keys::write`], but leaves a symmetric key that was never rotated alone.
     pub(crate) fn write_rotated(&self, directory: &Path) -> Result<bool> {
-        ROTATED.into_iter().try_for_each(|name| self.file(name).map(drop))?;
+        ROTATED.into_iter().chain(SYMMETRIC).try_for_each(|name| self.file(name).map(drop))?;
         let mut changed = false;
-        for name in ROTATED.into_iter().chain(OPTIONAL) {
+        for name in self.synchronized() {
             let path = directory.join(name);
             changed |= match self.files.get(name) {
                 None => files::remove(&path)?,
-                Some(content) if name.ends_with(".key") => files::write_secret(&path, content)?,
+                Some(content) if name.ends_with(".key") || name == ENCRYPTION => {
+                    files::write_secret(&path, content)?
+                }
                 Some(content) => files::write_public(&path, content)?,
             };
         }
         Ok(changed)
+    }
+
+    /// The files that agents keep equal to these keys, in the order of writing.
+    fn synchronized(&self) -> impl Iterator<Item = &'static str> {
+        let encryption = self.file(ENCRYPTION).is_ok_and(encryption::is_rotated).then_some(ENCRYPTION);
+        let sealing = self.files.contains_key(CLUSTER_ID).then_some(SEALING_KEY);
+        encryption.into_iter().chain(sealing).chain(ROTATED).chain(OPTIONAL)
+    }
+
+    /// Identifies the cluster across all rotations: the digest of its first sealing key.
+    pub(crate) fn cluster_id(&self) -> String {
+        let first = || digest(self.file(SEALING_KEY).unwrap_or_default());
+        self.files.get(CLUSTER_ID).cloned().unwrap_or_else(first)
+    }
+
+    /// The sealing key and, during its rotation, the other one.
+    pub(crate) fn sealing_keys(&self) -> Vec<String> {
+        SEALING_KEYS.iter().filter_map(|name| self.files.get(*name).cloned()).collect()
+    }
+
+    /// Reads [`Keys::sealing_keys`] from a directory whose other files may be missing.
+    pub(crate) fn read_sealing_keys(directory: &Path) -> Result<Vec<String>> {
+        SEALING_KEYS
+            .iter()
+            .filter_map(|name| files::read_optional(&directory.join(name)).transpose())
+            .collect()
+    }
+
+    /// A copy for the next step of a rotation to change.
+    pub(super) fn next_generation(&self) -> Self {
+        let mut next = self.clone();
+        next.files.insert(GENERATION.to_owned(), format!("{}\n", self.generation() + 1));
+        next
     }
 
     /// The number of rotation steps that these keys have been through.
@@ -127,7 +171,7 @@ impl Keys {
 
     /// A digest that differs in every state that rotations lead through.
     pub(crate) fn digest(&self) -> String {
-        let rotated = ROTATED.into_iter().chain(OPTIONAL).filter_map(|name| self.files.get(name));
+        let rotated = self.synchronized().filter_map(|name| self.files.get(name));
         digest(&rotated.map(String::as_str).collect::<String>())
     }
 
@@ -159,18 +203,4 @@ impl Keys {
 /// A truncated SHA-256, in hexadecimal.
 pub(crate) fn digest(content: &str) -> String {
     crate::text::hex(&Sha256::digest(content)[..16])
-}
-
-/// Renders the EncryptionConfiguration. Secretbox has a 192-bit nonce, so unlike AES-GCM its key does not wear out with
-/// use.
-fn encryption_config(secret: &str) -> String {
-    format!(
-        "apiVersion: apiserver.config.k8s.io/v1
-kind: EncryptionConfiguration
-resources:
-- resources: [secrets]
-  providers:
-  - secretbox: {{keys: [{{name: key1, secret: \"{secret}\"}}]}}
-"
-    )
 }

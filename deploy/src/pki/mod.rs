@@ -1,15 +1,19 @@
 //! CAs and the certificates they sign.
 
 pub mod certificate;
+mod encryption;
 pub mod keys;
 pub mod rotation;
 pub mod seal;
+pub(crate) mod shared_key;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use process::tls;
 use rcgen::{
@@ -21,7 +25,8 @@ use sha2::{Digest, Sha256};
 use self::certificate::Certificate;
 
 const CA_LIFETIME: Duration = Duration::from_secs(3653 * 24 * 3600);
-/// Certificates are valid from so long ago, so that a clock somewhat behind accepts them.
+/// Certificates are valid from so long ago, so that a clock somewhat behind accepts them. For revocation, API
+/// servers derive the time of signing from this and the length of the serial number.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
 /// A PEM certificate or public key, and its private key.
@@ -148,6 +153,11 @@ fn ca_params(name: &str) -> Result<CertificateParams> {
 /// curves.
 pub(crate) fn new_key() -> Result<KeyPair> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+}
+
+/// Generates a symmetric key of 256 bits, in base64.
+fn new_secret() -> String {
+    STANDARD.encode(rand::random::<[u8; 32]>())
 }
 
 /// Reads a PEM private key.

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 
-use super::keys::{CAS, CLUSTER_CA, CROSS_CERTIFICATE, GENERATION, Keys};
+use super::keys::{CAS, CLUSTER_CA, CROSS_CERTIFICATE, Keys};
 use super::{Ca, PemPair, new_key, split_pem};
 
 /// What is rotated.
@@ -17,11 +17,11 @@ pub enum Rotation {
 /// How far a rotation has come. Every host must have one phase before the next begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// One key, which signs.
+    /// One key, which signs or encrypts.
     Idle,
-    /// Both are trusted; the old one signs.
+    /// Both are trusted; the old one signs or encrypts.
     Staged,
-    /// Both are trusted; the new one signs.
+    /// Both are trusted; the new one signs or encrypts.
     Switched,
 }
 
@@ -40,7 +40,7 @@ impl Rotation {
 
     /// The next generation of `keys`, one phase on. `now` goes into the names of new CAs.
     pub(crate) fn advance(self, keys: &Keys, now: Timestamp) -> Result<Keys> {
-        let (phase, mut next) = (self.phase(keys)?, keys.clone());
+        let (phase, mut next) = (self.phase(keys)?, keys.next_generation());
         for name in self.names() {
             let (file, staged) = (self.bundle(name), format!("{name}.next.key"));
             let mut bundle = split_pem(keys.file(&file)?);
@@ -66,7 +66,6 @@ impl Rotation {
         if (self, phase) == (Self::Cas, Phase::Switched) {
             next.files.remove(CROSS_CERTIFICATE);
         }
-        next.files.insert(GENERATION.to_owned(), format!("{}\n", keys.generation() + 1));
         Ok(next)
     }
 

@@ -1,0 +1,105 @@
+//! The revoked client certificates, in the Secret that API servers watch with `--client-revocation-list`.
+
+use anyhow::{Context, Result, ensure};
+use client::{Client, Key};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
+
+use super::NAMESPACE;
+use super::record::{Data, read_secret, update_secret};
+use crate::format::Format;
+use crate::pki::keys::digest;
+
+/// The name of the Secret.
+pub(crate) const NAME: &str = "windlass-revocations";
+const FORMAT: Format = Format { name: "revocation", version: 1 };
+/// Keeps the list within the size limit of a Secret.
+const MAX_ENTRIES: usize = 3_000;
+
+/// One entry of the list.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Revocation {
+    /// The certificates' common name.
+    pub user: String,
+    /// Without `public_key`, the entry covers the certificates that were issued up to this second.
+    pub time: Timestamp,
+    /// The [pin](crate::pki::pin) of the one key whose certificates are revoked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_key: Option<String>,
+}
+
+/// Reads all entries, each on its own, so that a damaged one hides no other.
+pub(crate) async fn list(client: &Client) -> Result<Vec<Result<Revocation>>> {
+    Ok(read_secret(client, NAME).await?.iter().map(|(key, value)| decode(key, value)).collect())
+}
+
+/// The list's resourceVersion.
+pub(crate) async fn revision(client: &Client) -> Result<u64> {
+    let secret = client.api::<Secret>().get(&Key::new(NAMESPACE, NAME)).await?;
+    let version = secret.and_then(|secret| secret.metadata.resource_version);
+    Ok(version.with_context(|| format!("the Secret {NAME} was deleted"))?.parse()?)
+}
+
+impl Revocation {
+    /// An entry for all certificates of a node.
+    pub(crate) fn node(name: &str) -> Self {
+        Self { user: format!("system:node:{name}"), ..Self::default() }
+    }
+
+    /// Stores the entry, and drops those from before `obsolete`.
+    pub(crate) async fn store(&self, client: &Client, obsolete: Timestamp) -> Result<()> {
+        update_secret(client, NAME, |data| self.add_to(data, obsolete)).await.map(drop)
+    }
+
+    /// Removes the entry with this user and key. Fails if there is none.
+    pub(crate) async fn remove(&self, client: &Client) -> Result<()> {
+        let missing = "there is no such revocation: see `wladm certs revoked`";
+        update_secret(client, NAME, |data| data.remove(&self.key()).map(drop).context(missing))
+            .await
+            .map(drop)
+    }
+
+    fn add_to(&self, data: &mut Data, obsolete: Timestamp) -> Result<()> {
+        data.retain(|key, value| !decode(key, value).is_ok_and(|entry| entry.time < obsolete));
+        let key = self.key();
+        // A clock that is behind must not bring certificates back.
+        let earlier = data.get(&key).and_then(|value| decode(&key, value).ok());
+        let time = earlier.map_or(self.time, |earlier| earlier.time.max(self.time));
+        data.insert(key, ByteString(FORMAT.encode(&Self { time, ..self.clone() })?.into()));
+        ensure!(
+            data.len() <= MAX_ENTRIES,
+            "the revocation list is at its limit of {MAX_ENTRIES} entries: `wladm certs rotate-ca` makes them obsolete"
+        );
+        Ok(())
+    }
+
+    fn key(&self) -> String {
+        digest(&format!("{}/{}", self.public_key.as_deref().unwrap_or_default(), self.user))
+    }
+}
+
+fn decode(key: &str, value: &ByteString) -> Result<Revocation> {
+    FORMAT.decode(&value.0, &format!("the entry {key} of the Secret {NAMESPACE}/{NAME}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_never_moves_back_and_only_obsolete_ones_are_dropped() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let entry = |name, second| Revocation { time: at(second), ..Revocation::node(name) };
+        let stored = r#"{"version": 1, "user": "system:node:a", "time": "1970-01-01T00:00:09Z"}"#;
+        let mut data = Data::from([(entry("a", 0).key(), ByteString(stored.into()))]);
+        entry("b", 3).add_to(&mut data, at(0)).unwrap();
+        entry("a", 7).add_to(&mut data, at(4)).unwrap();
+        assert_eq!(
+            Vec::from_iter(data.iter().map(|(key, value)| decode(key, value).unwrap())),
+            [entry("a", 9)]
+        );
+    }
+}
