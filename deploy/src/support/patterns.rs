@@ -1,0 +1,86 @@
+//! Finds credentials by their form, for those whose value wladm does not know.
+
+use std::ops::Range;
+
+/// The starts of a JWT, of PEM in base64 and of an age identity.
+const PREFIXES: [&str; 3] = ["eyJ", "LS0tLS1CRUdJT", "AGE-SECRET-KEY-"];
+/// The endings of the names of fields, flags and parameters that hold a credential, without `-` and `_`.
+const NAMES: [&str; 15] = [
+    "password",
+    "passwd",
+    "passphrase",
+    "token",
+    "secret",
+    "secretkey",
+    "accesskey",
+    "accesskeyid",
+    "apikey",
+    "privatekey",
+    "keydata",
+    "signature",
+    "credential",
+    "credentials",
+    "authorization",
+];
+
+/// The byte ranges of `text` that look like credentials. They may overlap.
+pub(super) fn find(text: &str) -> Vec<Range<usize>> {
+    let (mut found, mut end) = (Vec::new(), 0);
+    let is_word = |one: char| one.is_ascii_alphanumeric() || matches!(one, '.' | '_' | '-');
+    while let Some(skipped) = text[end..].find(is_word) {
+        let start = end + skipped;
+        end = until(text, start, |one| !is_word(one));
+        let (word, rest) = (&text[start..end], &text[end..]);
+        if PREFIXES.iter().any(|prefix| word.starts_with(prefix)) || is_bootstrap_token(word) {
+            end = until(text, end, |one| !is_word(one) && !"+/=".contains(one));
+            found.push(start..end);
+        } else if word.ends_with("-----BEGIN")
+            && text[end..until(text, end, |one| one == '-')].contains("PRIVATE KEY")
+        {
+            end += rest.find("-----END").unwrap_or(rest.len());
+            found.push(start..end);
+        } else if rest.starts_with("://") {
+            let authority = end + 3..until(text, end + 3, |one| one.is_whitespace() || "/\"".contains(one));
+            found.extend(text[authority.clone()].rfind('@').map(|at| authority.start..authority.start + at));
+        } else if matches!(word, "Bearer" | "Basic") && rest.starts_with(' ') {
+            found.push(value(text, end));
+        } else if let Some(after) = rest.trim_start_matches(['\\', '"', ' ']).strip_prefix(['=', ':'])
+            && is_credential_name(word)
+        {
+            found.push(value(text, text.len() - after.len()));
+        }
+    }
+    found.retain(|range| !range.is_empty());
+    found
+}
+
+/// Whether a field, flag or parameter of this name holds a credential.
+fn is_credential_name(name: &str) -> bool {
+    let name = name.replace(['-', '_'], "").to_ascii_lowercase();
+    NAMES.iter().any(|ending| name.ends_with(ending))
+}
+
+/// Whether `word` starts as `ID.SECRET`, as join tokens do too.
+fn is_bootstrap_token(word: &str) -> bool {
+    let mut parts = word.split('.');
+    let is_random = |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+    [6, 16].iter().all(|length| parts.next().is_some_and(|part| part.len() == *length && is_random(part)))
+}
+
+/// The quoted string or the word at `start`, after any spaces.
+fn value(text: &str, start: usize) -> Range<usize> {
+    let start = until(text, start, |one| one != ' ');
+    let Some(quote) = ["\\\"", "\"", "'"].into_iter().find(|quote| text[start..].starts_with(quote)) else {
+        let end = until(text, start, |one| one.is_whitespace() || one == '"');
+        return start..start + text[start..end].trim_end_matches('\\').len();
+    };
+    let start = start + quote.len();
+    let line = &text[start..until(text, start, |one| one == '\n')];
+    let closing = line.match_indices(quote).find(|(at, _)| !line[..*at].ends_with('\\'));
+    start..start + closing.map_or(line.len(), |(at, _)| at)
+}
+
+/// The position of the first character from `start` on that `is_end` accepts, or the end of `text`.
+fn until(text: &str, start: usize, is_end: impl Fn(char) -> bool) -> usize {
+    text[start..].find(is_end).map_or(text.len(), |length| start + length)
+}

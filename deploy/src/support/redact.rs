@@ -1,0 +1,189 @@
+//! Removes secrets from text: the values that wladm knows, and whatever has the form of a credential.
+
+use std::collections::{BTreeSet, HashMap};
+
+use anyhow::Result;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::Value;
+
+use super::patterns;
+use crate::machine::PKI;
+use crate::node::Host;
+
+const REDACTED: &str = "[REDACTED]";
+/// A shorter value would match all over a log, which gives it away.
+const MIN_VALUE_BYTES: usize = 4;
+/// Shorter values of Secrets are mostly ports, booleans and names.
+const MIN_SECRET_BYTES: usize = 8;
+const MAX_VALUE_BYTES: usize = 4 << 10;
+/// Fields that sit beside credentials, in the configuration or a Secret, and that a reader of logs needs.
+const PUBLIC_FIELDS: [&str; 9] = [
+    "noProxy",
+    "username",
+    "bucket",
+    "region",
+    "prefix",
+    "namespace",
+    "windlass-node",
+    "expiration",
+    "auth-extra-groups",
+];
+
+/// Known secret values by their first bytes.
+#[derive(Default)]
+pub(super) struct Redactor(HashMap<[u8; MIN_VALUE_BYTES], BTreeSet<String>>);
+
+impl Redactor {
+    /// Knows the host's keys, and every value that `Config::remove_secrets` removes.
+    pub(super) fn for_host(host: &Host) -> Result<Self> {
+        let (mut redactor, mut public) = (Self::default(), host.cluster.config.clone());
+        public.remove_secrets();
+        redactor.add_removed(&serde_json::to_value(&host.cluster.config)?, &serde_json::to_value(public)?);
+        for path in
+            std::fs::read_dir(host.path(PKI)).into_iter().flatten().flatten().map(|entry| entry.path())
+        {
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            match path.extension().and_then(|extension| extension.to_str()) {
+                Some("key") => redactor.add_lines(&text),
+                Some("yaml") => {
+                    patterns::find(&text).into_iter().for_each(|range| redactor.add(&text[range]))
+                }
+                _ => {}
+            }
+        }
+        Ok(redactor)
+    }
+
+    /// Adds a Secret's values of one line, and the credentials within its others.
+    pub(super) fn add_secret(&mut self, secret: &Secret) {
+        for (_, value) in
+            secret.data.iter().flatten().filter(|(key, _)| !PUBLIC_FIELDS.contains(&key.as_str()))
+        {
+            let text = std::str::from_utf8(&value.0).unwrap_or_default().trim();
+            let parts = patterns::find(text).into_iter().map(|range| &text[range]).chain([text]);
+            parts
+                .filter(|part| part.len() >= MIN_SECRET_BYTES && !part.contains('\n'))
+                .for_each(|part| self.add(part));
+        }
+    }
+
+    /// Replaces each secret in `text` with a marker.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let mut ranges = patterns::find(text);
+        for (at, start) in text.as_bytes().windows(MIN_VALUE_BYTES).enumerate() {
+            let Some(candidates) = self.0.get(start) else { continue };
+            let found = candidates.iter().filter(|value| text.as_bytes()[at..].starts_with(value.as_bytes()));
+            ranges.extend(found.map(|value| at..at + value.len()));
+        }
+        ranges.sort_by_key(|range| range.start);
+        let (mut redacted, mut end) = (String::new(), 0);
+        for range in ranges {
+            if range.start >= end {
+                redacted.extend([&text[end..range.start], REDACTED]);
+            }
+            end = end.max(range.end);
+        }
+        redacted + &text[end..]
+    }
+
+    /// Adds the strings of `whole` that `public` lacks.
+    fn add_removed(&mut self, whole: &Value, public: &Value) {
+        match whole {
+            Value::String(text) if whole != public => self.add_lines(text),
+            Value::Array(items) => {
+                items.iter().enumerate().for_each(|(at, item)| self.add_removed(item, &public[at]))
+            }
+            Value::Object(fields) => {
+                if let (Some(user), Some(password)) = (whole["username"].as_str(), whole["password"].as_str())
+                {
+                    self.add(&format!("{user}:{password}"));
+                }
+                for (name, value) in fields.iter().filter(|(name, _)| !PUBLIC_FIELDS.contains(&name.as_str()))
+                {
+                    self.add_removed(value, &public[name]);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds each line, its quoted value if it is TOML, and the password if it is a URL.
+    fn add_lines(&mut self, text: &str) {
+        for line in
+            text.lines().map(str::trim).filter(|line| !(line.starts_with("-----") && line.ends_with("-----")))
+        {
+            self.add(line);
+            let quoted = line
+                .split_once(" = ")
+                .into_iter()
+                .flat_map(|(_, value)| value.split(['"', '\'']).skip(1).step_by(2));
+            for part in patterns::find(line).into_iter().map(|range| &line[range]).chain(quoted) {
+                self.add(part);
+                self.add(part.split_once(':').unwrap_or_default().1);
+            }
+        }
+    }
+
+    /// Adds a value as it is, in base64 and as JSON escapes it.
+    fn add(&mut self, value: &str) {
+        if !(MIN_VALUE_BYTES..=MAX_VALUE_BYTES).contains(&value.len()) {
+            return;
+        }
+        let json = Value::from(value).to_string();
+        for form in [value, &STANDARD.encode(value), &json[1..json.len() - 1]] {
+            let start = form.as_bytes().first_chunk().expect("no encoding shortens a value");
+            self.0.entry(*start).or_default().insert(form.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pki::keys::{ENCRYPTION, Keys, SEALING_KEY};
+
+    #[test]
+    fn credentials_are_found_by_their_form() {
+        for (text, expected) in [
+            ("é join abcdef.0123456789abcdef.ff00 é", "é join # é"),
+            ("got eyJhbGc.eyJzdWI.c2ln-_, twice", "got #, twice"),
+            ("via http://u:p@ss@proxy:3128/a@b", "via http://#@proxy:3128/a@b"),
+            ("Authorization: Bearer abc def", "Authorization: # # def"),
+            (r#"{"password": "a \" b", "user": "u"}"#, r##"{"password": "#", "user": "u"}"##),
+            (r#""{\"api_key\":\"a b\"}""#, r##""{\"api_key\":\"#\"}""##),
+            ("--client-secret=a&b --v=2", "--client-secret=# --v=2"),
+            ("a -----BEGIN EC PRIVATE KEY-----\nMHc\n-----END", "a #-----END"),
+            ("--token-auth-file=/a token=", "--token-auth-file=/a token="),
+        ] {
+            assert_eq!(Redactor::default().redact(text).replace(REDACTED, "#"), expected);
+        }
+    }
+
+    #[test]
+    fn the_hosts_keys_and_configured_passwords_are_found_anywhere() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let keys = Keys::create(&host.path(PKI)).unwrap();
+        host.cluster.config = serde_yaml::from_str(
+            "{registries: {a.example: {username: robot, password: 'hun\"ter2'}},
+              proxy: {http: 'http://u:swordfish@p', noProxy: [b.example]}}",
+        )
+        .unwrap();
+        let redactor = Redactor::for_host(&host).unwrap();
+        for secret in [
+            "hun\"ter2",
+            "hun\\\"ter2",
+            &STANDARD.encode("robot:hun\"ter2"),
+            "swordfish",
+            &keys.files[SEALING_KEY],
+            keys.files[ENCRYPTION].split('"').nth(1).unwrap(),
+            keys.files["ca.key"].lines().nth(2).unwrap(),
+        ] {
+            assert_eq!(redactor.redact(&format!("x{secret} y")), "x[REDACTED] y");
+        }
+        let public = "robot a.example b.example cluster.local";
+        assert_eq!(redactor.redact(public), public);
+    }
+}
