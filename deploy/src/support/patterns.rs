@@ -25,7 +25,7 @@ const NAMES: [&str; 15] = [
 
 /// The byte ranges of `text` that look like credentials. They may overlap.
 pub(super) fn find(text: &str) -> Vec<Range<usize>> {
-    let (mut found, mut end) = (Vec::new(), 0);
+    let (mut found, mut end, mut word_end) = (Vec::new(), 0, 0);
     let is_word = |one: char| one.is_ascii_alphanumeric() || matches!(one, '.' | '_' | '-');
     while let Some(skipped) = text[end..].find(is_word) {
         let start = end + skipped;
@@ -43,11 +43,11 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
             let authority = end + 3..until(text, end + 3, |one| one.is_whitespace() || "/\"".contains(one));
             found.extend(text[authority.clone()].rfind('@').map(|at| authority.start..authority.start + at));
         } else if matches!(word, "Bearer" | "Basic") && rest.starts_with(' ') {
-            found.push(value(text, end));
+            found.push(value(text, end, &mut word_end));
         } else if let Some(after) = rest.trim_start_matches(['\\', '"', ' ']).strip_prefix(['=', ':'])
             && is_credential_name(word)
         {
-            found.push(value(text, text.len() - after.len()));
+            found.push(value(text, text.len() - after.len(), &mut word_end));
         }
     }
     found.retain(|range| !range.is_empty());
@@ -67,17 +67,23 @@ fn is_bootstrap_token(word: &str) -> bool {
     [6, 16].iter().all(|length| parts.next().is_some_and(|part| part.len() == *length && is_random(part)))
 }
 
-/// The quoted string or the word at `start`, after any spaces.
-fn value(text: &str, start: usize) -> Range<usize> {
+/// The quoted string or the word at `start`, after any spaces. A word within the previous one, which ends at
+/// `word_end`, is empty: scanning it again would take quadratic time.
+fn value(text: &str, start: usize, word_end: &mut usize) -> Range<usize> {
     let start = until(text, start, |one| one != ' ');
     let Some(quote) = ["\\\"", "\"", "'"].into_iter().find(|quote| text[start..].starts_with(quote)) else {
-        let end = until(text, start, |one| one.is_whitespace() || one == '"');
-        return start..start + text[start..end].trim_end_matches('\\').len();
+        if start < *word_end {
+            return start..start;
+        }
+        *word_end = until(text, start, |one| one.is_whitespace() || one == '"');
+        return start..start + text[start..*word_end].trim_end_matches('\\').len();
     };
     let start = start + quote.len();
-    let line = &text[start..until(text, start, |one| one == '\n')];
-    let closing = line.match_indices(quote).find(|(at, _)| !line[..*at].ends_with('\\'));
-    start..start + closing.map_or(line.len(), |(at, _)| at)
+    let rest = &text[start..];
+    let closing = rest
+        .char_indices()
+        .find(|&(at, one)| one == '\n' || rest[at..].starts_with(quote) && !rest[..at].ends_with('\\'));
+    start..start + closing.map_or(rest.len(), |(at, _)| at)
 }
 
 /// The position of the first character from `start` on that `is_end` accepts, or the end of `text`.

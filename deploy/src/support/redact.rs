@@ -1,6 +1,7 @@
 //! Removes secrets from text: the values that wladm knows, and whatever has the form of a credential.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
 
 use anyhow::Result;
 use base64::Engine;
@@ -33,7 +34,7 @@ const PUBLIC_FIELDS: [&str; 9] = [
 
 /// Known secret values by their first bytes.
 #[derive(Default)]
-pub(super) struct Redactor(HashMap<[u8; MIN_VALUE_BYTES], BTreeSet<String>>);
+pub(super) struct Redactor(HashMap<[u8; MIN_VALUE_BYTES], BTreeSet<Vec<u8>>>);
 
 impl Redactor {
     /// Knows the host's keys, and every value that `Config::remove_secrets` removes.
@@ -74,8 +75,7 @@ impl Redactor {
         let mut ranges = patterns::find(text);
         for (at, start) in text.as_bytes().windows(MIN_VALUE_BYTES).enumerate() {
             let Some(candidates) = self.0.get(start) else { continue };
-            let found = candidates.iter().filter(|value| text.as_bytes()[at..].starts_with(value.as_bytes()));
-            ranges.extend(found.map(|value| at..at + value.len()));
+            ranges.extend(longest_prefix(candidates, &text.as_bytes()[at..]).map(|length| at..at + length));
         }
         ranges.sort_by_key(|range| range.start);
         let (mut redacted, mut end) = (String::new(), 0);
@@ -134,8 +134,20 @@ impl Redactor {
         let json = Value::from(value).to_string();
         for form in [value, &STANDARD.encode(value), &json[1..json.len() - 1]] {
             let start = form.as_bytes().first_chunk().expect("no encoding shortens a value");
-            self.0.entry(*start).or_default().insert(form.to_owned());
+            self.0.entry(*start).or_default().insert(form.as_bytes().to_vec());
         }
+    }
+}
+
+/// The length of the longest of `values` that `text` starts with, found without visiting them all.
+fn longest_prefix(values: &BTreeSet<Vec<u8>>, mut text: &[u8]) -> Option<usize> {
+    loop {
+        let value = values.range::<[u8], _>((Bound::Unbounded, Bound::Included(text))).next_back()?;
+        let shared = value.iter().zip(text).take_while(|(left, right)| left == right).count();
+        if shared == value.len() {
+            return Some(shared);
+        }
+        text = &text[..shared];
     }
 }
 
@@ -153,12 +165,27 @@ mod tests {
             ("Authorization: Bearer abc def", "Authorization: # # def"),
             (r#"{"password": "a \" b", "user": "u"}"#, r##"{"password": "#", "user": "u"}"##),
             (r#""{\"api_key\":\"a b\"}""#, r##""{\"api_key\":\"#\"}""##),
+            ("token=a,password='b c' d", "token=#' d"),
             ("--client-secret=a&b --v=2", "--client-secret=# --v=2"),
             ("a -----BEGIN EC PRIVATE KEY-----\nMHc\n-----END", "a #-----END"),
             ("--token-auth-file=/a token=", "--token-auth-file=/a token="),
         ] {
             assert_eq!(Redactor::default().redact(text).replace(REDACTED, "#"), expected);
         }
+    }
+
+    #[test]
+    fn a_word_of_many_credential_names_is_scanned_once() {
+        assert_eq!(patterns::find(&"token=".repeat(1000)).len(), 1);
+    }
+
+    #[test]
+    fn the_longest_known_value_is_redacted() {
+        let mut redactor = Redactor::default();
+        for value in ["abcde", "abcdef", "abcdefa"] {
+            redactor.add(value);
+        }
+        assert_eq!(redactor.redact("abcdefz abcdez abcdz").replace(REDACTED, "#"), "#z #z abcdz");
     }
 
     #[test]
