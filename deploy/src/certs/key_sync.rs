@@ -24,7 +24,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(client: Client, host: Host, new_keys: Arc<Notify>) -> Result<()> {
     let Err(error) = watch(&client, &host, &new_keys).await else { return Ok(()) };
     // If this host joined during a rotation, its own API server may lack the key that decrypts the Secret.
-    if error.downcast_ref().and_then(client::Error::code) == Some(500) {
+    // It responds 503 if it cannot decrypt the revocation list either.
+    if matches!(error.downcast_ref().and_then(client::Error::code), Some(500 | 503)) {
         for peer in host.cluster.control_planes.iter().filter(|one| **one != host.machine) {
             let client = api_servers::client(&host, peer)?;
             if let Ok(Ok(_)) = tokio::time::timeout(PEER_TIMEOUT, reconcile(&client, &host)).await {

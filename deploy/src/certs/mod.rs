@@ -18,7 +18,7 @@ use process::Drain;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::renew::repair;
-pub(crate) use self::revoke::revoke;
+pub(crate) use self::revoke::{node_entries, revoke};
 use crate::pki::shared_key::SharedKey;
 use crate::task::{self, HostWatch};
 

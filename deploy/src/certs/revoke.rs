@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
-use client::Client;
 use client::kubeconfig::Kubeconfig;
+use client::{Client, Key, ListOptions, Target};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use tokio::time::sleep;
 
 use super::api_servers;
@@ -23,7 +24,8 @@ use crate::pki::certificate::Certificate;
 use crate::pki::keys::CLUSTER_CA;
 use crate::progress::{Progress, Timeout};
 
-const METRIC: &str = "windlass_apiserver_revocation_list_revision";
+/// The resourceVersion of the list that an API server has loaded.
+pub(super) const METRIC: &str = "windlass_apiserver_revocation_list_revision";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an API server that responds may take to load the list.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +38,7 @@ pub struct RevokeArgs {
     /// Revoke every certificate issued to this user so far.
     #[arg(long, value_name = "NAME", group = "subject")]
     user: Option<String>,
-    /// Revoke every certificate issued to this worker so far. Its Node stays.
+    /// Revoke the client certificates issued to this worker so far. Its Node stays.
     #[arg(long, value_name = "NAME", group = "subject")]
     node: Option<String>,
     /// Revoke the certificate in this kubeconfig or PEM file, and its renewals with the same key.
@@ -64,15 +66,17 @@ pub(super) async fn run(args: &RevokeArgs) -> Result<()> {
     };
     let client = host.connect().await?;
     host.cluster = progress.step("Reading the cluster's record", Cluster::fetch(&client)).await?;
+    let node = entry.user.strip_prefix(NODE_PREFIX).filter(|_| entry.public_key.is_none());
+    let entries = node.map_or_else(|| vec![entry.clone()], |node| node_entries(&host.cluster, node));
     let problems = if args.undo {
-        progress.step("Removing the revocation", entry.remove(&client)).await?;
+        progress.step("Removing the revocation", revocations::remove(&client, &entries)).await?;
         confirm(&host, &client, &mut progress).await?
     } else {
         check(&host, &entry, args.force)?;
-        if let Some(node) = entry.user.strip_prefix(NODE_PREFIX).filter(|_| entry.public_key.is_none()) {
+        if let Some(node) = node {
             progress.step("Updating the node's claim", forget_key(&client, node, args.force)).await?;
         }
-        revoke(&host, &client, entry.clone(), &mut progress).await?
+        revoke(&host, &client, &entries, &mut progress).await?
     };
     drop(progress);
     ensure!(problems.is_empty(), "the change is stored, but:\n- {}", problems.join("\n- "));
@@ -101,34 +105,68 @@ pub(super) async fn list() -> Result<()> {
     Ok(())
 }
 
-/// Stores `entry` with the present time. Certificates that are issued after this returns are valid. The result has a
-/// sentence for each API server that was not seen to enforce the entry.
+/// Stores `entries` with the present time. Certificates that are issued after this returns are valid. The result has a
+/// sentence for each API server that was not seen to enforce them.
 pub(crate) async fn revoke(
     host: &Host,
     client: &Client,
-    mut entry: Revocation,
+    entries: &[Revocation],
     progress: &mut Progress,
 ) -> Result<Vec<String>> {
     let obsolete = oldest_trusted(host)?;
-    let store = async {
-        // The entry's time lies after its write, so that it covers a certificate that is renewed meanwhile.
-        let mut margin = 1;
-        loop {
-            entry.time = Timestamp::from_second(Timestamp::now().as_second() + margin)?;
-            entry.store(client, obsolete).await?;
-            if Timestamp::now() < entry.time + Duration::from_millis(500) {
-                return Ok(());
-            }
-            margin *= 2;
-        }
-    };
-    progress.step("Storing the revocation", store).await?;
+    progress.step("Storing the revocation", store(client, entries, obsolete)).await?;
     let problems = confirm(host, client, progress).await?;
-    if entry.public_key.is_none() {
-        let rest = Timestamp::now().duration_until(entry.time + Duration::from_secs(1));
-        sleep(rest.try_into().unwrap_or_default()).await;
+    if entries.iter().all(|entry| entry.public_key.is_some()) {
+        return Ok(problems);
     }
+    // A pending CSR would be signed after the entries' time, and one may have been by now.
+    progress.step("Deleting the user's CSRs", delete_csrs(client, entries)).await?;
+    let time = progress.step("Storing the revocation", store(client, entries, obsolete)).await?;
+    let problems = confirm(host, client, progress).await?;
+    let rest = Timestamp::now().duration_until(time + Duration::from_secs(1));
+    sleep(rest.try_into().unwrap_or_default()).await;
     Ok(problems)
+}
+
+/// Returns the entries' time. It lies after their write, so that it covers a certificate that is renewed meanwhile.
+async fn store(client: &Client, entries: &[Revocation], obsolete: Timestamp) -> Result<Timestamp> {
+    let mut margin = 1;
+    loop {
+        let time = Timestamp::from_second(Timestamp::now().as_second() + margin)?;
+        for entry in entries {
+            Revocation { time, ..entry.clone() }.store(client, obsolete).await?;
+        }
+        if Timestamp::now() < time + Duration::from_millis(500) {
+            return Ok(time);
+        }
+        margin *= 2;
+    }
+}
+
+/// Deletes the CSRs that the users of `entries` have sent.
+async fn delete_csrs(client: &Client, entries: &[Revocation]) -> Result<()> {
+    // A typed list would skip a CSR that does not decode.
+    let page = client.list(&Target::of::<CertificateSigningRequest>(), &ListOptions::default()).await?;
+    for item in &page.items {
+        let csr: serde_json::Value = serde_json::from_slice(item)?;
+        if entries.iter().any(|entry| csr["spec"]["username"] == entry.user) {
+            let [name, uid] =
+                ["name", "uid"].map(|field| csr["metadata"][field].as_str().unwrap_or_default());
+            client.api::<CertificateSigningRequest>().delete(&Key::new("", name), uid).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The entries for a node's kubelet and, if it can have a certificate, its ingress proxy. A worker may have requested
+/// one under an earlier configuration.
+pub(crate) fn node_entries(cluster: &Cluster, name: &str) -> Vec<Revocation> {
+    let mut entries = vec![Revocation::node(name)];
+    let is_worker = cluster.control_planes.iter().all(|one| one.name != name);
+    if is_worker || crate::node::ingress::proxy_nodes(cluster).contains(name) {
+        entries.push(Revocation { user: crate::cluster::ingress::proxy_user(name), ..Revocation::default() });
+    }
+    entries
 }
 
 /// Rejects an entry that would stop a control plane, or lock wladm out of this one.
@@ -260,6 +298,20 @@ mod tests {
     use crate::machine::PKI;
     use crate::pki::Subject;
     use crate::pki::keys::Keys;
+
+    #[test]
+    fn a_nodes_ingress_proxy_is_revoked_where_it_can_have_a_certificate() {
+        let mut cluster = Host::example("/".as_ref()).cluster;
+        for (config, node, expected) in [
+            ("ingress: {}", "cp1", "system:node:cp1 windlass:ingress-proxy:cp1"),
+            ("ingress: {nodes: [w1]}", "cp1", "system:node:cp1"),
+            ("ingress: {}", "w1", "system:node:w1 windlass:ingress-proxy:w1"),
+        ] {
+            cluster.config = serde_yaml::from_str(config).unwrap();
+            let users = Vec::from_iter(node_entries(&cluster, node).into_iter().map(|entry| entry.user));
+            assert_eq!(users.join(" "), expected);
+        }
+    }
 
     #[test]
     fn the_clusters_own_credentials_are_not_revoked_by_accident() {

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{reencrypt, report};
+use super::{api_servers, reencrypt, report};
 use crate::cluster::record::Cluster;
 use crate::cluster::{self, NAMESPACE, shared_keys};
 use crate::machine::PKI;
@@ -82,6 +82,9 @@ pub(super) async fn run(rotation: SharedKey, args: &RotateArgs) -> Result<()> {
         reencrypt::ensure_managed(&first.cluster)?;
     }
     let initial_phase = run.phase(&first.keys)?;
+    if (rotation, initial_phase) == (SharedKey::Sealing, Phase::Idle) && !args.finish {
+        progress.step("Checking the control planes", ensure_upgraded(&run.host, &first.cluster)).await?;
+    }
     let last = loop {
         let observed = run.wait_for_hosts(&mut progress).await?;
         let phase = run.phase(&observed.keys)?;
@@ -160,6 +163,22 @@ impl RotationRun<'_> {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Fails if a control plane's release predates the sealing key's rotation, which came with the revocation list. Its
+/// agent would never report the staged key, and so stall every rotation.
+async fn ensure_upgraded(host: &Host, cluster: &Cluster) -> Result<()> {
+    for machine in &cluster.control_planes {
+        let name = &machine.name;
+        let metric = api_servers::metric(host, machine, super::revoke::METRIC)
+            .await
+            .with_context(|| format!("cannot reach the API server of {name}"))?;
+        ensure!(
+            metric.is_some(),
+            "{name} runs a release that cannot rotate the sealing key: upgrade it first"
+        );
+    }
+    Ok(())
 }
 
 fn check_skipped(names: &[String], cluster: &Cluster, nodes: &[Node]) -> Result<()> {

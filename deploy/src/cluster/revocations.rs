@@ -43,8 +43,18 @@ pub(crate) async fn revision(client: &Client) -> Result<u64> {
     Ok(version.with_context(|| format!("the Secret {NAME} was deleted"))?.parse()?)
 }
 
+/// Removes the entries with these users and keys. Fails if there is none.
+pub(crate) async fn remove(client: &Client, entries: &[Revocation]) -> Result<()> {
+    let remove = |data: &mut Data| {
+        let removed = entries.iter().filter_map(|entry| data.remove(&entry.key())).count();
+        ensure!(removed > 0, "there is no such revocation: see `wladm certs revoked`");
+        Ok(())
+    };
+    update_secret(client, NAME, remove).await.map(drop)
+}
+
 impl Revocation {
-    /// An entry for all certificates of a node.
+    /// An entry for the client certificates of a node's kubelet.
     pub(crate) fn node(name: &str) -> Self {
         Self { user: format!("system:node:{name}"), ..Self::default() }
     }
@@ -52,14 +62,6 @@ impl Revocation {
     /// Stores the entry, and drops those from before `obsolete`.
     pub(crate) async fn store(&self, client: &Client, obsolete: Timestamp) -> Result<()> {
         update_secret(client, NAME, |data| self.add_to(data, obsolete)).await.map(drop)
-    }
-
-    /// Removes the entry with this user and key. Fails if there is none.
-    pub(crate) async fn remove(&self, client: &Client) -> Result<()> {
-        let missing = "there is no such revocation: see `wladm certs revoked`";
-        update_secret(client, NAME, |data| data.remove(&self.key()).map(drop).context(missing))
-            .await
-            .map(drop)
     }
 
     fn add_to(&self, data: &mut Data, obsolete: Timestamp) -> Result<()> {

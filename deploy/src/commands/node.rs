@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
 use crate::cluster::record::Cluster;
-use crate::cluster::revocations::Revocation;
 use crate::cluster::{self, claims};
 use crate::machine::Machine;
 use crate::node::Host;
@@ -70,9 +69,10 @@ pub async fn run(command: NodeCommand) -> Result<()> {
     if let Some(machine) = control_plane {
         remove_control_plane(&host, machine, &mut progress).await?;
     }
+    let entries = crate::certs::node_entries(&host.cluster, &name);
     host.cluster.control_planes.retain(|one| one.name != name);
     // Before the deletion, so that the kubelet cannot register again.
-    for problem in crate::certs::revoke(&host, &client, Revocation::node(&name), &mut progress).await? {
+    for problem in crate::certs::revoke(&host, &client, &entries, &mut progress).await? {
         progress.note(&format!("The certificates of {name} are revoked, but {problem}"));
     }
     if let Some(node) = node {
