@@ -26,6 +26,7 @@ pub mod node;
 pub mod pki;
 pub mod progress;
 pub mod store;
+pub mod support;
 mod task;
 pub mod text;
 pub mod toml;

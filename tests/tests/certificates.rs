@@ -1,5 +1,7 @@
 //! Certificates renew, and CAs and the service-account key rotate, while the cluster serves.
 
+mod keys;
+
 mod disruptive {
     use std::path::Path;
     use std::process::Command;
@@ -12,6 +14,8 @@ mod disruptive {
     use k8s_openapi::api::core::v1::Namespace;
     use serde_json::{Value, json};
     use windlass_tests::lab::{Lab, binary, eventually, expect};
+
+    use crate::keys;
 
     const LIFETIME: Duration = Duration::from_secs(60);
     const CONFIG: &str = "{apiVersion: wladm/v1, kind: ClusterConfig, certificateLifetime: 1m}";
@@ -111,6 +115,9 @@ mod disruptive {
 
         // The kubeconfig has only the old CA all this time.
         under_load(lab, || {
+            keys::a_revocation_ends_requests_and_streams(lab, &runtime, directory, "first")?;
+            keys::secrets_outlive_the_keys_that_encrypted_them(lab)?;
+            keys::a_support_bundle_has_no_secret(lab, directory)?;
             std::thread::sleep(first_expiry.saturating_duration_since(Instant::now()));
             NODES.iter().try_for_each(|node| certs(lab, node, "check").map(drop))?;
             certs(lab, "cp1", "rotate-ca")?;

@@ -12,7 +12,6 @@ use jiff::tz::TimeZone;
 use super::archive;
 use crate::files;
 use crate::node::Host;
-use crate::pki::keys::SEALING_KEY;
 
 /// The reason of the archives that the agent writes and removes.
 pub(super) const SCHEDULED: &str = "scheduled";
@@ -56,7 +55,7 @@ pub(super) fn scheduled(host: &Host) -> Result<Vec<(Timestamp, PathBuf)>> {
 /// Removes the oldest scheduled archives beyond `backup.keep`. `verified` stays even if the clock was set back.
 pub(super) fn prune(host: &Host, verified: &Path) -> Result<()> {
     // An earlier cluster on this host may have had the same name, and its archives may be all that is left of it.
-    let cluster_of = |path: &Path| archive::manifest(path).ok()?.keys.files.remove(SEALING_KEY);
+    let cluster_of = |path: &Path| Some(archive::manifest(path).ok()?.keys.cluster_id());
     let own = cluster_of(verified);
     let is_managed = |path: &Path| cluster_of(path).is_none_or(|key| Some(key) == own);
     let others = scheduled(host)?.into_iter().rev().filter(|(_, path)| path != verified && is_managed(path));

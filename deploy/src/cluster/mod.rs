@@ -9,6 +9,7 @@ pub mod ingress;
 pub mod previous_release;
 pub mod record;
 pub mod reserved;
+pub(crate) mod revocations;
 pub mod shared_keys;
 mod storage_class;
 pub mod token;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use client::{Client, Key};
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -228,7 +228,11 @@ async fn start(host: &mut Host, grant: Option<JoinGrant>, progress: &mut Progres
         join_control_plane(host, progress).await?;
     } else {
         let client = host.connect().await?;
-        for leaf in leaves::required_by(host).iter().filter(|leaf| !leaf.exists(host)) {
+        // The ingress proxy's certificate may have been revoked with the node's.
+        for leaf in leaves::required_by(host)
+            .iter()
+            .filter(|leaf| !leaf.exists(host) || leaf.name == leaves::INGRESS_PROXY_CLIENT)
+        {
             let text = format!("Waiting for the certificate {}", leaf.name);
             progress.step(&text, leaf.request_with_proof(host, &client)).await?;
         }
@@ -258,6 +262,13 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
             Ok(())
         };
         host.cluster = Cluster::update(&host.connect().await?, add).await?;
+        // Rotations wait for this host only now that it is in the record, so the grant's keys may be stale.
+        let keys = shared_keys::fetch(&host.connect().await?, &host.keys()?.sealing_keys()).await.context(
+            "cannot read the cluster's keys. If the sealing key was rotated, run `wladm reset` and join with a new token",
+        )?;
+        if keys.write(Path::new(PKI))? {
+            leaves::sign_all(host, &keys)?;
+        }
         let add = async || Store::open(host, Some(&own.name)).await?.add_learner(&own).await;
         host.store = Some(progress.until("Adding a learner to the store", add).await?);
         host.save()?;

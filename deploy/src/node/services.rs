@@ -170,12 +170,17 @@ fn api_server(host: &Host) -> Flags {
         ("enable-bootstrap-token-auth", "true".to_owned()),
         ("allow-privileged", "true".to_owned()),
     ];
+    let mut newer = vec![("client-revocation-list", crate::cluster::revocations::NAME.to_owned())];
     if config.has(BuiltIn::SecretsEncryption) {
         flags.push(("encryption-provider-config", pki(ENCRYPTION)));
+        if config.extra_flag(Component::Apiserver, "encryption-provider-config").is_none() {
+            newer.push(("encryption-provider-config-automatic-reload", "true".to_owned()));
+        }
     }
     if config.has(BuiltIn::Metrics) {
-        flags.extend(if_supported(host, Component::Apiserver, vec![("resource-metrics", String::new())]));
+        newer.push(("resource-metrics", String::new()));
     }
+    flags.extend(if_supported(host, Component::Apiserver, newer));
     flags
 }
 

@@ -87,6 +87,11 @@ impl Upgrade {
             "the previous release cannot read the cluster's configuration, so nothing was changed. Remove the fields \
              that it does not know with `wladm config apply` first",
         )?;
+        // The list is not read: a rollback must work without an API server.
+        if self.host.machine.control_plane && checks::runs(&previous.wladm, &["certs", "revoked"]).is_err() {
+            self.progress
+                .note("The previous release has no revocation list: it accepts any revoked certificates.");
+        }
         let (from, to) = (previous.refreshed(&self.host)?, Release::installed(&self.host)?);
         self.lease.renew().await?;
         let supervised = SupervisedServices { supervisor: self.host.supervisor, restarts_runtime: false };

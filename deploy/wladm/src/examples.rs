@@ -50,6 +50,18 @@ Switch to a new key, while tokens of the old one stay valid
 wladm certs rotate-service-account-key
 Stop accepting tokens of the old key
 wladm certs rotate-service-account-key --finish
+Re-encrypt all Secrets with a new key
+wladm certs rotate-encryption-key
+Seal the shared keys with a new key
+wladm certs rotate-sealing-key
+Revoke all of a user's certificates
+wladm certs revoke --user alice
+Revoke one kubeconfig
+wladm certs revoke --certificate laptop.conf
+Show what is revoked
+wladm certs revoked
+Collect what a bug report needs
+wladm support-bundle --output /tmp
 Write an archive to the configured backup directory
 wladm backup
 Write an archive to a chosen file

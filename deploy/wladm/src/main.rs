@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use deploy::{addons, address, agent, backup, block_on, certs, commands, federation, upgrade};
+use deploy::{addons, address, agent, backup, block_on, certs, commands, federation, support, upgrade};
 use process::logging::{self, LogArgs};
 
 /// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.
@@ -27,6 +27,8 @@ enum Command {
     Join(commands::join::JoinArgs),
     /// Test this host's services, the control planes, the nodes and the network. Fails with causes and remedies.
     Status,
+    /// Collect this host's logs, status and configuration in one archive, without secrets.
+    SupportBundle(support::SupportBundleArgs),
     /// Create, list and revoke join tokens.
     #[command(subcommand)]
     Token(commands::token::TokenCommand),
@@ -35,9 +37,9 @@ enum Command {
     /// Show or change the cluster's configuration.
     #[command(subcommand)]
     Config(commands::config::ConfigCommand),
-    /// Check, renew and rotate certificates and keys.
+    /// Check, renew, rotate and revoke certificates and keys.
     #[command(subcommand)]
-    Certs(certs::CertsCommand),
+    Certs(certs::Command),
     /// Save the cluster's state and keys in one archive.
     Backup(backup::BackupArgs),
     /// Bring a cluster back from a backup, or after it has lost its quorum.
@@ -110,10 +112,11 @@ fn run(command: Command) -> Result<()> {
         Command::Init(args) => block_on(commands::init::run(args)),
         Command::Join(args) => block_on(commands::join::run(args)),
         Command::Status => block_on(commands::status::run()),
+        Command::SupportBundle(args) => block_on(support::run(args)),
         Command::Token(command) => block_on(commands::token::run(command)),
         Command::Kubeconfig(args) => commands::kubeconfig::run(&args),
         Command::Config(command) => block_on(commands::config::run(command)),
-        Command::Certs(command) => block_on(certs::run(command)),
+        Command::Certs(command) => block_on(command.run()),
         Command::Backup(args) => block_on(backup::run(args)),
         Command::Restore(args) => block_on(backup::restore(args)),
         Command::Store(command) => block_on(commands::store::run(command)),

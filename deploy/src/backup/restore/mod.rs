@@ -24,7 +24,6 @@ use crate::config::Component;
 use crate::machine::{Machine, STORE_PORT};
 use crate::node::data_directory::DataDirectory;
 use crate::node::{self, Host, StoreStart, preflight, services};
-use crate::pki::keys::SEALING_KEY;
 use crate::progress::Progress;
 use crate::text::comma_separated;
 use journal::{Journal, Stage};
@@ -174,9 +173,7 @@ fn ensure_replaceable(present: &Host, archive: &Archive) -> Result<()> {
     let manifest = &archive.manifest;
     // The CA may have been rotated since.
     let is_same = present.cluster.ca == manifest.cluster.ca
-        || present
-            .keys()
-            .is_ok_and(|keys| keys.files.get(SEALING_KEY) == manifest.keys.files.get(SEALING_KEY));
+        || present.keys().is_ok_and(|keys| keys.cluster_id() == manifest.keys.cluster_id());
     ensure!(
         is_same,
         "the archive is of another cluster than this host: restore it on a fresh host. `wladm reset` makes this one \
