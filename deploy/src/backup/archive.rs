@@ -1,18 +1,20 @@
 //! An archive of `wladm backup`: its manifest, and the checks that it passes before it is used.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{self, BufRead, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::encryption::Identities;
 use super::framing;
+use super::volumes::{self, Entry};
 use crate::cluster::record::Cluster;
 use crate::pki::keys::{CAS, Keys};
 
-/// The metadata and keys of an archive: all that it holds besides the snapshot.
+/// The metadata and keys of an archive.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub created: Timestamp,
@@ -23,53 +25,70 @@ pub(super) struct Manifest {
     pub release: String,
     pub cluster: Cluster,
     pub keys: Keys,
+    /// Whether volumes follow the snapshot.
+    #[serde(default)]
+    pub has_volumes: bool,
 }
 
 /// An archive whose checksums, configuration and keys have been checked.
 pub(super) struct Archive {
+    /// A file or an `s3://` URL.
     pub path: PathBuf,
     pub manifest: Manifest,
     /// The archive's SHA-256, which identifies it.
     pub sum: String,
+    pub volumes: Vec<Entry>,
     file: File,
+    identities: Identities,
 }
 
-/// Writes an archive. `fill` supplies the snapshot.
-pub(super) fn write(
-    out: impl Write,
-    manifest: &Manifest,
-    fill: impl FnOnce(&mut dyn Write) -> Result<()>,
-) -> Result<()> {
-    framing::write(out, &serde_json::to_string(manifest)?, fill)
-}
-
-/// Reads the manifest alone, without checking the archive.
+/// Reads the manifest of an unencrypted archive, without checking the rest.
 pub(super) fn manifest(path: &Path) -> Result<Manifest> {
-    let read = || parse_manifest(&framing::open(File::open(path)?)?.0);
+    let read = || parse_manifest(&framing::open(Identities::default().open(&File::open(path)?)?)?.0);
     read().with_context(|| format!("cannot use {}", path.display()))
 }
 
 impl Archive {
     /// Opens an archive and verifies all of it.
-    pub(super) fn open(path: &Path) -> Result<Self> {
-        Self::check(path).with_context(|| format!("cannot use {}", path.display()))
+    pub(super) fn open(path: &Path, identities: Identities) -> Result<Self> {
+        let open = || {
+            ensure!(path.metadata()?.is_file(), "it is not a regular file");
+            Ok(File::open(path)?)
+        };
+        Self::from_file(open().with_context(|| format!("cannot use {}", path.display()))?, path, identities)
+    }
+
+    /// Verifies all of `file`, which is the archive at `path` or a copy.
+    pub(super) fn from_file(file: File, path: &Path, identities: Identities) -> Result<Self> {
+        Self::check(file, path, identities).with_context(|| format!("cannot use {}", path.display()))
     }
 
     /// The store's snapshot, from its beginning.
     pub(super) fn snapshot(&self) -> Result<impl Read> {
-        Ok(framing::open(&self.file)?.1)
+        Ok(framing::open(self.identities.open(&self.file)?)?.1)
     }
 
-    fn check(path: &Path) -> Result<Self> {
-        ensure!(path.metadata()?.is_file(), "it is not a regular file");
-        let file = File::open(path)?;
-        let sum = crate::text::hex(&framing::check(&file)?);
-        let (manifest, snapshot) = framing::open(&file)?;
+    /// The volumes' sections, from their beginning.
+    pub(super) fn volume_sections(&self) -> Result<impl BufRead> {
+        let (_, mut snapshot) = framing::open(self.identities.open(&self.file)?)?;
+        io::copy(&mut snapshot, &mut io::sink())?;
+        Ok(snapshot.into_inner().into_inner())
+    }
+
+    fn check(file: File, path: &Path, identities: Identities) -> Result<Self> {
+        let sum = crate::text::hex(&framing::check(identities.open(&file)?)?);
+        let (manifest, snapshot) = framing::open(identities.open(&file)?)?;
         let manifest = parse_manifest(&manifest)?;
         manifest.cluster.config.validate().context("its configuration is invalid")?;
         CAS.iter().try_for_each(|name| manifest.keys.ca(name).map(drop))?;
         framing::check_snapshot(snapshot)?;
-        Ok(Self { path: path.to_owned(), manifest, sum, file })
+        let mut archive =
+            Self { path: path.to_owned(), manifest, sum, volumes: Vec::new(), file, identities };
+        if archive.manifest.has_volumes {
+            let entries = volumes::read_sections(&mut archive.volume_sections()?, &mut |_, _| {});
+            archive.volumes = entries.context("its volumes are damaged")?;
+        }
+        Ok(archive)
     }
 }
 

@@ -1,5 +1,5 @@
 //! The archive's framing: the line `windlass-backup VERSION`, one gzip stream of a line of JSON and the store's
-//! snapshot, and the SHA-256 of all that.
+//! snapshot, in version 2 the volumes, and the SHA-256 of all that.
 
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
@@ -11,12 +11,19 @@ use sha2::{Digest, Sha256};
 
 const TAG: &str = "windlass-backup ";
 /// Also covers the formats of the record and the keys in the manifest.
-const VERSION: u64 = 1;
+pub(super) const VERSION: u64 = 2;
+/// Earlier releases can restore an archive without volumes.
+const VERSION_WITHOUT_VOLUMES: u64 = 1;
 const SNAPSHOT_TAG: &[u8; 6] = b"wlsnap";
 /// Bytes of a SHA-256.
 const CHECKSUM_BYTES: usize = 32;
 const MAX_FIRST_LINE: u64 = 64;
 const MAX_MANIFEST: u64 = 16 << 20;
+/// The context of a read error, which is how an encrypted archive shows damage.
+const UNREADABLE: &str = "the archive is damaged or incomplete";
+
+/// The decompressed manifest and snapshot. After their end, the innermost reader is at the volumes.
+pub(super) type Body<R> = BufReader<GzDecoder<BufReader<R>>>;
 
 /// Writes an archive with this line of JSON. `fill` supplies the snapshot.
 pub(super) fn write(
@@ -24,13 +31,25 @@ pub(super) fn write(
     manifest: &str,
     fill: impl FnOnce(&mut dyn Write) -> Result<()>,
 ) -> Result<()> {
+    write_version(VERSION_WITHOUT_VOLUMES, out, manifest, fill, |_| Ok(()))
+}
+
+/// As [`write`], followed by what `append` supplies.
+pub(super) fn write_version(
+    version: u64,
+    out: impl Write,
+    manifest: &str,
+    fill: impl FnOnce(&mut dyn Write) -> Result<()>,
+    append: impl FnOnce(&mut dyn Write) -> Result<()>,
+) -> Result<()> {
     let mut hashing = HashingWriter { out, sum: Sha256::new() };
-    writeln!(hashing, "{TAG}{VERSION}")?;
+    writeln!(hashing, "{TAG}{version}")?;
     let mut body = GzEncoder::new(hashing, Compression::fast());
     writeln!(body, "{manifest}")?;
     fill(&mut body)?;
-    let HashingWriter { mut out, sum } = body.finish()?;
-    Ok(out.write_all(&sum.finalize())?)
+    let mut hashing = body.finish()?;
+    append(&mut hashing)?;
+    Ok(hashing.out.write_all(&hashing.sum.finalize())?)
 }
 
 /// Checks the version and the checksum of the whole archive, and returns that checksum.
@@ -38,11 +57,13 @@ pub(super) fn check(mut file: impl Read + Seek) -> Result<Vec<u8>> {
     // The version comes first: a newer one may have another checksum.
     body(&mut file)?;
     file.rewind()?;
-    trailing_sum(file)?.context("the archive is damaged or incomplete: its checksum does not match")
+    trailing_sum(file)
+        .context(UNREADABLE)?
+        .context("the archive is damaged or incomplete: its checksum does not match")
 }
 
 /// Returns the manifest's line, and a reader of the snapshot that follows it.
-pub(super) fn open(file: impl Read + Seek) -> Result<(Vec<u8>, impl Read)> {
+pub(super) fn open<R: Read + Seek>(file: R) -> Result<(Vec<u8>, Body<R>)> {
     let (mut body, mut line) = (body(file)?, Vec::new());
     body.by_ref().take(MAX_MANIFEST).read_until(b'\n', &mut line).context("the archive is damaged")?;
     Ok((line, body))
@@ -58,10 +79,10 @@ pub(super) fn check_snapshot(mut snapshot: impl Read) -> Result<()> {
 }
 
 /// Checks the first line, and decompresses what follows.
-fn body(mut file: impl Read + Seek) -> Result<impl BufRead> {
+fn body<R: Read + Seek>(mut file: R) -> Result<Body<R>> {
     file.rewind()?;
     let (mut reader, mut line) = (BufReader::new(file), Vec::new());
-    reader.by_ref().take(MAX_FIRST_LINE).read_until(b'\n', &mut line)?;
+    reader.by_ref().take(MAX_FIRST_LINE).read_until(b'\n', &mut line).context(UNREADABLE)?;
     let version = String::from_utf8_lossy(&line).strip_prefix(TAG).and_then(|rest| rest.trim().parse().ok());
     let version: u64 =
         version.context("it is not an archive of `wladm backup`, or its beginning is damaged")?;

@@ -14,9 +14,12 @@ use proto::etcd::{RangeRequest, SnapshotRequest};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::archive::{self, Archive, Manifest};
-use super::catalog;
+use super::archive::{Archive, Manifest};
+use super::blocking::detached;
+use super::catalog::{self, INCOMPLETE, Name, VOLUMES};
 use super::store_binary::{self, StoreBinary};
+use super::volumes::{self, Entry, Transfers};
+use super::{encryption, framing};
 use crate::node::{Host, members};
 
 const PARTIAL_PREFIX: &str = ".wladm-backup-";
@@ -27,14 +30,25 @@ const MAX_QUEUED_CHUNKS: usize = 4;
 /// A chunk holds up to 256 KiB and one more value.
 const MAX_CHUNK_BYTES: usize = 64 << 20;
 
+/// A new archive.
+pub(super) struct Saved {
+    pub path: PathBuf,
+    pub volumes: Vec<Entry>,
+}
+
 /// Writes a verified archive into the configured directory of a control plane. It holds every write that was
 /// acknowledged before the call. `reason` becomes part of its name.
 pub(crate) async fn create(host: &Host, reason: &str) -> Result<PathBuf> {
-    from_store(host, reason, None).await
+    Ok(from_store(host, reason, None, None).await?.path)
 }
 
-/// As [`create`], but to `output` if that is given.
-pub(super) async fn from_store(host: &Host, reason: &str, output: Option<&Path>) -> Result<PathBuf> {
+/// As [`create`], but to `output` if that is given, and with the volumes that `transfers` can fetch.
+pub(super) async fn from_store(
+    host: &Host,
+    reason: &str,
+    output: Option<&Path>,
+    transfers: Option<Transfers>,
+) -> Result<Saved> {
     store_binary::ensure_windlass(host)?;
     let draft = PartialArchive::new(host, reason, output)?;
     let (keys, channel) = (draft.manifest.keys.clone(), members::channel(host, &host.machine)?);
@@ -46,8 +60,8 @@ pub(super) async fn from_store(host: &Host, reason: &str, output: Option<&Path>)
     )?;
 
     let (send, mut chunks) = mpsc::channel::<Result<proto::etcd::SnapshotResponse>>(MAX_QUEUED_CHUNKS);
-    let writer = tokio::task::spawn_blocking(move || {
-        draft.write(|out| {
+    let writer = detached(move || {
+        draft.write(transfers, |out| {
             while let Some(chunk) = chunks.blocking_recv() {
                 out.write_all(&chunk?.blob)?;
             }
@@ -71,7 +85,7 @@ pub(super) async fn from_store(host: &Host, reason: &str, output: Option<&Path>)
         let _ = send.send(Err(error)).await;
     }
     drop(send);
-    writer.await?
+    writer.await
 }
 
 /// An archive that is being written. Dropping it removes the temporary file.
@@ -79,6 +93,8 @@ pub(super) struct PartialArchive {
     host: Host,
     manifest: Manifest,
     path: PathBuf,
+    /// `None` if the user chose the file's name.
+    name: Option<Name>,
     partial: PathBuf,
     /// Locked, which distinguishes it from the file of a killed run.
     file: File,
@@ -94,13 +110,14 @@ impl PartialArchive {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: host.cluster.clone(),
             keys: host.keys()?,
+            has_volumes: false,
         };
-        let name = catalog::name(host, manifest.created, reason);
+        let name = Name::new(host, manifest.created, reason)?;
         let is_directory = |path: &Path| path.is_dir() || path.to_string_lossy().ends_with('/');
         let path = std::path::absolute(match output {
-            Some(directory) if is_directory(directory) => directory.join(name),
+            Some(directory) if is_directory(directory) => directory.join(name.to_string()),
             Some(file) => file.to_owned(),
-            None => catalog::directory(host).join(name),
+            None => catalog::directory(host).join(name.to_string()),
         })?;
         ensure!(output.is_none_or(|path| path != "-"), "an archive is read back, so it needs a file");
         ensure!(
@@ -117,24 +134,61 @@ impl PartialArchive {
             file.lock().map(|()| file)
         };
         let file = begin().with_context(|| format!("cannot write to {}", directory.display()))?;
-        Ok(Self { host: host.clone(), manifest, path, partial, file })
+        let name = output.is_none_or(is_directory).then_some(name);
+        Ok(Self { host: host.clone(), manifest, path, name, partial, file })
     }
 
-    /// Completes the archive with the snapshot that `fill` supplies, and returns its path. Blocks.
-    pub(super) fn write(self, fill: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<PathBuf> {
+    /// Creates the temporary file for an unencrypted archive. If archives are meant to be encrypted, it avoids the
+    /// configured directory, which may be shared.
+    pub(super) fn unencrypted(host: &Host, reason: &str) -> Result<Self> {
+        let mut writer = host.clone();
+        if !host.cluster.config.backup.recipients.is_empty() {
+            writer.cluster.config.backup = Default::default();
+        }
+        let mut draft = Self::new(&writer, reason, None)?;
+        draft.manifest.cluster = host.cluster.clone();
+        Ok(draft)
+    }
+
+    /// Completes the archive with the snapshot that `fill` supplies, and the volumes. Blocks.
+    pub(super) fn write(
+        mut self,
+        transfers: Option<Transfers>,
+        fill: impl FnOnce(&mut dyn Write) -> Result<()>,
+    ) -> Result<Saved> {
+        self.manifest.has_volumes = transfers.is_some();
         let write = || {
-            archive::write(&self.file, &self.manifest, fill)?;
+            let manifest = serde_json::to_string(&self.manifest)?;
+            let identities =
+                encryption::write(&self.file, &self.host.cluster.config.backup, |out| match transfers {
+                    None => framing::write(out, &manifest, fill),
+                    Some(transfers) => {
+                        framing::write_version(framing::VERSION, out, &manifest, fill, |out| {
+                            volumes::save_all(transfers, out, &self.file)
+                        })
+                    }
+                })?;
             self.file.sync_all()?;
-            let archive = Archive::open(&self.partial)?;
+            let archive = Archive::open(&self.partial, identities)?;
             match StoreBinary::find(Some(&self.host)) {
                 Ok(binary) => binary.verify(&archive).map(|_summary| ())?,
                 Err(error) => eprintln!("warning: only the archive's checksums are verified: {error:#}"),
             }
-            fs::rename(&self.partial, &self.path)?;
-            anyhow::Ok(File::open(self.path.parent().unwrap_or(Path::new("/")))?.sync_all()?)
+            let path = self.final_path(&archive.volumes);
+            fs::rename(&self.partial, &path)?;
+            File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
+            anyhow::Ok(Saved { path, volumes: archive.volumes })
         };
-        write().with_context(|| format!("cannot write {}", self.path.display()))?;
-        Ok(self.path.clone())
+        write().with_context(|| format!("cannot write {}", self.path.display()))
+    }
+
+    /// The path, with a name that says whether the archive has all volumes.
+    fn final_path(&self, entries: &[Entry]) -> PathBuf {
+        let Some(mut name) = self.name.clone().filter(|_| self.manifest.has_volumes) else {
+            return self.path.clone();
+        };
+        name.reason += if volumes::failures(entries).is_some() { INCOMPLETE } else { VOLUMES };
+        self.path.with_file_name(name.to_string())
     }
 }
 

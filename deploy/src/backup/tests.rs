@@ -5,16 +5,19 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use age::secrecy::ExposeSecret;
 use anyhow::{Result, bail};
 use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use super::archive::{self, Archive, Manifest};
-use super::catalog::{self, SCHEDULED};
+use super::archive::{Archive, Manifest};
+use super::catalog::{self, Name, SCHEDULED};
+use super::encryption::{self, Identities};
+use super::framing;
 use super::save::PartialArchive;
-use super::schedule::due;
 use crate::config::Component;
+use crate::health::backups::Series;
 use crate::machine::PKI;
 use crate::node::Host;
 use crate::node::data_directory::DataDirectory;
@@ -42,9 +45,15 @@ fn encoded(host: &Host, snapshot: &[u8]) -> Vec<u8> {
         release: "0.1.0".to_owned(),
         cluster: host.cluster.clone(),
         keys: host.keys().unwrap(),
+        has_volumes: false,
     };
     let mut bytes = Vec::new();
-    archive::write(&mut bytes, &manifest, |out| Ok(out.write_all(snapshot)?)).unwrap();
+    framing::write(
+        &mut bytes,
+        &serde_json::to_string(&manifest).unwrap(),
+        |out| Ok(out.write_all(snapshot)?),
+    )
+    .unwrap();
     bytes
 }
 
@@ -53,7 +62,7 @@ fn open(host: &Host, bytes: &[u8]) -> Result<Archive> {
     // Unlinked first: ext4 flushes a file that is truncated and written again.
     let _ = fs::remove_file(&path);
     fs::write(&path, bytes).unwrap();
-    Archive::open(&path)
+    Archive::open(&path, Identities::default())
 }
 
 fn rejection(host: &Host, bytes: &[u8]) -> String {
@@ -72,9 +81,78 @@ fn at(hour: i64) -> Timestamp {
 }
 
 fn plant(host: &Host, hour: i64, reason: &str) -> PathBuf {
-    let path = catalog::directory(host).join(catalog::name(host, at(hour), reason));
+    let path = Name::new(host, at(hour), reason).unwrap().path(host);
     crate::files::write_secret(&path, "archive").unwrap();
     path
+}
+
+fn prune(host: &Host, verified: &Path) -> Result<()> {
+    let name = Name::parse(verified.file_name().unwrap().to_str().unwrap()).unwrap();
+    catalog::prune(host, &name, host.cluster.config.backup.keep)
+}
+
+fn due(host: &Host, now: Timestamp) -> Result<Timestamp> {
+    Series::State.policy(host, "cp1").unwrap().due(host, now)
+}
+
+/// Makes a new key the only recipient, and returns its file, saved as on Windows.
+fn encrypt(host: &mut Host) -> [PathBuf; 1] {
+    let (key, path) = (age::pq::Identity::generate(), host.path("key.txt"));
+    host.cluster.config.backup.recipients = vec![key.to_public().to_string()];
+    fs::write(&path, format!("\u{feff}# a comment\r\n{} \r\n", key.to_string().expose_secret())).unwrap();
+    [path]
+}
+
+#[test]
+fn an_encrypted_archive_opens_only_whole_and_with_a_recipients_key() {
+    let ((_root, mut host), (_other_root, mut other)) = (host(), host());
+    let (key, wrong) = (encrypt(&mut host), encrypt(&mut other));
+    let (plain, mut bytes, path) = (encoded(&host, &snapshot(500)), Vec::new(), host.path("archive"));
+    assert!(plain.starts_with(b"windlass-backup 1\n"), "earlier releases read only version 1");
+    let ephemeral =
+        encryption::write(&mut bytes, &host.cluster.config.backup, |out| Ok(out.write_all(&plain)?));
+    fs::write(&path, &bytes).unwrap();
+    for identities in [ephemeral, Identities::read(&key)] {
+        assert_eq!(Archive::open(&path, identities.unwrap()).unwrap().manifest.cluster, host.cluster);
+    }
+    let whole = bytes.len();
+    for (length, key, expected) in [
+        (whole, &[][..], "it is encrypted"),
+        (whole, &wrong, "not encrypted to any key"),
+        (whole - 1, &key, "damaged"),
+        (100, &key, "damaged"),
+    ] {
+        fs::write(&path, &bytes[..length]).unwrap();
+        let error = format!("{:#}", Archive::open(&path, Identities::read(key).unwrap()).err().unwrap());
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn turning_encryption_on_makes_a_backup_due_and_keeps_retention_within_the_cluster() {
+    let ((_root, mut host), (_other_root, mut earlier)) = (host(), host());
+    host.cluster.config.backup.keep = 1;
+    let plain = plant(&host, 1, SCHEDULED);
+    encrypt(&mut host);
+    encrypt(&mut earlier);
+    assert_eq!(due(&host, at(2)).unwrap(), at(2));
+    let foreign = Name::new(&earlier, at(0), SCHEDULED).unwrap().path(&host);
+    fs::write(&foreign, "archive").unwrap();
+    let paths = [foreign, plain, plant(&host, 2, SCHEDULED), plant(&host, 3, SCHEDULED)];
+    prune(&host, &paths[3]).unwrap();
+    assert_eq!(paths.map(|path| path.exists()), [true, false, false, true]);
+}
+
+#[test]
+fn an_archive_that_lacks_volumes_displaces_no_complete_one_and_is_repeated_sooner() {
+    let (_root, mut host) = host();
+    (host.cluster.config.backup.keep, host.cluster.config.backup.volumes) = (1, Some(Default::default()));
+    let policy = Series::Volumes.policy(&host, "cp1").unwrap();
+    let complete = [plant(&host, 0, "scheduled-volumes"), plant(&host, 1, SCHEDULED)];
+    assert_eq!(policy.due(&host, at(2)).unwrap(), at(24));
+    prune(&host, &plant(&host, 24, "scheduled-incomplete")).unwrap();
+    assert_eq!((policy.due(&host, at(25)).unwrap(), due(&host, at(25)).unwrap()), (at(30), at(13)));
+    assert!(complete.iter().all(|path| path.exists()));
 }
 
 #[test]
@@ -113,16 +191,16 @@ fn an_intact_archive_of_a_bad_snapshot_is_rejected() {
 #[test]
 fn a_newer_format_is_rejected_by_name() {
     let (_root, host) = host();
-    let error = rejection(&host, b"windlass-backup 2\nanything");
-    assert!(error.contains("backup format version 2 is newer") && !error.contains("damaged"), "{error}");
+    let error = rejection(&host, b"windlass-backup 3\nanything");
+    assert!(error.contains("backup format version 3 is newer") && !error.contains("damaged"), "{error}");
 }
 
 #[test]
 fn a_failed_backup_leaves_nothing_and_replaces_nothing() {
     let (_root, host) = host();
     let draft = || PartialArchive::new(&host, "manual", None).unwrap();
-    assert!(draft().write(|_| bail!("the store went away")).is_err());
-    assert!(draft().write(|out| Ok(out.write_all(&snapshot(500)[..400])?)).is_err());
+    assert!(draft().write(None, |_| bail!("the store went away")).is_err());
+    assert!(draft().write(None, |out| Ok(out.write_all(&snapshot(500)[..400])?)).is_err());
     assert_eq!(names(&catalog::directory(&host)), [""; 0]);
     let existing = plant(&host, 0, "manual");
     assert!(PartialArchive::new(&host, "manual", Some(&existing)).is_err());
@@ -149,11 +227,11 @@ fn retention_removes_only_the_oldest_scheduled_archives_of_this_host() {
     other.machine.name = "cp1-b".to_owned();
     let foreign = [plant(&host, 0, "manual"), plant(&host, 0, "upgrade"), plant(&other, 0, SCHEDULED)];
     let own = [1, 2, 3, 4].map(|hour| plant(&host, hour, SCHEDULED));
-    catalog::prune(&host, &own[3]).unwrap();
+    prune(&host, &own[3]).unwrap();
     assert_eq!(own.each_ref().map(|path| path.exists()), [false, false, true, true]);
 
     let after_the_clock_was_set_back = plant(&host, -5, SCHEDULED);
-    catalog::prune(&host, &after_the_clock_was_set_back).unwrap();
+    prune(&host, &after_the_clock_was_set_back).unwrap();
     assert!(after_the_clock_was_set_back.exists() && own[3].exists() && !own[2].exists());
     assert!(foreign.iter().all(|path| path.exists()));
 }
@@ -167,7 +245,7 @@ fn retention_spares_the_archives_of_an_earlier_cluster_of_the_same_name() {
         fs::write(&path, encoded(writer, &snapshot(10))).unwrap();
         path
     });
-    catalog::prune(&host, &paths[2]).unwrap();
+    prune(&host, &paths[2]).unwrap();
     assert_eq!(paths.map(|path| path.exists()), [true, false, true]);
 }
 

@@ -6,6 +6,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::archive::Archive;
+use crate::backup::source::as_s3_url;
 use crate::files;
 use crate::format::Format;
 use crate::machine::{ETC, Machine};
@@ -50,8 +51,9 @@ impl Journal {
     ) -> Self {
         // Old data that is half moved must end up in one place.
         let half_moved = earlier.filter(|earlier| earlier.stage == Stage::Started);
+        let absolute = std::path::absolute(&archive.path).ok().filter(|_| as_s3_url(&archive.path).is_none());
         Self {
-            archive: std::path::absolute(&archive.path).unwrap_or_else(|_| archive.path.clone()),
+            archive: absolute.unwrap_or_else(|| archive.path.clone()),
             sum: archive.sum.clone(),
             is_local,
             former,

@@ -16,8 +16,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::archive::Archive;
+use super::encryption::Identities;
 use super::save::PartialArchive;
+use super::source::SourceArgs;
 use super::store_binary::{self, StoreBinary};
+use super::volumes::{self, Transfers, VolumeArgs};
 use crate::address::reconnect;
 use crate::commands::setup::{self, HostArgs};
 use crate::config::Component;
@@ -38,7 +41,8 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("source").required(true).args(["file", "from_local_data", "reconnect"])))]
 pub struct RestoreArgs {
-    /// An archive of `wladm backup`. This host becomes the only control plane, with the archive's state.
+    /// An archive of `wladm backup`: a file or an s3:// URL. This host becomes the only control plane, with the
+    /// archive's state.
     file: Option<PathBuf>,
     /// After the other control planes are lost, continue alone with this control plane's own data.
     #[arg(long)]
@@ -49,18 +53,34 @@ pub struct RestoreArgs {
     /// Do not ask before replacing a control plane's data.
     #[arg(long, short)]
     yes: bool,
+    /// Restore only the archive's local volumes, into the running cluster.
+    #[arg(long, conflicts_with_all = ["from_local_data", "reconnect", "name", "address", "bin_dir", "store"])]
+    volumes: bool,
+    #[command(flatten)]
+    selection: VolumeArgs,
+    #[command(flatten)]
+    reader: SourceArgs,
     #[command(flatten)]
     host: HostArgs,
 }
 
 /// Restores the cluster, or completes what an earlier run began.
 pub async fn restore(args: RestoreArgs) -> Result<()> {
+    ensure!(
+        args.file.is_some() || args.reader == SourceArgs::default(),
+        "--identity and --s3-endpoint need an archive"
+    );
+    ensure!(
+        args.volumes || args.selection == VolumeArgs::default(),
+        "--claim, --to-node and --overwrite need --volumes"
+    );
     let _lock = node::lock()?;
     let mut progress = Progress::new(args.host.timeout);
     if let Some(address) = args.reconnect {
         return reconnect::run(address, progress).await;
     }
     let mut plan = match &args.file {
+        Some(file) if args.volumes => return restore_volumes(file, &args, progress).await,
         Some(file) => from_archive(file, &args, &mut progress).await?,
         None => from_local_data(&args, &mut progress).await?,
     };
@@ -68,12 +88,32 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
         anyhow!("{error:#}{}\nRun the command again to go on.", plan.host.supervisor.diagnosis())
     })?;
     drop(progress);
+    if plan.journal.is_local && !plan.host.cluster.config.backup.recipients.is_empty() {
+        // It is not encrypted.
+        crate::files::remove(&plan.archive.path)?;
+    }
     report(&plan)
+}
+
+async fn restore_volumes(file: &Path, args: &RestoreArgs, mut progress: Progress) -> Result<()> {
+    ensure!(
+        Host::find(Path::new("/"))?.is_some(),
+        "--volumes needs a running cluster: restore without it first, and join the workers"
+    );
+    let host = Host::open_control_plane()?;
+    progress.show("Verifying the archive");
+    let archive = args.reader.open(file).await?;
+    ensure!(archive.manifest.has_volumes, "the archive has no volumes: it was written without --volumes");
+    drop(progress);
+    let idle_timeout = Duration::from_secs(args.host.timeout.timeout);
+    let transfers = Transfers::listen(&host, host.connect().await?, idle_timeout).await?;
+    let selection = args.selection.clone();
+    super::blocking::detached(move || volumes::restore_all(transfers, &archive, &selection)).await
 }
 
 async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) -> Result<RestorePlan> {
     progress.show("Verifying the archive");
-    let archive = Archive::open(file)?;
+    let archive = args.reader.open(file).await?;
     let (cluster, created) = (&archive.manifest.cluster, archive.manifest.created);
     let present = Host::find(Path::new("/"))?;
     let mut host = match &present {
@@ -124,7 +164,9 @@ async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<
     store_binary::ensure_windlass(&host)?;
     let binary = StoreBinary::find(Some(&host))?;
     let (archive, journal) = match Journal::find(&host)? {
-        Some(journal) if journal.is_local => (Archive::open(&journal.archive)?, journal),
+        Some(journal) if journal.is_local => {
+            (Archive::open(&journal.archive, Identities::default())?, journal)
+        }
         Some(Journal { archive, stage: Stage::Started | Stage::Emptied, .. }) => {
             anyhow::bail!("a restore was interrupted: complete it with `wladm restore {}`", archive.display())
         }
@@ -145,12 +187,15 @@ async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<
     Ok(RestorePlan { host, archive, binary, revision, journal })
 }
 
-/// Archives the local member's data. The member stays stopped, unless that fails.
+/// Archives the local member's data. The member stays stopped, unless that fails. The archive is not encrypted, as
+/// an interrupted restore must read it again without a key.
 fn export(host: &Host, binary: &StoreBinary) -> Result<Archive> {
-    let draft = PartialArchive::new(host, "local-data", None)?;
+    let draft = PartialArchive::unencrypted(host, "local-data")?;
     node::hardened::write_files(host)?;
     host.supervisor.retain(|name| name != Component::Store.name())?;
-    let archive = draft.write(|out| binary.export(host, out)).and_then(|path| Archive::open(&path));
+    let archive = draft
+        .write(None, |out| binary.export(host, out))
+        .and_then(|saved| Archive::open(&saved.path, Identities::default()));
     if archive.is_err() {
         host.supervisor.start(&[services::component(host, Component::Store)])?;
     }
@@ -236,6 +281,12 @@ fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan) -> Result<()
         println!("\nNo longer in the cluster: {}.", comma_separated(lost));
         println!("If such a host comes back, run `wladm reset --force` on it at once.");
         println!("To add control planes: wladm token create --control-plane");
+    }
+    if !archive.volumes.is_empty() {
+        println!(
+            "\nThe volumes are not restored yet. Once their nodes have joined, run, with --identity if needed:"
+        );
+        println!("  wladm restore --volumes {}", archive.path.display());
     }
     Ok(())
 }

@@ -1,0 +1,200 @@
+//! A volume on its node's disk, in the kubelet's layout: the directory `NAME`, on which a sized volume has its image
+//! `NAME.img` mounted. A restore always leaves a plain directory, which the kubelet imports into a new image.
+
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
+
+use super::transfer::Restored;
+use super::tree::{self, Stats};
+use super::volume::Volume;
+use crate::config::Component;
+use crate::node::data_directory::aside_name;
+use crate::node::{Host, services};
+
+const STAGING: &str = ".restoring";
+
+/// Writes a volume's tree. A missing directory or an unmounted image is an error, never an empty volume.
+pub(super) fn read(volume: &Volume, out: &mut dyn Write) -> Result<Stats> {
+    let path = volume.path();
+    ensure_provisioned(path, volume)?;
+    // While it is open, the image cannot be unmounted.
+    let root = File::open(path.join(".")).with_context(|| format!("cannot read {}", path.display()))?;
+    let before = root.metadata()?;
+    let needs_mount = image(path).try_exists()? || is_bare_mount_point(volume, &before);
+    ensure!(
+        !needs_mount || is_mounted(path, &before)?,
+        "{} is missing or not mounted: see the kubelet's log",
+        image(path).display()
+    );
+    let stats = tree::pack(path, Timestamp::now(), out)?;
+    let is_same =
+        path.metadata().is_ok_and(|after| (after.dev(), after.ino()) == (before.dev(), before.ino()));
+    ensure!(is_same, "{} was deleted or replaced during the copy", path.display());
+    Ok(stats)
+}
+
+/// Where a volume is restored on this node.
+pub(super) struct Destination<'a> {
+    volume: &'a Volume,
+    path: PathBuf,
+    /// The kubelet's directory of pods.
+    pods: PathBuf,
+    overwrite: bool,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn new(host: &Host, volume: &'a Volume, overwrite: bool) -> Self {
+        let flags = services::component(host, Component::Kubelet).arguments;
+        let flag = |name: &str, default| {
+            host.path(flags.iter().rev().find_map(|flag| flag.strip_prefix(name)).unwrap_or(default))
+        };
+        let path = match volume.node() == Some(&host.machine.name) {
+            true => volume.path().to_owned(),
+            false => flag("--local-volume-dir=", "/var/lib/windlass/volumes").join(volume.name()),
+        };
+        Self { volume, path, pods: flag("--root-dir=", "/var/lib/kubelet").join("pods"), overwrite }
+    }
+
+    /// Whether the volume may be written. Fails if it would be replaced under a pod.
+    pub(super) fn accepts(&self) -> Result<bool> {
+        ensure_provisioned(&self.path, self.volume)?;
+        let has_directory =
+            self.path.try_exists()? && !is_bare_mount_point(self.volume, &self.path.metadata()?);
+        if !has_directory && !image(&self.path).try_exists()? {
+            return Ok(true);
+        }
+        if self.overwrite {
+            self.ensure_unused()?;
+        }
+        Ok(self.overwrite)
+    }
+
+    /// Unpacks the data beside the volume, and renames it into place once it is durable. Pods wait while the directory
+    /// is missing, so none starts on a part of the data.
+    pub(super) fn write(&self, data: &mut dyn Read) -> Result<Restored> {
+        let staging = self.path.with_file_name(STAGING);
+        let mut write = || {
+            process::remove_tree(&staging)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(&staging)?;
+            let disk = File::open(&staging)?;
+            let root = tree::unpack(data, &staging)?;
+            nix::unistd::syncfs(&disk)?;
+            ensure!(self.accepts()?, "it was created meanwhile");
+            let replaced = self.set_aside()?;
+            fs::rename(root, &self.path)?;
+            File::open(staging.join(".."))?.sync_all()?;
+            Ok(Restored { path: self.path.clone(), replaced })
+        };
+        let written = write().with_context(|| format!("cannot write {}", self.path.display()));
+        process::remove_tree(&staging)?;
+        written
+    }
+
+    /// Moves the present directory and image into a new directory, which it returns.
+    fn set_aside(&self) -> Result<Option<PathBuf>> {
+        let (image, aside) = (image(&self.path), self.path.with_file_name(aside_name()));
+        if image.try_exists()? && self.path.try_exists()? && is_mounted(&self.path, &self.path.metadata()?)? {
+            nix::mount::umount(&self.path).context("cannot unmount its image")?;
+        }
+        for path in [&image, &self.path] {
+            if path.try_exists()? {
+                fs::create_dir_all(&aside)?;
+                fs::rename(path, aside.join(path.file_name().unwrap_or_default()))?;
+            }
+        }
+        Ok(aside.exists().then_some(aside))
+    }
+
+    /// The kubelet links `pods/UID/claims/NAME` to each volume of a pod.
+    fn ensure_unused(&self) -> Result<()> {
+        for pod in fs::read_dir(&self.pods).with_context(|| format!("cannot read {}", self.pods.display()))? {
+            let pod = pod?;
+            let links = match fs::read_dir(pod.path().join("claims")) {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                    continue;
+                }
+                links => links?,
+            };
+            let mut targets = links.filter_map(|link| link.ok()?.path().read_link().ok());
+            ensure!(
+                !targets.any(|target| target.starts_with(&self.path)),
+                "the pod with UID {} uses it: scale its workload down, and wait until the pod is gone",
+                pod.file_name().display()
+            );
+        }
+        Ok(())
+    }
+}
+
+fn ensure_provisioned(path: &Path, volume: &Volume) -> Result<()> {
+    let is_valid = path.is_absolute()
+        && volume.name().starts_with("pvc-")
+        && path.file_name() == Some(volume.name().as_ref());
+    ensure!(is_valid, "{} is not a directory of the local provisioner", path.display());
+    Ok(())
+}
+
+fn image(path: &Path) -> PathBuf {
+    path.with_added_extension("img")
+}
+
+/// The kubelet gives the mount point of a sized volume the mode 0.
+fn is_bare_mount_point(volume: &Volume, directory: &Metadata) -> bool {
+    volume.is_sized() && directory.mode() & 0o777 == 0
+}
+
+fn is_mounted(path: &Path, directory: &Metadata) -> Result<bool> {
+    Ok(path.parent().unwrap_or(path).metadata()?.dev() != directory.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_directory_or_an_unmounted_image_is_not_an_empty_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let mut volume = Volume::example(root.path());
+        let (path, is_saved) =
+            (volume.path().to_owned(), |volume: &Volume| read(volume, &mut Vec::new()).is_ok());
+        assert!(!is_saved(&volume));
+        volume.0["spec"]["local"]["fsType"] = "ext4".into();
+        DirBuilder::new().mode(0o0).create(&path).unwrap();
+        assert!(!is_saved(&volume), "the image is lost");
+        fs::remove_dir(&path).and_then(|()| fs::create_dir(&path)).unwrap();
+        assert!(is_saved(&volume), "restored, and not imported yet");
+        fs::write(image(&path), "").unwrap();
+        assert!(!is_saved(&volume));
+    }
+
+    #[test]
+    fn data_is_replaced_only_on_request_by_a_whole_copy_and_not_under_a_pod() {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::example(root.path());
+        let volume = Volume::example(&host.path("/var/lib/windlass/volumes"));
+        let (file, claims, mut data) =
+            (volume.path().join("f"), host.path("/var/lib/kubelet/pods/u/claims"), Vec::new());
+        crate::files::write_public(&file, "saved").unwrap();
+        read(&volume, &mut data).unwrap();
+        fs::write(&file, "newer").unwrap();
+        assert!(!Destination::new(&host, &volume, false).accepts().unwrap());
+
+        let destination = Destination::new(&host, &volume, true);
+        fs::create_dir_all(&claims).unwrap();
+        assert!(destination.write(&mut &data[..data.len() - 1]).is_err());
+        std::os::unix::fs::symlink(volume.path(), claims.join("pvc-1")).unwrap();
+        assert!(format!("{:#}", destination.write(&mut &data[..]).unwrap_err()).contains("UID u uses it"));
+        process::remove_tree(&claims).unwrap();
+        let aside = destination.write(&mut &data[..]).unwrap().replaced.unwrap();
+        assert_eq!(
+            [file, aside.join("pvc-1/f")].map(|path| fs::read_to_string(path).unwrap()),
+            ["saved", "newer"]
+        );
+        assert!(!volume.path().with_file_name(STAGING).exists());
+    }
+}

@@ -1,0 +1,86 @@
+//! A PersistentVolume, as the controller manager's local provisioner writes it.
+
+use std::path::Path;
+
+use client::{Key, Object};
+use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const PROVISIONER: &str = "windlass.dev/local";
+const NODE: &str = "local.windlass.dev/node";
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// The object's JSON, so that a moved volume keeps all its fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Volume(pub Value);
+
+impl Volume {
+    pub(super) fn name(&self) -> &str {
+        self.0["metadata"]["name"].as_str().unwrap_or_default()
+    }
+
+    /// The node that has the data; `None` for another provisioner's volume.
+    pub(super) fn node(&self) -> Option<&str> {
+        let annotations = &self.0["metadata"]["annotations"];
+        annotations[NODE].as_str().filter(|_| annotations["pv.kubernetes.io/provisioned-by"] == PROVISIONER)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        Path::new(self.0["spec"]["local"]["path"].as_str().unwrap_or_default())
+    }
+
+    /// Whether the kubelet keeps the data in a filesystem image.
+    pub(super) fn is_sized(&self) -> bool {
+        self.0["spec"]["local"]["fsType"].as_str().is_some_and(|name| !name.is_empty())
+    }
+
+    /// The bound claim. That of a released volume is gone, and another may have its name.
+    pub(super) fn claim(&self) -> Option<Key> {
+        let claim = Some(&self.0["spec"]["claimRef"]).filter(|_| !self.is_released())?;
+        Some(Key::new(claim["namespace"].as_str()?, claim["name"].as_str()?))
+    }
+
+    /// `NAMESPACE/CLAIM`, or the name of a volume without a claim.
+    pub(super) fn label(&self) -> String {
+        self.claim()
+            .map_or_else(|| self.name().to_owned(), |claim| format!("{}/{}", claim.namespace, claim.name))
+    }
+
+    /// Whether the provisioner is about to delete the data.
+    pub(super) fn is_being_reclaimed(&self) -> bool {
+        self.is_released() && self.0["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+    }
+
+    /// A new object for the same claim, with the data at `path` on `node`.
+    pub(super) fn relocated(&self, node: &Node, path: &Path) -> Self {
+        let mut new = json!({"apiVersion": "v1", "kind": "PersistentVolume", "spec": self.0["spec"]});
+        for field in ["name", "labels", "annotations", "finalizers"] {
+            new["metadata"][field] = self.0["metadata"][field].clone();
+        }
+        let (selector, key, value) =
+            match node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME)) {
+                Some(hostname) => ("matchExpressions", HOSTNAME, hostname.as_str()),
+                None => ("matchFields", "metadata.name", node.name()),
+            };
+        let term = json!({selector: [{"key": key, "operator": "In", "values": [value]}]});
+        new["metadata"]["annotations"][NODE] = node.name().into();
+        new["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+        new["spec"]["local"]["path"] = path.to_string_lossy().into();
+        Self(new)
+    }
+
+    fn is_released(&self) -> bool {
+        self.0["status"]["phase"] == "Released"
+    }
+}
+
+#[cfg(test)]
+impl Volume {
+    /// The volume `pvc-1` of the claim `default/data`, in `directory` on the node `w1`.
+    pub(super) fn example(directory: &Path) -> Self {
+        let annotations = json!({NODE: "w1", "pv.kubernetes.io/provisioned-by": PROVISIONER});
+        let spec = json!({"claimRef": {"namespace": "default", "name": "data"}, "local": {"path": directory.join("pvc-1")}});
+        Self(json!({"metadata": {"name": "pvc-1", "annotations": annotations}, "spec": spec}))
+    }
+}

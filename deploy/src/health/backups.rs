@@ -1,0 +1,115 @@
+//! The state of each control plane's backups, which its agent keeps in a Node annotation for `wladm status`.
+
+use client::Object;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::record::Cluster;
+use crate::config::BuiltIn;
+use crate::node::Host;
+
+const MAX_MESSAGE_CHARS: usize = 1024;
+
+/// The two schedules. They are independent, so that no volume can delay or fail a backup of the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Series {
+    State,
+    Volumes,
+}
+
+impl Series {
+    pub(crate) const ALL: [Self; 2] = [Self::State, Self::Volumes];
+
+    /// The name in messages, and of the Node annotation.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::State => "backup",
+            Self::Volumes => "volume-backup",
+        }
+    }
+
+    /// Whether the configuration has `node` write this series.
+    pub(crate) fn is_written_by(self, cluster: &Cluster, node: &str) -> bool {
+        let position = cluster.control_planes.iter().position(|one| one.name == node);
+        cluster.config.has(BuiltIn::Backups)
+            && match self {
+                Self::State => position.is_some(),
+                Self::Volumes => position == Some(0) && cluster.config.backup.volumes.is_some(),
+            }
+    }
+}
+
+/// The result of a schedule's last round.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Report {
+    due: Timestamp,
+    /// From when the backup is overdue. The reader compares it, so a hung or stopped agent is noticed.
+    deadline: Timestamp,
+    failure: Option<String>,
+}
+
+impl Report {
+    pub(crate) fn new(due: Timestamp, grace: SignedDuration, failure: Option<&str>) -> Self {
+        Self {
+            due,
+            deadline: due.checked_add(grace).unwrap_or(Timestamp::MAX),
+            failure: failure.map(printable),
+        }
+    }
+}
+
+/// The failed and overdue backups of the control planes among `nodes`.
+pub(crate) fn problems(host: &Host, nodes: &[Node], now: Timestamp) -> Vec<String> {
+    let problem = |node: &Node, series: Series| {
+        let annotations = node.metadata.annotations.as_ref();
+        let text = annotations
+            .filter(|_| series.is_written_by(&host.cluster, node.name()))?
+            .get(&annotation(series))?;
+        let state = match serde_json::from_str(text) {
+            Ok(Report { failure: Some(failure), .. }) => format!("failed: {}", printable(&failure)),
+            Ok(Report { due, deadline, .. }) if deadline < now => {
+                format!("is overdue since {due:.0}: see the agent's log there")
+            }
+            Ok(_) => return None,
+            Err(_) => format!("is unknown: the annotation {} is malformed", annotation(series)),
+        };
+        Some(format!("the scheduled {} of {} {state}", series.name(), node.name()))
+    };
+    nodes.iter().flat_map(|node| Series::ALL.map(|series| problem(node, series))).flatten().collect()
+}
+
+/// Bounds a message from another host, and makes it safe for a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().take(MAX_MESSAGE_CHARS).map(|one| if one.is_control() { ' ' } else { one }).collect()
+}
+
+/// The name of the annotation with the series' [`Report`].
+pub(crate) fn annotation(series: Series) -> String {
+    format!("windlass.dev/{}", series.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_control_planes_failed_or_overdue_backup_is_a_problem() {
+        let mut host = Host::example("/nonexistent".as_ref());
+        let found = |host: &Host, name: &str, failure, second| {
+            let report = Report::new(Timestamp::UNIX_EPOCH, SignedDuration::from_secs(60), failure);
+            let annotations = json!({"windlass.dev/backup": serde_json::to_string(&report).unwrap()});
+            let node =
+                serde_json::from_value(json!({"metadata": {"name": name, "annotations": annotations}}));
+            problems(host, &[node.unwrap()], Timestamp::from_second(second).unwrap()).concat()
+        };
+        assert_eq!(found(&host, "cp1", None, 60), "");
+        assert!(found(&host, "cp1", None, 61).contains("overdue since 1970-01-01T00:00:00Z"));
+        assert_eq!(found(&host, "cp1", Some("no\nspace"), 0), "the scheduled backup of cp1 failed: no space");
+        assert_eq!(found(&host, "worker1", Some("no space"), 61), "");
+        host.cluster.config.disable.insert(BuiltIn::Backups);
+        assert_eq!(found(&host, "cp1", Some("no space"), 61), "");
+    }
+}
