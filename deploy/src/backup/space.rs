@@ -5,7 +5,7 @@ use std::io;
 
 use nix::sys::statvfs::fstatvfs;
 
-/// A tenth of a filesystem stays free, which is the kubelet's default eviction threshold, but at most this.
+/// A tenth of a filesystem stays free, but at most this.
 const MAX_RESERVED_BYTES: u64 = 4 << 30;
 
 /// Fails if the filesystem of `file` has only its reserve left.

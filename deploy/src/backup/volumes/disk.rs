@@ -17,6 +17,8 @@ use crate::node::data_directory::aside_name;
 use crate::node::{Host, services};
 
 const STAGING: &str = ".restoring";
+/// The prefix of a directory that the kubelet has copied into an image, and not yet removed.
+const IMPORTED: &str = ".imported-";
 
 /// Writes a volume's tree. A missing directory or an unmounted image is an error, never an empty volume.
 pub(super) fn read(volume: &Volume, out: &mut dyn Write) -> Result<Stats> {
@@ -65,7 +67,7 @@ impl<'a> Destination<'a> {
         ensure_provisioned(&self.path, self.volume)?;
         let has_directory =
             self.path.try_exists()? && !is_bare_mount_point(self.volume, &self.path.metadata()?);
-        if !has_directory && !image(&self.path).try_exists()? {
+        if !has_directory && !image(&self.path).try_exists()? && !self.sibling(IMPORTED).try_exists()? {
             return Ok(true);
         }
         if self.overwrite {
@@ -84,6 +86,7 @@ impl<'a> Destination<'a> {
             let disk = File::open(&staging)?;
             let root = tree::unpack(data, &staging)?;
             nix::unistd::syncfs(&disk)?;
+            let _lock = self.volume.is_sized().then(|| self.lock()).transpose()?;
             ensure!(self.accepts()?, "it was created meanwhile");
             let replaced = self.set_aside()?;
             fs::rename(root, &self.path)?;
@@ -95,13 +98,28 @@ impl<'a> Destination<'a> {
         written
     }
 
-    /// Moves the present directory and image into a new directory, which it returns.
+    /// Keeps the kubelet from importing, mounting or growing a sized volume while the file is open.
+    fn lock(&self) -> Result<File> {
+        let file = File::create(self.sibling(".lock-"))?;
+        file.lock()?;
+        Ok(file)
+    }
+
+    fn sibling(&self, prefix: &str) -> PathBuf {
+        self.path.with_file_name(format!("{prefix}{}", self.volume.name()))
+    }
+
+    /// Moves the present directory, image and the kubelet's unfinished work into a new directory, which it returns.
     fn set_aside(&self) -> Result<Option<PathBuf>> {
+        let unfinished = [self.sibling(IMPORTED), image(&self.sibling(".new-")), self.sibling(".growing-")];
         let (image, aside) = (image(&self.path), self.path.with_file_name(aside_name()));
-        if image.try_exists()? && self.path.try_exists()? && is_mounted(&self.path, &self.path.metadata()?)? {
+        if self.volume.is_sized()
+            && self.path.try_exists()?
+            && is_mounted(&self.path, &self.path.metadata()?)?
+        {
             nix::mount::umount(&self.path).context("cannot unmount its image")?;
         }
-        for path in [&image, &self.path] {
+        for path in unfinished.iter().chain([&image, &self.path]) {
             if path.try_exists()? {
                 fs::create_dir_all(&aside)?;
                 fs::rename(path, aside.join(path.file_name().unwrap_or_default()))?;

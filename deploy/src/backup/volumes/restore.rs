@@ -82,6 +82,9 @@ fn restore(
         let recreated = runtime.block_on(recreate(&client, &volume, node, &path));
         recreated.context("cannot move the PersistentVolume; run the command again with --overwrite")?;
     }
+    if volume.is_sized() {
+        result += "; its next pod waits until the kubelet has copied it into an image of the claim's size";
+    }
     if node != current {
         result += &format!("; what {current} has at {} stays there", volume.path().display());
     }
