@@ -57,9 +57,10 @@ pub async fn run() -> Result<()> {
     health::spawn(&client, &current, &drain).await;
     let own = (client.clone(), current.clone());
     spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
+    crate::backup::serve_volumes(&client, &current, &drain);
     let last = current.clone();
     if control_plane {
-        crate::backup::spawn(&current, &drain);
+        crate::backup::spawn(&client, &current, &drain);
         let own = current.clone();
         spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));
         let approver = approver::Approver { client, current, claimed: Default::default() };

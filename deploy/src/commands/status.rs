@@ -56,6 +56,7 @@ pub async fn run() -> Result<()> {
                     .filter(|_| *control_plane),
             );
             problems.extend(node_problems(&nodes, name, matches!(report, Ok(Some(_)))));
+            problems.extend(crate::health::backups::problems(&host, &nodes, jiff::Timestamp::now()));
         }
         Err(error) => problems.push(format!("cannot read the nodes: {error:#}")),
     }

@@ -1,6 +1,7 @@
 //! The cluster's configuration: the one optional YAML file of `wladm init`. See docs/configuration.md.
 
 mod acme;
+mod backup;
 pub mod containerd;
 mod document;
 mod ingress;
@@ -19,6 +20,7 @@ use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 pub use self::acme::Acme;
+pub use self::backup::{Backup, S3Config, S3Url, VolumeSchedule};
 pub use self::containerd::ContainerdConfig;
 pub use self::ingress::{GatewayAddresses, IngressConfig};
 pub use self::proxy::HttpProxy;
@@ -108,16 +110,6 @@ pub enum CloudProvider {
     External,
 }
 
-/// Scheduled backups, which each control plane writes to its own disk.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Backup {
-    pub interval: Text<SignedDuration>,
-    /// How many scheduled backups stay.
-    pub keep: usize,
-    pub directory: PathBuf,
-}
-
 /// A daemon that takes extra flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -158,6 +150,7 @@ impl Config {
             registry.load(host, directory).with_context(|| format!("registries.{host}"))?;
         }
         config.acme.iter_mut().try_for_each(|acme| acme.load(directory)).context("acme")?;
+        config.backup.load(directory)?;
         if let Some(file) = config.scheduler_config_file.take() {
             ensure!(
                 config.scheduler_config.is_none(),
@@ -296,13 +289,6 @@ impl Default for Config {
             certificate_lifetime: Text(SignedDuration::from_hours(365 * 24)),
             backup: Backup::default(),
         }
-    }
-}
-
-impl Default for Backup {
-    fn default() -> Self {
-        let directory = "/var/lib/windlass/backups".into();
-        Self { interval: Text(SignedDuration::from_hours(12)), keep: 6, directory }
     }
 }
 

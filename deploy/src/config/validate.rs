@@ -87,13 +87,7 @@ impl Config {
                 .contains(&self.certificate_lifetime.0),
             "certificateLifetime must be between 1m and 87600h"
         );
-        ensure!(
-            self.backup.interval.0 >= SignedDuration::from_secs(1),
-            "backup.interval must be at least 1s"
-        );
-        ensure!(self.backup.keep > 0, "backup.keep must be at least 1; `disable: [backups]` turns them off");
-        ensure!(self.backup.directory.is_absolute(), "backup.directory must be an absolute path");
-        Ok(())
+        self.backup.validate()
     }
 
     /// Fails if going from `running` to this configuration would break the cluster.

@@ -3,6 +3,7 @@
 //! The agent runs them, because it holds the network namespaces that stand in for pods. `init`, `join` and `status` ask
 //! it for a round through [`socket`].
 
+pub(crate) mod backups;
 pub(crate) mod conditions;
 pub(crate) mod readiness;
 pub(crate) mod round;

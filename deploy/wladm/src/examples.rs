@@ -66,12 +66,18 @@ Write an archive to the configured backup directory
 wladm backup
 Write an archive to a chosen file
 wladm backup --output /mnt/backups/monday.backup
+Include the local volumes of all nodes
+wladm backup --volumes
 Check that an archive can be restored
 wladm backup verify monday.backup
 Show this control plane's archives
 wladm backup list
 Restore an archive, with this host as the only control plane
 wladm restore monday.backup
+Restore an encrypted archive from S3 on a fresh host
+wladm restore s3://backups/prod/monday.backup.age --s3-endpoint https://s3.example.com --identity backup.key
+Restore the volumes, and move those of removed nodes to w2
+wladm restore --volumes monday.backup --to-node w2
 Continue with this control plane's data after the quorum is lost
 wladm restore --from-local-data
 Show the members, their sizes and the alarms

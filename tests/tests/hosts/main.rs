@@ -6,6 +6,7 @@ mod site;
 mod writer;
 
 mod disruptive {
+    mod backup;
     mod federation;
     mod health;
     mod lifetime;
