@@ -62,6 +62,7 @@ pub(crate) fn install(lab: &Lab, machine: &Machine, root: PathBuf) -> Result<Hos
         wladm: std::env::current_exe()?,
         store: machine.control_plane.then(|| StoreStart::new_cluster(&lab.cluster.members)),
         joined: true,
+        settings: Default::default(),
         cluster: Cluster {
             config,
             control_planes: lab.cluster.members.clone(),

@@ -10,6 +10,7 @@ use super::setup;
 use crate::cluster;
 use crate::cluster::record::Cluster;
 use crate::config::{BuiltIn, Component, Config};
+use crate::fleet::{self, FleetArgs};
 use crate::node::{self, Host, crash_loop, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
 
@@ -25,10 +26,12 @@ pub enum ConfigCommand {
     Show,
     /// Bring this host in line with the cluster's configuration, restarting the services whose flags change.
     ///
-    /// Give FILE on one control plane, then run it without FILE on each other host, one at a time.
+    /// Give FILE and --all on one control plane. Without --all, run it without FILE on each other host afterwards.
     Apply {
         /// The cluster's new configuration.
         file: Option<PathBuf>,
+        #[command(flatten)]
+        fleet: FleetArgs,
         #[command(flatten)]
         timeout: Timeout,
     },
@@ -39,14 +42,19 @@ pub async fn run(command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Defaults => print!("{}", Config::default().to_yaml()?),
         ConfigCommand::Show => print!("{}", Host::open()?.cluster.config.to_yaml()?),
-        ConfigCommand::Apply { file, timeout } => {
+        ConfigCommand::Apply { file, fleet, timeout } => {
             let config = file.as_deref().map(Config::load).transpose()?;
+            if fleet.all {
+                return fleet::configure(&fleet, config, timeout).await;
+            }
             let _lock = node::lock()?;
             let mut host = if config.is_some() { Host::open_control_plane()? } else { Host::open()? };
             apply(&mut host, config.as_ref(), &mut Progress::new(timeout)).await?;
             println!("{} runs with the cluster's configuration.", host.machine.name);
             if config.is_some() {
-                println!("Run `wladm config apply` on each other host, one at a time.");
+                println!(
+                    "Run `wladm config apply --all` here, or `wladm config apply` on each other host in turn."
+                );
             }
         }
     }
@@ -101,13 +109,15 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
 }
 
 async fn converge(host: &Host, progress: &mut Progress) -> Result<()> {
+    host.set_converged(false)?;
     if host.machine.control_plane {
         leaves::sign_all(host, &host.keys()?)?;
     }
     setup::start_runtime(host, progress)?;
     node::runtime::wait_until_serving(host, progress).await?;
     setup::start_services(host, progress).await?;
-    crash_loop::abort_on(host.supervisor, wait_until_steady(host, progress)).await
+    crash_loop::abort_on(host.supervisor, wait_until_steady(host, progress)).await?;
+    host.set_converged(true)
 }
 
 async fn wait_until_steady(host: &Host, progress: &mut Progress) -> Result<()> {

@@ -14,8 +14,9 @@ use crate::config::Component;
 use crate::machine::{ETC, Machine, STORE_DATA};
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings};
+use crate::node::settings::HostSettings;
 use crate::node::supervisor::Supervisor;
-use crate::node::{Binaries, Host, StoreStart, address, release, runtime, services};
+use crate::node::{Binaries, Host, StoreStart, address, data_links, release, runtime, services};
 use crate::progress::{Progress, Timeout};
 use crate::{cluster, network};
 
@@ -38,12 +39,15 @@ pub struct HostArgs {
     #[arg(long, default_value = "windlass-store", value_name = "BINARY")]
     store: PathBuf,
     #[command(flatten)]
+    settings: HostSettings,
+    #[command(flatten)]
     pub timeout: Timeout,
 }
 
 impl HostArgs {
     /// Describes this host as a member of `cluster`, and changes nothing. `peer` is an address of the cluster.
     pub fn plan(&self, cluster: Cluster, control_plane: bool, peer: Option<IpAddr>) -> Result<Host> {
+        self.settings.validate(&cluster.config)?;
         let name = match &self.name {
             Some(name) => name.clone(),
             None => nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
@@ -70,6 +74,7 @@ impl HostArgs {
             wladm: std::env::current_exe()?,
             store: None,
             joined: peer.is_some(),
+            settings: self.settings.clone(),
             cluster,
             root: "/".into(),
         })
@@ -79,16 +84,23 @@ impl HostArgs {
     pub(super) fn examine(&self, host: &Host) -> Result<Findings> {
         let error = release::directory().err().filter(|_| self.copies_binaries(host));
         let problems = Vec::from_iter(error.map(|error| format!("{error:#}")));
-        Ok(Findings::from_iter([preflight::examine(host)?, problems.into()]))
+        Ok(Findings::from_iter([
+            preflight::examine(host)?,
+            problems.into(),
+            data_links::problems(host).into(),
+        ]))
     }
 
     fn copies_binaries(&self, host: &Host) -> bool {
-        self.bin_dir.is_none() && host.supervisor == Supervisor::Systemd
+        self.bin_dir.is_none() && release::is_copied(&host.binaries.directory, host.supervisor)
     }
 
     /// Saves the host state, which is the first change to a host: from here on the same command resumes where it
     /// stopped.
     pub(crate) fn claim(&self, host: &mut Host) -> Result<()> {
+        preflight::report(&data_links::problems(host))?;
+        data_links::create(host)?;
+        host.save_settings()?;
         if self.copies_binaries(host) {
             host.binaries.directory = release::copy_release(&host.binaries.directory)?;
             host.wladm = host.binaries.directory.join("wladm");
@@ -122,6 +134,10 @@ impl HostArgs {
         for (flag, is_same) in [
             ("--name", self.name.as_ref().is_none_or(|name| *name == host.machine.name)),
             ("--bin-dir", binaries.is_none_or(|path| path == host.binaries.directory)),
+            (
+                "--data-dir",
+                self.settings.data_dir.is_none() || self.settings.data_dir == host.settings.data_dir,
+            ),
             ("--store", self.store == host.binaries.store),
         ] {
             ensure!(
@@ -129,6 +145,13 @@ impl HostArgs {
                 "this host was set up with another {flag}: give the same as then. Only `wladm reset` lets it change, \
                  and that deletes {}",
                 super::reset::loss(Some(host), false)
+            );
+        }
+        let present = host.settings.flags();
+        for flag in (HostSettings { data_dir: None, ..self.settings.clone() }).flags() {
+            ensure!(
+                present.contains(&flag),
+                "this host was set up without {flag}: `wladm apply` changes its settings"
             );
         }
         Ok(())
@@ -178,7 +201,8 @@ pub(crate) async fn own_api_server(host: &Host, progress: &mut Progress) -> Resu
 /// Brings all services in line with the host's state, and waits until they are up and the node is Ready.
 pub(crate) async fn finish(host: &Host, progress: &mut Progress) -> Result<()> {
     start_services(host, progress).await?;
-    wait_for_node(host, progress).await
+    wait_for_node(host, progress).await?;
+    host.set_converged(true)
 }
 
 /// Starts, restarts and removes services as the host's state requires.

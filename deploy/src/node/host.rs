@@ -8,9 +8,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::leaves;
+use super::settings::HostSettings;
 use super::supervisor::Supervisor;
 use super::{Binaries, runtime};
 use crate::cluster::record::{self, Cluster};
+use crate::config::ContainerdConfig;
 use crate::format::Format;
 use crate::machine::{ETC, LOCAL_API, Machine, PKI};
 use crate::pki::keys::Keys;
@@ -19,6 +21,11 @@ use crate::{files, kubeconfig};
 const FORMAT: Format = Format { name: "host state", version: 1 };
 const HOST: &str = "/etc/windlass/host.json";
 const CLUSTER: &str = "/etc/windlass/cluster.json";
+const SETTINGS_FORMAT: Format = Format { name: "host settings", version: 1 };
+/// Not part of `host.json`, which an earlier wladm would rewrite without it.
+const SETTINGS: &str = "/etc/windlass/settings.json";
+/// A digest of the configuration and settings that the services were last brought in line with.
+const CONVERGED: &str = "/etc/windlass/converged";
 const LOCK: &str = "/run/windlass/wladm.lock";
 
 /// A host that is part of a cluster, or on its way there. Commands write `host.json`; the agent keeps
@@ -40,6 +47,9 @@ pub struct Host {
     pub store: Option<StoreStart>,
     /// Whether `wladm join` or `wladm restore` set the host up, and not `wladm init`.
     pub joined: bool,
+    /// The host's labels, taints, data directory and runtime settings.
+    #[serde(skip)]
+    pub settings: HostSettings,
     /// The host's copy of the cluster record.
     #[serde(skip)]
     pub cluster: Cluster,
@@ -64,7 +74,11 @@ impl Host {
         let Some(text) = files::read_optional(&own)? else { return Ok(None) };
         let host: Self = FORMAT.decode(text.as_bytes(), &own.to_string_lossy())?;
         let cluster = record::FORMAT.decode(files::read(&shared)?.as_bytes(), &shared.to_string_lossy())?;
-        Ok(Some(Self { cluster, root: root.to_owned(), ..host }))
+        let settings = match files::read_optional(&below(root, SETTINGS))? {
+            Some(text) => SETTINGS_FORMAT.decode(text.as_bytes(), SETTINGS)?,
+            None => HostSettings::default(),
+        };
+        Ok(Some(Self { cluster, settings, root: root.to_owned(), ..host }))
     }
 
     /// Loads the state of this host.
@@ -94,6 +108,35 @@ impl Host {
     /// Writes `cluster.json` alone.
     pub(crate) fn save_cluster(&self) -> Result<()> {
         files::write_secret(&self.path(CLUSTER), record::FORMAT.encode(&self.cluster)?).map(drop)
+    }
+
+    /// Writes `settings.json`.
+    pub(crate) fn save_settings(&self) -> Result<()> {
+        files::write_public(&self.path(SETTINGS), SETTINGS_FORMAT.encode(&self.settings)?).map(drop)
+    }
+
+    /// Whether the services are known to run with this configuration and these settings.
+    pub(crate) fn is_converged(&self) -> Result<bool> {
+        Ok(files::read_optional(&self.path(CONVERGED))? == Some(self.inputs_digest()?))
+    }
+
+    /// Records the result of [`Self::is_converged`].
+    pub(crate) fn set_converged(&self, is_converged: bool) -> Result<()> {
+        let path = self.path(CONVERGED);
+        if is_converged { files::write_secret(&path, self.inputs_digest()?) } else { files::remove(&path) }
+            .map(drop)
+    }
+
+    fn inputs_digest(&self) -> Result<String> {
+        Ok(crate::pki::keys::digest(&serde_json::to_string(&(&self.cluster.config, &self.settings))?))
+    }
+
+    /// The `containerd` section for this host. Its own settings win over the cluster's.
+    pub(crate) fn containerd(&self) -> ContainerdConfig {
+        let mut section = self.cluster.config.containerd.for_host(&self.machine.name);
+        section.snapshotter = self.settings.snapshotter.clone().or(section.snapshotter);
+        section.default_runtime = self.settings.default_runtime.clone().or(section.default_runtime);
+        section
     }
 
     /// Resolves an absolute path of the host for this process, which may be outside a lab's node.
@@ -180,6 +223,7 @@ impl Host {
             wladm: "/nonexistent/wladm".into(),
             store: Some(StoreStart::new_cluster(std::slice::from_ref(&machine))),
             joined: false,
+            settings: HostSettings::default(),
             cluster: Cluster { control_planes: vec![machine.clone()], ..Cluster::default() },
             machine,
             root: root.to_owned(),

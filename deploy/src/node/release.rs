@@ -19,6 +19,30 @@ pub(crate) const RELEASES: &str = "/var/lib/windlass/releases";
 const DIRECTORIES: [&str; 3] =
     [RELEASES, "/opt/windlass-releases/bin", "/usr/local/lib/windlass-releases/bin"];
 
+/// The subdirectory, beside the releases, for the binaries that `wladm apply` and `wladm upgrade --all` send.
+pub(crate) const STAGED: &str = "staged";
+
+/// Where [`STAGED`] may be, by preference.
+pub(crate) fn staging_directories() -> [PathBuf; 3] {
+    DIRECTORIES.map(|releases| Path::new(releases).join(STAGED))
+}
+
+/// Whether `directory` is a host's [`STAGED`].
+pub(crate) fn is_staged(directory: &Path) -> bool {
+    staging_directories().iter().any(|one| one == directory)
+}
+
+/// Whether a host runs copies of the binaries in `source`. A lab's node uses those of its machine in place.
+pub(crate) fn is_copied(source: &Path, supervisor: Supervisor) -> bool {
+    supervisor == Supervisor::Systemd || is_staged(source)
+}
+
+/// The numbers of the version with which `text` ends.
+pub(crate) fn version(text: &str) -> Vec<u64> {
+    let number = text.split_whitespace().last().unwrap_or_default();
+    number.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
+}
+
 /// The directory that takes this host's next release. It need not exist yet.
 pub fn directory() -> Result<&'static Path> {
     choose_directory(selinux::is_enabled(), |directory| {
@@ -82,10 +106,10 @@ pub(crate) fn is_copy(directory: &Path, source: &Path) -> Result<bool> {
     Ok(true)
 }
 
-/// Removes the directories in `releases` other than those in `used`.
+/// Removes the directories in `releases` other than [`STAGED`] and those in `used`.
 pub(crate) fn prune(releases: &Path, used: &[&Path]) -> Result<()> {
     for path in fs::read_dir(releases).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if path.is_dir() && !used.contains(&path.as_path()) {
+        if path.is_dir() && !path.ends_with(STAGED) && !used.contains(&path.as_path()) {
             process::remove_tree(&path)?;
         }
     }

@@ -105,7 +105,7 @@ impl Upgrade {
     /// Plans the new release. A real host gets its own copy of the binaries; a lab's node uses them in place.
     fn adopt(&self, mut binaries: Binaries) -> Result<Release> {
         let mut wladm = std::env::current_exe()?;
-        if self.host.supervisor == Supervisor::Systemd {
+        if release::is_copied(&binaries.directory, self.host.supervisor) {
             binaries.directory = release::copy_release(&binaries.directory)?;
             wladm = binaries.directory.join("wladm");
         }

@@ -91,17 +91,18 @@ impl Release {
 
     /// Whether an upgrade to `source` by this wladm would give these binaries.
     pub(super) fn is_of(&self, source: &Path, supervisor: Supervisor) -> Result<bool> {
-        match supervisor {
-            Supervisor::Systemd => release::is_copy(&self.binaries.directory, source),
-            Supervisor::Lab => {
-                Ok(self.binaries.directory == source && self.wladm == std::env::current_exe()?)
-            }
+        if release::is_copied(source, supervisor) {
+            return release::is_copy(&self.binaries.directory, source);
         }
+        Ok(self.binaries.directory == source && self.wladm == std::env::current_exe()?)
     }
 }
 
 fn inputs(host: &Host) -> Value {
-    json!([host.cluster.config, host.machine, host.store])
+    let mut inputs = vec![json!(host.cluster.config), json!(host.machine), json!(host.store)];
+    // The journals of earlier releases have no settings.
+    inputs.extend((host.settings != Default::default()).then(|| json!(host.settings)));
+    inputs.into()
 }
 
 #[cfg(test)]

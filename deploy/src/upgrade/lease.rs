@@ -181,9 +181,8 @@ fn builds(lease: &Lease) -> BTreeMap<String, Build> {
 impl Build {
     /// Identifies the build of `binaries`. `version` ends with the release's version number.
     fn of(binaries: &Binaries, version: &str) -> Result<Self> {
-        let number = version.split_whitespace().last().unwrap_or_default();
         Ok(Self {
-            version: number.split(['.', '-']).map_while(|part| part.parse().ok()).collect(),
+            version: release::version(version),
             platform: process::PLATFORM.to_owned(),
             sha256: release::digest(&binaries.binary(Component::Apiserver))?,
         })

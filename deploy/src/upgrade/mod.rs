@@ -16,19 +16,21 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::host::Upgrade;
-use crate::node::{self, release};
+use self::journal::Journal;
+use crate::fleet::{self, FleetArgs};
+use crate::node::{self, Host, release};
 use crate::progress::Timeout;
 
 /// Flags of `wladm upgrade`.
 #[derive(Args, Debug)]
 pub struct UpgradeArgs {
-    /// Directory of the new binaries [default: that of wladm]
+    /// Directory of the new binaries; with --all, once for each architecture [default: that of wladm]
     #[arg(long, value_name = "DIR")]
-    from: Option<PathBuf>,
+    from: Vec<PathBuf>,
     /// Return to the release that this host ran before its last upgrade.
     #[arg(long, conflicts_with_all = ["from", "force"])]
     rollback: bool,
@@ -36,10 +38,12 @@ pub struct UpgradeArgs {
     #[arg(long, hide = true)]
     handed_over: bool,
     #[command(flatten)]
+    fleet: FleetArgs,
+    #[command(flatten)]
     options: Options,
 }
 
-/// The flags that `wladm upgrade` and `wladm lab upgrade` share.
+/// The flags that `wladm upgrade`, `wladm apply` and `wladm lab upgrade` share.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Options {
     /// Upgrade even if the cluster is unhealthy, or a control plane runs another release.
@@ -64,11 +68,23 @@ impl Options {
 /// Runs `wladm upgrade`.
 pub async fn run(args: UpgradeArgs) -> Result<()> {
     node::preflight::ensure_root()?;
-    let source = match &args.from {
+    let Options { timeout, no_backup, .. } = args.options;
+    if args.fleet.all && args.rollback {
+        ensure!(!no_backup, "--all --rollback takes no --no-backup: it goes on if a backup fails");
+        // This host goes last, so without a previous release it would fail after all others have changed.
+        let journal = Journal::open(&Host::open_control_plane()?)?;
+        ensure!(journal.previous.is_some(), "this host has no previous release to return to");
+        return fleet::roll_back(&args.fleet, timeout).await;
+    }
+    if args.fleet.all {
+        return fleet::upgrade(&args.fleet, &args.from, args.options.flags(), timeout).await;
+    }
+    ensure!(args.from.len() <= 1, "--from can be repeated only with --all");
+    let source = match args.from.first() {
         Some(path) => path.canonicalize().with_context(|| format!("--from {}", path.display()))?,
         None => release::installed()?,
     };
-    if args.from.is_some() && !args.handed_over {
+    if !args.from.is_empty() && !args.handed_over {
         hand_over(&source, args.options)?;
     }
     let _lock = node::lock()?;
@@ -77,6 +93,11 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     drop(upgrade);
     println!("{}", outcome?);
     Ok(())
+}
+
+/// Whether an upgrade of `host` has begun and not ended.
+pub(crate) fn is_pending(host: &Host) -> Result<bool> {
+    Ok(Journal::open(host)?.pending.is_some())
 }
 
 /// Becomes the wladm in `source`, which knows the flags of the binaries beside it. Returns if there is none, or if

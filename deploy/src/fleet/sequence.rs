@@ -1,0 +1,117 @@
+//! The sequence of a rollout, and what a failure means for the remaining hosts.
+
+use anyhow::{Result, bail};
+
+use crate::text::comma_separated;
+
+/// A host of the rollout.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Target {
+    pub name: String,
+    pub control_plane: bool,
+}
+
+/// What a host is asked for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Phase {
+    /// Changes nothing that runs.
+    Prepare,
+    Change,
+}
+
+/// What a rollout did.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    pub changed: Vec<Target>,
+    /// The host at which it stopped, and why.
+    pub failure: Option<(Target, String)>,
+    pub undone: Vec<String>,
+    /// A line for each host that was skipped, or not rolled back.
+    pub problems: Vec<String>,
+}
+
+/// Changes `targets` in their order, once all control planes are prepared. `send` returns whether the host changed.
+///
+/// A worker that cannot be prepared is skipped, unless a control plane comes after it, as in a rollback: that
+/// would leave the worker newer.
+pub(super) async fn run(
+    targets: &[Target],
+    mut send: impl AsyncFnMut(&Target, Phase) -> Result<bool>,
+) -> Summary {
+    let mut summary = Summary::default();
+    let required = targets.iter().rposition(|one| one.control_plane).map_or(0, |last| last + 1);
+    for target in &targets[..required] {
+        if let Err(error) = send(target, Phase::Prepare).await {
+            summary.failure = Some((target.clone(), format!("{error:#}\nNo host was changed.")));
+            return summary;
+        }
+    }
+    for (index, target) in targets.iter().enumerate() {
+        if index >= required
+            && let Err(error) = send(target, Phase::Prepare).await
+        {
+            summary.problems.push(format!("{} was skipped: {error:#}", target.name));
+            continue;
+        }
+        match send(target, Phase::Change).await {
+            Ok(has_changed) => summary.changed.extend(has_changed.then(|| target.clone())),
+            Err(error) => {
+                summary.failure = Some((target.clone(), format!("{error:#}")));
+                break;
+            }
+        }
+    }
+    summary
+}
+
+impl Summary {
+    /// The message for the user: an error unless every host is `done`, a participle.
+    pub(super) fn message(&self, done: &str) -> Result<String> {
+        let mut lines =
+            Vec::from_iter(self.failure.iter().map(|(at, why)| format!("stopped at {}: {why}", at.name)));
+        lines.extend(self.problems.iter().cloned());
+        let is_complete = lines.is_empty();
+        if !self.undone.is_empty() {
+            lines.push(format!("Hosts rolled back: {}", comma_separated(&self.undone)));
+        }
+        let changed = self.changed.iter().map(|one| &one.name).filter(|name| !self.undone.contains(name));
+        match comma_separated(changed) {
+            names if !names.is_empty() => lines.push(format!("Hosts {done}: {names}")),
+            _ if is_complete => lines.push("Nothing to do on any host.".to_owned()),
+            _ => {}
+        }
+        if let Some((worker, _)) = self.failure.as_ref().filter(|(at, _)| !at.control_plane) {
+            lines.push(format!("Fix that and run the command again, or add --skip {}.", worker.name));
+        }
+        if is_complete { Ok(lines.join("\n")) } else { bail!(lines.join("\n")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failure_stops_the_rollout_and_a_silent_worker_does_not() {
+        // `?` prepares a host and `!` changes it.
+        for (hosts, failing, expected) in [
+            ("c1 c2 w1 w2", "", "c1? c2? c1! c2! w1? w1! w2? w2!"),
+            ("c1 c2 w1 w2", "c2?", "c1? c2?"),
+            ("c1 c2 w1 w2", "c1!", "c1? c2? c1!"),
+            ("c1 c2 w1 w2", "w1?", "c1? c2? c1! c2! w1? w2? w2!"),
+            ("c1 c2 w1 w2", "w1!", "c1? c2? c1! c2! w1? w1!"),
+            ("w2 w1 c1", "w1?", "w2? w1?"),
+        ] {
+            let target = |name: &str| Target { name: name.to_owned(), control_plane: name.starts_with('c') };
+            let mut sent = Vec::new();
+            let send = async |target: &Target, phase| {
+                let order = format!("{}{}", target.name, if phase == Phase::Prepare { '?' } else { '!' });
+                sent.push(order.clone());
+                if order == failing { bail!("broken") } else { Ok(true) }
+            };
+            let summary = run(&Vec::from_iter(hosts.split(' ').map(target)), send).await;
+            assert_eq!(sent.join(" "), expected);
+            assert_eq!(summary.message("upgraded").is_ok(), failing.is_empty());
+        }
+    }
+}
