@@ -23,6 +23,9 @@ pub struct InitArgs {
     /// The cluster's configuration; `wladm config defaults` prints one.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Create no join tokens; `wladm token create` does so later.
+    #[arg(long)]
+    no_tokens: bool,
     #[command(flatten)]
     host: HostArgs,
     #[command(flatten)]
@@ -55,11 +58,16 @@ pub async fn run(args: InitArgs) -> Result<()> {
             host
         }
     };
-    let [worker, control_plane] =
-        start(&mut host, &mut progress).await.map_err(|error| setup::with_diagnosis(&host, &error))?;
+    start(&mut host, &mut progress).await.map_err(|error| setup::with_diagnosis(&host, &error))?;
     args.verify.run(&host, &mut progress, args.host.timeout).await?;
     drop(progress);
     println!("The cluster runs. Try: {}\n", setup::link_kubeconfig(&host)?);
+    if args.no_tokens {
+        return Ok(());
+    }
+    let (client, keys) = (host.connect().await?, host.keys()?);
+    let worker = Token::create(&client, &keys, &TokenKind::Workers, WORKER_TTL).await?;
+    let control_plane = Token::create(&client, &keys, &TokenKind::ControlPlanes, CONTROL_PLANE_TTL).await?;
     println!("To add a worker, run there within 24 hours:\n  {}\n", join_command(&host, &worker));
     println!("To add a control plane, within 2 hours:\n  {}", join_command(&host, &control_plane));
     Ok(())
@@ -80,7 +88,7 @@ pub(super) fn plan(config: Option<Config>, args: &HostArgs, progress: &mut Progr
     Ok(host)
 }
 
-async fn start(host: &mut Host, progress: &mut Progress) -> Result<[Token; 2]> {
+async fn start(host: &mut Host, progress: &mut Progress) -> Result<()> {
     progress.show("Creating certificates");
     let keys = Keys::create(Path::new(PKI))?;
     keys.file("ca.crt")?.clone_into(&mut host.cluster.ca);
@@ -97,9 +105,5 @@ async fn start(host: &mut Host, progress: &mut Progress) -> Result<[Token; 2]> {
         shared_keys::publish(&client, &keys).await
     };
     progress.step("Storing the cluster's configuration", publish).await?;
-    setup::finish(host, progress).await?;
-    Ok([
-        Token::create(&client, &keys, &TokenKind::Workers, WORKER_TTL).await?,
-        Token::create(&client, &keys, &TokenKind::ControlPlanes, CONTROL_PLANE_TTL).await?,
-    ])
+    setup::finish(host, progress).await
 }

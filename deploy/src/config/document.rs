@@ -2,21 +2,27 @@
 
 use anyhow::{Result, anyhow, ensure};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{API_VERSION, Config, KIND};
 
 /// Decodes the one document of `text` that is not empty.
 pub(super) fn decode(text: &str) -> Result<Config> {
+    decode_kind(text, KIND)
+}
+
+/// As [`decode`], for any of wladm's kinds.
+pub(crate) fn decode_kind<T: DeserializeOwned>(text: &str, kind: &str) -> Result<T> {
     let text = text.trim_start_matches('\u{feff}');
-    only_document(text).map_err(|error| {
+    only_document(text, kind).map_err(|error| {
         // The hints know the messages of the manifests' parser.
         let syntax = api::yaml::documents(text).err().map(|error| error.to_string()).unwrap_or_default();
         anyhow!("{error:#}{}", input::yaml_hint(text, &syntax))
     })
 }
 
-fn only_document(text: &str) -> Result<Config> {
+fn only_document<T: DeserializeOwned>(text: &str, kind: &str) -> Result<T> {
     let mut found = Vec::new();
     let documents = || serde_yaml::Deserializer::from_str(text);
     for (untyped, typed) in documents().zip(documents()) {
@@ -26,17 +32,21 @@ fn only_document(text: &str) -> Result<Config> {
     }
     ensure!(found.len() == 1, "the file has {} YAML documents, not one", found.len());
     let (header, typed) = found.remove(0);
+    ensure!(
+        kind == KIND || header["kind"].as_str() != Some(KIND),
+        "kind is {KIND}, which has no hosts: write `kind: {kind}`, with these fields under `config`"
+    );
     // First, because a newer version may have other fields.
-    for (field, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
+    for (field, expected) in [("apiVersion", API_VERSION), ("kind", kind)] {
         let found = header[field].as_str().unwrap_or_default();
         ensure!(found == expected, "{field} is {found:?}; this wladm reads `{field}: {expected}`");
     }
     // This parser's errors have a line, and it keeps a password such as 0123 as written.
-    Config::deserialize(typed).or_else(|error| as_manifest(text).ok_or_else(|| error.into()))
+    T::deserialize(typed).or_else(|error| as_manifest(text).ok_or_else(|| error.into()))
 }
 
 /// Decodes YAML 1.1, which has `yes`, `off` and merge keys, and takes a null for an absent field.
-fn as_manifest(text: &str) -> Option<Config> {
+fn as_manifest<T: DeserializeOwned>(text: &str) -> Option<T> {
     let mut document = api::yaml::documents(text).ok()?.pop()?;
     remove_nulls(&mut document);
     serde_json::from_value(document).ok()

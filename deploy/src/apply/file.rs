@@ -1,0 +1,156 @@
+//! The cluster file: a configuration and the hosts that run it. See docs/cluster-file.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::labels::NodeMetadata;
+use crate::config::{self, Config};
+use crate::network::is_dns_name;
+use crate::node::settings::{HostSettings, Label, Taint};
+use crate::text::Text;
+
+const KIND: &str = "Cluster";
+const MAX_HOSTS: usize = 1000;
+
+/// A validated cluster file.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ClusterFile {
+    #[serde(rename = "apiVersion")]
+    _api_version: IgnoredAny,
+    #[serde(rename = "kind")]
+    _kind: IgnoredAny,
+    #[serde(default)]
+    pub config: Config,
+    pub hosts: Vec<HostSpec>,
+}
+
+/// An entry of `hosts`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct HostSpec {
+    pub name: String,
+    pub role: Role,
+    pub state: State,
+    ssh: Option<String>,
+    address: Option<IpAddr>,
+    secondary_address: Option<IpAddr>,
+    labels: BTreeMap<String, String>,
+    taints: Vec<Text<Taint>>,
+    data_dir: Option<PathBuf>,
+    snapshotter: Option<String>,
+    default_runtime: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Role {
+    ControlPlane,
+    #[default]
+    Worker,
+}
+
+/// Whether a host is to be part of the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum State {
+    #[default]
+    Present,
+    /// To be drained, removed and reset.
+    Absent,
+    /// To be removed without contacting it.
+    Lost,
+}
+
+impl ClusterFile {
+    pub(super) fn load(path: &Path) -> Result<Self> {
+        let directory = path.parent().unwrap_or(Path::new(""));
+        Self::parse(&config::read_text(path)?, directory)
+            .with_context(|| format!("cannot use {}", path.display()))
+    }
+
+    pub(super) fn parse(text: &str, directory: &Path) -> Result<Self> {
+        let mut file: Self = config::document::decode_kind(text, KIND)?;
+        let default = Config::default();
+        let has_header = file.config.api_version == default.api_version && file.config.kind == default.kind;
+        ensure!(has_header, "config has another apiVersion or kind than a ClusterConfig: leave both out");
+        file.config = file.config.resolve(directory).context("config")?;
+        ensure!(file.hosts.len() <= MAX_HOSTS, "there are more than {MAX_HOSTS} hosts");
+        let mut taken = BTreeSet::new();
+        for (index, host) in file.hosts.iter().enumerate() {
+            host.validate(&file.config).with_context(|| format!("hosts[{index}]"))?;
+            let mut unique = vec![format!("the name {}", host.name)];
+            // A replacement may have the address of a lost host.
+            if host.state != State::Lost {
+                unique.extend(host.addresses().map(|address| format!("the address {address}")));
+                unique.push(format!("the SSH destination {}", host.destination()));
+            }
+            for value in unique {
+                ensure!(taken.insert(value.clone()), "hosts[{index}]: {value} is given twice");
+            }
+        }
+        let has_control_plane =
+            file.hosts.iter().any(|host| host.is_control_plane() && host.state == State::Present);
+        ensure!(has_control_plane, "at least one host that stays needs `role: control-plane`");
+        Ok(file)
+    }
+}
+
+impl HostSpec {
+    pub(super) fn is_control_plane(&self) -> bool {
+        self.role == Role::ControlPlane
+    }
+
+    /// The destination argument of ssh.
+    pub(super) fn destination(&self) -> String {
+        self.ssh
+            .clone()
+            .or(self.address.map(|address| address.to_string()))
+            .unwrap_or_else(|| self.name.clone())
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.address.into_iter().chain(self.secondary_address)
+    }
+
+    /// All labels and taints of the host's Node.
+    pub(super) fn metadata(&self) -> NodeMetadata {
+        NodeMetadata {
+            labels: self.labels.clone(),
+            taints: self.taints.iter().map(|one| one.0.clone()).collect(),
+        }
+    }
+
+    /// What the host itself is given. A control plane sets the labels that a kubelet may not.
+    pub(super) fn settings(&self) -> HostSettings {
+        let NodeMetadata { labels, taints } = self.metadata();
+        HostSettings {
+            labels: labels
+                .into_iter()
+                .map(|(key, value)| Label { key, value })
+                .filter(Label::is_for_kubelet)
+                .collect(),
+            taints,
+            data_dir: self.data_dir.clone(),
+            snapshotter: self.snapshotter.clone(),
+            default_runtime: self.default_runtime.clone(),
+        }
+    }
+
+    fn validate(&self, config: &Config) -> Result<()> {
+        ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
+        let ssh = self.destination();
+        let is_word = !ssh.is_empty() && !ssh.starts_with('-') && ssh.chars().all(|c| c.is_ascii_graphic());
+        let has_bare_port = !ssh.starts_with("ssh://") && ssh.matches(':').count() == 1;
+        ensure!(is_word && !has_bare_port, "ssh: write {ssh:?} as [USER@]HOST or ssh://[USER@]HOST:PORT");
+        for (key, value) in &self.labels {
+            Label::new(key, value).map_err(anyhow::Error::msg).context("labels")?;
+        }
+        self.settings().validate(config)
+    }
+}

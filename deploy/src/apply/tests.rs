@@ -1,0 +1,116 @@
+//! Cluster files, and the plans for them. Hosts whose names begin with `c` are control planes.
+
+use super::observed::{NodeView, ReleaseState};
+use super::*;
+
+const C1: &str = "{name: c1, role: control-plane}";
+
+fn parse(hosts: &str, config: &str) -> Result<ClusterFile> {
+    let text = format!("apiVersion: wladm/v1\nkind: Cluster\nconfig: {{{config}}}\nhosts: [{hosts}]");
+    ClusterFile::parse(&text, Path::new(""))
+}
+
+/// The plan or the error for a cluster of the nodes in `running`, each with an optional `:CONDITION`.
+fn planned(hosts: &str, config: &str, running: &str) -> String {
+    let (file, mut members, mut cluster) =
+        (parse(hosts, config).unwrap(), Members::new(), ClusterView::default());
+    for node in running.split_whitespace() {
+        let (name, condition) = node.split_once(':').unwrap_or((node, ""));
+        let member = Member {
+            name: if condition == "renamed" { "other" } else { name }.to_owned(),
+            control_plane: name.starts_with('c'),
+            joined: name != "c1",
+            cas: vec![(condition == "foreign").to_string()],
+            is_unfinished: condition == "unfinished",
+            is_stale: condition == "stale",
+            release: match condition {
+                "old" => ReleaseState::Other,
+                "newer" => ReleaseState::Newer,
+                _ => ReleaseState::Same,
+            },
+            ..Member::default()
+        };
+        members.insert(name.to_owned(), (condition != "gone").then_some(member));
+        let view = NodeView { is_ready: condition != "gone", ..NodeView::default() };
+        cluster.nodes.extend((condition != "removed").then_some((name.to_owned(), view)));
+    }
+    match plan::leader(&file, &members).and_then(|leader| plan::steps(&file, &members, leader, &cluster)) {
+        Ok(steps) => {
+            Vec::from_iter(steps.iter().map(|one| format!("{:?} {}", one.change, one.host.name))).join(", ")
+        }
+        Err(error) => format!("{error:#}"),
+    }
+}
+
+#[test]
+fn a_plan_has_only_what_is_left_to_do() {
+    let hosts = format!("{{name: w1}}, {C1}, {{name: c2, role: control-plane}}");
+    for (running, expected) in [
+        ("", "Init c1, Join c2, Join w1"),
+        ("c1:unfinished", "Init c1, Join c2, Join w1"),
+        ("c1 c2:unfinished", "Resume c2, Join w1"),
+        ("c2 w1", "Join c1"),
+        ("c1 c2 w1 unlisted", ""),
+        ("c1 c2 w1:stale", "Converge w1"),
+        ("c1 c2 w1:old", "Upgrade c1, Upgrade c2, Upgrade w1"),
+    ] {
+        assert_eq!(planned(&hosts, "", running), expected, "{running}");
+    }
+}
+
+#[test]
+fn lost_hosts_leave_first_and_live_ones_last() {
+    let hosts = format!(
+        "{{name: w1, state: absent}}, {{name: w2, labels: {{a: b}}}}, {C1}, {{name: c2, state: lost}}, \
+         {{name: w3, state: absent}}, {{name: w4, state: absent}}"
+    );
+    assert_eq!(
+        planned(&hosts, "extraSANs: [a.example]", "c1:old c2:gone w1 w3:removed"),
+        r#"Forget c2, Upgrade c1, Configure(["extraSANs"]) c1, Join w2, Label w2, Remove w1, Reset w1, Reset w3"#
+    );
+}
+
+#[test]
+fn hosts_that_contradict_the_file_get_no_plan() {
+    for (fields, running, expected) in [
+        ("", "w1", "no control plane that stays"),
+        ("state: absent", "c1 w1:foreign", "different clusters"),
+        ("state: absent", "c1 w1:renamed", "leads to the node other"),
+        ("state: lost", "c1 w1", "Ready, not lost"),
+        ("", "c1 w1:gone", "state: lost"),
+        ("", "c1 w1:newer", "later release"),
+        ("role: control-plane", "c1 w1", "role cannot change"),
+        ("dataDir: /disk", "c1 w1", "dataDir cannot change"),
+        ("address: 192.0.2.9", "c1 w1", "wladm address change"),
+    ] {
+        let found = planned(&format!("{C1}, {{name: w1, {fields}}}"), "", running);
+        assert!(found.contains(expected), "{found}");
+    }
+    assert!(planned(C1, "name: other", "c1").contains("name cannot change"));
+}
+
+#[test]
+fn mistakes_in_the_file_are_named() {
+    for (host, expected) in [
+        ("name: c1", "the name c1 is given twice"),
+        ("name: w, ssh: c1", "SSH destination c1 is given twice"),
+        ("name: w, ssh: -v", "[USER@]HOST"),
+        ("name: w, ssh: 'w:2222'", "ssh://"),
+        ("name: w, lables: {}", "unknown field `lables`"),
+        ("name: w, labels: {'a b': c}", "hosts[1]: labels"),
+        ("name: w, taints: ['a:Never']", "NoSchedule"),
+        ("name: w, dataDir: disk", "absolute"),
+        ("role: worker", "hosts[1]: name"),
+    ] {
+        let error = format!("{:#}", parse(&format!("{C1}, {{{host}}}"), "").unwrap_err());
+        assert!(error.contains(expected), "{error}");
+    }
+    parse("{name: c1, role: control-plane, state: absent}", "").unwrap_err();
+    let file = parse("{name: c1, role: control-plane, labels: {a: 1.10, b: true}}", "").unwrap();
+    assert_eq!(file.hosts[0].settings().flags(), ["--label=a=1.10", "--label=b=true"]);
+}
+
+#[test]
+fn the_install_script_has_the_function_that_installs_packages() {
+    assert!(remote::packages_script().contains("\ninstall_dependencies() {"));
+}
