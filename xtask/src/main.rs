@@ -12,6 +12,7 @@ mod tidy;
 mod tutorial;
 mod types;
 mod vm;
+mod whole_cluster;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -38,6 +39,8 @@ enum Task {
         #[arg(long, default_value_t = 600)]
         seconds: u32,
     },
+    /// On empty lab hosts with sshd, create, upgrade and change a cluster with `wladm apply` and `--all`. Needs root and kubectl.
+    WholeCluster(whole_cluster::WholeClusterArgs),
     /// Run the controllers and the scheduler under simulation: 10,000 seeds by default.
     #[command(disable_help_flag = true)]
     Simulate {
@@ -77,6 +80,7 @@ fn main() -> Result<()> {
         Task::Fuzz(args) => fuzz::run(root, &args),
         Task::Extremes(args) => extremes::run(root, &args),
         Task::Tenants { seconds } => extremes::tenants(root, seconds),
+        Task::WholeCluster(args) => whole_cluster::run(root, &args),
         Task::Simulate { flags } => cargo(
             root,
             format!("run --quiet --package windlass-simulation -- {}", flags.join(" ")).trim_end(),

@@ -1,0 +1,184 @@
+//! Empty hosts that run sshd, and the workstation that reaches them.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use windlass_tests::lab::{Lab, LabGuard, binary, call, eventually};
+
+const LAB: &str = "apply";
+/// The directory of Debian's unpacked openssh-server and sudo.
+const PACKAGES: &str = "WINDLASS_TEST_SSHD";
+const COMPONENTS: [&str; 7] =
+    ["store", "apiserver", "scheduler", "controller-manager", "kubelet", "proxy", "ingress"];
+
+pub(crate) struct Site {
+    guard: LabGuard,
+    /// The workstation's files. The hosts see them too.
+    directory: tempfile::TempDir,
+    /// The cluster file, which [`Site::apply`] writes.
+    pub file: Value,
+}
+
+impl Site {
+    /// Boots the hosts, and lists them in the file. Control planes are reached as root, workers through sudo.
+    pub(crate) fn boot(control_planes: u8, workers: u8) -> Result<Self> {
+        let flags = format!(
+            "--isolated --subnet 10.230.2.0/24 --control-planes {control_planes} --workers {workers}"
+        );
+        let mut site =
+            Self { guard: Lab::empty(LAB, &flags)?, directory: tempfile::tempdir()?, file: Value::Null };
+        let [key, host_key, known_hosts] = ["key", "host-key", "known_hosts"].map(|name| site.path(name));
+        for key in [&key, &host_key] {
+            ensure!(
+                Command::new("ssh-keygen").args(["-qt", "ed25519", "-N", "", "-f", key]).status()?.success()
+            );
+        }
+        fs::write(&known_hosts, format!("* {}", fs::read_to_string(format!("{host_key}.pub"))?))?;
+        let config = format!("IdentityFile {key}\nIdentityAgent none\nUserKnownHostsFile {known_hosts}\n");
+        fs::write(site.path("ssh_config"), config)?;
+        let mut hosts = Vec::new();
+        for (prefix, count, role, user) in
+            [("cp", control_planes, "control-plane", "root"), ("worker", workers, "worker", "deployer")]
+        {
+            for name in (1..=count).map(|number| format!("{prefix}{number}")) {
+                site.start_sshd(&name)?;
+                hosts.push(
+                    json!({ "name": name, "role": role, "ssh": format!("{user}@{}", site.address(&name)?) }),
+                );
+            }
+        }
+        site.file = json!({ "apiVersion": "wladm/v1", "kind": "Cluster", "hosts": hosts });
+        Ok(site)
+    }
+
+    /// Starts sshd on a host that has just booted. The mount and the users exist only in that host.
+    pub(crate) fn start_sshd(&self, host: &str) -> Result<()> {
+        let packages = std::env::var(PACKAGES).context("run this as `cargo xtask whole-cluster`")?;
+        let (key, host_key) = (self.path("key.pub"), self.path("host-key"));
+        let script = format!(
+            "mount -t overlay overlay -o lowerdir={packages}/usr:/usr /usr
+             for user in sshd deployer; do id $user || useradd --system --home-dir / --password '*' $user; done
+             cp {packages}/etc/pam.d/sudo /etc/pam.d
+             echo 'deployer ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers
+             install -D -m 644 {key} /run/sshd/keys
+             /usr/sbin/sshd -f /dev/null -h {host_key} -E /var/log/sshd.log -o AuthorizedKeysFile=/run/sshd/keys \
+                 -o PasswordAuthentication=no"
+        );
+        self.shell(host, &script)?;
+        eventually("sshd", || self.shell(host, "test -s /run/sshd.pid")).map(drop)
+    }
+
+    pub(crate) fn lab(&self) -> &Lab {
+        &self.guard.lab
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).display().to_string()
+    }
+
+    pub(crate) fn address(&self, host: &str) -> Result<String> {
+        self.shell(host, "hostname -i")
+    }
+
+    pub(crate) fn shell(&self, host: &str, script: &str) -> Result<String> {
+        call("wladm", &["lab", "--name", LAB, "exec", host, "--", "sh", "-ec", script], "")
+    }
+
+    /// The entry of a host in the file.
+    pub(crate) fn host(&mut self, name: &str) -> &mut Value {
+        let mut hosts = self.file["hosts"].as_array_mut().into_iter().flatten();
+        hosts.find(|host| host["name"] == name).expect("the file has the host")
+    }
+
+    /// Runs `wladm apply`, and returns its standard output.
+    pub(crate) fn apply(&self, flags: &str) -> Result<String> {
+        call("wladm", &Vec::from_iter(self.apply_arguments(flags)?.split_whitespace()), "")
+    }
+
+    /// Runs `wladm apply`, and kills it and its ssh processes when it prints `step`.
+    pub(crate) fn kill_apply_at(&self, step: &str) -> Result<()> {
+        let mut command = Command::new(binary("wladm"));
+        command.args(self.apply_arguments("--yes")?.split_whitespace());
+        kill_at(&mut command, step)
+    }
+
+    /// Runs wladm on a host, and kills it when it prints `step`.
+    pub(crate) fn kill_wladm_at(&self, host: &str, arguments: &str, step: &str) -> Result<()> {
+        let mut command = Command::new(binary("wladm"));
+        command
+            .args(["lab", "--name", LAB, "exec", host, "--"])
+            .arg(binary("wladm"))
+            .args(arguments.split(' '));
+        kill_at(&mut command, step)
+    }
+
+    /// Makes a release that differs in its wladm and kubelet, which exits on the host `fails_on`. Returns its directory.
+    pub(crate) fn release(&self, name: &str, fails_on: Option<&str>) -> Result<String> {
+        let directory = self.directory.path().join(name);
+        fs::create_dir(&directory)?;
+        for component in
+            COMPONENTS.iter().filter(|one| **one != "kubelet").map(|one| format!("windlass-{one}"))
+        {
+            symlink(binary(&component), directory.join(component))?;
+        }
+        fs::copy(binary("wladm"), directory.join("wladm"))?;
+        fs::File::options().append(true).open(directory.join("wladm"))?.write_all(name.as_bytes())?;
+        let (kubelet, real) = (directory.join("windlass-kubelet"), binary("windlass-kubelet"));
+        let failure =
+            fails_on.map(|host| format!("case $* in *override={host}*) exit 1; esac")).unwrap_or_default();
+        fs::write(
+            &kubelet,
+            format!("#!/bin/sh\n# release {name}\n{failure}\nexec {} \"$@\"\n", real.display()),
+        )?;
+        fs::set_permissions(kubelet, fs::Permissions::from_mode(0o755))?;
+        Ok(self.path(name))
+    }
+
+    /// The [`Site::release`] that each of `hosts` runs its kubelet from; `first` for the binaries as they were built.
+    pub(crate) fn releases(&self, hosts: &str) -> Result<String> {
+        let script = "head -c 99 $(grep -o '/[^\"]*/windlass-kubelet' /run/windlass/services.json) |
+                      grep -aoP '^# release \\K.*' || echo first";
+        Ok(hosts.split(' ').map(|host| self.shell(host, script)).collect::<Result<Vec<_>>>()?.join(" "))
+    }
+
+    /// Runs the stages in turn, and prints how long each took.
+    pub(crate) fn run(mut self, stages: &[Stage]) -> Result<()> {
+        for (name, stage) in stages {
+            let started = Instant::now();
+            stage(&mut self).context(*name)?;
+            println!("{name}: {:.0?}", started.elapsed());
+        }
+        Ok(())
+    }
+
+    fn apply_arguments(&self, flags: &str) -> Result<String> {
+        let (file, ssh) = (self.path("cluster.yaml"), self.path("ssh_config"));
+        fs::write(&file, serde_yaml::to_string(&self.file)?)?;
+        Ok(format!(
+            "apply -f {file} --ssh-config {ssh} --kubeconfig {} {flags}",
+            self.lab().kubeconfig().display()
+        ))
+    }
+}
+
+/// A named part of a test.
+pub(crate) type Stage = (&'static str, fn(&mut Site) -> Result<()>);
+
+fn kill_at(command: &mut Command, step: &str) -> Result<()> {
+    let mut child = command.process_group(0).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let (stderr, mut printed) = (BufReader::new(child.stderr.take().context("no pipe")?), Vec::new());
+    let mut lines = stderr.lines().map_while(Result::ok).inspect(|line| printed.push(line.clone()));
+    let was_reached = lines.any(|line| line.contains(step));
+    killpg(Pid::from_raw(child.id().try_into()?), Signal::SIGKILL)?;
+    child.wait()?;
+    ensure!(was_reached, "the command ended before {step:?}:\n{}", printed.join("\n"));
+    Ok(())
+}
