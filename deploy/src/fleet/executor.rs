@@ -19,8 +19,12 @@ use crate::progress::{Progress, Timeout};
 use crate::task::{HostWatch, spawn_restarting};
 use crate::{command, files};
 
-/// The last order that was started. A reboot forgets it, so an order that it interrupted starts again.
+/// The last order that was started.
 const STARTED: &str = "/run/windlass/order.json";
+/// The IDs of the last orders, a line each. The backup of an upgrade holds that upgrade's order, which must not run
+/// again after a restore.
+const HISTORY: &str = "/var/lib/windlass/releases/orders";
+const MAX_HISTORY: usize = 256;
 
 /// Starts the agent's task.
 pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
@@ -58,7 +62,7 @@ async fn watch(client: Client, host: Host) -> Result<()> {
         }
         let secret: Secret = client::decode(&event.object)?;
         let Some(order) = Order::find(&secret.data.unwrap_or_default(), Timestamp::now())? else { continue };
-        if order.host != host.machine.name || started()?.is_some_and(|last| last.id == order.id) {
+        if order.host != host.machine.name || !record_if_new(Path::new(HISTORY), &order.id)? {
             continue;
         }
         info!(
@@ -73,6 +77,16 @@ async fn watch(client: Client, host: Host) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Adds `id` to the history. Returns false if it is there already.
+fn record_if_new(history: &Path, id: &str) -> Result<bool> {
+    let known = files::read_optional(history)?.unwrap_or_default();
+    if known.lines().any(|one| one == id) {
+        return Ok(false);
+    }
+    let newest: Vec<&str> = std::iter::once(id).chain(known.lines()).take(MAX_HISTORY).collect();
+    files::write_public(history, newest.join("\n"))
 }
 
 fn started() -> Result<Option<Order>> {
@@ -92,5 +106,17 @@ async fn start(host: &Host, id: &str) -> Result<()> {
             let child = tokio::process::Command::new(&host.wladm).args(["execute-order", id]).spawn();
             child.map(drop).with_context(|| format!("cannot run {wladm}"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_that_a_restore_brings_back_does_not_run_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let is_new = |id: &str| record_if_new(&directory.path().join("orders"), id).unwrap();
+        assert_eq!(["upgrade", "rollback", "upgrade"].map(is_new), [true, true, false]);
     }
 }
