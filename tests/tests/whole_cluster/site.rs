@@ -73,7 +73,9 @@ impl Site {
                  -o PasswordAuthentication=no"
         );
         self.shell(host, &script)?;
-        eventually("sshd", || self.shell(host, "test -s /run/sshd.pid")).map(drop)
+        // A host that boots again has a new MAC address, which the workstation takes a while to learn.
+        let address = format!("{}:22", self.address(host)?);
+        eventually("sshd", || Ok(std::net::TcpStream::connect(&address)?)).map(drop)
     }
 
     pub(crate) fn lab(&self) -> &Lab {
