@@ -123,6 +123,8 @@ impl Coordinator {
         let position = self.targets.iter().take_while(|one| *one != target).count() + 1;
         let text = format!("{} {} ({position} of {})", action.verb(), target.name, self.targets.len());
         let action = match action {
+            // An order would wait for this host's lock, which `wladm apply` holds while it runs this command.
+            Action::Ping if target.name == self.host.machine.name => return Ok(false),
             // This host tries a configuration and stores it; the others read it from the record.
             Action::Configure { .. } if target.name == self.host.machine.name => {
                 self.progress.note(&text);
