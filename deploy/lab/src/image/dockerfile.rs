@@ -3,6 +3,9 @@
 use anyhow::{Context, Result, bail, ensure};
 use deploy::image::archive::ImageConfig;
 
+/// Linux's PATH_MAX. Each relative WORKDIR copies the path so far, which is quadratic without a bound.
+const MAX_PATH_BYTES: usize = 4096;
+
 /// A parsed Dockerfile.
 #[derive(Debug, Default)]
 pub(crate) struct Dockerfile {
@@ -50,7 +53,7 @@ fn apply(parsed: &mut Dockerfile, line: &str) -> Result<()> {
             ensure!(!rest.starts_with("--"), "options of COPY need `docker build` or `buildah`");
             let target =
                 words.pop().filter(|_| !words.is_empty()).context("COPY needs a source and a target")?;
-            parsed.copies.push((words, resolve(&settings.working_dir, &target)));
+            parsed.copies.push((words, resolve(&settings.working_dir, &target)?));
         }
         "ENV" => {
             settings.environment.extend(parse_pairs(rest)?.map(|(name, value)| format!("{name}={value}")))
@@ -61,7 +64,7 @@ fn apply(parsed: &mut Dockerfile, line: &str) -> Result<()> {
                 .map(|port| if port.contains('/') { port.to_owned() } else { format!("{port}/tcp") }),
         ),
         "USER" => rest.clone_into(&mut settings.user),
-        "WORKDIR" => settings.working_dir = resolve(&settings.working_dir, rest),
+        "WORKDIR" => settings.working_dir = resolve(&settings.working_dir, rest)?,
         "ENTRYPOINT" => settings.entrypoint = parse_command(rest)?,
         "CMD" => settings.command = parse_command(rest)?,
         other => bail!("{other} needs `docker build` or `buildah`"),
@@ -70,11 +73,13 @@ fn apply(parsed: &mut Dockerfile, line: &str) -> Result<()> {
 }
 
 /// Resolves a path against WORKDIR. `.` is that directory, which COPY copies into.
-fn resolve(working_dir: &str, path: &str) -> String {
-    match path.strip_prefix("./").unwrap_or(path) {
+fn resolve(working_dir: &str, path: &str) -> Result<String> {
+    let resolved = match path.strip_prefix("./").unwrap_or(path) {
         path if path.starts_with('/') => path.to_owned(),
         path => format!("{}/{}", working_dir.trim_end_matches('/'), if path == "." { "" } else { path }),
-    }
+    };
+    ensure!(resolved.len() <= MAX_PATH_BYTES, "the path is longer than {MAX_PATH_BYTES} bytes");
+    Ok(resolved)
 }
 
 /// Parses the exec form `["binary", "argument"]`, or the shell form.
@@ -131,6 +136,13 @@ mod tests {
         let targets: Vec<_> = parsed.copies.iter().map(|(_, target)| target.as_str()).collect();
         assert_eq!(targets, ["/b", "/app/", "/app/data/", "/e"]);
         assert_eq!(parsed.settings.working_dir, "/app/data");
+    }
+
+    #[test]
+    fn relative_workdirs_are_bounded() {
+        let nested = |depth: usize| parse(&format!("FROM scratch\n{}", "WORKDIR a\n".repeat(depth)));
+        assert_eq!(nested(2048).unwrap().settings.working_dir.len(), 4096);
+        assert!(format!("{:#}", nested(2049).unwrap_err()).contains("longer than 4096 bytes"));
     }
 
     #[test]
