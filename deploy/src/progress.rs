@@ -1,4 +1,6 @@
 //! Progress output on standard error: one line that is redrawn on a terminal, otherwise a line for each step.
+//!
+//! Write errors are ignored: a step must reach its health check and rollback after its SSH connection has closed.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::time::{Duration, Instant};
@@ -43,17 +45,17 @@ impl Progress {
     pub fn show(&mut self, text: &str) {
         let seconds = self.started.elapsed().as_secs();
         if self.is_terminal {
-            eprint!("\r\x1b[K{text} ({seconds} s)");
+            let _ = write!(stderr(), "\r\x1b[K{text} ({seconds} s)");
             let _ = stderr().flush();
         } else if self.shown != text {
-            eprintln!("{text}");
+            let _ = writeln!(stderr(), "{text}");
         }
         text.clone_into(&mut self.shown);
     }
 
     /// Prints a line that stays.
     pub(crate) fn note(&self, text: &str) {
-        eprintln!("{}{text}", if self.is_terminal { "\r\x1b[K" } else { "" });
+        let _ = writeln!(stderr(), "{}{text}", if self.is_terminal { "\r\x1b[K" } else { "" });
     }
 
     /// Shows `text` and runs `step` once, within the time limit.
@@ -82,7 +84,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.is_terminal {
-            eprint!("\r\x1b[K");
+            let _ = write!(stderr(), "\r\x1b[K");
         }
     }
 }

@@ -39,6 +39,10 @@ pub(crate) enum Action {
         releases: Vec<Manifest>,
         flags: Vec<String>,
     },
+    /// Fails if the host runs `only_from` and cannot roll back.
+    CheckRollBack {
+        only_from: Running,
+    },
     /// Runs `wladm upgrade --rollback`, unless the host runs another release than `only_from`.
     RollBack {
         only_from: Option<Running>,
@@ -61,6 +65,7 @@ impl Action {
     pub(super) fn verb(&self) -> &'static str {
         match self {
             Self::Ping => "Contacting",
+            Self::CheckRollBack { .. } => "Checking",
             Self::Fetch { .. } => "Sending the binaries to",
             Self::Upgrade { .. } => "Upgrading",
             Self::RollBack { .. } => "Rolling back",
@@ -79,6 +84,12 @@ impl Action {
             }
             Self::Upgrade { releases, flags } => {
                 upgrade(&host, Manifest::for_this_host(releases)?, flags, timeout).await
+            }
+            Self::CheckRollBack { only_from } => {
+                if only_from.is_same(&Running::of(&host)?) {
+                    crate::upgrade::ensure_can_roll_back(&host)?;
+                }
+                Ok(false)
             }
             Self::RollBack { only_from: Some(release) } if !release.is_same(&Running::of(&host)?) => {
                 Ok(false)
@@ -115,7 +126,7 @@ impl Running {
 async fn upgrade(host: &Host, release: &Manifest, flags: &[String], timeout: Timeout) -> Result<bool> {
     let staged = Staging::open()?.verified_wladm(release)?;
     let worked = check(BASELINE_TIMEOUT).await.is_ok();
-    run(Command::new(staged).arg("upgrade").args(flags)).await?;
+    run(Command::new(staged).args(["upgrade", "--handed-over"]).args(flags)).await?;
     let upgraded = Host::open()?;
     let has_changed = upgraded.binaries != host.binaries;
     if has_changed

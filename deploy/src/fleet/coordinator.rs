@@ -151,6 +151,12 @@ impl Coordinator {
 
     async fn wait(&mut self, order: &Order, text: &str, limit: Duration) -> Result<bool> {
         let (started, mut client, mut is_acknowledged) = (Instant::now(), None, false);
+        let remedy = match order.action {
+            Action::CheckRollBack { .. } | Action::RollBack { .. } => {
+                "run `wladm upgrade --rollback` on each remaining host, workers first"
+            }
+            _ => "`wladm apply` upgrades such a host",
+        };
         while started.elapsed() < limit {
             sleep(POLL_INTERVAL).await;
             self.progress.show(text);
@@ -164,8 +170,7 @@ impl Coordinator {
                 Some(State::Running) => is_acknowledged = true,
                 None => ensure!(
                     is_acknowledged || started.elapsed() < ACKNOWLEDGE_TIMEOUT,
-                    "its agent does not respond. The host is down, or its release is older than --all: \
-                     `wladm apply` upgrades such a host"
+                    "its agent does not respond. The host is down, or its release is older than --all: {remedy}"
                 ),
             }
         }

@@ -50,6 +50,14 @@ struct Journal {
     to: Config,
 }
 
+impl Journal {
+    /// Only a repetition resumes `unfinished`: that rollout may have been completed in another way long ago.
+    fn resume_or_begin(unfinished: Option<Self>, stored: Config, to: Config) -> Self {
+        let resumed = unfinished.filter(|journal| journal.to == stored && to == stored);
+        resumed.unwrap_or(Self { from: stored, to })
+    }
+}
+
 /// Upgrades all hosts to the binaries in `directories`, one for each architecture. `flags` go to each `wladm upgrade`.
 pub(crate) async fn upgrade(
     args: &FleetArgs,
@@ -75,9 +83,11 @@ pub(crate) async fn upgrade(
 /// Returns the hosts that run this host's release to their previous one, workers first and this host last.
 pub(crate) async fn roll_back(args: &FleetArgs, timeout: Timeout) -> Result<()> {
     let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
-    let action = Action::RollBack { only_from: Some(Running::of(&coordinator.host)?) };
+    let release = Running::of(&coordinator.host)?;
+    let check = Action::CheckRollBack { only_from: release.clone() };
+    let action = Action::RollBack { only_from: Some(release) };
     coordinator.targets.reverse();
-    let summary = coordinator.roll(&Action::Ping, &action).await;
+    let summary = coordinator.roll(&check, &action).await;
     coordinator.close(&summary, "rolled back").await
 }
 
@@ -89,13 +99,12 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
     to.validate_change(&stored)?;
     let unfinished = files::read_optional(Path::new(JOURNAL))?;
     let unfinished = unfinished.map(|text| FORMAT.decode::<Journal>(text.as_bytes(), JOURNAL)).transpose()?;
-    let from = unfinished.filter(|journal| journal.to == stored).map_or(stored, |journal| journal.from);
-    let journal = Journal { from, to };
+    let journal = Journal::resume_or_begin(unfinished, stored, to);
     files::write_secret(Path::new(JOURNAL), FORMAT.encode(&journal)?)?;
 
     let action = |config: &Config| Action::Configure { config: Some(Box::new(config.clone())) };
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
-    if let Some((failed, error)) = summary.failure.clone() {
+    if let Some((failed, error)) = summary.failure.clone().filter(|_| summary.has_begun) {
         let stored = async { Cluster::fetch(&coordinator.host.connect().await?).await }.await;
         let context =
             || format!("{} failed: {error}\nThe earlier configuration cannot be restored", failed.name);
@@ -109,4 +118,19 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
     }
     files::remove(Path::new(JOURNAL))?;
     coordinator.close(&summary, "configured").await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_journal_is_not_the_rollback_target_of_another_change() {
+        let config = |name: &str| Config { name: name.to_owned(), ..Config::default() };
+        for (stored, to, expected) in [("b", "b", "a"), ("b", "c", "b"), ("c", "c", "c")] {
+            let unfinished = Journal { from: config("a"), to: config("b") };
+            let journal = Journal::resume_or_begin(Some(unfinished), config(stored), config(to));
+            assert_eq!([journal.from.name, journal.to.name], [expected, to]);
+        }
+    }
 }

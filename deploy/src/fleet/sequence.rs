@@ -22,6 +22,8 @@ pub(super) enum Phase {
 /// What a rollout did.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
+    /// Whether the hosts that must be prepared first were, so that changes began.
+    pub has_begun: bool,
     pub changed: Vec<Target>,
     /// The host at which it stopped, and why.
     pub failure: Option<(Target, String)>,
@@ -46,6 +48,7 @@ pub(super) async fn run(
             return summary;
         }
     }
+    summary.has_begun = true;
     for (index, target) in targets.iter().enumerate() {
         if index >= required
             && let Err(error) = send(target, Phase::Prepare).await
@@ -111,6 +114,7 @@ mod tests {
             };
             let summary = run(&Vec::from_iter(hosts.split(' ').map(target)), send).await;
             assert_eq!(sent.join(" "), expected);
+            assert_eq!(summary.has_begun, expected.contains('!'));
             assert_eq!(summary.message("upgraded").is_ok(), failing.is_empty());
         }
     }

@@ -11,6 +11,7 @@ mod host;
 mod journal;
 mod lease;
 mod rollout;
+mod sized_volumes;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,8 @@ use self::journal::Journal;
 use crate::fleet::{self, FleetArgs};
 use crate::node::{self, Host, release};
 use crate::progress::Timeout;
+
+const PACKAGED_WLADM: &str = "/usr/bin/wladm";
 
 /// Flags of `wladm upgrade`.
 #[derive(Args, Debug)]
@@ -71,10 +74,15 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     let Options { timeout, no_backup, .. } = args.options;
     if args.fleet.all && args.rollback {
         ensure!(!no_backup, "--all --rollback takes no --no-backup: it goes on if a backup fails");
-        // This host goes last, so without a previous release it would fail after all others have changed.
-        let journal = Journal::open(&Host::open_control_plane()?)?;
-        ensure!(journal.previous.is_some(), "this host has no previous release to return to");
+        ensure_can_roll_back(&Host::open_control_plane()?)?;
         return fleet::roll_back(&args.fleet, timeout).await;
+    }
+    if args.from.is_empty()
+        && !args.rollback
+        && !args.handed_over
+        && release::is_staged(&release::installed()?)
+    {
+        ensure_no_newer_package()?;
     }
     if args.fleet.all {
         return fleet::upgrade(&args.fleet, &args.from, args.options.flags(), timeout).await;
@@ -88,6 +96,9 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
         hand_over(&source, args.options)?;
     }
     let _lock = node::lock()?;
+    if args.rollback {
+        ensure_can_roll_back(&Host::open()?)?;
+    }
     let mut upgrade = Upgrade::open(args.options)?;
     let outcome = if args.rollback { upgrade.roll_back().await } else { upgrade.move_to(&source).await };
     drop(upgrade);
@@ -98,6 +109,28 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
 /// Whether an upgrade of `host` has begun and not ended.
 pub(crate) fn is_pending(host: &Host) -> Result<bool> {
     Ok(Journal::open(host)?.pending.is_some())
+}
+
+/// Fails if `host` has no release to return to, or has volumes that this release cannot mount.
+pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
+    let journal = Journal::open(host)?;
+    let earlier = match journal.pending {
+        Some(pending) if pending.is_undoing => return Ok(()),
+        Some(pending) => pending.from,
+        None => journal.previous.context("this host has no previous release to return to")?,
+    };
+    sized_volumes::ensure_supported(host, &earlier.wladm)
+}
+
+/// The link that `wladm apply` makes in /usr/local/bin precedes a package's wladm in PATH.
+fn ensure_no_newer_package() -> Result<()> {
+    let Ok(packaged) = crate::command::run(PACKAGED_WLADM, &["--version"]) else { return Ok(()) };
+    ensure!(
+        release::version(&packaged) <= release::version(env!("CARGO_PKG_VERSION")),
+        "the installed package is newer than this wladm: remove the links wladm and wlctl from /usr/local/bin, \
+         and run {PACKAGED_WLADM}"
+    );
+    Ok(())
 }
 
 /// Becomes the wladm in `source`, which knows the flags of the binaries beside it. Returns if there is none, or if
