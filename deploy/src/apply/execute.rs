@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::{StreamExt, stream};
 
 use super::file::{ClusterFile, HostSpec, State};
 use super::observed::ClusterView;
-use super::plan::{Change, Members, Step};
+use super::plan::{self, Change, Members, Step};
 use super::remote::{Invitation, Request};
 use super::ssh::Connection;
 use crate::fleet::action::Action;
@@ -87,8 +87,11 @@ impl Executor<'_> {
                 let (releases, flags) = (vec![own().source.manifest.clone()], self.options.flags());
                 return own().call(Request::Perform(Action::Upgrade { releases, flags })).await;
             }
-            Change::Configure(_) => {
-                let config = Box::new(self.file.config.clone());
+            Change::Configure(_) | Change::MoveIngress => {
+                let config = Box::new(match change {
+                    Change::MoveIngress => self.file.config.clone(),
+                    _ => plan::config_before_joins(self.file, self.members, self.cluster)?,
+                });
                 self.leader.call::<()>(Request::ConfigureAll { config, skip: self.other_workers() }).await?;
             }
             Change::Converge => own().call::<()>(Request::Converge(host.settings())).await?,
@@ -131,7 +134,12 @@ impl Executor<'_> {
         let config = (is_new && invitation.is_none()).then(|| Box::new(self.file.config.clone()));
         connection
             .call(Request::Install { release: connection.source.manifest.clone(), flags, config, invitation })
-            .await
+            .await.map_err(|error| {
+anyhow!(
+"{error:#}\nThe next run resumes with the values that this host began with. To install it with \
+                     corrected ones, run `wladm reset` there first."
+)
+})
     }
 
     /// Returns a line for each host.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::file::{ClusterFile, HostSpec, State};
 use super::observed::{ClusterView, Member, ReleaseState};
@@ -27,6 +27,8 @@ pub(super) enum Change {
     Converge,
     Join,
     Label,
+    /// Rolls out an `ingress` that names a host which had to join first.
+    MoveIngress,
     /// Last, so that the pods have their new hosts.
     Remove,
     Reset,
@@ -78,10 +80,13 @@ pub(super) fn steps<'a>(
     cluster: &ClusterView,
 ) -> Result<Vec<Step<'a>>> {
     file.config.validate_change(&cluster.config).context("config")?;
-    let fields = changed_fields(&cluster.config, &file.config);
+    let interim = config_before_joins(file, members, cluster)?;
+    let fields = changed_fields(&cluster.config, &interim);
     let member = |host: &HostSpec| members.get(&host.name).and_then(Option::as_ref);
     let staying = file.hosts.iter().filter(|host| host.state == State::Present);
     let upgrades = staying.filter_map(member).any(|one| one.release == ReleaseState::Other);
+    // The API server of an unfinished leader may not have listed the nodes.
+    let knows_nodes = member(leader).is_some_and(|one| !one.is_unfinished);
     let mut steps = Vec::new();
     for host in &file.hosts {
         let (name, node) = (&host.name, cluster.nodes.get(&host.name));
@@ -106,6 +111,11 @@ pub(super) fn steps<'a>(
                 add(true, if *name == leader.name { Change::Init } else { Change::Join })
             }
             (State::Present, Some(member)) => {
+                ensure!(
+                    node.is_some() || member.is_unfinished || !knows_nodes,
+                    "{name} is installed, but the cluster has no such node. To have it join again, first apply the \
+                     file once with `state: absent` for it"
+                );
                 add(member.is_unfinished, if member.joined { Change::Resume } else { Change::Init });
                 // A worker upgrades only once every control plane has recorded the release, which its upgrade does.
                 add(
@@ -123,12 +133,40 @@ pub(super) fn steps<'a>(
         );
     }
     steps.extend((!fields.is_empty()).then_some(Step { host: leader, change: Change::Configure(fields) }));
+    steps.extend((interim != file.config).then_some(Step { host: leader, change: Change::MoveIngress }));
     // Control planes come first and leave last. Each host is reset right after its removal.
     steps.sort_by_key(|step| match step.change {
         Change::Remove | Change::Reset => (Change::Remove, step.host.is_control_plane()),
         _ => (step.change.clone(), !step.host.is_control_plane()),
     });
     Ok(steps)
+}
+
+/// The configuration for [`Change::Configure`]: the file's, but the ingress does not move before its nodes have joined.
+pub(super) fn config_before_joins(
+    file: &ClusterFile,
+    members: &Members,
+    cluster: &ClusterView,
+) -> Result<Config> {
+    let joins = |host: &&HostSpec| {
+        host.state == State::Present && members.get(&host.name).is_none_or(Option::is_none)
+    };
+    let joining = Vec::from_iter(file.hosts.iter().filter(joins).map(|host| host.name.as_str()));
+    match defer_ingress(&json!(cluster.config), json!(file.config), &joining) {
+        Some(interim) => Ok(serde_json::from_value(interim)?),
+        None => Ok(file.config.clone()),
+    }
+}
+
+/// Returns `wanted` with the stored `ingress`, if its own differs and names a joining host.
+pub(super) fn defer_ingress(stored: &Value, mut wanted: Value, joining: &[&str]) -> Option<Value> {
+    let nodes = wanted["ingress"]["nodes"].as_array()?;
+    let must_wait = joining.iter().any(|name| nodes.contains(&json!(name)));
+    if !must_wait || wanted["ingress"] == stored["ingress"] {
+        return None;
+    }
+    wanted["ingress"] = stored["ingress"].clone();
+    Some(wanted)
 }
 
 fn ensure_same(host: &HostSpec, member: &Member) -> Result<()> {
@@ -170,6 +208,7 @@ impl fmt::Display for Step<'_> {
             Change::Configure(fields) => {
                 return write!(formatter, "all hosts: configure {}", fields.join(", "));
             }
+            Change::MoveIngress => return formatter.write_str("all hosts: configure ingress"),
             Change::Init => "install, and create the cluster",
             Change::Forget => "REMOVE from the cluster, without a drain",
             Change::Resume => "complete the interrupted join",

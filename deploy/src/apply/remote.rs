@@ -184,7 +184,7 @@ async fn install(
     if Supervisor::detect()? == Supervisor::Systemd
         && let Err(error) = staging.link_commands()
     {
-        eprintln!("Warning: {error:#}");
+        Progress::new(timeout).note(&format!("Warning: {error:#}"));
     }
     match invitation {
         Some(Invitation { server, token }) => command.arg(server.to_string()).env("WLADM_TOKEN", token),

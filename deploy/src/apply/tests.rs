@@ -1,5 +1,7 @@
 //! Cluster files, and the plans for them. Hosts whose names begin with `c` are control planes.
 
+use serde_json::json;
+
 use super::observed::{NodeView, ReleaseState};
 use super::*;
 
@@ -78,6 +80,7 @@ fn hosts_that_contradict_the_file_get_no_plan() {
         ("state: absent", "c1 w1:renamed", "leads to the node other"),
         ("state: lost", "c1 w1", "Ready, not lost"),
         ("", "c1 w1:gone", "state: lost"),
+        ("", "c1 w1:removed", "state: absent"),
         ("", "c1 w1:newer", "later release"),
         ("role: control-plane", "c1 w1", "role cannot change"),
         ("dataDir: /disk", "c1 w1", "dataDir cannot change"),
@@ -113,4 +116,14 @@ fn mistakes_in_the_file_are_named() {
 #[test]
 fn the_install_script_has_the_function_that_installs_packages() {
     assert!(remote::packages_script().contains("\ninstall_dependencies() {"));
+}
+
+#[test]
+fn the_ingress_moves_only_after_its_node_has_joined() {
+    let config = |other: u8, node: &str| json!({ "other": other, "ingress": { "nodes": [node] } });
+    let interim =
+        |stored: &str, joining: &str| plan::defer_ingress(&config(1, stored), config(2, "w2"), &[joining]);
+    assert_eq!(interim("w1", "w2"), Some(config(2, "w1")));
+    assert_eq!(interim("w1", "w3"), None);
+    assert_eq!(interim("w2", "w2"), None);
 }
