@@ -8,6 +8,7 @@
 pub mod addons;
 pub mod address;
 pub mod agent;
+pub mod apply;
 pub mod backup;
 pub mod certs;
 pub mod cluster;
@@ -16,6 +17,7 @@ pub mod commands;
 pub mod config;
 pub mod federation;
 pub mod files;
+pub mod fleet;
 pub mod format;
 mod health;
 pub mod image;

@@ -50,6 +50,7 @@ pub async fn run() -> Result<()> {
     let own = client.clone();
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
     crate::certs::spawn(&client, &current, &drain);
+    crate::fleet::executor::spawn(&client, &current, &drain);
     let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);

@@ -3,7 +3,7 @@
 mod acme;
 mod backup;
 pub mod containerd;
-mod document;
+pub(crate) mod document;
 mod ingress;
 mod proxy;
 mod registry;
@@ -145,7 +145,12 @@ impl Config {
     }
 
     fn parse(text: &str, directory: &Path) -> Result<Self> {
-        let mut config = document::decode(text)?;
+        document::decode(text)?.resolve(directory)
+    }
+
+    /// Reads the files that the configuration names, relative to `directory`, and validates it.
+    pub(crate) fn resolve(self, directory: &Path) -> Result<Self> {
+        let mut config = self;
         for (host, registry) in &mut config.registries {
             registry.load(host, directory).with_context(|| format!("registries.{host}"))?;
         }

@@ -54,7 +54,8 @@ pub(crate) async fn warn_of_failures(host: &Host, progress: &mut Progress) {
     }
 }
 
-async fn verify(host: &Host, progress: &mut Progress, limit: Duration) -> Result<()> {
+/// Waits until the checks pass, or fails with their problems.
+pub(crate) async fn verify(host: &Host, progress: &mut Progress, limit: Duration) -> Result<()> {
     let (services, started) = (host.supervisor.installed()?, Instant::now());
     loop {
         progress.show("Testing the store, the pod network, a Service and DNS");

@@ -10,6 +10,7 @@ pub mod release;
 pub mod runtime;
 pub(crate) mod selinux;
 pub mod services;
+pub mod settings;
 pub mod store_user;
 pub mod supervisor;
 
@@ -17,6 +18,7 @@ mod acme;
 mod connect;
 pub(crate) mod crash_loop;
 pub(crate) mod data_directory;
+pub(crate) mod data_links;
 pub mod hardened;
 mod host;
 pub mod members;

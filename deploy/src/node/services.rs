@@ -89,7 +89,10 @@ pub(crate) fn component(host: &Host, component: Component) -> Service {
     let extra = host.cluster.config.extra_flags.get(&component).map_or(&[][..], Vec::as_slice);
     let is_replaced = |name: &str| extra.iter().any(|flag| flag[2..].split('=').next() == Some(name));
     let defaults = flags.into_iter().filter(|(name, _)| !is_replaced(name)).map(argument);
-    let arguments = defaults.chain(extra.iter().cloned()).collect();
+    let mut arguments = defaults.chain(extra.iter().cloned()).collect();
+    if component == Component::Kubelet {
+        host.settings.add_to_kubelet(&mut arguments);
+    }
     Service { after, ..service(component.name(), &host.binaries.binary(component), arguments) }
 }
 

@@ -4,6 +4,10 @@ use clap::Command;
 
 /// A description and a command line, on alternating lines. The subcommands come before any flag.
 const EXAMPLES: &str = "\
+Create or update the cluster of a file, and get its kubeconfig
+wladm apply -f cluster.yaml --kubeconfig admin.conf
+Show what would change
+wladm apply -f cluster.yaml --dry-run
 Create a cluster with the default configuration
 wladm init
 Create a cluster from a configuration file, on a chosen address
@@ -34,6 +38,8 @@ Start a configuration file from the defaults
 wladm config defaults > cluster.yaml
 Save the running cluster's configuration, to edit it
 wladm config show > cluster.yaml
+Change the configuration of all hosts
+wladm config apply --all cluster.yaml
 Change the configuration, on one control plane
 wladm config apply cluster.yaml
 Bring each other host in line afterwards
@@ -96,6 +102,12 @@ Point a worker at a control plane that has moved or was restored elsewhere
 wladm address reconnect 192.0.2.12
 Upgrade this host after installing a new package
 wladm upgrade
+Upgrade all hosts to the binaries that are installed on this control plane
+wladm upgrade --all
+Perform the request on standard input, as `wladm apply` has a host do
+wladm apply-step
+Perform an order, as the agent does
+wladm execute-order 0123456789abcdef
 Upgrade to the binaries in a directory
 wladm upgrade --from /opt/windlass/bin
 Return to the previous release

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use deploy::{addons, address, agent, backup, block_on, certs, commands, federation, support, upgrade};
+use deploy::{
+    addons, address, agent, apply, backup, block_on, certs, commands, federation, fleet, support, upgrade,
+};
 use process::logging::{self, LogArgs};
 
 /// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.
@@ -19,6 +21,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Install, configure and upgrade the hosts of a cluster file, over SSH.
+    Apply(apply::ApplyArgs),
     /// Check that this host can become a node, and change nothing.
     Preflight(commands::preflight::PreflightArgs),
     /// Create a cluster with this host as its first control plane.
@@ -50,7 +54,7 @@ enum Command {
     /// Recover after a host's IP address has changed.
     #[command(subcommand)]
     Address(address::AddressCommand),
-    /// Move this host to newly installed binaries, and back if they fail.
+    /// Move this host, or all, to new binaries, and back if they fail.
     Upgrade(upgrade::UpgradeArgs),
     /// Remove another host from the cluster.
     #[command(subcommand)]
@@ -80,6 +84,15 @@ enum Command {
     /// Run as this host's agent; `init` and `join` install it as a service.
     #[command(hide = true)]
     Agent(LogArgs),
+    /// Perform a request of `wladm apply` on this host.
+    #[command(hide = true)]
+    ApplyStep,
+    /// Perform an order that this host's agent has received.
+    #[command(hide = true)]
+    ExecuteOrder {
+        /// The order's ID.
+        id: String,
+    },
 }
 
 fn main() -> ExitCode {
@@ -108,6 +121,9 @@ fn end_quietly_on_closed_output() {
 
 fn run(command: Command) -> Result<()> {
     match command {
+        Command::Apply(args) => block_on(apply::run(args)),
+        Command::ApplyStep => block_on(apply::remote::run()),
+        Command::ExecuteOrder { id } => block_on(fleet::executor::run(&id)),
         Command::Preflight(args) => block_on(commands::preflight::run(args)),
         Command::Init(args) => block_on(commands::init::run(args)),
         Command::Join(args) => block_on(commands::join::run(args)),

@@ -19,7 +19,7 @@ use crate::text::comma_separated;
 /// Mounts an overlay on the filesystem where containerd will keep its snapshots.
 pub(super) fn overlay(host: &Host) -> Option<String> {
     let root = Path::new(Containerd::of(host)?.root);
-    let snapshotter = host.cluster.config.containerd.for_host(&host.machine.name).snapshotter;
+    let snapshotter = host.containerd().snapshotter;
     if snapshotter.is_some_and(|name| name != "overlayfs") {
         return None;
     }

@@ -169,7 +169,7 @@ fn own(host: &Host) -> Result<Containerd> {
 }
 
 fn snapshotter(host: &Host) -> Option<String> {
-    host.cluster.config.containerd.for_host(&host.machine.name).snapshotter
+    host.containerd().snapshotter
 }
 
 /// The arguments of a `ctr images` command in the kubelet's namespace.

@@ -44,7 +44,7 @@ pub(super) fn plan(
     installed: &Installed,
     drop_ins: &[DropIn],
 ) -> Result<Plan> {
-    let section = host.cluster.config.containerd.for_host(&host.machine.name);
+    let section = host.containerd();
     let mut given = Toml::default();
     given.0.extend(drop_ins.iter().flat_map(|file| file.settings.0.clone()));
     given.0.retain(|key, _| schema::reserved(key).is_none());
