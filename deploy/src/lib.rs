@@ -27,6 +27,7 @@ pub mod network;
 pub mod node;
 pub mod pki;
 pub mod progress;
+mod releases;
 pub mod store;
 pub mod support;
 mod task;

@@ -14,9 +14,6 @@ const UNPACKED: [&str; 3] = ["openssh-server", "libwrap0", "sudo"];
 pub(crate) struct WholeClusterArgs {
     /// Run only the tests whose name contains this text, such as `lifetime` or `failures`.
     filter: Option<String>,
-    /// Run this test binary, which an earlier run has built, and build nothing.
-    #[arg(long, value_name = "FILE")]
-    test_binary: Option<std::path::PathBuf>,
 }
 
 pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
@@ -28,13 +25,8 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
     for archive in std::fs::read_dir(&archives)? {
         output(Command::new("dpkg-deb").arg("-x").arg(archive?.path()).arg(unpacked.path()))?;
     }
-    let mut command = match &args.test_binary {
-        Some(binary) => Command::new(binary),
-        None => {
-            crate::cargo(root, "build --workspace --bins")?;
-            crate::cargo_command(root, "test --package windlass-tests --test whole_cluster --")
-        }
-    };
+    crate::cargo(root, "build --workspace --bins")?;
+    let mut command = crate::cargo_command(root, "test --package windlass-tests --test whole_cluster --");
     // The tests use the same lab name and subnet.
     command
         .args(["--test-threads=1", "--nocapture"])

@@ -72,7 +72,7 @@ impl Member {
             Ok(running) if running.version > release::version(env!("CARGO_PKG_VERSION")) => {
                 ReleaseState::Newer
             }
-            Ok(running) if running.manifest.runs_as(wanted) && !crate::upgrade::is_pending(host)? => {
+            Ok(running) if running.manifest.runs_as(wanted) && !crate::releases::is_pending(host)? => {
                 ReleaseState::Same
             }
             _ => ReleaseState::Other,

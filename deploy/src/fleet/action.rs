@@ -87,7 +87,7 @@ impl Action {
             }
             Self::CheckRollBack { only_from } => {
                 if only_from.is_same(&Running::of(&host)?) {
-                    crate::upgrade::ensure_can_roll_back(&host)?;
+                    crate::releases::ensure_can_roll_back(&host)?;
                 }
                 Ok(false)
             }

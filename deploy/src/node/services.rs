@@ -20,7 +20,7 @@ pub const CONTAINERD: &str = "containerd";
 const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 /// The ports of SSH and of all components.
-const RESERVED_PORTS: &str = "22,2379-2381,6443-6444,8472,10244,10248-10250,10255-10259";
+const RESERVED_PORTS: &str = "22,2379-2381,6443-6445,8472,10241-10244,10248-10250,10255-10259";
 
 pub(super) type Flags = Vec<(&'static str, String)>;
 
@@ -448,7 +448,7 @@ mod tests {
         host.machine.control_plane = false;
         assert_eq!(ports(&host), ["6444,8472,10248-10250,10256", "2379-2381,6443,10244,10257,10259"]);
 
-        let all = "22,2379-2381,6443-6444,8472,10244,10248-10250,10255-10259";
+        let all = "22,2379-2381,6443-6445,8472,10241-10244,10248-10250,10255-10259";
         let mut hardened = host.clone();
         hardened.cluster.config.profile = crate::config::Profile::Hardened;
         assert_eq!(ports(&hardened), [all, "80,443"]);

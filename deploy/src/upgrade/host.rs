@@ -5,7 +5,6 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use futures_util::future::LocalBoxFuture;
 
-use super::journal::{Journal, Pending, Release};
 use super::lease::UpgradeLease;
 use super::rollout::{Rollout, Services};
 use super::{Options, checks};
@@ -15,6 +14,7 @@ use crate::node::release;
 use crate::node::supervisor::{ServiceHealth, Supervisor};
 use crate::node::{Binaries, Host, Service, runtime, services};
 use crate::progress::Progress;
+use crate::releases::journal::{Journal, Pending, Release};
 
 /// One run of `wladm upgrade`. The methods return the message for the user.
 pub(super) struct Upgrade {

@@ -1,17 +1,15 @@
 //! `wladm upgrade`: moves this host to other binaries, one service at a time. See docs/upgrading.md.
 //!
 //! `checks` and `lease` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
-//! and `journal` lets a run that was killed be completed or undone.
+//! and `releases::journal` lets a run that was killed be completed or undone.
 
 pub mod first_release;
 
 mod checks;
 mod health;
 mod host;
-mod journal;
 mod lease;
 mod rollout;
-mod sized_volumes;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -21,10 +19,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::host::Upgrade;
-use self::journal::Journal;
 use crate::fleet::{self, FleetArgs};
 use crate::node::{self, Host, release};
 use crate::progress::Timeout;
+use crate::releases::ensure_can_roll_back;
 
 const PACKAGED_WLADM: &str = "/usr/bin/wladm";
 
@@ -104,22 +102,6 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     drop(upgrade);
     println!("{}", outcome?);
     Ok(())
-}
-
-/// Whether an upgrade of `host` has begun and not ended.
-pub(crate) fn is_pending(host: &Host) -> Result<bool> {
-    Ok(Journal::open(host)?.pending.is_some())
-}
-
-/// Fails if `host` has no release to return to, or has volumes that this release cannot mount.
-pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
-    let journal = Journal::open(host)?;
-    let earlier = match journal.pending {
-        Some(pending) if pending.is_undoing => return Ok(()),
-        Some(pending) => pending.from,
-        None => journal.previous.context("this host has no previous release to return to")?,
-    };
-    sized_volumes::ensure_supported(host, &earlier.wladm)
 }
 
 /// The link that `wladm apply` makes in /usr/local/bin precedes a package's wladm in PATH.

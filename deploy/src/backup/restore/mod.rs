@@ -48,13 +48,13 @@ pub struct RestoreArgs {
     #[arg(long)]
     from_local_data: bool,
     /// On a worker: the same as `wladm address reconnect IP`.
-    #[arg(long, value_name = "IP", conflicts_with_all = ["name", "address", "bin_dir", "store"])]
+    #[arg(long, value_name = "IP", conflicts_with_all = ["name", "address", "bin_dir", "store", "HostSettings"])]
     reconnect: Option<IpAddr>,
     /// Do not ask before replacing a control plane's data.
     #[arg(long, short)]
     yes: bool,
     /// Restore only the archive's local volumes, into the running cluster.
-    #[arg(long, conflicts_with_all = ["from_local_data", "reconnect", "name", "address", "bin_dir", "store"])]
+    #[arg(long, conflicts_with_all = ["from_local_data", "reconnect", "name", "address", "bin_dir", "store", "HostSettings"])]
     volumes: bool,
     #[command(flatten)]
     selection: VolumeArgs,

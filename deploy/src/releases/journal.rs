@@ -17,7 +17,7 @@ const FILE: &str = "upgrade.json";
 
 /// Written before each change that it describes. It holds registry passwords, so it is kept as a secret.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     /// The release that `--rollback` returns to.
     pub previous: Option<Release>,
     pub pending: Option<Pending>,
@@ -25,7 +25,7 @@ pub(super) struct Journal {
 
 /// An upgrade that has begun.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Pending {
+pub(crate) struct Pending {
     pub from: Release,
     pub to: Release,
     /// Whether the upgrade is being rolled back to `from`.
@@ -36,7 +36,7 @@ pub(super) struct Pending {
 
 /// Binaries, and how a host runs them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Release {
+pub(crate) struct Release {
     #[serde(rename = "programs")]
     pub binaries: Binaries,
     pub wladm: PathBuf,
@@ -48,20 +48,20 @@ pub(super) struct Release {
 }
 
 impl Journal {
-    pub(super) fn open(host: &Host) -> Result<Self> {
+    pub(crate) fn open(host: &Host) -> Result<Self> {
         let path = host.path(RELEASES).join(FILE);
         let text = files::read_optional(&path)?;
         text.map_or(Ok(Self::default()), |text| FORMAT.decode(text.as_bytes(), &path.to_string_lossy()))
     }
 
-    pub(super) fn save(&self, host: &Host) -> Result<()> {
+    pub(crate) fn save(&self, host: &Host) -> Result<()> {
         files::write_secret(&host.path(RELEASES).join(FILE), FORMAT.encode(self)?).map(drop)
     }
 }
 
 impl Release {
     /// What `host` runs now, with the flags that an earlier wladm may have written.
-    pub(super) fn installed(host: &Host) -> Result<Self> {
+    pub(crate) fn installed(host: &Host) -> Result<Self> {
         let mut installed = host.supervisor.installed()?;
         let order = services::all(host);
         installed.sort_by_key(|service| order.iter().position(|one| one.name == service.name));
@@ -69,7 +69,7 @@ impl Release {
     }
 
     /// What `host` would run with these binaries.
-    pub(super) fn planned(host: &Host, binaries: Binaries, wladm: PathBuf) -> Result<Self> {
+    pub(crate) fn planned(host: &Host, binaries: Binaries, wladm: PathBuf) -> Result<Self> {
         let host = Host { binaries, wladm, ..host.clone() };
         Self::with(&host, services::all(&host))
     }
@@ -85,12 +85,12 @@ impl Release {
     }
 
     /// This release for `host` as it is now: a rollback must not take back a `wladm config apply`.
-    pub(super) fn refreshed(self, host: &Host) -> Result<Self> {
+    pub(crate) fn refreshed(self, host: &Host) -> Result<Self> {
         if self.inputs == inputs(host) { Ok(self) } else { Self::planned(host, self.binaries, self.wladm) }
     }
 
     /// Whether an upgrade to `source` by this wladm would give these binaries.
-    pub(super) fn is_of(&self, source: &Path, supervisor: Supervisor) -> Result<bool> {
+    pub(crate) fn is_of(&self, source: &Path, supervisor: Supervisor) -> Result<bool> {
         if release::is_copied(source, supervisor) {
             return release::is_copy(&self.binaries.directory, source);
         }

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use super::checks;
 use crate::config::Component;
 use crate::node::Host;
 
@@ -15,7 +14,7 @@ const DEFAULT_DIRECTORY: &str = "/var/lib/windlass/volumes";
 /// Fails if `host` has the image of a sized volume, and the release of `wladm` cannot mount it.
 pub(super) fn ensure_supported(host: &Host, wladm: &Path) -> Result<()> {
     // Sized volumes have no kubelet flag to probe for. They came in the same release as `wladm apply`.
-    if checks::runs(wladm, &["apply"]).is_ok() {
+    if crate::command::run(&wladm.to_string_lossy(), &["apply", "--help"]).is_ok() {
         return Ok(());
     }
     let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();

@@ -1,0 +1,25 @@
+//! Which release a host runs and ran before, and whether it may return to that one.
+
+pub(crate) mod journal;
+mod sized_volumes;
+
+use anyhow::{Context, Result};
+
+use self::journal::Journal;
+use crate::node::Host;
+
+/// Whether an upgrade of `host` has begun and not ended.
+pub(crate) fn is_pending(host: &Host) -> Result<bool> {
+    Ok(Journal::open(host)?.pending.is_some())
+}
+
+/// Fails if `host` has no release to return to, or has volumes that this release cannot mount.
+pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
+    let journal = Journal::open(host)?;
+    let earlier = match journal.pending {
+        Some(pending) if pending.is_undoing => return Ok(()),
+        Some(pending) => pending.from,
+        None => journal.previous.context("this host has no previous release to return to")?,
+    };
+    sized_volumes::ensure_supported(host, &earlier.wladm)
+}
