@@ -14,7 +14,7 @@ use windlass_proxy::flags::{Flags, OPS_PORT};
 use windlass_proxy::metrics::Metrics;
 use windlass_proxy::pods::PodNetwork;
 use windlass_proxy::sync::{NodeNetwork, Settings};
-use windlass_proxy::{cleanup, preflight, sysctl};
+use windlass_proxy::{balancer, cleanup, preflight, sysctl};
 
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), OPS_PORT);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +42,7 @@ async fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     if flags.cleanup {
+        balancer::remove_state(&host.dns_state_dir);
         dns::remove_state(&host.dns_state_dir);
         return cleanup::cleanup(&flags.cni_conf_dir);
     }
@@ -55,7 +56,7 @@ async fn main() -> anyhow::Result<()> {
         DnsService::new(
             resolver.with_stub_domains(stubs),
             flags.cluster_dns.clone(),
-            host.dns_state_dir,
+            host.dns_state_dir.clone(),
             &drain,
         )
     };
@@ -85,6 +86,7 @@ async fn main() -> anyhow::Result<()> {
         .with_conntrack(flags.conntrack)
         .with_bandwidth_plugin(flags.cni_bandwidth)
         .holding_addresses(flags.hold_load_balancer_addresses)
+        .with_state_directory(host.dns_state_dir.clone())
         .with_reserved(reserved.clone())
         .with_recorder(recorder.clone())
         .with_dns_translation()

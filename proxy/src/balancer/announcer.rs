@@ -1,9 +1,9 @@
 //! Announces the load-balancer addresses of this node periodically, and resolves address conflicts. A node that is
-//! partitioned from the API server cannot see a failover, but it does receive the new holder's gratuitous ARP.
+//! partitioned from the API server cannot see a failover, but it does receive the new holder's announcement.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
-use super::arp::Listener;
+use super::listener::Listener;
 use super::{Failover, announce, hold, link_of};
 use crate::cluster::Cluster;
 use crate::netlink::Socket;
@@ -63,7 +63,9 @@ async fn defend_addresses(
     let mut socket = Socket::route()?;
     let present = socket.addresses()?;
     let link = link_of(&mut socket, &present, node)?.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let listener = Listener::open(&link)?;
+    let mut listener = Listener::open(&link)?;
+    // An earlier run may have yielded the addresses.
+    let is_holder = || !failover.has_yielded.load(Ordering::SeqCst);
     let mut announcements = interval(ANNOUNCE_INTERVAL);
     announcements.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -79,11 +81,17 @@ async fn defend_addresses(
                 sleep(REANNOUNCE_DELAY).await;
                 announcements.reset_immediately();
             }
-            _ = announcements.tick() => announce(&link, &current.addresses),
+            _ = announcements.tick() => {
+                if is_holder() {
+                    announce(&link, &current.addresses);
+                }
+            }
             claimed = listener.next_claim() => {
                 let claimed = claimed?;
-                if current.addresses.contains(&IpAddr::V4(claimed)) {
+                if is_holder() && current.addresses.contains(&claimed) {
                     resolve_conflict(&mut socket, node, claimed, held, cluster, failover).await?;
+                    // The claims that were queued meanwhile are outdated.
+                    listener = Listener::open(&link)?;
                 }
             }
         }
@@ -94,18 +102,18 @@ async fn defend_addresses(
 async fn resolve_conflict(
     socket: &mut Socket,
     node: IpAddr,
-    claimed: Ipv4Addr,
+    claimed: IpAddr,
     held: &watch::Receiver<HeldAddresses>,
     cluster: &Cluster,
     failover: &Failover,
 ) -> io::Result<()> {
-    if !cluster.is_reachable().await {
+    if !failover.is_election_current(cluster).await {
         info!(address = %claimed, "API server is unreachable and another host claims a load-balancer address; releasing all of them");
         failover.has_yielded.store(true, Ordering::SeqCst);
         if let Err(error) = hold(socket, node, &failover.desired(&BTreeSet::new())) {
             warn!(%error, "cannot release the load-balancer addresses; retrying at the next check");
         }
-        while !cluster.is_reachable().await {
+        while !failover.is_election_current(cluster).await {
             sleep(RETRY_INTERVAL).await;
         }
     }
@@ -113,11 +121,11 @@ async fn resolve_conflict(
     failover.has_yielded.store(false, Ordering::SeqCst);
     let current = held.borrow().clone();
     let added = hold(socket, node, &failover.desired(&current.addresses))?;
-    if added.is_empty() && current.addresses.contains(&IpAddr::V4(claimed)) {
+    if added.is_empty() && current.addresses.contains(&claimed) {
         debug!(address = %claimed, "another host claims a load-balancer address of this node; announcing it again");
         let present = socket.addresses()?;
         if let Some(link) = link_of(socket, &present, node)? {
-            announce(&link, &BTreeSet::from([claimed.into()]));
+            announce(&link, &BTreeSet::from([claimed]));
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::services::{balancer_addresses, is_proxied};
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
 const LOAD_BALANCER_CLASS: &str = "windlass.dev/load-balancer";
 /// The most nodes that stand by for an address, with its holder.
-const MAX_RANKS: usize = 8;
+pub(super) const MAX_RANKS: usize = 8;
 
 /// The election's inputs from one Service of type LoadBalancer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,16 +53,15 @@ impl Balancers {
         elections.map(|(address, _)| address).collect()
     }
 
-    /// How many nodes precede `node` in the election of each IPv4 address that it could serve.
+    /// How many nodes precede `node` in the election of each address that it could serve.
     pub(crate) fn ranks(&self, node: &str, nodes: &Nodes) -> Ranks {
         let ready = nodes.balancers();
         let rank = |(address, local): (IpAddr, Option<&BTreeSet<String>>)| {
-            let IpAddr::V4(v4) = address else { return None };
             let fitting = || ready.iter().filter(|other| local.is_none_or(|nodes| nodes.contains(**other)));
             let own = (score(address, node), fitting().find(|other| **other == node)?);
             let rank =
                 fitting().filter(|other| (score(address, other), *other) > own).take(MAX_RANKS).count();
-            (rank < MAX_RANKS).then_some((v4, rank))
+            (rank < MAX_RANKS).then_some((address, rank))
         };
         self.elections().filter_map(rank).collect()
     }

@@ -1,9 +1,9 @@
 //! Failover without the API server, when no Node changes and so the election stands still. The runners-up probe each
-//! IPv4 address by ARP, take one that stays silent, and release it as soon as another host claims it.
+//! address by ARP or NDP, take one that stays silent, and release it as soon as another host claims it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::arp::Listener;
-use super::{HeldAddresses, link_of};
+use super::listener::Listener;
+use super::{Adoption, HeldAddresses, link_of};
 use crate::cluster::Cluster;
 use crate::netlink::Socket;
 
@@ -26,7 +26,7 @@ const PROBES_PER_RANK: usize = 2;
 const MAX_PROBED: usize = 128;
 
 /// This node's rank in the election of each address; the elected holder has 0.
-pub(crate) type Ranks = BTreeMap<Ipv4Addr, usize>;
+pub(crate) type Ranks = BTreeMap<IpAddr, usize>;
 
 /// Where this node departs from the election. Clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -36,9 +36,32 @@ pub(crate) struct Failover {
     pub taken: watch::Sender<BTreeSet<IpAddr>>,
     /// The elected addresses are left to another host while the API server is unreachable.
     pub(super) has_yielded: Arc<AtomicBool>,
+    /// The election's result is that of an earlier run, and may be outdated.
+    is_adopted: Arc<AtomicBool>,
 }
 
 impl Failover {
+    /// Continues from an earlier run, and returns the addresses that it was elected for. Call it before [`Self::run`].
+    pub(crate) fn adopt(&self, adoption: Adoption) -> HeldAddresses {
+        self.is_adopted.store(true, Ordering::SeqCst);
+        self.has_yielded.store(adoption.has_yielded, Ordering::SeqCst);
+        self.ranks.send_replace(adoption.ranks);
+        self.taken.send_replace(adoption.taken);
+        adoption.held
+    }
+
+    /// Records that this run has held an election of its own.
+    pub(crate) fn end_adoption(&self) {
+        if self.is_adopted.swap(false, Ordering::SeqCst) {
+            self.has_yielded.store(false, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether this node would know if another had been elected.
+    pub(super) async fn is_election_current(&self, cluster: &Cluster) -> bool {
+        !self.is_adopted.load(Ordering::SeqCst) && cluster.is_reachable().await
+    }
+
     /// The addresses to hold, given those that this node is elected for.
     pub(crate) fn desired(&self, elected: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
         let taken = self.taken.borrow();
@@ -56,7 +79,10 @@ impl Failover {
             }
         };
         let probe = async {
-            let (mut silence, mut listener) = (Silence::default(), None);
+            // An adopted address stays until another host claims it.
+            let mut silence =
+                Silence(self.taken.borrow().iter().map(|address| (*address, usize::MAX)).collect());
+            let mut listener = None;
             loop {
                 let (candidates, node) =
                     (self.candidates(is_api_down.load(Ordering::SeqCst)), held.borrow().node);
@@ -83,10 +109,9 @@ impl Failover {
     /// The addresses to probe. A taken one stays after the API server returns, as its lost holder is still Ready then.
     fn candidates(&self, is_api_down: bool) -> Ranks {
         let (taken, has_yielded) = (self.taken.borrow().clone(), self.has_yielded.load(Ordering::SeqCst));
+        let is_api_down = is_api_down || self.is_adopted.load(Ordering::SeqCst);
         let mut all = Vec::from_iter(self.ranks.borrow().clone());
-        all.retain(|(address, rank)| {
-            (*rank > 0 || has_yielded) && (is_api_down || taken.contains(&IpAddr::V4(*address)))
-        });
+        all.retain(|(address, rank)| (*rank > 0 || has_yielded) && (is_api_down || taken.contains(address)));
         all.sort_by_key(|(_, rank)| *rank);
         all.into_iter().take(MAX_PROBED).collect()
     }
@@ -97,7 +122,7 @@ async fn probe(
     listener: &mut Option<Listener>,
     node: IpAddr,
     candidates: &Ranks,
-) -> io::Result<BTreeSet<Ipv4Addr>> {
+) -> io::Result<BTreeSet<IpAddr>> {
     let listener = match listener {
         Some(listener) => listener,
         None => {
@@ -123,19 +148,20 @@ async fn probe(
 
 /// The consecutive unanswered probes of each address.
 #[derive(Default)]
-struct Silence(BTreeMap<Ipv4Addr, usize>);
+struct Silence(BTreeMap<IpAddr, usize>);
 
 impl Silence {
     /// Records a round of probes, and returns the addresses to hold.
-    fn step(&mut self, candidates: &Ranks, claimed: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
+    fn step(&mut self, candidates: &Ranks, claimed: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
         let silent = candidates.keys().filter(|address| !claimed.contains(address));
-        self.0 =
-            silent.map(|address| (*address, self.0.get(address).map_or(1, |probes| probes + 1))).collect();
+        self.0 = silent
+            .map(|address| (*address, self.0.get(address).map_or(1, |probes| probes.saturating_add(1))))
+            .collect();
         let due = self
             .0
             .iter()
             .filter(|(address, probes)| **probes >= (candidates[*address] + 1) * PROBES_PER_RANK);
-        due.map(|(address, _)| IpAddr::V4(*address)).collect()
+        due.map(|(address, _)| *address).collect()
     }
 }
 
@@ -143,7 +169,7 @@ impl Silence {
 mod tests {
     use super::*;
 
-    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 200);
+    const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 200));
 
     #[test]
     fn of_two_nodes_that_took_an_address_at_once_the_better_rank_keeps_it() {
@@ -170,7 +196,7 @@ mod tests {
         ] {
             let failover = Failover { has_yielded: Arc::new(has_yielded.into()), ..Default::default() };
             failover.ranks.send_replace([(ADDRESS, rank)].into());
-            failover.taken.send_modify(|taken| taken.extend(is_taken.then_some(IpAddr::V4(ADDRESS))));
+            failover.taken.send_modify(|taken| taken.extend(is_taken.then_some(ADDRESS)));
             assert_eq!(failover.candidates(is_api_down).contains_key(&ADDRESS), is_probed);
         }
     }

@@ -1,11 +1,15 @@
 //! The built-in layer 2 load balancer (compare MetalLB): one Ready node holds each address on its uplink and responds
 //! to ARP and NDP for it, and every node translates it.
 
+mod adoption;
 mod announcer;
 mod arp;
 mod election;
 mod failover;
+mod listener;
 mod ndp;
+mod packet;
+mod snapshot;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,10 +17,13 @@ use std::net::IpAddr;
 
 use tracing::{info, warn};
 
+pub(crate) use adoption::Adoption;
 pub(crate) use announcer::guard_yielding;
 pub use announcer::{HeldAddresses, guard};
 pub use election::Balancers;
 pub(crate) use failover::Failover;
+pub(crate) use snapshot::Snapshot;
+pub use snapshot::remove_state;
 
 use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket};
 

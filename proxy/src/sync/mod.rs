@@ -2,6 +2,7 @@
 //! are batched into the next sync. The counterpart of kube-proxy's SyncLoop and `BoundedFrequencyRunner`, without a
 //! minimum sync period.
 
+mod balancers;
 mod network;
 
 use std::io;
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
-use crate::balancer::{self, Balancers, Failover, HeldAddresses};
+use crate::balancer::{self, Balancers, Failover, HeldAddresses, Snapshot};
 use crate::cluster::{Cluster, Pending};
 use crate::conntrack::ConntrackArgs;
 use crate::firewall::{self, Accepted};
@@ -91,6 +92,8 @@ pub struct NodeNetwork {
     probes: watch::Sender<Probes>,
     paths: watch::Sender<Paths>,
     failover: Failover,
+    state_directory: Option<PathBuf>,
+    saved_ranks: Option<Snapshot>,
     balancers: Balancers,
     held: watch::Sender<HeldAddresses>,
     frontends: FrontendDigests,
@@ -140,6 +143,8 @@ impl NodeNetwork {
             probes: watch::Sender::default(),
             paths: watch::Sender::default(),
             failover: Failover::default(),
+            state_directory: None,
+            saved_ranks: None,
             balancers: Balancers::default(),
             held: watch::Sender::default(),
             frontends: FrontendDigests::default(),
@@ -189,6 +194,11 @@ impl NodeNetwork {
         Self { holds_addresses, ..self }
     }
 
+    /// Saves this node's load-balancer ranks in a directory, so that failover continues across a restart.
+    pub fn with_state_directory(self, directory: PathBuf) -> Self {
+        Self { state_directory: Some(directory), ..self }
+    }
+
     /// Fails the check while routes, tunnels, addresses or the CNI configuration cannot be set.
     pub fn with_routes_check(self, check: Check) -> Self {
         Self { routes_check: Some(check), ..self }
@@ -220,15 +230,17 @@ impl NodeNetwork {
     pub async fn run(mut self, cluster: Cluster, metrics: Metrics, health: Check) {
         let drain = self.drain.clone();
         health.fail(NOT_SYNCED);
-        tokio::select! {
-            () = drain.draining() => return,
-            () = cluster.synced() => {}
-        }
+        self.adopt_balancers();
         let guard = balancer::guard_yielding(self.held.subscribe(), cluster.clone(), self.failover.clone());
         drain.spawn_until_drain("load-balancer-addresses", guard);
         let mut taken = self.failover.taken.subscribe();
         let failover = self.failover.clone().run(self.held.subscribe(), cluster.clone());
         drain.spawn_until_drain("load-balancer-failover", failover);
+        tokio::select! {
+            () = drain.draining() => return,
+            () = cluster.synced() => {}
+            () = self.hold_adopted() => {}
+        }
         if let Some(results) = self.links.as_ref().map(|links| links.results.clone()) {
             let cluster = cluster.clone();
             drain.spawn_until_drain("cni-cache", async move {

@@ -8,7 +8,7 @@ use process::health::Check;
 use tracing::warn;
 
 use super::{NodeNetwork, publish};
-use crate::balancer::{self, HeldAddresses};
+use crate::balancer::{self, HeldAddresses, Snapshot};
 use crate::cluster::{Cluster, Pending};
 use crate::pods::fallback::Path;
 use crate::pods::topology::{Topology, Underlay, gateway};
@@ -90,8 +90,10 @@ impl NodeNetwork {
             desired.retain(|address| self.holds_addresses && self.rules.may_hold(*address));
             self.held.send_replace(HeldAddresses { node: Some(own), addresses: desired });
             let mut ranks = self.balancers.ranks(&settings.node, &self.nodes);
-            ranks.retain(|address, _| self.holds_addresses && self.rules.may_hold((*address).into()));
-            publish(&self.failover.ranks, ranks);
+            ranks.retain(|address, _| self.holds_addresses && self.rules.may_hold(*address));
+            publish(&self.failover.ranks, ranks.clone());
+            self.failover.end_adoption();
+            self.save_ranks(Snapshot { node: Some(own), ranks });
         }
         if nodes {
             outcome = outcome.and(self.set_routes());

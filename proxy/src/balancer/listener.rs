@@ -1,0 +1,71 @@
+//! Detects other hosts that hold an address, by ARP and NDP.
+
+#![allow(unsafe_code, reason = "registering a descriptor with tokio is unsafe")]
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::sys::socket::{MsgFlags, recv, send};
+use tokio::io::unix::AsyncFd;
+
+use super::{arp, ndp, packet};
+use crate::netlink::Link;
+
+const MAX_FRAME_LENGTH: usize = 1514;
+
+/// Receives the ARP frames and neighbour advertisements of other hosts on a link.
+#[derive(Debug)]
+pub(super) struct Listener {
+    arp: AsyncFd<OwnedFd>,
+    ndp: AsyncFd<OwnedFd>,
+    own_mac: Vec<u8>,
+}
+
+impl Listener {
+    /// Starts listening. Needs a tokio runtime.
+    pub(super) fn open(link: &Link) -> io::Result<Self> {
+        let arp = packet::open(link, arp::ETHERTYPE_ARP, &[])?;
+        let ndp = packet::open(link, ndp::ETHERTYPE_IPV6, &ndp::ADVERTISEMENT_FILTER)?;
+        // SAFETY: the descriptors are open, and an `OwnedFd` stays the same descriptor while it lives.
+        let (arp, ndp) = unsafe { (AsyncFd::register(arp)?, AsyncFd::register(ndp)?) };
+        Ok(Self { arp, ndp, own_mac: link.hardware.clone() })
+    }
+
+    /// Sends a probe, to which the kernel of any other holder replies with a claim.
+    pub(super) fn probe(&self, address: IpAddr) -> io::Result<()> {
+        let hardware =
+            <[u8; 6]>::try_from(self.own_mac.as_slice()).map_err(|_| io::ErrorKind::Unsupported)?;
+        let (socket, frame) = match address {
+            IpAddr::V4(address) => (&self.arp, arp::probe(hardware, address)),
+            IpAddr::V6(address) => (&self.ndp, ndp::probe(hardware, address)),
+        };
+        send(socket.as_raw_fd(), &frame, MsgFlags::empty())?;
+        Ok(())
+    }
+
+    /// Waits for the next address that another host claims. Cancel safe.
+    pub(super) async fn next_claim(&self) -> io::Result<IpAddr> {
+        let mut buffer = [0; MAX_FRAME_LENGTH];
+        loop {
+            let mut ready = tokio::select! {
+                ready = self.arp.readable() => ready?,
+                ready = self.ndp.readable() => ready?,
+            };
+            let received =
+                ready.try_io(|socket| Ok(recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?));
+            let Ok(received) = received else { continue };
+            if let Some((hardware, address)) = claim(&buffer[..received?])
+                && hardware[..] != self.own_mac[..]
+                && !address.is_unspecified()
+            {
+                return Ok(address);
+            }
+        }
+    }
+}
+
+fn claim(frame: &[u8]) -> Option<([u8; 6], IpAddr)> {
+    let v4 = arp::sender(frame).map(|(hardware, address)| (hardware, IpAddr::V4(address)));
+    v4.or_else(|| ndp::advertiser(frame).map(|(hardware, address)| (hardware, IpAddr::V6(address))))
+}
