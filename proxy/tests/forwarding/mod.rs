@@ -2,10 +2,14 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use hickory_proto::op::{Edns, Message, ResponseCode};
 use hickory_proto::rr::rdata::{A, NULL};
 use hickory_proto::rr::{RData, Record, RecordType};
+use tokio::time::advance;
 use windlass_proxy::dns::{Resolver, encode};
 
 use crate::custom::{configure, configured};
@@ -18,12 +22,23 @@ const ONE: Handler = |query| answer(query, 1);
 const MANY: Handler = |query| answer(query, 200);
 const REFUSED: Handler = |query| bare(&query, ResponseCode::Refused);
 
-fn server(over_udp: Handler, over_tcp: Handler) -> SocketAddr {
+/// Keeps paused time from advancing by itself while the result lives, or until the test has hung for two minutes.
+fn hold_clock() -> Sender<()> {
+    let (running, ended) = channel();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(120)));
+    running
+}
+
+fn sockets() -> (UdpSocket, TcpListener) {
     let bind = |_| {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         Some((UdpSocket::bind(tcp.local_addr().unwrap()).ok()?, tcp))
     };
-    let (udp, tcp) = (0..100).find_map(bind).expect("a port that is free for both protocols");
+    (0..100).find_map(bind).expect("a port that is free for both protocols")
+}
+
+fn server(over_udp: Handler, over_tcp: Handler) -> SocketAddr {
+    let (udp, tcp) = sockets();
     let address = udp.local_addr().unwrap();
     std::thread::spawn(move || {
         let mut bytes = [0; 512];
@@ -76,48 +91,67 @@ async fn summary(resolver: &Resolver, name: &str) -> String {
     format!("{:?} {}{}", metadata.response_code, answers.len(), if metadata.truncation { " TC" } else { "" })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn odd_servers_are_understood() {
+    let _clock = hold_clock();
     let check = async |case: &str, udp: Handler, tcp: Handler, expected: &str| {
         assert_eq!(summary(&forwarding_to(&[(udp, tcp)]), "www.test.").await, expected, "{case}");
     };
-    let slow: Handler = |query| {
-        std::thread::sleep(std::time::Duration::from_millis(1800));
-        ONE(query)
-    };
     let old: Handler =
         |query| if query.edns.is_some() { bare(&query, ResponseCode::FormErr) } else { ONE(query) };
-    let other_id: Handler = |mut query| {
-        query.metadata.id ^= 1;
-        MANY(query)
-    };
     tokio::join!(
         check("oversized", MANY, SILENT, "NoError 200"),
         check("cut with TC", |query| MANY(truncated(query))[..512].to_vec(), MANY, "NoError 200"),
         check("cut without TC", |query| MANY(query)[..512].to_vec(), MANY, "NoError 200"),
         check("only a header", |query| MANY(truncated(query))[..12].to_vec(), MANY, "NoError 200"),
         check("TC and no TCP", |query| ONE(truncated(query)), SILENT, "NoError 1 TC"),
-        check("slow", slow, SILENT, "NoError 1"),
         check("no EDNS", old, SILENT, "NoError 1"),
-        check("no UDP", SILENT, ONE, "NoError 1"),
         check("refused", REFUSED, SILENT, "Refused 0"),
-        check("another ID", other_id, ONE, "NoError 1"),
-        check(
-            "NXDOMAIN without the question",
-            |query| bare(&query, ResponseCode::NXDomain),
-            ONE,
-            "NoError 1"
-        ),
-        async {
-            let resolver = forwarding_to(&[(SILENT, SILENT), (REFUSED, SILENT), (ONE, SILENT)]);
-            assert_eq!(summary(&resolver, "www.test.").await, "NoError 1");
-        },
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn silence_leads_to_tcp_and_to_the_next_server() {
+    let _clock = hold_clock();
+    for servers in [vec![(SILENT, ONE)], vec![(SILENT, SILENT), (REFUSED, SILENT), (ONE, SILENT)]] {
+        let resolver = forwarding_to(&servers);
+        let mut lookup = std::pin::pin!(summary(&resolver, "www.test."));
+        // The first poll starts the forwarder's timers.
+        assert_eq!(lookup.as_mut().now_or_never(), None);
+        advance(Duration::from_secs(3)).await;
+        assert_eq!(lookup.await, "NoError 1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_response_is_awaited_and_mismatched_ones_are_dropped() {
+    let _clock = hold_clock();
+    let (udp, _tcp) = sockets();
+    let (resolver, _) = configured(&[("a.override", &format!("forward . {}", udp.local_addr().unwrap()))]);
+    udp.set_nonblocking(true).unwrap();
+    let udp = tokio::net::UdpSocket::from_std(udp).unwrap();
+    tokio::spawn(async move {
+        let mut bytes = [0; 512];
+        let (length, client) = udp.recv_from(&mut bytes).await.unwrap();
+        let query = Message::from_vec(&bytes[..length]).unwrap();
+        advance(Duration::from_secs(4)).await;
+        // A retransmission shows that the forwarder has seen the time pass.
+        udp.recv_from(&mut bytes).await.unwrap();
+        let mut other_id = query.clone();
+        other_id.metadata.id ^= 1;
+        for response in [MANY(other_id), bare(&query, ResponseCode::NXDomain), ONE(query)] {
+            udp.send_to(&response, client).await.unwrap();
+        }
+        // A closed port would fail further retransmissions.
+        std::future::pending::<()>().await;
+    });
+    assert_eq!(summary(&resolver, "www.test.").await, "NoError 1");
+}
+
 // RFC 3225, section 3, and RFC 6840, section 5.8. The cache must keep the variants apart.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dnssec_bits_pass_in_both_directions() {
+    let _clock = hold_clock();
     let count_bits: Handler = |query| {
         let bits = u8::from(query.edns.as_ref().unwrap().flags().dnssec_ok)
             + 2 * u8::from(query.metadata.checking_disabled);
@@ -139,8 +173,9 @@ async fn dnssec_bits_pass_in_both_directions() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn record_data_passes_unchanged() {
+    let _clock = hold_clock();
     // The tag has a hyphen, which RFC 8659 does not allow.
     const CAA: &[u8] = b"\0\x05Is-Ueca.test";
     let odd: Handler = |query| {
@@ -155,8 +190,9 @@ async fn record_data_passes_unchanged() {
     assert!(response.answers.len() == 2 && encode(response, None).unwrap().ends_with(CAA));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stub_domains_apply_at_once_and_never_fall_back() {
+    let _clock = hold_clock();
     let (one, other) = (server(ONE, ONE), server(ONE, MANY));
     let root = ("a.override", &*format!("forward . {one}"));
     let (resolver, _) = configured(&[root]);
