@@ -107,7 +107,7 @@ async fn resolve_conflict(
     cluster: &Cluster,
     failover: &Failover,
 ) -> io::Result<()> {
-    if !failover.is_election_current(cluster).await {
+    if !cluster.is_reachable().await {
         info!(address = %claimed, "API server is unreachable and another host claims a load-balancer address; releasing all of them");
         failover.has_yielded.store(true, Ordering::SeqCst);
         if let Err(error) = hold(socket, node, &failover.desired(&BTreeSet::new())) {
@@ -118,6 +118,10 @@ async fn resolve_conflict(
         }
     }
     sleep(FAILOVER_DELAY).await;
+    // The API server is reachable, so this run's first election will settle the conflict.
+    if failover.is_adopted.load(Ordering::SeqCst) {
+        return Ok(());
+    }
     failover.has_yielded.store(false, Ordering::SeqCst);
     let current = held.borrow().clone();
     let added = hold(socket, node, &failover.desired(&current.addresses))?;

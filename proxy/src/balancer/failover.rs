@@ -37,7 +37,7 @@ pub(crate) struct Failover {
     /// The elected addresses are left to another host while the API server is unreachable.
     pub(super) has_yielded: Arc<AtomicBool>,
     /// The election's result is that of an earlier run, and may be outdated.
-    is_adopted: Arc<AtomicBool>,
+    pub(super) is_adopted: Arc<AtomicBool>,
 }
 
 impl Failover {
@@ -109,7 +109,6 @@ impl Failover {
     /// The addresses to probe. A taken one stays after the API server returns, as its lost holder is still Ready then.
     fn candidates(&self, is_api_down: bool) -> Ranks {
         let (taken, has_yielded) = (self.taken.borrow().clone(), self.has_yielded.load(Ordering::SeqCst));
-        let is_api_down = is_api_down || self.is_adopted.load(Ordering::SeqCst);
         let mut all = Vec::from_iter(self.ranks.borrow().clone());
         all.retain(|(address, rank)| (*rank > 0 || has_yielded) && (is_api_down || taken.contains(address)));
         all.sort_by_key(|(_, rank)| *rank);
