@@ -19,7 +19,7 @@ pub struct HostArgs {
     /// Load the rules and create a VXLAN device in a temporary network namespace, print what fails, and exit.
     #[arg(long, conflicts_with = "cleanup")]
     pub preflight: bool,
-    /// Directory for the snapshot and the socket with which cluster DNS continues across a restart.
+    /// Directory for the state with which cluster DNS and load-balancer failover continue across a restart.
     #[arg(long, value_name = "DIR", default_value = "/run/windlass/dns")]
     pub dns_state_dir: PathBuf,
     /// Run as the DNS standby; the proxy sets this for its child.

@@ -63,7 +63,13 @@ pub(crate) fn resolve(lab: &Lab, from: &str, server: &str, name: &str, kind: Rec
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.send_to(&query(name, kind), server).unwrap();
     let mut response = [0; 512];
-    let length = socket.recv(&mut response).expect(name);
+    // With a timeout, recv is not restarted after a signal; see signal(7).
+    let length = loop {
+        match socket.recv(&mut response) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            received => break received.expect(name),
+        }
+    };
     summary(&response[..length])
 }
 
