@@ -45,6 +45,9 @@ pub(super) struct Chart {
     repo: Option<String>,
     version: Option<String>,
     values: Option<Map<String, Value>>,
+    /// Helm acts on the manifests and hooks in a release's Secrets, which its namespace's editors can forge.
+    #[serde(default, rename = "trustNamespace")]
+    trusts_namespace: bool,
     #[serde(skip)]
     prune: Option<String>,
 }
@@ -93,6 +96,11 @@ impl Chart {
         ensure!(
             spec.version.is_some() == is_versioned,
             "spec.version is required with spec.repo or an oci:// chart, and has no effect on others"
+        );
+        ensure!(
+            spec.trusts_namespace || id.namespace == "kube-system",
+            "whoever may write Secrets in the release's namespace could act as the cluster's administrator through Helm: \
+             use kube-system, or set spec.trustNamespace: true if only administrators may"
         );
         if spec.is_local() {
             spec.chart = std::path::absolute(directory.join(&spec.chart))?.display().to_string();

@@ -13,7 +13,7 @@ use crate::files;
 
 const A: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {k: one}}";
 const B: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: b}}";
-const CHART: &str = "{apiVersion: wladm/v1, kind: HelmChart, metadata: {name: c}, spec: {chart: chart}}";
+const CHART: &str = "{apiVersion: wladm/v1, kind: HelmChart, metadata: {name: c}, spec: {trustNamespace: true, chart: chart}}";
 
 /// The names of the objects to apply for a directory with these files.
 fn plan(inventory: &mut Inventory, contents: &[(&str, &str)]) -> Vec<String> {
@@ -69,6 +69,7 @@ fn a_bad_file_stops_all_pruning_but_no_other_file() {
         (A.replace("name: a", "name: a, annotations: []"), "must be a map"),
         (A.replace("name: a", &format!("name: a, annotations: {{{PRUNE}: never}}")), "in quotes"),
         (CHART.to_owned(), "does not exist"),
+        (CHART.replace("true", "false"), "spec.trustNamespace"),
         (CHART.replace("chart: chart", "chart: c, value: {}"), "unknown field `value`"),
         (CHART.replace("chart: chart", "chart: 'oci://registry.test/c'"), "spec.version"),
     ] {

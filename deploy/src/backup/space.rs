@@ -8,12 +8,17 @@ use nix::sys::statvfs::fstatvfs;
 /// A tenth of a filesystem stays free, but at most this.
 const MAX_RESERVED_BYTES: u64 = 4 << 30;
 
-/// Fails if the filesystem of `file` has only its reserve left.
-pub(super) fn ensure_reserve(file: &File) -> io::Result<()> {
+/// The bytes that the filesystem of `file` has beyond its reserve, and that reserve.
+pub(super) fn spare_and_reserve(file: &File) -> io::Result<(u128, u128)> {
     let stats = fstatvfs(file)?;
     let bytes = |blocks: u128| blocks * u128::from(stats.fragment_size());
     let reserve = (bytes(stats.blocks().into()) / 10).min(MAX_RESERVED_BYTES.into());
-    if bytes(stats.blocks_available().into()) < reserve {
+    Ok((bytes(stats.blocks_available().into()).saturating_sub(reserve), reserve))
+}
+
+/// Fails if the filesystem of `file` has only its reserve left.
+pub(super) fn ensure_reserve(file: &File) -> io::Result<()> {
+    if let (0, reserve) = spare_and_reserve(file)? {
         let message = format!("the disk is nearly full: {} MiB must stay free", reserve >> 20);
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }

@@ -17,6 +17,8 @@ use crate::node::Host;
 use crate::progress::Progress;
 
 const PAGE_SIZE: i64 = 200;
+/// After this much JSON of one kind, no further page is read.
+const MAX_KIND_BYTES: usize = 128 << 20;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most objects of one kind that are read.
 const MAX_OBJECTS: usize = 50_000;
@@ -91,10 +93,13 @@ async fn for_each(
     mut visit: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let (mut options, mut count) = (ListOptions { fields, limit: PAGE_SIZE, ..ListOptions::default() }, 0);
+    let mut bytes = 0;
     loop {
+        anyhow::ensure!(bytes <= MAX_KIND_BYTES, "only the first {} MiB were read", bytes >> 20);
         let page = timeout(PAGE_TIMEOUT, client.list(target, &options))
             .await
             .context("the API server does not respond")??;
+        bytes += page.items.iter().map(|json| json.len()).sum::<usize>();
         page.items.iter().try_for_each(|json| visit(json))?;
         if page.continue_token.is_empty() {
             return Ok(());

@@ -532,10 +532,7 @@ impl VolumeManager {
             node: key.clone(),
             directory: start.flags.local_volume_dir,
             users: self.users.clone(),
-            sized: sized::SizedVolumes::new(
-                self.users.clone(),
-                sized::Space::new(&self.root, start.disk_threshold),
-            ),
+            sized: sized::SizedVolumes::new(self.users.clone(), sized::Space::new(start.disk_threshold)),
         });
         drain.spawn_until_drain("sized volumes", provisioner.clone().mount_all());
         let (queue, worker) = (WorkQueue::<String>::new(), provisioner.clone());

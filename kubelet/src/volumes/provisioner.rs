@@ -281,7 +281,7 @@ mod tests {
     const NAME: &str = "pvc-0c9f4b0e-5a4c-4c0e-9d59-6f1f6d3e8a01";
 
     fn execute(order: Order, parent: &Path, name: &str, users: &Arc<VolumeUsers>) -> io::Result<String> {
-        let sized = SizedVolumes::new(users.clone(), sized::Space::new(parent, Box::new(|_| None)));
+        let sized = SizedVolumes::new(users.clone(), sized::Space::new(Box::new(|_| None)));
         super::execute(order, parent, name, users, &sized)
     }
 

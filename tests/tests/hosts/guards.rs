@@ -123,7 +123,12 @@ pub(crate) fn a_new_cluster_is_hardened(lab: &Lab, directory: &Path, fields: &st
     let copy: Secret = serde_json::from_str(&read("windlass-join")?)?;
     let copy = copy.data.unwrap_or_default().remove("cluster.json").context("no record")?.0;
     ensure!(!String::from_utf8(copy)?.contains("hunter2"), "a token reads the registry's password");
-    lab.wladm_on("worker1", &join_command(lab, "cp1", "")?)?;
+    // `fields` make it an ingress node.
+    rejected(
+        lab.wladm_on("worker1", &join_command(lab, "cp1", "")?),
+        &["wladm token create --node worker1"],
+    )?;
+    lab.wladm_on("worker1", &join_command(lab, "cp1", "--node worker1")?)?;
     lab.wladm("exec worker1 -- grep -q hunter2 /etc/windlass/containerd.toml").map(drop)
 }
 

@@ -203,7 +203,15 @@ impl Approver {
     ) -> Result<()> {
         let name = rules::joining_name(request, cluster)?;
         let (claim, node) = claims::find(&self.client, name).await?;
-        rules::joining(request, token::NodeScope::of(groups, name), claim.as_ref(), node.is_some())?;
+        // An ingress node gets the routes' keys, so its name is reserved before it joins.
+        let is_reserved =
+            crate::node::ingress::chosen_nodes(cluster).is_some_and(|nodes| nodes.contains(name));
+        rules::joining(
+            request,
+            token::NodeScope::of(groups, name),
+            claim.as_ref(),
+            node.is_some() || is_reserved,
+        )?;
         let mut claim = claim.unwrap_or_else(|| Claim::new(name));
         if claim.key != request.key {
             // Another host may have other addresses.

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{Read, Write};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use client::{ListOptions, Target};
 use k8s_openapi::api::core::v1::PersistentVolume;
 
@@ -54,7 +54,15 @@ fn fetch(
         Err(error) => return Ok(Err(error)),
     };
     let (mut data, mut buffer) = (ChunkReader::new(&mut connection), Vec::with_capacity(CHUNK_BYTES));
+    // Half of the space stays for the other volumes.
+    let (budget, start) = (space::spare_and_reserve(file)?.0 / 2, file.metadata()?.len());
     loop {
+        if u128::from(file.metadata()?.len().saturating_sub(start)) > budget {
+            return Ok(Err(anyhow!(
+                "it needs more than {} MiB, half of the backup directory's free space",
+                budget >> 20
+            )));
+        }
         buffer.clear();
         match data.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut buffer) {
             Ok(0) => return Ok(response(&mut connection)),

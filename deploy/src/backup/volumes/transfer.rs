@@ -43,6 +43,7 @@ const PORT: u16 = 10241;
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 64;
+const MAX_HANDSHAKES_PER_ADDRESS: usize = 4;
 const MAX_TRANSFER_TIME: Duration = Duration::from_hours(12);
 
 /// The first message, from the control plane.
@@ -149,14 +150,20 @@ impl Transfers {
             );
             Ok(Stream::buffered(StreamOwned::new(tls, configure(socket.into_std()?, self.idle_timeout)?)))
         };
-        let mut pending = FuturesUnordered::new();
+        let (mut pending, mut peers) = (FuturesUnordered::new(), Vec::new());
         loop {
             tokio::select! {
                 accepted = self.listener.accept(), if pending.len() < MAX_HANDSHAKES => {
-                    pending.push(timeout(HANDSHAKE_TIMEOUT, handshake(accepted?.0)));
+                    let (socket, peer) = accepted?;
+                    if peers.iter().filter(|other: &&SocketAddr| other.ip() == peer.ip()).count() < MAX_HANDSHAKES_PER_ADDRESS {
+                        peers.push(peer);
+                        let attempt = timeout(HANDSHAKE_TIMEOUT, handshake(socket));
+                        pending.push(async move { (peer, attempt.await) });
+                    }
                 }
-                Some(result) = pending.next() => if let Ok(Ok(connection)) = result {
-                    return Ok(connection);
+                Some((peer, result)) = pending.next() => match result {
+                    Ok(Ok(connection)) => return Ok(connection),
+                    _ => peers.retain(|other| *other != peer),
                 },
             }
         }

@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::error::io_error;
-use crate::host::mounts;
+
 use crate::volumes::stats::filesystem_usage;
 
 /// What stays free above the highest eviction threshold, for the logs and images of other pods.
@@ -22,25 +22,22 @@ pub(in crate::volumes) type DiskThreshold = Box<dyn Fn(u64) -> Option<u64> + Sen
 
 /// The free space that images may take.
 pub(in crate::volumes) struct Space {
-    root: PathBuf,
     threshold: DiskThreshold,
     /// Held from checking the free space to taking it.
     lock: Mutex<()>,
 }
 
 impl Space {
-    /// `threshold` applies to images on the filesystem of `root`.
-    pub(in crate::volumes) fn new(root: &Path, threshold: DiskThreshold) -> Self {
-        Self { root: root.to_owned(), threshold, lock: Mutex::default() }
+    /// `threshold` applies to every disk, since another than the kubelet's may hold the store or the runtime's images.
+    pub(in crate::volumes) fn new(threshold: DiskThreshold) -> Self {
+        Self { threshold, lock: Mutex::default() }
     }
 
     /// Fails unless the disk has space for `image` at a size of `bytes`.
     pub(super) fn check(&self, image: &Path, bytes: u64) -> io::Result<()> {
-        let device = |path| mounts::inspect(path, |mount| mount.device.to_vec());
-        let is_shared = device(image)? == device(&self.root)?;
         let usage = filesystem_usage(image)?;
         let (capacity, free) = (usage.capacity_bytes.unwrap_or(0), usage.available_bytes.unwrap_or(0));
-        let highest = (self.threshold)(capacity).filter(|_| is_shared);
+        let highest = (self.threshold)(capacity);
         let kept = highest.map_or(0, |highest| highest.saturating_add(capacity / 100 * HEADROOM_PERCENT));
         let needed = bytes.saturating_sub(image.metadata()?.blocks() * SECTOR);
         if needed <= free.saturating_sub(kept) {

@@ -17,7 +17,7 @@ impl Node {
         let root = tempfile::tempdir().unwrap();
         mount(Some("disk"), root.path(), Some("tmpfs"), MsFlags::empty(), Some("size=128m")).unwrap();
         fs::create_dir(root.path().join("pods")).unwrap();
-        let space = Space::new(root.path(), Box::new(|capacity| Some(capacity / 4)));
+        let space = Space::new(Box::new(|capacity| Some(capacity / 4)));
         let volumes = SizedVolumes::new(Arc::new(VolumeUsers::new(root.path())), space);
         let path = root.path().join("v");
         (Self { root, volumes }, path)

@@ -17,6 +17,8 @@ use super::cluster::Kind;
 
 /// A file is compacted once it has grown by half, and by this many bytes.
 const MIN_GROWTH: u64 = 256 << 10;
+/// A kind may take this fraction of the filesystem, which the container runtime needs too.
+const SHARES: u128 = 32;
 
 /// The file of one kind.
 pub(super) struct Journal {
@@ -64,6 +66,11 @@ impl Journal {
         let new = self.path.with_extension("new");
         let mut file =
             BufWriter::new(File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?);
+        let stats = nix::sys::statvfs::fstatvfs(file.get_ref())?;
+        let limit = u128::from(stats.blocks()) * u128::from(stats.fragment_size()) / SHARES;
+        if objects.iter().map(|object| object.len() as u128).sum::<u128>() > limit {
+            return Err(io::Error::other(format!("they exceed {limit} bytes, 1/{SHARES} of the filesystem")));
+        }
         objects.iter().try_for_each(|object| write_entry(&mut file, true, object))?;
         file.flush()?;
         fs::rename(new, &self.path)?;
