@@ -16,6 +16,8 @@ mod containerd;
 mod dockerfile;
 #[path = "../../../../cli/src/manifests/env_file.rs"]
 mod env_file;
+#[path = "../../../../kubelet/src/host/files.rs"]
+mod files;
 #[path = "../../../../proxy/ingress/src/table/htpasswd.rs"]
 mod htpasswd;
 #[path = "../../../../process/src/jwt/mod.rs"]
