@@ -152,7 +152,8 @@ fn a_large_and_a_small_namespace_do_not_refill_each_others_ranges() {
 #[test]
 #[ignore = "a measurement"]
 fn measure_syncs_beside_the_largest_policy() {
-    let lab = Lab::new("measure");
+    let lab = with_servers("measure");
+    lab.serve("out", "10.0.0.9:8080", "world");
     let mut network = lab.network();
     for (what, small, large) in [
         ("start", 10, (0, 1)),
@@ -165,5 +166,7 @@ fn measure_syncs_beside_the_largest_policy() {
         let (cluster, started) = (cluster(&text), std::time::Instant::now());
         lab.sync(&mut network, &cluster, &METRICS);
         println!("{what}: {:?}", started.elapsed());
+        lab.call("b", "10.0.0.9:8080").expect(what);
     }
+    lab.assert_dropped(&[("b", "10.244.2.7:8080")]);
 }
