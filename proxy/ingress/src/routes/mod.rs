@@ -84,6 +84,9 @@ pub fn start(
     {
         return Err(Error::NodeAddresses);
     }
+    if let Some(flag) = options.ineffective_flag() {
+        tracing::warn!("{flag} has no effect with this value of --gateway-addresses");
+    }
     let node = match options.hostname_override {
         Some(name) => name,
         None => nix::unistd::gethostname().map_err(Error::Hostname)?.to_string_lossy().to_lowercase(),

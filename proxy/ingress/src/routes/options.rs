@@ -9,6 +9,9 @@ use client::Key;
 
 use super::plan::ExternalNetwork;
 
+const GATEWAY_PORTS: &str = "8000-8999";
+const GATEWAY_TARGET_PORTS: &str = "29000-29999";
+
 /// Flags of the controller.
 #[derive(Args, Clone, Debug)]
 #[group(id = "routes")]
@@ -26,13 +29,13 @@ pub struct Options {
     #[arg(long, default_value_t = 443, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) https_port: u16,
     /// Additional ports that Gateways with shared addresses may bind on this host.
-    #[arg(long, default_value = "8000-8999", value_name = "PORT[-PORT],...", value_delimiter = ',', value_parser = port_range)]
+    #[arg(long, default_value = GATEWAY_PORTS, value_name = "PORT[-PORT],...", value_delimiter = ',', value_parser = port_range)]
     pub(super) gateway_ports: Vec<RangeInclusive<u16>>,
     /// Whether Gateways share the Ingresses' addresses, or each gets a Service of type LoadBalancer.
     #[arg(long, value_enum, default_value = "shared")]
     pub(super) gateway_addresses: GatewayAddresses,
     /// Host ports behind the Services of Gateways with dedicated addresses.
-    #[arg(long, default_value = "29000-29999", value_name = "PORT-PORT", value_parser = port_range)]
+    #[arg(long, default_value = GATEWAY_TARGET_PORTS, value_name = "PORT-PORT", value_parser = port_range)]
     pub(super) gateway_target_ports: RangeInclusive<u16>,
     /// Name of this Node, if it differs from the host name.
     #[arg(long, value_name = "NAME")]
@@ -58,6 +61,21 @@ pub struct Options {
     /// TLS Secret for the hosts that have no certificate of their own.
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_key)]
     pub(super) default_ssl_certificate: Option<Key>,
+}
+
+impl Options {
+    /// A flag that was changed, and has no effect with these `--gateway-addresses`.
+    pub(super) fn ineffective_flag(&self) -> Option<&'static str> {
+        let (flag, ranges, default) = match self.gateway_addresses {
+            GatewayAddresses::Dedicated => ("--gateway-ports", self.gateway_ports.as_slice(), GATEWAY_PORTS),
+            GatewayAddresses::Shared => (
+                "--gateway-target-ports",
+                std::slice::from_ref(&self.gateway_target_ports),
+                GATEWAY_TARGET_PORTS,
+            ),
+        };
+        (ranges != port_range(default).ok().as_slice()).then_some(flag)
+    }
 }
 
 /// The part of the work that a process does.
@@ -91,5 +109,26 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     match (first.parse(), last.parse()) {
         (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
         _ => Err("write a port or a range of ports, as 8080 or 8000-8999".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn a_port_range_of_the_other_kind_of_address_is_reported() {
+        for (flags, expected) in [
+            ("--gateway-ports=81", None),
+            ("--gateway-target-ports=81-82", Some("--gateway-target-ports")),
+            ("--gateway-addresses=dedicated --gateway-target-ports=81-82", None),
+            ("--gateway-addresses=dedicated --gateway-ports=81", Some("--gateway-ports")),
+        ] {
+            let command = Options::augment_args(Command::new("ingress").no_binary_name(true));
+            let options = Options::from_arg_matches(&command.get_matches_from(flags.split(' '))).unwrap();
+            assert_eq!(options.ineffective_flag(), expected, "{flags}");
+        }
     }
 }
