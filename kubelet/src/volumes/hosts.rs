@@ -32,8 +32,8 @@ pub(crate) fn write(
     cluster_domain: &str,
 ) -> std::io::Result<()> {
     let text = if spec::on_host_network(spec::of(pod)) {
-        let of_node = std::fs::read_to_string("/etc/hosts")?;
-        format!("# Kubernetes-managed hosts file (host network).\n{of_node}")
+        let of_node = std::fs::read("/etc/hosts")?;
+        format!("# Kubernetes-managed hosts file (host network).\n{}", String::from_utf8_lossy(&of_node))
     } else {
         managed(addresses, names(pod, cluster_domain))
     };

@@ -1,5 +1,7 @@
 //! A pod's resolver configuration. Upstream: `GetPodDNS`.
 
+mod resolv_conf;
+
 use std::collections::HashSet;
 use std::path::Path;
 
@@ -55,7 +57,7 @@ pub(crate) fn config(pod: &Pod, settings: &Settings) -> (DnsConfig, Vec<String>)
             config.options.push(value.map_or(name.clone(), |value| format!("{name}:{value}")));
         }
     }
-    keep_last_options(&mut config.options);
+    resolv_conf::keep_last_options(&mut config.options);
     let warnings = apply_limits(&mut config);
     (config, warnings)
 }
@@ -64,14 +66,6 @@ pub(crate) fn config(pod: &Pod, settings: &Settings) -> (DnsConfig, Vec<String>)
 pub(crate) fn wants_cluster_dns(pod_spec: &PodSpec) -> bool {
     let policy = pod_spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
     policy == "ClusterFirstWithHostNet" || (policy == "ClusterFirst" && !spec::on_host_network(pod_spec))
-}
-
-/// Of several options with one name, the last counts.
-fn keep_last_options(options: &mut Vec<String>) {
-    let mut seen = HashSet::new();
-    options.reverse();
-    options.retain(|option| seen.insert(option.split(':').next().unwrap_or_default().to_owned()));
-    options.reverse();
 }
 
 /// Removes duplicates and entries past the resolver's limits. Returns a warning for each exceeded limit.
@@ -115,21 +109,7 @@ fn node_config(path: &Path, uplinks: Option<&Path>) -> DnsConfig {
 
 /// Reads a resolv.conf; one that cannot be read is empty.
 fn read(path: &Path) -> DnsConfig {
-    let mut config = DnsConfig::default();
-    for line in std::fs::read_to_string(path).unwrap_or_default().lines() {
-        let mut words = line.split_whitespace();
-        match words.next() {
-            Some("nameserver") => config.servers.extend(words.next().map(str::to_owned)),
-            Some("search") => {
-                let domains = words.filter(|domain| *domain != ".");
-                config.searches = domains.map(|domain| domain.trim_end_matches('.').to_owned()).collect();
-            }
-            Some("options") => config.options.extend(words.map(str::to_owned)),
-            _ => {}
-        }
-    }
-    keep_last_options(&mut config.options);
-    config
+    resolv_conf::parse(&std::fs::read(path).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ const MAX_CPUS: u32 = 1 << 16;
 
 /// Logical CPUs by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub(in crate::devices) struct CpuSet(BTreeSet<u32>);
+pub(crate) struct CpuSet(BTreeSet<u32>);
 
 impl CpuSet {
     /// The CPUs of this set that are not in `other`.
@@ -39,13 +39,19 @@ impl FromStr for CpuSet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut cpus = BTreeSet::new();
+        let mut ranges = Vec::new();
         for range in text.split(',').map(str::trim).filter(|range| !range.is_empty()) {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             match (first.parse::<u32>(), last.parse()) {
-                (Ok(first), Ok(last)) if first <= last && last < MAX_CPUS => cpus.extend(first..=last),
+                (Ok(first), Ok(last)) if first <= last && last < MAX_CPUS => ranges.push((first, last)),
                 _ => return Err(format!("{range:?} is not a CPU or a range of CPUs, as in 0-3,8")),
             }
+        }
+        // Sorted, so that overlapping ranges expand only once.
+        ranges.sort_unstable();
+        let mut cpus = BTreeSet::new();
+        for (first, last) in ranges {
+            cpus.extend(cpus.last().map_or(first, |highest: &u32| first.max(highest + 1))..=last);
         }
         Ok(Self(cpus))
     }
@@ -68,7 +74,9 @@ mod tests {
 
     #[test]
     fn a_set_is_read_and_written_as_the_kernel_does() {
-        for (text, expected) in [("", ""), ("3\n", "3"), ("4, 0-2,1", "0-2,4"), ("0,1", "0-1")] {
+        for (text, expected) in
+            [("", ""), ("3\n", "3"), ("4, 0-2,1", "0-2,4"), ("0,1", "0-1"), ("2-3,0-5,4-7", "0-7")]
+        {
             assert_eq!(text.parse::<CpuSet>().unwrap().to_string(), expected);
         }
         for text in ["a", "-1", "2-1", "1-2-3", "0-4000000000"] {
