@@ -4,9 +4,11 @@
 
 mod driver;
 mod expansion;
+mod node_expander;
 mod record;
 mod registry;
 mod source;
+mod tear_down;
 #[cfg(test)]
 mod tests;
 
@@ -15,23 +17,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, EventType, Key, Object, PatchKind, reference};
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeStatus, PersistentVolumeClaim, Pod, Secret};
+use client::{Client, Key, Object};
+use k8s_openapi::api::core::v1::{Node, NodeStatus, Pod, Secret};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
-use process::{Backoff, Drain, error_chain};
+use process::{Drain, error_chain};
 use proto::csi::volume_usage::Unit;
 use proto::csi::{
-    CapacityRange, NodeExpandVolumeRequest, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
-    NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
+    NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Code;
-use tracing::warn;
+use tokio::time::{Instant, timeout_at};
 
 use super::stats::Usage;
 use super::tokens::TokenManager;
@@ -40,8 +38,7 @@ use super::{Start, group};
 use crate::cluster::events::Events;
 use crate::error::{Context, OperationError, Result};
 use crate::host::path_string;
-use driver::{CallError, Capabilities, Driver, request};
-use expansion::{IN_PROGRESS, PENDING, Plan, STORAGE, bytes, storage};
+use driver::{Capabilities, Driver, request};
 use record::Layout;
 use registry::Registry;
 
@@ -51,7 +48,6 @@ pub(super) use source::Source;
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 /// How long a set-up waits for an attachment before it fails with an event. A later one ends the pod's back-off.
 const ATTACH_WAIT: Duration = Duration::from_secs(15);
-const TEAR_DOWN_RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 
 /// A pod's UID, and the volume's name in its directory.
 type UserKey = (String, String);
@@ -447,248 +443,6 @@ impl Csi {
             None
         };
         Ok(check_attached(&status.unwrap_or_default(), &name))
-    }
-
-    /// Expands a published volume if its claim waits for that.
-    async fn expand(&self, pod: &Pod, source: &Source, driver: Capabilities) -> Result<()> {
-        let Some((claim, capacity)) = source.claim.as_ref().filter(|_| driver.expand) else { return Ok(()) };
-        let (record, uid) = (&source.record, pod.uid());
-        let shown = claim.status.as_ref().and_then(|status| storage(&status.capacity)).map_or(0, bytes);
-        let done = self.with_user(record, uid, |user| *user.size.get_or_insert(shown)).unwrap_or(shown);
-        let Some(Plan { size, updates_claim }) = expansion::plan(claim, capacity, done) else {
-            return Ok(());
-        };
-        let record_event = |kind, reason, outcome: &str, detail: &str| {
-            let message =
-                format!("MountVolume.NodeExpandVolume {outcome} for volume {:?} {detail}", record.name);
-            self.events.about(reference(pod), kind, reason, message.clone());
-            self.events.about(reference(claim), kind, reason, message);
-        };
-        let mark_done = || self.with_user(record, uid, |user| user.size = Some(bytes(&size)));
-        if source.read_only {
-            record_event(
-                EventType::Warning,
-                "FileSystemResizeFailed",
-                "failed",
-                "requested read-only file system",
-            );
-            mark_done();
-            return Ok(());
-        }
-        let mut claim = claim.clone();
-        if updates_claim && expansion::state(&claim) == Some(PENDING) {
-            claim = self
-                .patch_claim(&claim, json!({"allocatedResourceStatuses": {STORAGE: IN_PROGRESS}}))
-                .await?;
-        }
-        if let Err(error) = self.call_expand(source, uid, driver, bytes(&size)).await? {
-            record_event(EventType::Warning, "VolumeResizeFailed", "failed", &format!(": {error}"));
-            if updates_claim && error.is_final {
-                self.patch_claim(&claim, expansion::failed(&claim, &error, Timestamp::now())).await?;
-            }
-            if error.code != Code::FailedPrecondition {
-                return Err(error.into());
-            }
-            // The driver cannot expand a volume in use: the next pod tries again.
-            mark_done();
-            return Ok(());
-        }
-        if updates_claim {
-            self.patch_claim(&claim, expansion::finished(&claim, &size)).await?;
-        }
-        mark_done();
-        record_event(EventType::Normal, "FileSystemResizeSuccessful", "succeeded", &self.layout.node);
-        Ok(())
-    }
-
-    async fn call_expand(
-        &self,
-        source: &Source,
-        uid: &str,
-        capabilities: Capabilities,
-        size: i64,
-    ) -> Result<Result<(), CallError>> {
-        let (record, driver) = (&source.record, self.registry.get(&source.record.driver)?);
-        let expand = request(NodeExpandVolumeRequest {
-            volume_id: record.handle.clone(),
-            volume_path: path_string(&self.layout.target(record, uid)),
-            capacity_range: Some(CapacityRange { required_bytes: size, limit_bytes: 0 }),
-            staging_target_path: self.staging_path(record, capabilities),
-            volume_capability: Some(source.capability(capabilities, None)),
-            secrets: self.secrets(source.expand_secret.as_ref()).await?,
-        });
-        let work = async move {
-            driver.call("NodeExpandVolume", driver.client().node_expand_volume(expand)).await.map(drop)
-        };
-        self.run_locked(record, work).await
-    }
-
-    async fn patch_claim(
-        &self,
-        claim: &PersistentVolumeClaim,
-        status: Value,
-    ) -> Result<PersistentVolumeClaim> {
-        let patch =
-            json!({"metadata": {"resourceVersion": claim.metadata.resource_version}, "status": status});
-        let patched = self.client.api().patch_status(&claim.key(), PatchKind::Merge, &patch).await;
-        patched.context(format!("cannot update the status of PVC {}", claim.key()))
-    }
-
-    /// Starts to unpublish the pod's volumes, and waits at most `wait` for that. Retries continue after an error,
-    /// and a later call returns their result.
-    pub(super) async fn release(self: &Arc<Self>, uid: &str, wait: Duration) -> Result<(), String> {
-        self.tokens.forget(uid);
-        let (mut changes, deadline) = (self.changes.subscribe(), Instant::now() + wait);
-        for volume in self.state.lock().volumes.values_mut() {
-            let users = volume.users.iter_mut().filter(|((owner, _), _)| owner == uid);
-            if users.fold(false, |is_new, (_, user)| !std::mem::replace(&mut user.is_leaving, true) | is_new)
-            {
-                self.schedule_tear_down(volume);
-            }
-        }
-        while let Some((name, error)) = self.remaining(uid) {
-            let error = match error {
-                Some(error) => error,
-                None if timeout_at(deadline, changes.changed()).await.is_ok() => continue,
-                None => "the driver has not unpublished it yet".to_owned(),
-            };
-            return Err(format!("UnmountVolume.TearDown failed for volume {name:?} : {error}"));
-        }
-        Ok(())
-    }
-
-    /// Starts or wakes the volume's teardown task.
-    fn schedule_tear_down(self: &Arc<Self>, volume: &mut Volume) {
-        if let Some(wake) = &volume.tear_down {
-            return wake.notify_one();
-        }
-        let wake = volume.tear_down.insert(Arc::default()).clone();
-        let task = self.clone().tear_down(volume.record.unique_name(), volume.lock.clone(), wake);
-        self.drain.spawn_until_drain("csi teardown", task);
-    }
-
-    /// A volume that the pod still uses, with the last error; one that has failed comes first.
-    fn remaining(&self, uid: &str) -> Option<(String, Option<String>)> {
-        let state = self.state.lock();
-        let users =
-            state.volumes.values().flat_map(|volume| &volume.users).filter(|((owner, _), _)| owner == uid);
-        let ((_, name), user) = users.max_by_key(|(_, user)| user.error.is_some())?;
-        Some((name.clone(), user.error.clone()))
-    }
-
-    async fn tear_down(self: Arc<Self>, name: String, lock: Arc<tokio::sync::Mutex<()>>, wake: Arc<Notify>) {
-        let mut registered = self.registry.registered.subscribe();
-        let mut delay = TEAR_DOWN_RETRY.initial;
-        loop {
-            let guard = lock.lock().await;
-            let attempt =
-                process::contained(self.attempt(&name)).await.unwrap_or_else(|panicked| Err(panicked.into()));
-            drop(guard);
-            match attempt {
-                Ok(true) => return,
-                Ok(false) => continue,
-                Err(error) => {
-                    warn!(volume = name, error = error_chain(&error), "cannot tear down a CSI volume")
-                }
-            }
-            tokio::select! {
-                () = sleep(delay) => delay = TEAR_DOWN_RETRY.next(delay),
-                () = wake.notified() => {}
-                _ = registered.changed() => delay = TEAR_DOWN_RETRY.initial,
-            }
-        }
-    }
-
-    /// Makes one teardown attempt under the volume's lock. Returns whether nothing is left to do.
-    async fn attempt(&self, name: &str) -> Result<bool> {
-        let (record, leaving, is_unused) = {
-            let mut state = self.state.lock();
-            let Some(volume) = state.volumes.get_mut(name) else { return Ok(true) };
-            let users = volume.users.iter_mut().filter(|(_, user)| user.is_leaving);
-            let leaving: Vec<_> = users
-                .map(|(key, user)| {
-                    user.published = None;
-                    (key.clone(), user.record.clone())
-                })
-                .collect();
-            if leaving.is_empty() && !volume.users.is_empty() {
-                volume.tear_down = None;
-                return Ok(true);
-            }
-            // Even a failed unstage may have undone a part.
-            volume.is_staged &= !volume.users.is_empty();
-            (volume.record.clone(), leaving, volume.users.is_empty())
-        };
-        if is_unused {
-            return self.unstage_and_forget(&record).await;
-        }
-        let mut result = Ok(false);
-        for (key, record) in leaving {
-            match self.unpublish(&record, &key.0).await {
-                // The pod may have come back meanwhile, and waits for the lock.
-                Ok(()) => {
-                    _ = self.with_volume(&record, |volume| {
-                        volume.users.retain(|other, user| *other != key || !user.is_leaving)
-                    })
-                }
-                Err(error) => {
-                    self.with_user(&record, &key.0, |user| user.error = Some(error_chain(&error)));
-                    result = Err(error);
-                }
-            }
-            self.changes.send_replace(());
-        }
-        result
-    }
-
-    async fn unpublish(&self, record: &Record, uid: &str) -> Result<()> {
-        if self.layout.is_published(record, uid) {
-            let driver = self.registry.get(&record.driver)?;
-            let unpublish = request(NodeUnpublishVolumeRequest {
-                volume_id: record.handle.clone(),
-                target_path: path_string(&self.layout.target(record, uid)),
-            });
-            driver.call("NodeUnpublishVolume", driver.client().node_unpublish_volume(unpublish)).await?;
-        }
-        let uid = uid.to_owned();
-        self.on_disk(record, move |layout, record| layout.end_publish(record, &uid)).await
-    }
-
-    /// Unstages the volume and, unless a pod has come for it meanwhile, lets it be detached.
-    async fn unstage_and_forget(&self, record: &Record) -> Result<bool> {
-        let name = record.unique_name();
-        if let Err(error) = self.unstage(record).await {
-            let message = format!("UnmountDevice failed for volume {name:?} : {}", error_chain(&error));
-            self.events.node_warning(&self.layout.node, "FailedUnmountDevice", message);
-            return Err(error);
-        }
-        let mut state = self.state.lock();
-        if state.volumes.get(&name).is_some_and(|volume| !volume.users.is_empty()) {
-            return Ok(false);
-        }
-        state.volumes.remove(&name);
-        if state.advertised.contains(&name) {
-            self.status_changed.notify_one();
-        }
-        Ok(true)
-    }
-
-    async fn unstage(&self, record: &Record) -> Result<()> {
-        if self.on_disk(record, |layout, record| Ok(layout.has_unknown_user(record))).await? {
-            return Err("a pod with an unreadable vol_data.json may still use it".into());
-        }
-        if self.layout.is_staged(record) {
-            let driver = self.registry.get(&record.driver)?;
-            // Upstream's kubelet also writes the record for drivers that do not stage.
-            if driver.capabilities().await?.stage {
-                let unstage = request(NodeUnstageVolumeRequest {
-                    volume_id: record.handle.clone(),
-                    staging_target_path: path_string(&self.layout.staging(record)),
-                });
-                driver.call("NodeUnstageVolume", driver.client().node_unstage_volume(unstage)).await?;
-            }
-        }
-        self.on_disk(record, Layout::end_use).await
     }
 }
 

@@ -1,0 +1,236 @@
+//! Sets up a pod's volumes, each by its type. Upstream: the volume plugins' `SetUp`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use client::Object;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec, Pod, Volume};
+
+use super::pod_spec::{group, mounted_names};
+use super::source::VolumeSource;
+use super::{
+    MountFailure, MountPass, MountedVolume, MountedVolumes, Purpose, VolumeManager, claims, csi, empty_dir,
+    host_path, image, local, nested, nfs, ownership, payload, project, source, stats, unmount,
+};
+use crate::error::{Context, Result};
+use crate::spec;
+use crate::spec::downward::DownwardContext;
+
+impl VolumeManager {
+    pub(super) async fn set_up_all(
+        &self,
+        pod: &Pod,
+        downward: &DownwardContext,
+        is_selected: fn(&Volume) -> bool,
+        purpose: Purpose,
+    ) -> Result<MountedVolumes, Vec<MountFailure>> {
+        let wanted = mounted_names(pod);
+        let pass = &MountPass { limits: payload::Limits::default(), parents: nested::parents(pod) };
+        let volumes = spec::of(pod).volumes.iter().flatten();
+        let volumes = volumes.filter(|volume| wanted.contains(&volume.name) && is_selected(volume));
+        let results = join_all(volumes.map(|volume| async move {
+            let failure = |message| MountFailure { volume: volume.name.clone(), message };
+            let start_time = std::time::Instant::now();
+            let made = process::contained(self.set_up(pod, volume, downward, purpose, pass)).await;
+            let made = made.unwrap_or_else(|panicked| Err(panicked.into()));
+            source::observe_mount(volume, made.as_ref().ok(), start_time.elapsed());
+            made.map(|ready| (volume.name.clone(), ready))
+                .map_err(|error| failure(process::error_chain(&error)))
+        }))
+        .await;
+        let (mut mounted, mut failures) = (MountedVolumes::new(), Vec::new());
+        for result in results {
+            match result {
+                Ok((name, ready)) => _ = mounted.insert(name, ready),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        if failures.is_empty() { Ok(mounted) } else { Err(failures) }
+    }
+
+    async fn set_up(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        downward: &DownwardContext,
+        purpose: Purpose,
+        pass: &MountPass,
+    ) -> Result<MountedVolume> {
+        let name = &volume.name;
+        match source::classify(pod.name(), volume)? {
+            VolumeSource::HostPath(source) => {
+                host_path::check(source)?;
+                Ok(MountedVolume { path: PathBuf::from(&source.path), ..MountedVolume::default() })
+            }
+            // Boxed, so that a pod without such volumes does not carry their large futures.
+            VolumeSource::Claim(claim) => self.set_up_claim(pod, name, &claim, purpose).boxed().await,
+            VolumeSource::Csi(source) => {
+                self.set_up_csi(pod, name, csi::Source::inline(pod, name, source), purpose).boxed().await
+            }
+            VolumeSource::Nfs(source) => {
+                let ready = Box::pin(nfs::mount(source, &[], &self.pod_directory(pod.uid()), name)).await?;
+                self.meters.add(pod.uid(), name, stats::Method::Filesystem(ready.path.clone()));
+                Ok(ready)
+            }
+            VolumeSource::Image(source) => {
+                let reference = source.reference.clone().unwrap_or_default();
+                let image = Some(image::Image { reference, id: String::new() });
+                Ok(MountedVolume { image, read_only: true, ..MountedVolume::default() })
+            }
+            VolumeSource::EmptyDir(source) => {
+                let path = self.empty_dir(pod.uid(), name);
+                empty_dir::with_page_size(source, spec::of(pod))
+                    .and_then(|source| empty_dir::set_up(&path, &source, group(pod)))
+                    .context(path.display().to_string())?;
+                Ok(MountedVolume { path, relabel: true, ..MountedVolume::default() })
+            }
+            VolumeSource::Projected(source) => {
+                let _turn = pass.limits.turns.acquire().await;
+                let parents: Vec<_> = pass.parents.get(name).into_iter().flatten().collect();
+                parents.iter().try_for_each(|parent| pass.limits.spend_on(parent, 0))?;
+                let payload =
+                    payload::build(&*self.cluster, &self.tokens, pod, &source, downward, &pass.limits)
+                        .await?;
+                let path = project(&self.root, pod, name, &source, &payload, &parents)?;
+                Ok(MountedVolume {
+                    path,
+                    read_only: true,
+                    projected: true,
+                    relabel: true,
+                    ..MountedVolume::default()
+                })
+            }
+        }
+    }
+
+    /// Mounts the PersistentVolume that the pod's volume `name` stands for.
+    async fn set_up_claim(
+        &self,
+        pod: &Pod,
+        name: &str,
+        wanted: &source::Claim,
+        purpose: Purpose,
+    ) -> Result<MountedVolume> {
+        let (claim, volume) = claims::fetch(&*self.cluster, pod, wanted).await?;
+        let spec = volume.spec.clone().unwrap_or_default();
+        claims::check_mode(pod, name, &spec)?;
+        if purpose == Purpose::Start {
+            self.check_affinity(&volume)?;
+        }
+        let path =
+            spec.local.as_ref().map(|local| &local.path).or(spec.host_path.as_ref().map(|host| &host.path));
+        let is_exclusive = matches!(spec.access_modes.as_deref(), Some([mode]) if mode == "ReadWriteOncePod");
+        let path = Path::new(path.map_or(volume.name(), String::as_str));
+        // Before the pod counts as a user, since only an unused volume is resized offline.
+        let is_sized = self.prepare_sized(&volume).await?;
+        self.users.add_user(pod.uid(), volume.name(), path, is_exclusive && purpose == Purpose::Start)?;
+        if is_sized {
+            if purpose == Purpose::Start {
+                // Only now can the volume no longer be unmounted.
+                self.prepare_sized(&volume).await?;
+            }
+            self.meters.add(pod.uid(), name, stats::Method::Filesystem(path.into()));
+        }
+
+        let options = spec.mount_options.as_deref().unwrap_or_default();
+        let ready = if let Some(source) = &spec.csi {
+            let read_only = claims::is_claim_read_only(pod, &wanted.name);
+            let source = csi::Source::persistent(volume.name(), &spec, source, read_only, claim);
+            self.set_up_csi(pod, name, source, purpose).await?
+        } else if let Some(source) = &spec.local {
+            self.set_up_local(pod, name, &source.path, &spec, wanted.read_only, purpose).await?
+        } else if claims::is_block(&spec) {
+            return Err(format!(
+                "volume {} has volumeMode Block, which needs a csi or local source",
+                volume.name()
+            )
+            .into());
+        } else if let Some(source) = &spec.nfs {
+            let ready = nfs::mount(source, options, &self.pod_directory(pod.uid()), volume.name()).await?;
+            self.meters.add(pod.uid(), name, stats::Method::Filesystem(ready.path.clone()));
+            ready
+        } else if let Some(source) = &spec.host_path {
+            host_path::check(source)?;
+            let ignored = (!options.is_empty()).then_some("a hostPath PersistentVolume has no mountOptions");
+            MountedVolume { path: PathBuf::from(&source.path), ignored, ..MountedVolume::default() }
+        } else {
+            return Err(format!("volume {} is not of type csi, local, nfs or hostPath", volume.name()).into());
+        };
+        Ok(MountedVolume { read_only: ready.read_only || wanted.read_only, ..ready })
+    }
+
+    async fn prepare_sized(&self, volume: &PersistentVolume) -> io::Result<bool> {
+        let Some(started) = self.started.get() else { return Ok(false) };
+        started.provisioner.prepare(volume).await
+    }
+
+    /// Has the driver publish a volume, and applies `fsGroup` where that is left to the kubelet.
+    async fn set_up_csi(
+        &self,
+        pod: &Pod,
+        name: &str,
+        source: csi::Source,
+        purpose: Purpose,
+    ) -> Result<MountedVolume> {
+        let started = self.started.get().ok_or("CSI volumes are not available yet")?;
+        // The markers are in memory: after a reboot an inline volume is a new one, and no other is published.
+        let markers = empty_dir::memory_directory(&self.root).join(pod.uid());
+        let marker = markers.join(format!(".published-{name}"));
+        let path = started.csi.target(&source.record, pod.uid());
+        let published = match claims::still_published(&marker, path).filter(|_| purpose == Purpose::Start) {
+            Some(published) => published,
+            None => {
+                let published = started.csi.set_up(pod, &source).await?;
+                // Without the marker, the next start only asks the driver again.
+                _ = std::fs::create_dir_all(&markers)
+                    .and_then(|()| std::fs::write(&marker, published.needs_ownership.to_string()));
+                published
+            }
+        };
+        let (path, read_only, block) = (published.path, source.read_only, source.record.block);
+        if published.needs_ownership && purpose == Purpose::Start {
+            ownership::apply_once(&path, pod, &markers.join(format!(".owned-{name}"))).await?;
+        }
+        self.meters.add(pod.uid(), name, stats::Method::Csi(source.record));
+        let relabel = !read_only && !block && unmount::has_labels(&path).unwrap_or_default();
+        Ok(MountedVolume { path, read_only, block, relabel, is_csi: true, ..MountedVolume::default() })
+    }
+
+    async fn set_up_local(
+        &self,
+        pod: &Pod,
+        name: &str,
+        path: &str,
+        spec: &PersistentVolumeSpec,
+        read_only: bool,
+        purpose: Purpose,
+    ) -> Result<MountedVolume> {
+        if claims::is_block(spec) {
+            return local::device(path);
+        }
+        let volumes = self.pod_directory(pod.uid()).join("volumes");
+        let options = spec.mount_options.as_deref().unwrap_or_default();
+        let ready = local::directory(path, options, volumes.join("windlass.dev~local").join(name))?;
+        // A reader that changed the group or the SELinux label would lock the writer out.
+        let is_managed = !read_only && !ready.read_only;
+        if is_managed && purpose == Purpose::Start {
+            let marker = volumes.join("kubernetes.io~local-volume").join(name);
+            ownership::apply_once(&ready.path, pod, &marker).await?;
+        }
+        self.meters.add(pod.uid(), name, stats::Method::ClaimDirectory(path.into()));
+        Ok(MountedVolume { relabel: is_managed, ..ready })
+    }
+
+    /// Checks the volume's node affinity. A pod with `nodeName` has not been through the scheduler, and the same
+    /// path on another node is another volume.
+    fn check_affinity(&self, volume: &PersistentVolume) -> Result<(), String> {
+        let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+        let Some(started) = required.and(self.started.get()) else { return Ok(()) };
+        let failed = |why| format!("NodeAffinity check failed: {why}");
+        let node = started.node.get(&started.key).ok_or_else(|| failed("the Node is not known yet"))?;
+        let fits = api::volume::is_accessible_from(volume, &node);
+        if fits { Ok(()) } else { Err(failed("no matching NodeSelectorTerms")) }
+    }
+}
