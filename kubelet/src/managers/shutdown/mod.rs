@@ -17,7 +17,7 @@ use crate::node::shutdown::{Deadlines, Shutdown, is_critical};
 use crate::pods::PodWorkers;
 use crate::spec::{has_terminal_phase, mirror};
 
-/// How long the API server gets to store the last statuses; it may be down already.
+/// The least time that the API server gets to store the last statuses; it may be down already.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 /// The back-off between attempts to reach logind.
@@ -92,7 +92,9 @@ impl ShutdownManager {
         if timeout_at(critical, until(|| running().is_empty())).await.is_err() {
             warn!("pods still run at the end of --shutdown-grace-period");
         }
-        if timeout(STATUS_WAIT, self.wait_until_reported()).await.is_err() {
+        // A long grace period suggests a slow host. logind bounds the total.
+        let status_wait = STATUS_WAIT.max(settings.shutdown_grace_period / 10);
+        if timeout(status_wait, self.wait_until_reported()).await.is_err() {
             warn!("timed out waiting for the API server to store the final statuses");
         }
         info!("pods are stopped; releasing the shutdown inhibitor lock");
