@@ -117,7 +117,9 @@ fn copy_reference_plugins() -> Result<()> {
     for plugin in PLUGIN_DIRECTORIES.into_iter().flat_map(fs::read_dir).flatten().flatten() {
         let copy = Path::new(THIRD_PARTY_PLUGINS).join(plugin.file_name());
         if !copy.exists() && plugin.path().is_file() {
-            fs::copy(plugin.path(), &copy).with_context(|| format!("cannot write {}", copy.display()))?;
+            let binary = fs::read(plugin.path())
+                .with_context(|| format!("cannot read {}", plugin.path().display()))?;
+            AtomicFile::new(&copy).mode(0o755).write(&binary)?;
         }
     }
     Ok(())

@@ -17,7 +17,9 @@ use anyhow::{Context, Result, anyhow};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use proto::cri::runtime_service_client::RuntimeServiceClient;
-use proto::cri::{ListPodSandboxRequest, RemovePodSandboxRequest, StopPodSandboxRequest, VersionRequest};
+use proto::cri::{
+    ListPodSandboxRequest, PodSandboxState, RemovePodSandboxRequest, StopPodSandboxRequest, VersionRequest,
+};
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use self::cni::plugin_directory as cni_directory;
@@ -134,11 +136,21 @@ pub(crate) async fn wait_until_serving(host: &Host, progress: &mut Progress) -> 
     progress.until("Waiting for the container runtime", attempt).await?
 }
 
-/// Stops and removes every pod of the runtime.
+/// Stops and removes every pod of the runtime, for a reset.
 pub(crate) async fn remove_pods(host: &Host) -> Result<()> {
     let mut runtime = RuntimeServiceClient::new(connect(host).await?);
     for sandbox in runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.into_inner().items {
-        runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() }).await?;
+        let stopped =
+            runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() }).await;
+        // After a reboot without the API there is no CNI configuration, which containerd needs even for a dead sandbox.
+        // Its record goes with the state of our own containerd.
+        if stopped.is_err()
+            && sandbox.state != PodSandboxState::SandboxReady as i32
+            && Containerd::of(host).is_some()
+        {
+            continue;
+        }
+        stopped?;
         runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox.id }).await?;
     }
     Ok(())
