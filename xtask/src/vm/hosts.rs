@@ -19,7 +19,14 @@ pub(super) const DOCKER: Host = Host {
     name: "debian12-docker",
     suite: "bookworm",
     architecture: Architecture::Amd64,
-    packages: &["systemd-resolved", "apparmor", "docker.io", "nfs-kernel-server"],
+    packages: &[
+        "systemd-resolved",
+        "apparmor",
+        "docker.io",
+        "nfs-kernel-server",
+        "openssh-server",
+        "e2fsprogs",
+    ],
     kernel_arguments: &[],
 };
 
@@ -28,7 +35,7 @@ pub(super) const FIREWALLD: Host = Host {
     name: "debian13-firewalld",
     suite: "trixie",
     architecture: Architecture::Amd64,
-    packages: &["network-manager", "firewalld"],
+    packages: &["network-manager", "firewalld", "openssh-server", "wireguard-tools"],
     kernel_arguments: &[],
 };
 

@@ -19,11 +19,11 @@ use self::guest::Guest;
 use self::machine::Machine;
 use self::scenario::Scenario;
 use crate::command::{missing_packages, output};
-use crate::dist;
+use crate::dist::{self, Architecture};
 
-const HOST_PACKAGES: [&str; 6] =
-    ["debian-archive-keyring", "dpkg-dev", "e2fsprogs", "mmdebstrap", "qemu-system-x86", "qemu-utils"];
-const ARM64_HOST_PACKAGES: [&str; 3] = ["qemu-system-arm", "qemu-user", "qemu-user-static"];
+const HOST_PACKAGES: [&str; 5] =
+    ["debian-archive-keyring", "dpkg-dev", "e2fsprogs", "mmdebstrap", "qemu-utils"];
+const ARM64_HOST_PACKAGES: [&str; 2] = ["qemu-user", "qemu-user-static"];
 
 /// Flags of `cargo xtask vm-test`.
 #[derive(Args, Debug)]
@@ -85,6 +85,7 @@ pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
 
     for scenario in scenarios {
         let wanted = scenario.hosts()[0].architecture;
+        install_emulator(wanted)?;
         if debs.iter().all(|(architecture, _)| *architecture != wanted) {
             debs.push((wanted, dist::build_deb(root, wanted, "release", &cache.join("dist"))?));
         }
@@ -123,6 +124,19 @@ fn run_scenario(scenario: Scenario, machines: Vec<Machine>, work: &Path, hold: b
         }
     }
     result
+}
+
+/// Any emulator on PATH will do: Debian 12's package conflicts with the qemu-utils of its backports.
+fn install_emulator(architecture: Architecture) -> Result<()> {
+    let binary = format!("qemu-system-{}", architecture.machine());
+    if output(Command::new(&binary).arg("--version")).is_ok() {
+        return Ok(());
+    }
+    let package = match architecture {
+        Architecture::Amd64 => "qemu-system-x86",
+        Architecture::Arm64 => "qemu-system-arm",
+    };
+    install_host_packages(&[package]).with_context(|| format!("install {package}, or put {binary} on PATH"))
 }
 
 fn install_host_packages(packages: &[&str]) -> Result<()> {

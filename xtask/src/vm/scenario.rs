@@ -9,7 +9,9 @@ use clap::ValueEnum;
 
 use super::guest::Guest;
 use super::hosts::{self, Host};
-use super::steps::{cluster, example, host_software, power, recovery, selinux, upgrade, workloads};
+use super::steps::{
+    cluster, cluster_file, example, host_software, power, recovery, selinux, upgrade, workloads,
+};
 
 type Step = (&'static str, fn(&[Guest]) -> Result<()>);
 
@@ -18,7 +20,7 @@ pub(super) enum Scenario {
     /// Debian 12 with Docker, and Debian 13 with firewalld and NetworkManager: the example, the ingress, swap, reboots
     /// and reset.
     Hosts,
-    /// The same hosts: power cuts, rotation and restore.
+    /// The same hosts, from a cluster file with WireGuard: power cuts, upgrade --all, rotation and restore.
     Recovery,
     /// Debian 12 with Docker: NFS, resize and eviction.
     Workloads,
@@ -97,13 +99,17 @@ impl Scenario {
             Self::Recovery => &[
                 BOOT,
                 PREPARE,
-                INSTALL,
-                CREATE,
+                ("run the install script on one host", |guests| cluster::install(&guests[..1])),
+                ("apply the cluster file", cluster_file::create),
                 LOAD,
                 ("cut the power of the new cluster", power::cut),
                 START,
+                ("send pod traffic through the kernel's WireGuard", cluster_file::wireguard),
+                ("fill the sized volume of an add-on", cluster_file::fill_sized_volume),
                 ("cut the control plane's power under writes", power::cut_under_writes),
                 CHECK,
+                ("read the sized volume", cluster_file::read_sized_volume),
+                ("upgrade all hosts", cluster_file::upgrade_all),
                 ("rotate the CAs and the service-account key", recovery::rotate),
                 ("restore an earlier state", recovery::restore),
                 ("restore onto a fresh host", recovery::restore_onto_fresh_host),

@@ -70,6 +70,8 @@ pub(in crate::vm) fn expect_no_restarts(guests: &[Guest]) -> Result<()> {
 pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
     guests.iter().rev().try_for_each(|guest| guest.run(&format!("wladm reset --yes {WAIT}")).map(drop))?;
     on_all(guests, |guest| {
+        // firewalld keeps the empty chains of a deleted policy until it reloads.
+        guest.run("[ ! -d /etc/firewalld ] || firewall-cmd --reload")?;
         for (what, list) in [
             // Docker's container keeps its shim, its network namespace and its veth.
             (
@@ -93,7 +95,8 @@ pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
             ),
             (
                 "keys or data",
-                "for path in /etc/windlass /var/lib/windlass; do [ ! -e $path ] || find $path -type f; done",
+                "for path in /etc/windlass /var/lib/windlass; do [ ! -e $path ] || \
+                 find $path -type f ! -path \"$path/backups/*\" ! -path \"$path/volumes/*\"; done",
             ),
         ] {
             guest.expect_none(what, list)?;

@@ -16,7 +16,8 @@ pub(in crate::vm) fn prepare(guests: &[Guest]) -> Result<()> {
          docker run --detach --restart always --publish 8088:80 busybox busybox httpd -f -h /
          iptables -S FORWARD | grep -x -- '-P FORWARD DROP'; sync",
     )?;
-    firewalld.run("firewall-cmd --permanent --add-port={10250/tcp,8472/udp}; firewall-cmd --reload; sync")?;
+    firewalld
+        .run("firewall-cmd --permanent --add-port={10250/tcp,8472-8473/udp}; firewall-cmd --reload; sync")?;
     reach_docker(guests)
 }
 

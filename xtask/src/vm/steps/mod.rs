@@ -2,6 +2,7 @@
 //! a second one a worker.
 
 pub(super) mod cluster;
+pub(super) mod cluster_file;
 pub(super) mod example;
 pub(super) mod host_software;
 pub(super) mod power;
