@@ -167,8 +167,7 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
 }
 
 fn kubelet_root(host: &Host) -> PathBuf {
-    let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();
-    let given = flags.filter_map(|flag| flag.strip_prefix("--root-dir=")).next_back();
+    let given = host.cluster.config.extra_flag(Component::Kubelet, "root-dir");
     // A directory of the user's choice may hold other things.
     given.map_or_else(|| KUBELET_ROOT.into(), |root| Path::new(root).join("pods"))
 }
@@ -193,9 +192,7 @@ fn remove(path: &Path) -> Result<()> {
 
 /// Unmounts sized volumes and keeps their images. Returns a warning for each that stays mounted.
 fn unmount_volumes(host: &Host) -> Result<Vec<String>> {
-    let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();
-    let given = flags.filter_map(|flag| flag.strip_prefix("--local-volume-dir=")).next_back();
-    let Ok(directory) = Path::new(given.unwrap_or("/var/lib/windlass/volumes")).canonicalize() else {
+    let Ok(directory) = host.volume_directory().canonicalize() else {
         return Ok(Vec::new());
     };
     let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);

@@ -12,7 +12,7 @@ use super::settings::HostSettings;
 use super::supervisor::Supervisor;
 use super::{Binaries, runtime};
 use crate::cluster::record::{self, Cluster};
-use crate::config::ContainerdConfig;
+use crate::config::{Component, ContainerdConfig};
 use crate::format::Format;
 use crate::machine::{ETC, LOCAL_API, Machine, PKI};
 use crate::pki::keys::Keys;
@@ -26,6 +26,8 @@ const SETTINGS_FORMAT: Format = Format { name: "host settings", version: 1 };
 const SETTINGS: &str = "/etc/windlass/settings.json";
 /// A digest of the configuration and settings that the services were last brought in line with.
 const CONVERGED: &str = "/etc/windlass/converged";
+/// The default of the kubelet's `--local-volume-dir`.
+const VOLUMES: &str = "/var/lib/windlass/volumes";
 const LOCK: &str = "/run/windlass/wladm.lock";
 
 /// A host that is part of a cluster, or on its way there. Commands write `host.json`; the agent keeps
@@ -147,6 +149,11 @@ impl Host {
     /// The path of a file in the host's PKI directory.
     pub fn pki(&self, file: &str) -> PathBuf {
         self.path(PKI).join(file)
+    }
+
+    /// The directory in which the kubelet creates the volumes of the built-in StorageClasses.
+    pub(crate) fn volume_directory(&self) -> PathBuf {
+        self.path(self.cluster.config.extra_flag(Component::Kubelet, "local-volume-dir").unwrap_or(VOLUMES))
     }
 
     /// The shared keys, which only a control plane has.

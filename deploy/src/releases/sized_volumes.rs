@@ -6,10 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::config::Component;
 use crate::node::Host;
-
-const DEFAULT_DIRECTORY: &str = "/var/lib/windlass/volumes";
 
 /// Fails if `host` has the image of a sized volume, and the release of `wladm` cannot mount it.
 pub(super) fn ensure_supported(host: &Host, wladm: &Path) -> Result<()> {
@@ -17,9 +14,7 @@ pub(super) fn ensure_supported(host: &Host, wladm: &Path) -> Result<()> {
     if crate::command::run(&wladm.to_string_lossy(), &["apply", "--help"]).is_ok() {
         return Ok(());
     }
-    let flags = host.cluster.config.extra_flags.get(&Component::Kubelet).into_iter().flatten();
-    let configured = flags.rev().find_map(|flag| flag.strip_prefix("--local-volume-dir="));
-    let directory = host.path(configured.unwrap_or(DEFAULT_DIRECTORY));
+    let directory = host.volume_directory();
     let entries = match fs::read_dir(&directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries.with_context(|| format!("cannot read {}", directory.display()))?,
@@ -40,7 +35,10 @@ pub(super) fn ensure_supported(host: &Host, wladm: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Component;
     use crate::files;
+
+    const DEFAULT_DIRECTORY: &str = "/var/lib/windlass/volumes";
 
     #[test]
     fn an_image_blocks_only_a_release_without_sized_volumes() {
