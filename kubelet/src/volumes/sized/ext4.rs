@@ -28,12 +28,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The most characters of a command's output in an error, which travels in an annotation of the Node.
 const MAX_OUTPUT: usize = 500;
 
-/// Creates a filesystem in a file that reads as zeros.
-pub(super) fn format(image: &Path) -> io::Result<()> {
+/// Creates a filesystem in a file that reads as zeros, for `contents` bytes of existing files.
+pub(super) fn format(image: &Path, contents: u64) -> io::Result<()> {
     // The geometry of a large filesystem, which a small one may grow into. Discarding would undo the reservation.
     let options = "-q -F -t ext4 -b 4096 -I 256 -m 0 -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-    let inodes = (image.metadata()?.len().div_ceil(GROUP_BYTES) * GROUP_INODES).min(u32::MAX.into());
-    run(command("mke2fs").args(options.split(' ')).arg(format!("-N{inodes}")).arg(image), 0).map(drop)
+    let bytes = image.metadata()?.len();
+    let inodes = (bytes.div_ceil(GROUP_BYTES) * GROUP_INODES).min(u32::MAX.into());
+    let journal = needs_small_journal(bytes, contents).then_some("-Jsize=4");
+    run(command("mke2fs").args(options.split(' ')).args(journal).arg(format!("-N{inodes}")).arg(image), 0)
+        .map(drop)
+}
+
+/// Whether the default journal might leave too little for `contents`. An expanded filesystem keeps the journal of its
+/// first size, so it holds more than a new one.
+fn needs_small_journal(bytes: u64, contents: u64) -> bool {
+    // Upper bounds: the inode tables and group descriptors, the default journal, and the kernel's reserve.
+    let overhead = bytes / 50 + (bytes / 32).clamp(16 << 20, 1 << 30) + (16 << 20);
+    contents > bytes.saturating_sub(overhead)
 }
 
 /// Checks the image and mounts it on a loop device that detaches itself with its last mount.
@@ -67,8 +78,14 @@ pub(super) fn unmount(target: &Path) -> io::Result<()> {
     if is_unmounted { Ok(()) } else { Err(io::Error::other(format!("{} is busy", target.display()))) }
 }
 
-/// Copies the files, owner and mode of `directory` into the filesystem mounted at `root`.
-pub(super) fn populate(root: &Path, directory: &Path) -> io::Result<()> {
+/// Copies the files, owner and mode of `directory` into `image`, which is mounted at `root`.
+pub(super) fn populate(image: &Path, root: &Path, directory: &Path) -> io::Result<()> {
+    // The copy of a full volume can need a few more blocks than the original. The next mount has the reserve again.
+    let device = attached(image)?;
+    let reserve = format!("/sys/fs/ext4/{}/reserved_clusters", device.trim_start_matches("/dev/"));
+    if let Err(error) = std::fs::write(reserve, "0") {
+        debug!(%error, "cannot use the kernel's reserved blocks for an import");
+    }
     run(command("cp").arg("-aT").arg(directory).arg(root), 0).map(drop)
 }
 

@@ -235,19 +235,20 @@ impl SizedVolume<'_> {
         let (image, root) = self.staging();
         let build = || {
             let file = File::options().write(true).create_new(true).mode(0o600).open(&image)?;
-            if let Some(directory) = contents {
+            let used = contents.map(ext4::disk_usage).transpose()?;
+            if let Some(used) = used {
                 // Sparse until the directory is gone; `expand` then reserves the rest.
-                self.all.space.check(&image, ext4::disk_usage(directory)?.min(bytes))?;
+                self.all.space.check(&image, used.min(bytes))?;
                 file.set_len(bytes)?;
             } else {
                 self.all.space.reserve(&image, bytes)?;
             }
-            ext4::format(&image)?;
+            ext4::format(&image, used.unwrap_or(0))?;
             fs::create_dir(&root)?;
             ext4::mount(&image, &root)?;
             Label::Shared.apply_if_enabled(&root);
             match contents {
-                Some(directory) => ext4::populate(&root, directory)?,
+                Some(directory) => ext4::populate(&image, &root, directory)?,
                 None => fs::set_permissions(&root, Permissions::from_mode(0o777))?,
             }
             // Unmounting reports no write errors.

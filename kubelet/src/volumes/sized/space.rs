@@ -50,7 +50,8 @@ impl Space {
             String::new()
         };
         Err(io::Error::other(format!(
-            "not enough disk space: {needed}Mi are needed and {free}Mi are free{why}"
+            "not enough disk space: {needed}Mi are needed and {free}Mi are free{why}; free some on this node, or \
+             use a smaller claim or another node"
         )))
     }
 

@@ -140,6 +140,27 @@ fn a_restored_directory_is_imported_only_if_it_fits() {
 }
 
 #[test]
+fn an_import_has_space_for_the_data_of_an_expanded_volume() {
+    let (_node, path) = Node::new();
+    let image = path.with_extension("img");
+    fs::create_dir(&path).and_then(|()| File::create(&image)?.set_len(128 * MI)).unwrap();
+    // A volume that began with 16Mi holds 119Mi at 128Mi, and one with the default journal 107Mi.
+    ext4::format(&image, 119 * MI).and_then(|()| ext4::mount(&image, &path)).unwrap();
+    assert!(crate::volumes::stats::filesystem_usage(&path).unwrap().available_bytes >= Some(119 * MI));
+}
+
+#[test]
+fn the_copy_of_a_full_expanded_volume_is_imported_at_the_same_size() {
+    let (node, path) = Node::new();
+    let (volume, copy) = (node.volumes.lock(&path).unwrap(), path.with_file_name("copy"));
+    volume.create(16 * MI).and_then(|()| volume.grow(24 * MI)).unwrap();
+    let space = crate::volumes::stats::filesystem_usage(&path).unwrap().available_bytes.unwrap();
+    fs::create_dir(&copy).and_then(|()| fs::write(copy.join("data"), vec![1; space as usize])).unwrap();
+    node.volumes.lock(&copy).unwrap().prepare(24 * MI).unwrap();
+    assert_eq!(copy.join("data").metadata().unwrap().len(), space);
+}
+
+#[test]
 fn a_volume_in_use_is_not_deleted() {
     let (node, path) = Node::new();
     let volume = node.volumes.lock(&path).unwrap();
