@@ -120,17 +120,21 @@ pub(super) fn scheduled(host: &Host) -> Result<Vec<Name>> {
     Ok(all)
 }
 
-/// The archives with the writer and reason of `verified` that are beyond the newest `keep`. `verified` stays even if
-/// the clock was set back.
+/// The archives with the writer and series of `verified` that have `keep` newer ones. An incomplete archive does not
+/// count against a complete one. `verified` is the newest even if the clock was set back.
 pub(super) fn expired(mut names: Vec<Name>, verified: &Name, keep: usize) -> Vec<Name> {
-    names.retain(|name| {
-        name != verified
-            && (&name.cluster, &name.node, &name.reason)
-                == (&verified.cluster, &verified.node, &verified.reason)
-    });
+    let series =
+        |name: &Name| (name.cluster.clone(), name.node.clone(), name.reason.replace(INCOMPLETE, VOLUMES));
+    names.retain(|name| name != verified && series(name) == series(verified));
     names.sort();
-    names.truncate(names.len().saturating_sub(keep.saturating_sub(1)));
-    names
+    let (mut expired, mut newer_complete) = (Vec::new(), usize::from(!verified.reason.ends_with(INCOMPLETE)));
+    for (newer, name) in (1..).zip(names.into_iter().rev()) {
+        let is_complete = !name.reason.ends_with(INCOMPLETE);
+        let successors = if is_complete { newer_complete } else { newer };
+        expired.extend((successors >= keep).then_some(name));
+        newer_complete += usize::from(is_complete);
+    }
+    expired
 }
 
 /// Removes the [`expired`] archives from the backup directory.

@@ -91,6 +91,10 @@ fn print_schedule(host: &Host) -> Result<()> {
     for series in Series::ALL {
         let Some(policy) = series.policy(host, &host.machine.name) else { continue };
         let (name, now) = (series.name(), Timestamp::now());
+        if let Some(first) = series.predecessors(&host.cluster, &host.machine.name).first() {
+            eprintln!("For the scheduled {name}, this host is a standby of {first}.");
+            continue;
+        }
         match policy.due(host, now)? {
             due if due < now => eprintln!("A scheduled {name} is due since {due:.0}: see the agent's log."),
             due => eprintln!("The next scheduled {name} is due at {due:.0}."),

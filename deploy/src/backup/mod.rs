@@ -7,6 +7,7 @@ mod catalog;
 mod encryption;
 mod framing;
 mod list;
+mod reserve;
 mod restore;
 mod s3;
 mod save;

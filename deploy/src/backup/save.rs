@@ -23,6 +23,8 @@ use super::{encryption, framing};
 use crate::node::{Host, members};
 
 const PARTIAL_PREFIX: &str = ".wladm-backup-";
+/// The age from which an empty temporary file has no writer that is about to lock it.
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 /// Timeout for each chunk of a snapshot. The store writes a checkpoint before the first.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
 /// Chunks of a snapshot that may wait to be written.
@@ -198,11 +200,15 @@ impl Drop for PartialArchive {
     }
 }
 
-/// Removes the temporary files of killed runs. An empty one stays, as its writer may not have locked it yet.
-fn remove_abandoned(directory: &Path) {
+/// Removes the temporary files of killed runs.
+pub(super) fn remove_abandoned(directory: &Path) {
+    let was_locked = |file: &fs::Metadata| {
+        file.len() > 0
+            || file.modified().is_ok_and(|time| time.elapsed().is_ok_and(|age| age > ABANDONED_AFTER))
+    };
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let is_partial = entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX)
-            && entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0);
+            && entry.metadata().is_ok_and(|metadata| metadata.is_file() && was_locked(&metadata));
         if is_partial && File::open(entry.path()).is_ok_and(|file| file.try_lock_shared().is_ok()) {
             let _ = fs::remove_file(entry.path());
         }

@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::Client;
+use client::{Client, Key};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
 use process::{Backoff, Drain};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, error, info, warn};
 
+use super::blocking::detached;
 use super::catalog::{self, INCOMPLETE, Name, SCHEDULED, VOLUMES};
 use super::s3::Bucket;
 use super::volumes::{self, Transfers};
@@ -29,6 +31,9 @@ const MAX_VOLUMES_RETRY_DELAY: Duration = Duration::from_mins(30);
 const MAX_SLEEP: Duration = Duration::from_secs(300);
 /// Delay after a report could not be stored, as before the Node is registered.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How often a standby checks its predecessors, unless the interval is shorter.
+const STANDBY_INTERVAL: Duration = Duration::from_mins(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timing and retention of a series.
 pub(super) struct Policy {
@@ -130,6 +135,9 @@ impl Runner {
         loop {
             let host = current.borrow_and_update().clone();
             let (report, pause) = match self.series.policy(&host, &host.machine.name) {
+                Some(policy) if self.is_standby(&host).await => {
+                    (None, STANDBY_INTERVAL.min(policy.interval.unsigned_abs()))
+                }
                 Some(policy) => self.round(&host, &policy).await,
                 None => (None, MAX_SLEEP),
             };
@@ -147,6 +155,21 @@ impl Runner {
                 changed?;
             }
         }
+    }
+
+    /// Whether another control plane covers the series. Without the API, this one could not copy volumes either.
+    async fn is_standby(&self, host: &Host) -> bool {
+        let nodes = self.client.api::<Node>();
+        for name in self.series.predecessors(&host.cluster, &host.machine.name) {
+            let Ok(Ok(node)) = timeout(READ_TIMEOUT, nodes.get(&Key::new("", name))).await else {
+                warn!(node = name, "cannot read the Node; not taking over its volume backups");
+                return true;
+            };
+            if node.is_some_and(|node| self.series.is_covered_by(&node, Timestamp::now())) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Does what is due, and returns the report and how long to sleep.
@@ -173,6 +196,12 @@ impl Runner {
     /// Returns what the newest archive lacks. A failed upload is retried with the same archive, as a new one for each
     /// attempt would displace the older ones on disk.
     async fn reconcile(&mut self, host: &Host, policy: &Policy) -> Result<Option<String>> {
+        let directory = catalog::directory(host);
+        detached(move || {
+            save::remove_abandoned(&directory);
+            Ok(())
+        })
+        .await?;
         let now = Timestamp::now();
         if policy.due(host, now)? <= now {
             let transfers = match self.series {

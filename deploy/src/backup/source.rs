@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::archive::Archive;
 use super::encryption::Identities;
+use super::reserve::Reserve;
 use super::s3::{self, Bucket};
 use crate::config::{S3Config, S3Url, read_text};
 use crate::node::Host;
@@ -65,9 +66,11 @@ impl SourceArgs {
         );
         let bucket = self.s3.bucket(prefix.parse().map_err(|error| anyhow!("{url}: {error}"))?).await?;
         let directory = std::env::var_os("TMPDIR").map_or_else(|| DOWNLOAD_DIRECTORY.into(), PathBuf::from);
-        let failed = || format!("cannot download {url} to {}", directory.display());
+        let failed = || format!("cannot download {url} to {} (TMPDIR)", directory.display());
         let file = tempfile::tempfile_in(&directory).with_context(failed)?;
-        bucket.download(name, &file).await.with_context(failed)?;
+        // Only root can read the host's state, and a host need not have any.
+        let reserve = Host::open().and_then(|host| Reserve::of(&host)).unwrap_or_default();
+        bucket.download(name, &file, &reserve).await.with_context(failed)?;
         Archive::from_file(file, location, identities)
     }
 }

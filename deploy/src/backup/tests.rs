@@ -156,6 +156,18 @@ fn an_archive_that_lacks_volumes_displaces_no_complete_one_and_is_repeated_soone
 }
 
 #[test]
+fn incomplete_archives_expire_once_backups_are_complete_again() {
+    let (_root, mut host) = host();
+    host.cluster.config.backup.keep = 2;
+    let paths = [(1, "volumes"), (2, "incomplete"), (3, "incomplete"), (4, "volumes")]
+        .map(|(hour, kind)| plant(&host, hour, &format!("scheduled-{kind}")));
+    prune(&host, &paths[3]).unwrap();
+    assert_eq!(paths.each_ref().map(|path| path.exists()), [true, false, true, true]);
+    prune(&host, &plant(&host, 5, "scheduled-volumes")).unwrap();
+    assert_eq!(paths.map(|path| path.exists()), [false, false, false, true]);
+}
+
+#[test]
 fn an_archive_gives_back_its_keys_record_and_snapshot() {
     let (_root, host) = host();
     let archive = open(&host, &encoded(&host, &snapshot(300_000))).unwrap();
@@ -215,6 +227,7 @@ fn the_remains_of_a_killed_backup_are_removed_but_not_a_running_one() {
     fs::write(directory.join(&running[0]), "half").unwrap();
     assert_eq!(directory.join(&running[0]).metadata().unwrap().permissions().mode() & 0o777, 0o600);
     fs::write(directory.join(".wladm-backup-killed"), "half").unwrap();
+    File::create(directory.join(".wladm-backup-empty")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     drop(PartialArchive::new(&host, "manual", None).unwrap());
     assert_eq!(names(&directory), running);
 }

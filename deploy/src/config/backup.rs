@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::SignedDuration;
@@ -12,6 +13,7 @@ use super::{is_default, read_text};
 use crate::text::Text;
 
 const MAX_RECIPIENTS: usize = 32;
+const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The schedule, encryption and destinations of backups. Unset fields are not serialized, as an earlier wladm rejects
 /// them.
@@ -29,6 +31,9 @@ pub struct Backup {
     pub s3: Option<S3Config>,
     #[serde(skip_serializing_if = "is_default")]
     pub volumes: Option<VolumeSchedule>,
+    /// How long a backup may take to copy all volumes of one node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_timeout: Option<Text<SignedDuration>>,
 }
 
 /// The schedule of archives that include the local volumes.
@@ -70,6 +75,16 @@ pub struct S3Url {
 }
 
 impl Backup {
+    /// The time after which an agent ends any transfer.
+    pub(crate) const MAX_NODE_TIMEOUT: Duration = Duration::from_hours(12);
+
+    /// `nodeTimeout`, or its default.
+    pub(crate) fn node_timeout(&self) -> Duration {
+        self.node_timeout
+            .as_ref()
+            .map_or(DEFAULT_NODE_TIMEOUT, |given| given.0.try_into().unwrap_or_default())
+    }
+
     /// Reads `s3.caFile`, relative to `directory`.
     pub(super) fn load(&mut self, directory: &Path) -> Result<()> {
         if let Some(s3) = &mut self.s3
@@ -86,6 +101,10 @@ impl Backup {
         ensure!(self.interval.0 >= second, "backup.interval must be at least 1s");
         ensure!(self.keep > 0, "backup.keep must be at least 1; `disable: [backups]` turns them off");
         ensure!(self.directory.is_absolute(), "backup.directory must be an absolute path");
+        ensure!(
+            (Duration::from_secs(1)..=Self::MAX_NODE_TIMEOUT).contains(&self.node_timeout()),
+            "backup.nodeTimeout must be between 1s and 12h"
+        );
         self.parse_recipients()?;
         if let Some(volumes) = &self.volumes {
             ensure!(volumes.interval.0 >= second, "backup.volumes.interval must be at least 1s");
@@ -207,6 +226,7 @@ impl Default for Backup {
             recipients: Vec::new(),
             s3: None,
             volumes: None,
+            node_timeout: None,
         }
     }
 }
@@ -237,6 +257,8 @@ mod tests {
             ("s3: {url: 's3://b/a/../c', endpoint: 'https://s3.test'}", "segment"),
             ("s3: {url: 's3://b', endpoint: 'https://s3.test', secretKey: hunter2}", "unknown field"),
             ("volumes: {keep: 0}", "volumes.keep"),
+            ("nodeTimeout: -1h", "between 1s and 12h"),
+            ("nodeTimeout: 13h", "between 1s and 12h"),
         ] {
             let load = || serde_yaml::from_str::<Backup>(yaml)?.validate();
             let error = format!("{:#}", load().unwrap_err());

@@ -29,14 +29,29 @@ impl Series {
         }
     }
 
-    /// Whether the configuration has `node` write this series.
+    /// Whether the configuration has `node` write this series, at least as a standby.
     pub(crate) fn is_written_by(self, cluster: &Cluster, node: &str) -> bool {
-        let position = cluster.control_planes.iter().position(|one| one.name == node);
         cluster.config.has(BuiltIn::Backups)
-            && match self {
-                Self::State => position.is_some(),
-                Self::Volumes => position == Some(0) && cluster.config.backup.volumes.is_some(),
-            }
+            && cluster.control_planes.iter().any(|one| one.name == node)
+            && (self == Self::State || cluster.config.backup.volumes.is_some())
+    }
+
+    /// The control planes for which `node` is a standby: it writes this series only if none of them covers it.
+    pub(crate) fn predecessors<'a>(self, cluster: &'a Cluster, node: &str) -> Vec<&'a str> {
+        let names = cluster.control_planes.iter().map(|one| one.name.as_str());
+        names.take_while(|name| self == Self::Volumes && *name != node).collect()
+    }
+
+    /// Whether the standbys of `node` can leave this series to it. One that is down covers it until the next archive is
+    /// due, so a reboot causes no backup. This is no lock: two writers cost only a second archive.
+    pub(crate) fn is_covered_by(self, node: &Node, now: Timestamp) -> bool {
+        let text = node.metadata.annotations.as_ref().and_then(|all| all.get(&annotation(self)));
+        let report = text.and_then(|text| serde_json::from_str::<Report>(text).ok());
+        if crate::cluster::is_ready(node) {
+            report.is_none_or(|report| now <= report.deadline)
+        } else {
+            report.is_some_and(|report| report.failure.is_none() && now < report.due)
+        }
     }
 }
 
@@ -111,5 +126,30 @@ mod tests {
         assert_eq!(found(&host, "worker1", Some("no space"), 61), "");
         host.cluster.config.disable.insert(BuiltIn::Backups);
         assert_eq!(found(&host, "cp1", Some("no space"), 61), "");
+    }
+
+    #[test]
+    fn a_standby_takes_over_from_a_control_plane_that_is_down_or_overdue() {
+        let Host { mut cluster, mut machine, .. } = Host::example("/nonexistent".as_ref());
+        machine.name = "cp2".to_owned();
+        cluster.control_planes.push(machine);
+        cluster.config.backup.volumes = Some(Default::default());
+        assert!(Series::Volumes.is_written_by(&cluster, "cp2"));
+        assert_eq!(Series::ALL.map(|series| series.predecessors(&cluster, "cp2")), [vec![], vec!["cp1"]]);
+        for (ready, failure, second, is_covered) in [
+            ("True", None, 60, true),
+            ("True", None, 61, false),
+            ("Unknown", None, -1, true),
+            ("Unknown", Some("not uploaded"), -1, false),
+            ("Unknown", None, 0, false),
+        ] {
+            let report = Report::new(Timestamp::UNIX_EPOCH, SignedDuration::from_secs(60), failure);
+            let node = serde_json::from_value(json!({
+                "metadata": {"annotations": {"windlass.dev/volume-backup": json!(report).to_string()}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            }));
+            let now = Timestamp::from_second(second).unwrap();
+            assert_eq!(Series::Volumes.is_covered_by(&node.unwrap(), now), is_covered, "{ready} {second}");
+        }
     }
 }

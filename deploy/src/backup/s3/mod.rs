@@ -20,12 +20,14 @@ use rusty_s3::{Credentials, S3Action};
 pub(super) use self::credentials::from_environment as environment_credentials;
 use self::request::Transport;
 use super::catalog::{self, Name};
-use super::space;
+use super::reserve::Reserve;
 use crate::config::{HttpProxy, S3Config, S3Url};
 use crate::node::Host;
 
 /// The size of an upload's parts and of a download's ranges. S3 requires at least 5 MiB.
 const PART_BYTES: u64 = 8 << 20;
+/// A download up to this size may use the disk's reserve, which must not prevent a restore of the state.
+const MAX_UNCHECKED_BYTES: u64 = 64 << 20;
 /// A page of a listing has up to 1,000 objects.
 const MAX_PAGES: usize = 1000;
 
@@ -97,12 +99,14 @@ impl Bucket {
     }
 
     /// Appends an object to `file`, range by range, so that a broken connection costs only one range.
-    pub(super) async fn download(&self, name: &str, mut file: &File) -> Result<()> {
+    pub(super) async fn download(&self, name: &str, mut file: &File, reserve: &Reserve) -> Result<()> {
         // The error response to a HEAD request has no body that gives the cause.
         self.read(name, 0, 1).await?;
         let size = self.size(name).await?;
         for offset in (0..size).step_by(PART_BYTES as usize) {
-            space::ensure_reserve(file)?;
+            if size > MAX_UNCHECKED_BYTES {
+                reserve.ensure(file, size - offset, 0)?;
+            }
             file.write_all(&self.read(name, offset, PART_BYTES.min(size - offset)).await?)?;
         }
         Ok(())

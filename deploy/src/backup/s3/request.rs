@@ -98,7 +98,10 @@ impl Rejection {
     fn is_transient(&self) -> bool {
         self.status.is_server_error()
             || self.status == StatusCode::TOO_MANY_REQUESTS
-            || matches!(self.code.as_str(), "InternalError" | "RequestTimeout" | "SlowDown")
+            || matches!(
+                self.code.as_str(),
+                "BadDigest" | "InternalError" | "RequestTimeout" | "ServiceUnavailable" | "SlowDown"
+            )
     }
 }
 

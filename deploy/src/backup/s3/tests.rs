@@ -18,6 +18,10 @@ struct Store {
     uploads: BTreeMap<String, Vec<u8>>,
     /// Each fails the next request with this method, with this status.
     faults: Vec<(&'static str, u16)>,
+    /// The Content-MD5 of each part.
+    checksums: Vec<http::HeaderValue>,
+    /// Whether CompleteMultipartUpload ends after its keep-alive white space.
+    never_completes: bool,
 }
 
 impl Store {
@@ -43,13 +47,18 @@ impl Store {
                     request.headers[RANGE].to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
                 return (206, self.objects[&key][first.parse().unwrap()..=last.parse().unwrap()].to_vec());
             }
+            ("HEAD", _) if !self.objects.contains_key(&key) => return (404, Vec::new()),
             ("HEAD", _) => return (200, self.objects[&key].clone()),
             ("POST", false) => {
                 self.uploads.insert(key, Vec::new());
                 let tag = "InitiateMultipartUploadResult";
                 return (200, format!("<{tag} {XMLNS}><UploadId>1</UploadId></{tag}>").into());
             }
-            ("PUT", true) => self.uploads.get_mut(&key).unwrap().extend(body),
+            ("PUT", true) => {
+                self.checksums.push(request.headers["content-md5"].clone());
+                self.uploads.get_mut(&key).unwrap().extend(body);
+            }
+            ("POST", true) if self.never_completes => return (200, "  ".into()),
             ("POST", true) => self.objects.extend(self.uploads.remove_entry(&key)),
             ("DELETE", true) => drop(self.uploads.remove(&key)),
             ("DELETE", false) => drop(self.objects.remove(&key)),
@@ -116,7 +125,7 @@ async fn an_upload_survives_a_failed_part_and_expires_only_its_own_series() {
     expected.sort();
     assert_eq!(Vec::from_iter(bucket.list().await.unwrap().into_keys()), expected);
     let copy = directory.path().join("copy");
-    bucket.download(&name(4), &File::create(&copy).unwrap()).await.unwrap();
+    bucket.download(&name(4), &File::create(&copy).unwrap(), &Reserve::default()).await.unwrap();
     assert!(std::fs::read(copy).unwrap() == content);
 }
 
@@ -140,4 +149,17 @@ async fn a_failed_upload_expires_nothing_and_is_aborted_then_or_later() {
     sync(4, &[]).await.unwrap();
     assert_eq!(Vec::from_iter(bucket.list().await.unwrap().into_keys()), [name(4)]);
     assert!(store.lock().unwrap().uploads.is_empty());
+}
+
+#[tokio::test]
+async fn parts_have_checksums_and_are_removed_if_no_object_appears() {
+    let ((bucket, store), directory) = (serve(&[]).await, tempfile::tempdir().unwrap());
+    let path = directory.path().join(name(1));
+    std::fs::write(&path, "abc").unwrap();
+    store.lock().unwrap().never_completes = true;
+    assert!(bucket.upload(&path, &name(1)).await.is_err());
+    let store = store.lock().unwrap();
+    // The digest of "abc" in RFC 1321.
+    assert_eq!(store.checksums, ["kAFQmDzST7DWlj99KOF/cg=="]);
+    assert!(store.uploads.is_empty());
 }

@@ -5,9 +5,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures_util::TryFutureExt;
 use http::StatusCode;
 use http::header::ETAG;
 use hyper::body::Bytes;
+use md5::{Digest, Md5};
+use rusty_s3::S3Action;
 use rusty_s3::actions::CreateMultipartUpload;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -43,12 +47,12 @@ impl Bucket {
             let marker = self.begin(name).await?;
             let marker_path = directory.join(format!("{MARKER_PREFIX}{:016x}", rand::random::<u64>()));
             files::write_secret(&marker_path, FORMAT.encode(&marker)?)?;
-            let sent = self.send_parts(&file, &marker).await;
+            // Only the object proves that the upload is complete: a response can end after its status 200.
+            let sent = self.send_parts(&file, &marker).and_then(|()| self.verify(&file, name)).await;
             if sent.is_ok() || self.abort(&marker).await.is_ok() {
                 files::remove(&marker_path)?;
             }
-            sent?;
-            self.verify(&file, name).await
+            sent
         };
         upload.await.with_context(|| format!("cannot upload to {}", self.url))
     }
@@ -78,8 +82,11 @@ impl Bucket {
         let (part_bytes, mut etags) = (PART_BYTES.max(size.div_ceil(MAX_PARTS)), Vec::new());
         for (number, offset) in (1..).zip((0..size).step_by(part_bytes.try_into()?)) {
             let part = read_part(file, offset, part_bytes.min(size - offset)).await?;
-            let response =
-                self.transport.send(self.signer.upload_part(credentials, key, number, id), part).await?;
+            // A presigned URL does not cover the body, and a bucket with Object Lock requires the header.
+            let (mut action, copy) = (self.signer.upload_part(credentials, key, number, id), part.clone());
+            let checksum = detached(move || Ok(BASE64_STANDARD.encode(Md5::digest(copy)))).await?;
+            action.headers_mut().insert("content-md5", checksum);
+            let response = self.transport.send(action, part).await?;
             etags.push(response.headers().get(ETAG).context("a part got no ETag")?.to_str()?.to_owned());
         }
         let etags = Vec::from_iter(etags.iter().map(String::as_str));

@@ -11,6 +11,7 @@ use process::Drain;
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
+use super::demand::Demand;
 use super::disk::{self, Destination};
 use super::transfer::{self, Connection, INVITATION, Request, respond};
 use super::volume::Volume;
@@ -56,7 +57,9 @@ fn serve(host: &Host, invitation: &str) -> Result<()> {
     let mut connection = transfer::dial(host, invitation)?;
     match read_line(&mut connection)? {
         Request::Save(volume) => send(&mut connection, &volume),
-        Request::Restore { volume, overwrite } => receive(&mut connection, host, &volume, overwrite),
+        Request::Restore { volume, overwrite, demand } => {
+            receive(&mut connection, host, &volume, overwrite, demand)
+        }
     }
 }
 
@@ -70,12 +73,18 @@ fn send(connection: &mut Connection, volume: &Volume) -> Result<()> {
     Ok(())
 }
 
-fn receive(connection: &mut Connection, host: &Host, volume: &Volume, overwrite: bool) -> Result<()> {
+fn receive(
+    connection: &mut Connection,
+    host: &Host,
+    volume: &Volume,
+    overwrite: bool,
+    demand: Demand,
+) -> Result<()> {
     let Ok(_guard) = RESTORING.try_lock() else {
         return respond(connection, Err(anyhow!("another volume is being restored on that node")));
     };
     let destination = Destination::new(host, volume, overwrite);
-    if !respond(connection, destination.accepts())? {
+    if !respond(connection, destination.admits(demand))? {
         return Ok(());
     }
     let mut chunks = ChunkReader::new(connection);

@@ -9,12 +9,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 
+use super::demand::Demand;
 use super::transfer::Restored;
 use super::tree::{self, Stats};
 use super::volume::Volume;
+use crate::backup::reserve::{GuardedReader, Reserve};
 use crate::config::Component;
+use crate::node::Host;
 use crate::node::data_directory::aside_name;
-use crate::node::{Host, services};
 
 const STAGING: &str = ".restoring";
 /// The prefix of a directory that the kubelet has copied into an image, and not yet removed.
@@ -42,6 +44,7 @@ pub(super) fn read(volume: &Volume, out: &mut dyn Write) -> Result<Stats> {
 
 /// Where a volume is restored on this node.
 pub(super) struct Destination<'a> {
+    host: &'a Host,
     volume: &'a Volume,
     path: PathBuf,
     /// The kubelet's directory of pods.
@@ -50,20 +53,34 @@ pub(super) struct Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    pub(super) fn new(host: &Host, volume: &'a Volume, overwrite: bool) -> Self {
-        let flags = services::component(host, Component::Kubelet).arguments;
-        let flag = |name: &str, default| {
-            host.path(flags.iter().rev().find_map(|flag| flag.strip_prefix(name)).unwrap_or(default))
-        };
+    pub(super) fn new(host: &'a Host, volume: &'a Volume, overwrite: bool) -> Self {
+        let root =
+            host.cluster.config.extra_flag(Component::Kubelet, "root-dir").unwrap_or("/var/lib/kubelet");
         let path = match volume.node() == Some(&host.machine.name) {
             true => volume.path().to_owned(),
-            false => flag("--local-volume-dir=", "/var/lib/windlass/volumes").join(volume.name()),
+            false => host.volume_directory().join(volume.name()),
         };
-        Self { volume, path, pods: flag("--root-dir=", "/var/lib/kubelet").join("pods"), overwrite }
+        Self { host, volume, path, pods: host.path(root).join("pods"), overwrite }
+    }
+
+    /// Whether the data should be sent. Fails if it would not fit the volume or the disk.
+    pub(super) fn admits(&self, demand: Demand) -> Result<bool> {
+        if !self.accepts()? {
+            return Ok(false);
+        }
+        demand.ensure_fits()?;
+        // What a killed restore has left would count as used.
+        process::remove_tree(&self.path.with_file_name(STAGING))?;
+        let disk =
+            self.path.ancestors().skip(1).find(|path| path.exists()).context("it is in no directory")?;
+        let checked =
+            Reserve::of(self.host)?.ensure(&File::open(disk)?, demand.disk_bytes(), demand.stats.files);
+        checked.with_context(|| format!("{} on {}", disk.display(), self.host.machine.name))?;
+        Ok(true)
     }
 
     /// Whether the volume may be written. Fails if it would be replaced under a pod.
-    pub(super) fn accepts(&self) -> Result<bool> {
+    fn accepts(&self) -> Result<bool> {
         ensure_provisioned(&self.path, self.volume)?;
         let has_directory =
             self.path.try_exists()? && !is_bare_mount_point(self.volume, &self.path.metadata()?);
@@ -84,7 +101,9 @@ impl<'a> Destination<'a> {
             process::remove_tree(&staging)?;
             DirBuilder::new().recursive(true).mode(0o700).create(&staging)?;
             let disk = File::open(&staging)?;
-            let root = tree::unpack(data, &staging)?;
+            let reserve = Reserve::of(self.host)?;
+            let root =
+                tree::unpack(&mut GuardedReader { input: data, reserve: &reserve, disk: &disk }, &staging)?;
             nix::unistd::syncfs(&disk)?;
             let _lock = self.volume.is_sized().then(|| self.lock()).transpose()?;
             ensure!(self.accepts()?, "it was created meanwhile");
@@ -214,5 +233,30 @@ mod tests {
             ["saved", "newer"]
         );
         assert!(!volume.path().with_file_name(STAGING).exists());
+    }
+
+    #[test]
+    fn data_that_exceeds_the_claim_or_would_cause_evictions_is_rejected() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let (mut volume, mut data) = (Volume::example(&host.volume_directory()), Vec::new());
+        volume.0["spec"]["local"]["fsType"] = "ext4".into();
+        volume.0["spec"]["capacity"]["storage"] = "16Mi".into();
+        fs::write(root.path().join("f"), "x").unwrap();
+        assert_eq!(tree::pack(root.path(), Timestamp::MAX, &mut data).unwrap().blocks, 2);
+        let admits = |host: &Host, request: &str| {
+            let claim = serde_json::json!({"spec": {"resources": {"requests": {"storage": request}}}});
+            let stats = Stats { bytes: 12 << 20, ..Stats::default() };
+            let demand = Demand { stats, size: volume.enforced_size(&claim) };
+            Destination::new(host, &volume, false).admits(demand).map_err(|error| format!("{error:#}"))
+        };
+        assert!(admits(&host, "1Mi").unwrap_err().contains("a volume of 16 MiB holds at most"));
+        assert_eq!(admits(&host, "32Mi"), Ok(true));
+
+        let flags = vec!["--eviction-hard=nodefs.available<99%".to_owned()];
+        host.cluster.config.extra_flags.insert(Component::Kubelet, flags);
+        assert!(admits(&host, "32Mi").unwrap_err().contains("24 MiB are needed"));
+        let error = Destination::new(&host, &volume, false).write(&mut &data[..]).unwrap_err();
+        assert!(format!("{error:#}").contains("to avoid evictions") && !volume.path().exists(), "{error:#}");
     }
 }

@@ -5,10 +5,12 @@
 //! line `null` ends the sections.
 
 mod agent;
+mod demand;
 mod disk;
 mod plan;
 mod restore;
 mod save;
+mod socket;
 mod transfer;
 mod tree;
 mod volume;
@@ -75,7 +77,7 @@ pub(super) fn describe(entries: &[Entry]) -> String {
     let rows = entries.iter().map(|Entry { volume, outcome }| {
         let (size, copy) = match outcome {
             Outcome::Saved(Stats { bytes, changed: 0, .. }) => (Some(*bytes), "point-in-time".to_owned()),
-            Outcome::Saved(Stats { bytes, changed, files }) => (
+            Outcome::Saved(Stats { bytes, changed, files, .. }) => (
                 Some(*bytes),
                 format!("live: {changed} of {files} files changed meanwhile, so it may be inconsistent"),
             ),

@@ -8,8 +8,9 @@ use client::{Client, Key, ListOptions, Object, PatchKind, Target};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::{Value, json};
 
+use super::demand::Demand;
 use super::plan::{Home, VolumeArgs};
-use super::transfer::{Request, Restored, Transfers, response};
+use super::transfer::{MAX_TRANSFER_TIME, Request, Restored, Transfers, response};
 use super::volume::Volume;
 use super::wire::ChunkWriter;
 use super::{Entry, Outcome, read_sections};
@@ -54,19 +55,21 @@ fn restore(
     args: &VolumeArgs,
 ) -> Result<String> {
     let skip = |why: &str| if args.claim.is_empty() { Ok(format!("skipped: {why}")) } else { bail!("{why}") };
-    match &entry.outcome {
-        Outcome::Saved(_) => {}
+    let stats = match &entry.outcome {
+        Outcome::Saved(stats) => *stats,
         Outcome::Failed(why) => bail!("the backup did not save it: {why}"),
         Outcome::Foreign => return skip("it is not of a built-in StorageClass"),
-    }
+    };
     let (client, runtime) = (transfers.client.clone(), transfers.runtime.clone());
-    let (volume, exists) = runtime.block_on(current_volume(&client, &entry.volume))?;
+    let claim = runtime.block_on(current_claim(&client, &entry.volume))?;
+    let (volume, exists) = runtime.block_on(current_volume(&client, &entry.volume, &claim))?;
     let current = volume.node().context("the claim's volume is no longer of a built-in StorageClass")?;
     let node = args.node(current, &runtime.block_on(home(&client, &volume, current))?)?;
     let needs_object = node != current || !exists;
 
-    let request = Request::Restore { volume: volume.clone(), overwrite: args.overwrite };
-    let mut connection = transfers.request(node, &request)?;
+    let demand = Demand { stats, size: volume.enforced_size(&claim) };
+    let request = Request::Restore { volume: volume.clone(), overwrite: args.overwrite, demand };
+    let mut connection = transfers.request(node, &request, MAX_TRANSFER_TIME)?;
     if !response::<bool>(&mut connection)? {
         let why = format!("{node} has data for it, which --overwrite replaces");
         ensure!(!needs_object, why);
@@ -92,12 +95,17 @@ fn restore(
     Ok(result)
 }
 
+/// The claim with the name of the saved volume's; null if there is none.
+async fn current_claim(client: &Client, saved: &Volume) -> Result<Value> {
+    let Some(key) = saved.claim() else { return Ok(Value::Null) };
+    let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
+    Ok(get(client, &target).await?.unwrap_or_default())
+}
+
 /// The volume that the saved one's claim has now, and whether the object exists: an interrupted move leaves none.
-async fn current_volume(client: &Client, saved: &Volume) -> Result<(Volume, bool)> {
+async fn current_volume(client: &Client, saved: &Volume, claim: &Value) -> Result<(Volume, bool)> {
     let mut name = saved.name().to_owned();
-    if let Some(key) = saved.claim() {
-        let target = Target::of::<PersistentVolumeClaim>().in_namespace(&key.namespace).named(&key.name);
-        let claim = get(client, &target).await?.unwrap_or_default();
+    if saved.claim().is_some() {
         let bound = claim["spec"]["volumeName"].as_str();
         bound
             .context("the claim is missing or unbound: create it, and let a pod use it once")?

@@ -1,18 +1,20 @@
 //! Writes the sections of all volumes. A node's failure is recorded in its section; only this host's ends the backup.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use client::{ListOptions, Target};
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::Outcome;
-use super::transfer::{Request, Transfers, response};
+use super::transfer::{Connection, Request, Transfers, response};
 use super::tree::Stats;
 use super::volume::Volume;
 use super::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, write_line};
-use crate::backup::space;
+use crate::backup::reserve::Reserve;
 use crate::health::backups::printable;
 
 /// Fetches the volumes, one at a time, into `out`, which ends in `file`. Blocks.
@@ -23,14 +25,21 @@ pub(in crate::backup) fn save_all(mut transfers: Transfers, out: &mut dyn Write,
         page.items.iter().map(|json| client::decode(json)).collect::<Result<_, _>>()?;
     volumes.retain(|volume| !volume.is_being_reclaimed());
     volumes.sort_by_cached_key(Volume::label);
+    let reserve = Reserve::of(&transfers.host)?;
+    let mut budget =
+        TimeBudget { limit: transfers.host.cluster.config.backup.node_timeout(), spent: BTreeMap::new() };
     for volume in volumes {
         write_line(out, &volume)?;
         let mut chunks = ChunkWriter(out);
-        let outcome = match volume
-            .node()
-            .map(|node| fetch(&mut transfers, node, &volume, &mut chunks, file))
-            .transpose()?
-        {
+        let save = |node| {
+            budget.spend(node, Instant::now, |limit| {
+                match transfers.request(node, &Request::Save(volume.clone()), limit) {
+                    Ok(connection) => fetch(connection, &mut chunks, file, &reserve),
+                    Err(error) => Ok(Err(error)),
+                }
+            })
+        };
+        let outcome = match volume.node().map(save).transpose()? {
             None => Outcome::Foreign,
             Some(Ok(stats)) => Outcome::Saved(stats),
             Some(Err(error)) => Outcome::Failed(printable(&format!("{error:#}"))),
@@ -42,32 +51,72 @@ pub(in crate::backup) fn save_all(mut transfers: Transfers, out: &mut dyn Write,
 }
 
 /// The outer error is this host's, and the inner one the node's.
-fn fetch(
-    transfers: &mut Transfers,
-    node: &str,
-    volume: &Volume,
-    out: &mut dyn Write,
-    file: &File,
-) -> Result<Result<Stats>> {
-    let mut connection = match transfers.request(node, &Request::Save(volume.clone())) {
-        Ok(connection) => connection,
-        Err(error) => return Ok(Err(error)),
-    };
+type Fetched = Result<Result<Stats>>;
+
+/// Limits the time that all volumes of a node take together.
+struct TimeBudget {
+    limit: Duration,
+    spent: BTreeMap<String, Duration>,
+}
+
+impl TimeBudget {
+    /// Calls `fetch` with the time that `node` has left, if it has any.
+    fn spend(
+        &mut self,
+        node: &str,
+        now: impl Fn() -> Instant,
+        fetch: impl FnOnce(Duration) -> Fetched,
+    ) -> Fetched {
+        let (spent, start) = (self.spent.entry(node.to_owned()).or_default(), now());
+        if *spent < self.limit {
+            let fetched = fetch(self.limit - *spent)?;
+            *spent += now() - start;
+            if fetched.is_ok() || *spent < self.limit {
+                return Ok(fetched);
+            }
+        }
+        Ok(Err(anyhow!("the volumes of {node} took more than backup.nodeTimeout, {:?}", self.limit)))
+    }
+}
+
+fn fetch(mut connection: Connection, out: &mut dyn Write, file: &File, reserve: &Reserve) -> Fetched {
     let (mut data, mut buffer) = (ChunkReader::new(&mut connection), Vec::with_capacity(CHUNK_BYTES));
     // Half of the space stays for the other volumes.
-    let (budget, start) = (space::spare_and_reserve(file)?.0 / 2, file.metadata()?.len());
+    let (budget, start) = (reserve.spare_and_reserve(file)?.0 / 2, file.metadata()?.len());
     loop {
         if u128::from(file.metadata()?.len().saturating_sub(start)) > budget {
             return Ok(Err(anyhow!(
-                "it needs more than {} MiB, half of the backup directory's free space",
+                "it needs more than {} MiB, half of what the backup directory has above its reserve",
                 budget >> 20
             )));
         }
         buffer.clear();
         match data.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut buffer) {
             Ok(0) => return Ok(response(&mut connection)),
-            Ok(_) => space::ensure_reserve(file).and_then(|()| out.write_all(&buffer))?,
+            Ok(_) => reserve.ensure(file, buffer.len() as u64, 0).and_then(|()| out.write_all(&buffer))?,
             Err(error) => return Ok(Err(error.into())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_node_uses_up_only_its_own_time() {
+        let mut budget = TimeBudget { limit: Duration::from_secs(60), spent: BTreeMap::new() };
+        let (clock, needed, mut limits) =
+            (std::cell::Cell::new(Instant::now()), Duration::from_secs(40), Vec::new());
+        let errors = ["w1", "w1", "w1", "w2"].map(|node| {
+            let fetch = |limit: Duration| {
+                limits.push(limit.as_secs());
+                clock.set(clock.get() + limit.min(needed));
+                Ok(if limit < needed { Err(anyhow!("timed out")) } else { Ok(Stats::default()) })
+            };
+            let fetched = budget.spend(node, || clock.get(), fetch).unwrap();
+            fetched.err().map(|error| error.to_string().contains("backup.nodeTimeout"))
+        });
+        assert_eq!((errors, limits), ([None, Some(true), Some(true), None], vec![60, 20, 60]));
     }
 }

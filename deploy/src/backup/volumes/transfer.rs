@@ -5,11 +5,11 @@
 //! from a server with an API server's certificate.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use client::{Client, Key};
@@ -27,9 +27,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::demand::Demand;
+use super::socket::Socket;
 use super::volume::Volume;
 use super::wire::{read_line, write_line};
 use crate::backup::annotations::annotate;
+use crate::config::Backup;
 use crate::health::backups::printable;
 use crate::machine::LOCAL_API;
 use crate::node::{Host, leaves};
@@ -44,7 +47,7 @@ const INVITATION_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 64;
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 4;
-const MAX_TRANSFER_TIME: Duration = Duration::from_hours(12);
+pub(super) const MAX_TRANSFER_TIME: Duration = Backup::MAX_NODE_TIMEOUT;
 
 /// The first message, from the control plane.
 #[derive(Serialize, Deserialize)]
@@ -53,7 +56,12 @@ pub(super) enum Request {
     /// The agent sends the data in chunks, and responds with its `Stats`.
     Save(Volume),
     /// The agent responds whether it takes the data. If so, it reads the chunks and responds with [`Restored`].
-    Restore { volume: Volume, overwrite: bool },
+    Restore {
+        volume: Volume,
+        overwrite: bool,
+        #[serde(default)]
+        demand: Demand,
+    },
 }
 
 /// Where an agent has put a volume.
@@ -64,23 +72,18 @@ pub(super) struct Restored {
     pub replaced: Option<PathBuf>,
 }
 
-/// A blocking TLS connection with an idle timeout and a deadline.
-pub(super) struct Stream {
-    tls: Box<dyn Duplex>,
-    deadline: Instant,
-}
-
-trait Duplex: Read + Write {}
+/// Either end of a TLS connection over a [`Socket`].
+pub(super) trait Duplex: Read + Write {}
 
 impl<T: Read + Write> Duplex for T {}
 
-pub(super) type Connection = BufReader<Stream>;
+pub(super) type Connection = BufReader<Box<dyn Duplex>>;
 
 /// The control plane's end. Its methods block, and must run outside the runtime's thread.
 pub(in crate::backup) struct Transfers {
     pub(super) client: Client,
     pub(super) runtime: Handle,
-    host: Host,
+    pub(super) host: Host,
     listener: TcpListener,
     idle_timeout: Duration,
     /// Why a node could not be reached, so that each costs one timeout.
@@ -103,19 +106,24 @@ impl Transfers {
         Ok(Self { client, runtime, host, listener, idle_timeout, unreachable: BTreeMap::new() })
     }
 
-    /// Sends a request to the agent of `node`.
-    pub(super) fn request(&mut self, node: &str, request: &Request) -> Result<Connection> {
+    /// Sends a request to the agent of `node`. The connection fails after `time_limit`.
+    pub(super) fn request(
+        &mut self,
+        node: &str,
+        request: &Request,
+        time_limit: Duration,
+    ) -> Result<Connection> {
         if let Some(why) = self.unreachable.get(node) {
             bail!("{why}");
         }
-        let invited = self.runtime.block_on(self.invite(node));
+        let invited = self.runtime.block_on(self.invite(node, time_limit));
         let mut connection = invited
             .inspect_err(|error| drop(self.unreachable.insert(node.to_owned(), format!("{error:#}"))))?;
         write_line(connection.get_mut(), request)?;
         Ok(connection)
     }
 
-    async fn invite(&self, node: &str) -> Result<Connection> {
+    async fn invite(&self, node: &str, time_limit: Duration) -> Result<Connection> {
         let found = self.client.api::<Node>().get(&Key::new("", node)).await?;
         ensure!(
             found.as_ref().is_some_and(cluster::is_ready),
@@ -124,7 +132,7 @@ impl Transfers {
         let own = &self.host.machine;
         let invitation = format!("{}/{:032x}", own.name, rand::random::<u128>());
         annotate(&self.client, node, INVITATION, Some(invitation.clone())).await?;
-        let accepted = timeout(INVITATION_TIMEOUT, self.accept(node, &invitation)).await;
+        let accepted = timeout(INVITATION_TIMEOUT, self.accept(node, &invitation, time_limit)).await;
         annotate(&self.client, node, INVITATION, None).await?;
         accepted.map_err(|_| {
             anyhow!(
@@ -135,7 +143,7 @@ impl Transfers {
         })?
     }
 
-    async fn accept(&self, node: &str, invitation: &str) -> Result<Connection> {
+    async fn accept(&self, node: &str, invitation: &str, time_limit: Duration) -> Result<Connection> {
         let (certificate, key) = leaves::identity(&self.host, "apiserver")?;
         let ca = files::read(&self.host.pki("ca.crt"))?;
         let acceptor = TlsAcceptor::from(tls::server_config(&certificate, &key, Some(ca.as_bytes()))?);
@@ -148,7 +156,10 @@ impl Transfers {
                 peer.as_deref() == Some(node) && echo == invitation.as_bytes(),
                 "the client was not invited"
             );
-            Ok(Stream::buffered(StreamOwned::new(tls, configure(socket.into_std()?, self.idle_timeout)?)))
+            Ok(buffered(StreamOwned::new(
+                tls,
+                Socket::new(socket.into_std()?, self.idle_timeout, time_limit)?,
+            )))
         };
         let (mut pending, mut peers) = (FuturesUnordered::new(), Vec::new());
         loop {
@@ -198,7 +209,8 @@ fn connect(host: &Host, socket: TcpStream, invitation: &str) -> Result<Connectio
         tls::client_config(files::read(&host.pki("ca.crt"))?.as_bytes(), Some((&certificate, &key)))?;
     // The name by which the kubelet verifies API servers, and which no node's certificate can have.
     let tls = ClientConnection::new(Arc::new(config), LOCAL_API.ip().into())?;
-    let mut connection = Stream::buffered(StreamOwned::new(tls, configure(socket, IDLE_TIMEOUT)?));
+    let mut connection =
+        buffered(StreamOwned::new(tls, Socket::new(socket, IDLE_TIMEOUT, MAX_TRANSFER_TIME)?));
     connection.get_mut().write_all(invitation.as_bytes())?;
     Ok(connection)
 }
@@ -210,51 +222,8 @@ fn node_name(certificate: &[u8]) -> Option<String> {
     Some(subject.iter_common_name().next()?.as_str().ok()?.strip_prefix("system:node:")?.to_owned())
 }
 
-fn configure(socket: TcpStream, idle_timeout: Duration) -> io::Result<TcpStream> {
-    socket.set_nonblocking(false)?;
-    socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(idle_timeout))?;
-    socket.set_write_timeout(Some(idle_timeout))?;
-    Ok(socket)
-}
-
-impl Stream {
-    fn buffered(tls: impl Read + Write + 'static) -> Connection {
-        BufReader::new(Self { tls: Box::new(tls), deadline: Instant::now() + MAX_TRANSFER_TIME })
-    }
-
-    /// Runs one operation. After a failure all others fail at once, so that no clean-up waits for the peer again.
-    fn run<T>(&mut self, operation: impl FnOnce(&mut dyn Duplex) -> io::Result<T>) -> io::Result<T> {
-        if Instant::now() >= self.deadline {
-            return Err(io::Error::other("the transfer broke off, or exceeded its time limit"));
-        }
-        operation(&mut *self.tls).map_err(|error| {
-            if error.kind() != ErrorKind::Interrupted {
-                self.deadline = Instant::now();
-            }
-            match error.kind() {
-                ErrorKind::WouldBlock => io::Error::other("the transfer timed out"),
-                ErrorKind::UnexpectedEof => io::Error::other("the peer closed the connection"),
-                _ => error,
-            }
-        })
-    }
-}
-
-impl Read for Stream {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.run(|tls| tls.read(buffer))
-    }
-}
-
-impl Write for Stream {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.run(|tls| tls.write(data))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.run(|tls| tls.flush())
-    }
+fn buffered(tls: impl Duplex + 'static) -> Connection {
+    BufReader::new(Box::new(tls))
 }
 
 #[cfg(test)]
@@ -289,7 +258,7 @@ mod tests {
             Ok([greeting(&other, "cp1/1"), greeting(&invited, "cp1/2"), greeting(&invited, "cp1/1")]
                 .map(Result::ok))
         });
-        write_line(transfers.accept("w1", "cp1/1").await.unwrap().get_mut(), &7).unwrap();
+        write_line(transfers.accept("w1", "cp1/1", MAX_TRANSFER_TIME).await.unwrap().get_mut(), &7).unwrap();
         drop(transfers);
         assert_eq!(clients.await.unwrap(), [None, None, Some(7)]);
     }

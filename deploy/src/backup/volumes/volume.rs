@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use api::quantity::Quantity;
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,15 @@ impl Volume {
     /// Whether the kubelet keeps the data in a filesystem image.
     pub(super) fn is_sized(&self) -> bool {
         self.0["spec"]["local"]["fsType"].as_str().is_some_and(|name| !name.is_empty())
+    }
+
+    /// The bytes of a sized volume. A larger request of its `claim` counts, as a lost volume cannot be expanded
+    /// until it is restored.
+    pub(super) fn enforced_size(&self, claim: &Value) -> Option<u64> {
+        let bytes =
+            |list: &Value| u64::try_from(Quantity::parse(list["storage"].as_str()?).ok()?.value()).ok();
+        let requested = bytes(&claim["spec"]["resources"]["requests"]);
+        bytes(&self.0["spec"]["capacity"]).max(requested).filter(|_| self.is_sized())
     }
 
     /// The bound claim. That of a released volume is gone, and another may have its name.

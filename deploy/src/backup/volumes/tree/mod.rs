@@ -18,6 +18,8 @@ pub(super) use pack::pack;
 pub(super) use unpack::unpack;
 
 const MAX_DEPTH: usize = 256;
+/// The block size of sized volumes, and of most disks.
+pub(super) const BLOCK_BYTES: u64 = 4096;
 
 /// What was read of a tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,9 @@ pub(in crate::backup) struct Stats {
     /// Inodes of any type, with the root.
     pub files: u64,
     pub bytes: u64,
+    /// The least that the files and directories occupy, in [`BLOCK_BYTES`].
+    #[serde(default)]
+    pub blocks: u64,
     /// Files that were changed or removed between the start of the copy and the end of their own.
     pub changed: u64,
 }

@@ -21,7 +21,7 @@ use nix::libc;
 use nix::sys::stat::Mode;
 use nix::unistd::{Whence, lseek};
 
-use super::{Inode, MAX_DEPTH, Record, Stats, pinned, xattr};
+use super::{BLOCK_BYTES, Inode, MAX_DEPTH, Record, Stats, pinned, xattr};
 use crate::backup::volumes::wire::{CHUNK_BYTES, write_line};
 
 const MAX_HARD_LINKED_FILES: usize = 1_000_000;
@@ -94,6 +94,7 @@ impl Packer<'_> {
         };
         let after = handle.metadata()?;
         self.stats.files += 1;
+        self.stats.blocks += u64::from(metadata.is_dir());
         self.stats.changed += u64::from((after.ctime(), after.ctime_nsec()) >= self.start);
         write_line(&mut self.out, &Record::End { size })
     }
@@ -139,6 +140,7 @@ impl Packer<'_> {
                 self.out.write_all(&self.buffer[..count])?;
                 offset += count as u64;
                 self.stats.bytes += count as u64;
+                self.stats.blocks += (count as u64).div_ceil(BLOCK_BYTES);
             }
             (copied, offset) = (offset, seek(offset, Whence::SeekData)?);
         }
