@@ -14,8 +14,9 @@ use crate::config::Component;
 use crate::files;
 use crate::node::{Host, services};
 
-/// The highest disk thresholds in the kubelet's default for `--eviction-hard`.
-const DEFAULT_HARD: &str = "imagefs.available<15%,imagefs.inodesFree<5%";
+/// The disk thresholds in the kubelet's default for `--eviction-hard`.
+const DEFAULT_HARD: &str =
+    "nodefs.available<10%,nodefs.inodesFree<5%,imagefs.available<15%,imagefs.inodesFree<5%";
 /// What stays free above the highest threshold, as beside the kubelet's sized volumes.
 const HEADROOM_PERCENT: u128 = 5;
 /// The common suffixes of the `nodefs` and `imagefs` signals.
@@ -90,10 +91,12 @@ impl Reserve {
             let pairs = text.split(',').filter_map(|part| part.split_once('<'));
             BTreeMap::from_iter(pairs.map(|(signal, amount)| (signal.to_owned(), amount.to_owned())))
         };
-        let hard = flag(flags, "--eviction-hard=").map(parse).or(file.eviction_hard);
+        let has_defaults = file.eviction_hard.is_none() || file.merge_default_eviction_settings;
+        let mut configured = parse(if has_defaults { DEFAULT_HARD } else { "" });
+        configured.extend(file.eviction_hard.unwrap_or_default());
+        let hard = flag(flags, "--eviction-hard=").map_or(configured, parse);
         let soft = flag(flags, "--eviction-soft=").map(parse).or(file.eviction_soft);
-        let default = (hard.is_none() || file.merge_default_eviction_settings).then(|| parse(DEFAULT_HARD));
-        Self { thresholds: [hard, soft, default].into_iter().flatten().flatten().collect() }
+        Self { thresholds: hard.into_iter().chain(soft.unwrap_or_default()).collect() }
     }
 
     /// How much of `capacity` stays free for the signals with this suffix.
@@ -134,7 +137,7 @@ mod tests {
             ("--eviction-hard=memory.available<100Mi,nodefs.available<100%", "{}", [0, 0]),
             ("--eviction-soft=nodefs.available<3k,nodefs.inodesFree<7.5%", "{}", [3500, 1250]),
             ("", "{kind: KubeletConfiguration, evictionHard: {nodefs.available: 40%}}", [4500, 0]),
-            ("", "{evictionHard: {nodefs.available: 1%}, mergeDefaultEvictionSettings: true}", [2000, 1000]),
+            ("", "{evictionHard: {imagefs.available: 1%}, mergeDefaultEvictionSettings: true}", [1500, 1000]),
             ("--eviction-hard=nodefs.available<1%", "evictionHard: {nodefs.available: 40%}", [600, 0]),
         ] {
             let reserve = Reserve::new(&[flags.to_owned()], serde_yaml::from_str(file).unwrap());

@@ -17,7 +17,7 @@ use super::s3::Bucket;
 use super::volumes::{self, Transfers};
 use super::{annotations, save, store_binary};
 use crate::config::S3Config;
-use crate::health::backups::{Report, Series};
+use crate::health::backups::{Report, Series, annotation};
 use crate::machine::ETC;
 use crate::node::Host;
 use crate::task::{self, HostWatch};
@@ -172,8 +172,21 @@ impl Runner {
         false
     }
 
+    async fn lacks_report(&self, host: &Host) -> bool {
+        let (nodes, key) = (self.client.api::<Node>(), Key::new("", &host.machine.name));
+        let Ok(Ok(Some(node))) = timeout(READ_TIMEOUT, nodes.get(&key)).await else { return false };
+        !node.metadata.annotations.unwrap_or_default().contains_key(&annotation(self.series))
+    }
+
     /// Does what is due, and returns the report and how long to sleep.
     async fn round(&mut self, host: &Host, policy: &Policy) -> (Option<Report>, Duration) {
+        if self.series == Series::Volumes && self.lacks_report(host).await {
+            // Without a deadline, a first round that hangs would be noticed by no standby.
+            let report = Report::new(Timestamp::now(), policy.grace, None);
+            if let Err(error) = annotations::publish(&self.client, host, self.series, Some(&report)).await {
+                debug!("cannot store the backup deadline in the Node: {error:#}");
+            }
+        }
         let result = self.reconcile(host, policy).await;
         self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
         let now = Timestamp::now();

@@ -28,11 +28,13 @@ pub(in crate::backup) fn save_all(mut transfers: Transfers, out: &mut dyn Write,
     let reserve = Reserve::of(&transfers.host)?;
     let mut budget =
         TimeBudget { limit: transfers.host.cluster.config.backup.node_timeout(), spent: BTreeMap::new() };
-    for volume in volumes {
-        write_line(out, &volume)?;
+    let last = BTreeMap::from_iter(volumes.iter().map(|volume| (volume.node(), volume.name())));
+    for volume in &volumes {
+        let is_last = last[&volume.node()] == volume.name();
+        write_line(out, volume)?;
         let mut chunks = ChunkWriter(out);
         let save = |node| {
-            budget.spend(node, Instant::now, |limit| {
+            budget.spend(node, is_last, Instant::now, |limit| {
                 match transfers.request(node, &Request::Save(volume.clone()), limit) {
                     Ok(connection) => fetch(connection, &mut chunks, file, &reserve),
                     Err(error) => Ok(Err(error)),
@@ -60,22 +62,25 @@ struct TimeBudget {
 }
 
 impl TimeBudget {
-    /// Calls `fetch` with the time that `node` has left, if it has any.
+    /// Calls `fetch` with the time that `node` has left: half of it unless this is its last volume, so that one slow
+    /// volume does not exclude the others.
     fn spend(
         &mut self,
         node: &str,
+        is_last: bool,
         now: impl Fn() -> Instant,
         fetch: impl FnOnce(Duration) -> Fetched,
     ) -> Fetched {
         let (spent, start) = (self.spent.entry(node.to_owned()).or_default(), now());
-        if *spent < self.limit {
-            let fetched = fetch(self.limit - *spent)?;
-            *spent += now() - start;
-            if fetched.is_ok() || *spent < self.limit {
+        let share = self.limit.saturating_sub(*spent) / if is_last { 1 } else { 2 };
+        if !share.is_zero() {
+            let (fetched, elapsed) = (fetch(share)?, now() - start);
+            *spent += elapsed;
+            if fetched.is_ok() || elapsed < share {
                 return Ok(fetched);
             }
         }
-        Ok(Err(anyhow!("the volumes of {node} took more than backup.nodeTimeout, {:?}", self.limit)))
+        Ok(Err(anyhow!("it took more than {share:.0?}, its share of backup.nodeTimeout on {node}")))
     }
 }
 
@@ -104,19 +109,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_node_uses_up_only_its_own_time() {
+    fn a_slow_volume_leaves_time_for_the_others() {
         let mut budget = TimeBudget { limit: Duration::from_secs(60), spent: BTreeMap::new() };
         let (clock, needed, mut limits) =
             (std::cell::Cell::new(Instant::now()), Duration::from_secs(40), Vec::new());
-        let errors = ["w1", "w1", "w1", "w2"].map(|node| {
+        let errors = [("w1", false), ("w1", false), ("w1", true), ("w2", true)].map(|(node, is_last)| {
             let fetch = |limit: Duration| {
                 limits.push(limit.as_secs());
                 clock.set(clock.get() + limit.min(needed));
                 Ok(if limit < needed { Err(anyhow!("timed out")) } else { Ok(Stats::default()) })
             };
-            let fetched = budget.spend(node, || clock.get(), fetch).unwrap();
+            let fetched = budget.spend(node, is_last, || clock.get(), fetch).unwrap();
             fetched.err().map(|error| error.to_string().contains("backup.nodeTimeout"))
         });
-        assert_eq!((errors, limits), ([None, Some(true), Some(true), None], vec![60, 20, 60]));
+        assert_eq!((errors, limits), ([Some(true), Some(true), Some(true), None], vec![30, 15, 15, 60]));
     }
 }
