@@ -9,7 +9,7 @@ use crate::balancer::is_ours;
 use crate::netlink::Socket;
 use crate::nft::{Family, Library, Table};
 use crate::pods::topology::Topology;
-use crate::pods::{cni, routes, rules};
+use crate::pods::{cni, routes, rules, wireguard};
 use crate::{firewall, policy, services, sysctl};
 
 /// Removes the proxy's tables, firewall rules, routes, addresses and CNI configuration. Anything already absent is skipped.
@@ -41,5 +41,6 @@ fn remove(tables: &[&str], cni_directory: &Path) -> anyhow::Result<()> {
     Library::open()?.run(&removal.collect::<String>()).context("cannot remove the nftables tables")?;
     let mut socket = Socket::route().context("cannot open a netlink socket to remove routes")?;
     routes::apply(&mut socket, &Topology::default()).context("cannot remove routes and VXLAN devices")?;
+    wireguard::remove(&mut socket).context("cannot remove the WireGuard device")?;
     cni::remove(cni_directory).context("cannot remove the CNI configuration")
 }

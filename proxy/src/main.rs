@@ -46,6 +46,12 @@ async fn main() -> anyhow::Result<()> {
         dns::remove_state(&host.dns_state_dir);
         return cleanup::cleanup(&flags.cni_conf_dir);
     }
+    let has_wireguard = flags.pod_network == PodNetwork::Wireguard;
+    ensure!(
+        has_wireguard == host.wireguard_key_file.is_some(),
+        "--pod-network=wireguard and --wireguard-key-file need each other"
+    );
+    ensure!(!has_wireguard || !flags.cluster_cidr.is_empty(), "--pod-network=wireguard needs --cluster-cidr");
     let zone = Zone::new(&flags.cluster_domain).context("--cluster-domain is not a domain name")?;
     let stubs = StubDomains::new(flags.dns_stub_domain, &zone, &flags.cluster_dns)
         .map_err(|cause| anyhow!("invalid --dns-stub-domain: {cause}"))?;
@@ -83,6 +89,7 @@ async fn main() -> anyhow::Result<()> {
     let recorder = Recorder::new(&client, "windlass-proxy", &settings.node, &drain);
     let network = NodeNetwork::open(settings.clone(), &drain)?
         .with_pod_network(flags.pod_network)
+        .with_wireguard_key_file(host.wireguard_key_file.clone().unwrap_or_default())
         .with_conntrack(flags.conntrack)
         .with_bandwidth_plugin(flags.cni_bandwidth)
         .holding_addresses(flags.hold_load_balancer_addresses)
@@ -107,6 +114,7 @@ async fn main() -> anyhow::Result<()> {
         sysctl::set();
         (Cluster::watch(&client, &settings.node, &drain), network.with_cni_cache(&flags.cni_cache_dir))
     };
+    let cluster = if has_wireguard { cluster.watch_wireguard_peers(&client, &drain) } else { cluster };
     if let Some(endpoint) = reserved.control_plane_endpoint() {
         drain.spawn_until_drain(
             "control-plane-endpoint",

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
-use crate::pods::{Nodes, PodNetwork, cni, vxlan};
+use crate::pods::{Nodes, PodNetwork, cni, vxlan, wireguard};
 use crate::rules::Rules;
 use crate::services::Draw;
 
@@ -24,7 +24,7 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
-/// Loads the ruleset and creates a VXLAN device. It changes nothing on the host, except that the kernel loads modules.
+/// Loads the ruleset and creates a tunnel device. It changes nothing on the host, except that the kernel loads modules.
 pub fn run(pod_network: PodNetwork, cni_directory: &Path) -> Report {
     let mut report = std::thread::spawn(move || in_new_namespace(pod_network))
         .join()
@@ -58,6 +58,13 @@ fn in_new_namespace(pod_network: PodNetwork) -> Report {
     let findings = match pod_network {
         PodNetwork::Vxlan => &mut report.errors,
         PodNetwork::Auto => &mut report.warnings,
+        PodNetwork::Wireguard => {
+            match Socket::route().and_then(|mut socket| wireguard::probe(&mut socket)) {
+                Ok(warning) => report.warnings.extend(warning),
+                Err(error) => report.errors.push(format!("cannot create a WireGuard device: {error}")),
+            }
+            return report;
+        }
         PodNetwork::Direct | PodNetwork::None => return report,
     };
     let created =
@@ -91,6 +98,7 @@ fn load_rules(pod_network: PodNetwork) -> Result<(), NftError> {
     let cluster = Cluster::of(services, slices, vec![], vec![]).with_policies(vec![], vec![], vec![]);
     let mut rules = match pod_network {
         PodNetwork::None => Rules::services_only(Vec::new(), &[]),
+        PodNetwork::Wireguard => Rules::wireguard(Vec::new(), &[]),
         _ => Rules::new(Vec::new(), &[]),
     };
     rules.configure(Draw::supported(), false);

@@ -28,6 +28,7 @@ pub struct Rules {
     policy: [Table; 2],
     /// Only the services tables are managed.
     services_only: bool,
+    has_wireguard: bool,
     /// Until this node's pods and the policies are known, the kernel keeps the previous run's tables.
     pods_known: bool,
     policies_known: bool,
@@ -58,6 +59,7 @@ impl Rules {
             pods: Family::ALL.map(pods::table),
             policy: Family::ALL.map(policy::table),
             services_only: false,
+            has_wireguard: false,
             pods_known: false,
             policies_known: false,
             gated: false,
@@ -79,6 +81,12 @@ impl Rules {
         Self { services, services_only: true, ..Self::new(cluster_ranges, reserved) }
     }
 
+    /// The tables of `--pod-network=wireguard`.
+    pub(crate) fn wireguard(cluster_ranges: Vec<IpNet>, reserved: &[SocketAddr]) -> Self {
+        let pods = Family::ALL.map(pods::wireguard_table);
+        Self { pods, has_wireguard: true, ..Self::new(cluster_ranges, reserved) }
+    }
+
     /// Sets the reserved addresses and ports. Call it before the first update.
     pub(crate) fn reserve(&mut self, flags: ReservedArgs) {
         self.reserved.flags = flags;
@@ -92,7 +100,12 @@ impl Rules {
     /// The traffic that the host's firewall must accept, as of the last update.
     pub(crate) fn accepted(&self) -> Accepted {
         let Reserved { pod_ranges, api_servers, .. } = &self.reserved;
-        Accepted { pods: pod_ranges.clone(), dns: self.dns.clone(), api_servers: api_servers.clone() }
+        Accepted {
+            pods: pod_ranges.clone(),
+            dns: self.dns.clone(),
+            api_servers: api_servers.clone(),
+            has_wireguard: self.has_wireguard,
+        }
     }
 
     pub(crate) fn set_topology(&mut self, topology: &Topology) {

@@ -29,6 +29,11 @@ pub(crate) fn route_localnet(enabled: bool) {
     write("ipv4/conf/all/route_localnet", if enabled { "1" } else { "0" });
 }
 
+/// Sets loose reverse-path filtering on a link, which overrides a strict setting for all.
+pub(crate) fn loosen_reverse_path_filter(link: &str) {
+    write(&format!("ipv4/conf/{link}/rp_filter"), "2");
+}
+
 /// Enables IPv6 forwarding. That drops the default routes an interface has learned from router
 /// advertisements, unless its `accept_ra` is 2.
 pub(crate) fn forward_ipv6() {

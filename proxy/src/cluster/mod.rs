@@ -12,7 +12,7 @@ use client::{Cache, Change, Client, Informer, Key, ListOptions, Object, Target};
 use futures_util::FutureExt;
 use ipnet::IpNet;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
 use parking_lot::{Mutex, RwLock};
@@ -40,6 +40,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// The label by which a slice names its service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+/// The ConfigMap in kube-system that lists the nodes' WireGuard keys and addresses.
+const WIREGUARD_PEERS: &str = "windlass-wireguard";
 
 /// The changes since the last sync.
 #[derive(Debug, Default)]
@@ -92,6 +95,7 @@ pub struct Cluster {
     pub pods: Cache<Pod>,
     slices: Cache<EndpointSlice>,
     service_cidrs: Cache<ServiceCIDR>,
+    wireguard_peers: Cache<ConfigMap>,
     policies: Cache<NetworkPolicy>,
     peers: Arc<OnceLock<Peers>>,
     /// The name of this node.
@@ -140,6 +144,23 @@ impl Cluster {
         cluster
     }
 
+    /// Also watches the WireGuard peer list, for which [`Self::synced`] then waits.
+    pub fn watch_wireguard_peers(self, client: &Client, drain: &Drain) -> Self {
+        let (shared, name) = (self.shared.clone(), format!("metadata.name={WIREGUARD_PEERS}"));
+        let informer = Informer::new(client).in_namespace("kube-system").fields(&name);
+        Self { wireguard_peers: informer.on_change(move |_| shared.mark_nodes()).start(drain), ..self }
+    }
+
+    /// Adds a fixed WireGuard peer list, for tests.
+    pub fn with_wireguard_peers(self, list: ConfigMap) -> Self {
+        Self { wireguard_peers: Cache::of([list]), ..self }
+    }
+
+    /// The data of the WireGuard peer list.
+    pub(crate) fn wireguard_peers(&self) -> BTreeMap<String, String> {
+        self.wireguard_peers.list().first().and_then(|list| list.data.clone()).unwrap_or_default()
+    }
+
     /// A cluster with fixed contents, for tests.
     pub fn of(services: Vec<Service>, slices: Vec<EndpointSlice>, nodes: Vec<Node>, pods: Vec<Pod>) -> Self {
         let shared = Shared::default();
@@ -159,6 +180,7 @@ impl Cluster {
             nodes: Cache::of(nodes),
             pods: Cache::of(pods),
             service_cidrs: Cache::of([]),
+            wireguard_peers: Cache::of([]),
             policies: Cache::of([]),
             peers: Arc::default(),
             node: String::new(),
@@ -185,6 +207,7 @@ impl Cluster {
         self.services.synced().await;
         self.slices.synced().await;
         self.nodes.synced().await;
+        self.wireguard_peers.synced().await;
     }
 
     /// Whether the API server responds right now.

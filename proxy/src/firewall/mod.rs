@@ -36,6 +36,8 @@ pub(crate) struct Accepted {
     pub dns: Vec<IpAddr>,
     /// The endpoints of the `kubernetes` Service.
     pub api_servers: BTreeSet<SocketAddr>,
+    /// Whether API servers may reach the kubelet through the WireGuard device.
+    pub has_wireguard: bool,
 }
 
 /// Keeps the accept rules in place until the sender of `accepted` is dropped.

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use super::Accepted;
 use crate::dns::LISTEN_PORT;
 use crate::nft::Family;
+use crate::pods::wireguard::{DEVICE, KUBELET_PORT};
 use crate::services::MASQUERADE_MARK;
 
 /// The input for `iptables-restore --noflush`, given the output of `iptables -S`; `None` if the table is as desired.
@@ -59,6 +60,9 @@ fn chains(family: Family, accepted: &Accepted) -> [(&'static str, Vec<String>); 
         input.push(format!("-s {pods} -m conntrack --ctstate DNAT"));
         input.push(format!("-s {pods} -m conntrack --ctstate RELATED,ESTABLISHED"));
         input.push(format!("-s {pods} -d {pods} {echo}"));
+        if accepted.has_wireguard {
+            input.push(format!("-s {pods} -i {DEVICE} -p tcp -m tcp --dport {KUBELET_PORT}"));
+        }
         // The pods of other nodes, where the address of the `kubernetes` Service was translated.
         for server in accepted.api_servers.iter().filter(|server| Family::of(server.ip()) == family) {
             let (address, port) = (IpNet::from(server.ip()), server.port());

@@ -16,7 +16,10 @@ pub struct HostArgs {
     /// and UDP do not.
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true)]
     pub vxlan_checksum_offload: bool,
-    /// Load the rules and create a VXLAN device in a temporary network namespace, print what fails, and exit.
+    /// File with the node's private key, as `wg genkey` prints it; required with --pod-network=wireguard.
+    #[arg(long, value_name = "FILE")]
+    pub wireguard_key_file: Option<PathBuf>,
+    /// Load the rules and create a tunnel device in a temporary network namespace, print what fails, and exit.
     #[arg(long, conflicts_with = "cleanup")]
     pub preflight: bool,
     /// Directory for the state with which cluster DNS and load-balancer failover continue across a restart.

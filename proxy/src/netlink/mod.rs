@@ -1,12 +1,15 @@
-//! A small blocking netlink client for routes, addresses, links, conntrack and nftables. Requests take microseconds.
+//! A small blocking netlink client for routes, addresses, links, WireGuard, conntrack and nftables. Requests take
+//! microseconds.
 
 mod addresses;
 mod flows;
+mod mark_rule;
 mod message;
 mod nftables;
 mod routes;
 mod rtnetlink;
 mod vxlan;
+pub(crate) mod wireguard;
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,6 +21,7 @@ use nix::sys::socket::{
 pub(crate) use addresses::LABEL_SUFFIX;
 pub use addresses::{AddressEntry, Link};
 pub use flows::Flow;
+pub(crate) use mark_rule::MarkRule;
 pub use message::{Message, attribute, attributes, encode, nested};
 pub(crate) use nftables::generation_of;
 pub use routes::{Route, Target};

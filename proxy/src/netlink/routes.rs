@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage::{DelRoute, GetRoute, NewRoute};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 
 use super::rtnetlink::{family, find};
@@ -16,6 +16,8 @@ use super::{CREATE, REPLACE, Socket};
 const PROXY_PROTOCOL: RouteProtocol = RouteProtocol::Other(87);
 /// A metric above the usual defaults, so that another pod network's route to the same range wins and is not replaced.
 const ROUTE_METRIC: u32 = 2048;
+/// A route to a device precedes the `unreachable` one that takes over when the device is gone.
+const DEVICE_METRIC: u32 = ROUTE_METRIC - 1;
 
 /// Where packets for a range go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -102,16 +104,19 @@ impl Socket {
 
     /// All routes that the proxy owns, each with the index of its tunnel device if it has one.
     pub(crate) fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
-        let routes =
-            self.dump_routes()?.filter(|route| route.header.protocol == PROXY_PROTOCOL).filter_map(|route| {
-                let target = match find!(route, RouteAttribute::Gateway) {
-                    Some(gateway) => Target::Via(ip(gateway)?),
-                    None => Target::Nowhere,
-                };
-                let is_tunnelled = route.header.flags.contains(RouteFlags::Onlink);
-                let tunnel = find!(route, RouteAttribute::Oif).copied().filter(|_| is_tunnelled);
-                Some((Route { to: destination(&route)?, target }, tunnel))
-            });
+        let is_listed = |route: &RouteMessage| {
+            route.header.protocol == PROXY_PROTOCOL
+                && find!(route, RouteAttribute::Priority) != Some(&DEVICE_METRIC)
+        };
+        let routes = self.dump_routes()?.filter(is_listed).filter_map(|route| {
+            let target = match find!(route, RouteAttribute::Gateway) {
+                Some(gateway) => Target::Via(ip(gateway)?),
+                None => Target::Nowhere,
+            };
+            let is_tunnelled = route.header.flags.contains(RouteFlags::Onlink);
+            let tunnel = find!(route, RouteAttribute::Oif).copied().filter(|_| is_tunnelled);
+            Some((Route { to: destination(&route)?, target }, tunnel))
+        });
         Ok(routes.collect())
     }
 
@@ -132,6 +137,26 @@ impl Socket {
     /// Adds a route, as `onlink` through the device `tunnel` if that is given.
     pub(crate) fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
         self.send(&NewRoute(route.message(tunnel)), CREATE | REPLACE).map(drop)
+    }
+
+    /// Routes a range to a device without a next hop. The route ends with the device, and [`Self::routes`] omits it.
+    pub(crate) fn add_device_route(
+        &mut self,
+        table: u32,
+        to: IpNet,
+        link: u32,
+        source: Option<IpAddr>,
+    ) -> io::Result<()> {
+        let mut message = Route { to, target: Target::Nowhere }.message(None);
+        (message.header.kind, message.header.scope) = (RouteType::Unicast, RouteScope::Link);
+        message.attributes = vec![
+            RouteAttribute::Table(table),
+            RouteAttribute::Destination(to.network().into()),
+            RouteAttribute::Priority(DEVICE_METRIC),
+            RouteAttribute::Oif(link),
+        ];
+        message.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
+        self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
     }
 
     /// Deletes one of the proxy's routes. Succeeds if it is absent.

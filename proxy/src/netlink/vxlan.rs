@@ -1,4 +1,4 @@
-//! VXLAN devices, and the static neighbour and forwarding entries that lead through them.
+//! Tunnel devices, and the static neighbour and forwarding entries that lead through VXLAN.
 
 use std::io;
 use std::net::IpAddr;
@@ -102,6 +102,12 @@ impl Socket {
             ]),
         ];
         self.send(&NewLink(link(0, attributes)), CREATE).map(drop)
+    }
+
+    /// Creates a WireGuard device and brings it up. Fails with `EOPNOTSUPP` if the kernel lacks the module.
+    pub(crate) fn add_wireguard(&mut self, name: &str) -> io::Result<()> {
+        let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]);
+        self.send(&NewLink(link(0, vec![LinkAttribute::IfName(name.to_owned()), kind])), CREATE).map(drop)
     }
 
     /// Sets the MTU of a link and brings it up.

@@ -1,4 +1,4 @@
-//! The pod network (compare flannel and the portmap plugin): the CNI configuration, routes and VXLAN tunnels to other
+//! The pod network (compare flannel and the portmap plugin): the CNI configuration, routes and tunnels to other
 //! nodes, host ports, and masquerading of traffic that leaves the cluster.
 
 pub(crate) mod attachments;
@@ -12,6 +12,7 @@ pub(crate) mod routes;
 pub mod rules;
 pub(crate) mod topology;
 pub(crate) mod vxlan;
+pub(crate) mod wireguard;
 
 pub use nodes::Nodes;
 pub use topology::PodNetwork;

@@ -145,9 +145,9 @@ impl Nodes {
         &self.own.addresses
     }
 
-    /// The internal addresses and pod ranges of each other node.
-    pub(super) fn peers(&self) -> impl Iterator<Item = (&[IpAddr], &[IpNet])> {
-        self.others.iter().map(|info| (info.addresses.as_slice(), info.ranges.as_slice()))
+    /// The name, internal addresses and pod ranges of each other node, the oldest first.
+    pub(super) fn peers(&self) -> impl Iterator<Item = (&str, &[IpAddr], &[IpNet])> {
+        self.others.iter().map(|info| (info.name.as_str(), info.addresses.as_slice(), info.ranges.as_slice()))
     }
 
     /// This node's name, zone and address.

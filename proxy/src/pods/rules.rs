@@ -10,6 +10,7 @@ use super::host_ports::HostPort;
 use super::nodes::Nodes;
 use super::topology::Topology;
 use super::vxlan::{DEVICES, PORT, VNI};
+use super::wireguard::rules as wireguard;
 use crate::nft::{Element, Family, SetDeclaration, Table, pod_sets};
 use crate::problems::Problem;
 use crate::reserved::Reserved;
@@ -20,6 +21,12 @@ pub const TABLE: &str = "windlass-pods";
 /// The table without elements.
 pub fn table(family: Family) -> Table {
     Table::new(family, TABLE, sets(family), [chains(family), tunnel_chains(family)].concat())
+}
+
+/// The table of `--pod-network=wireguard`, without elements.
+pub(crate) fn wireguard_table(family: Family) -> Table {
+    let sets = [sets(family), wireguard::sets(family)].concat();
+    Table::new(family, TABLE, sets, [chains(family), wireguard::chains(family)].concat())
 }
 
 fn sets(family: Family) -> Vec<SetDeclaration> {
@@ -116,8 +123,12 @@ fn tunnel_chains(family: Family) -> Vec<(&'static str, Vec<String>)> {
 
 /// The set elements for the nodes that are not reached directly.
 pub(crate) fn tunnels(topology: &Topology, family: Family) -> Vec<Element> {
-    let peers = members("tunnel-peers", topology.tunnel_peers.iter().copied(), family);
-    [peers, members("indirect-nodes", topology.indirect_nodes.iter().copied(), family)].concat()
+    let mut sets =
+        vec![("tunnel-peers", &topology.tunnel_peers), ("indirect-nodes", &topology.indirect_nodes)];
+    if let Some(mesh) = &topology.mesh {
+        sets.extend([(wireguard::NODES, &mesh.addresses), (wireguard::BEHIND_NAT, &mesh.behind_nat)]);
+    }
+    sets.into_iter().flat_map(|(set, addresses)| members(set, addresses.iter().copied(), family)).collect()
 }
 
 /// The set elements for cluster DNS, which no host port may capture.

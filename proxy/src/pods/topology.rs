@@ -10,7 +10,8 @@ use ipnet::{IpAdd, IpNet};
 
 use super::Nodes;
 use super::fallback::{Path, Paths, Probe, Probes};
-use crate::netlink::{LOOPBACK, Route, Socket};
+use super::wireguard::{self, Mesh};
+use crate::netlink::{LOOPBACK, Route, Socket, Target};
 use crate::nft::Family;
 
 /// The MTU where the node's interface is unknown; also the default of the CNI plugins.
@@ -30,6 +31,8 @@ pub enum PodNetwork {
     Vxlan,
     /// Another CNI plugin provides the pod network, host ports and NetworkPolicy.
     None,
+    /// WireGuard to every node, with the keys of the ConfigMap kube-system/windlass-wireguard.
+    Wireguard,
 }
 
 /// The network between the nodes, as the kernel reports it.
@@ -104,6 +107,7 @@ pub(crate) struct Topology {
     /// The peers on the node's link.
     pub probes: Probes,
     pub disables_checksum_offload: bool,
+    pub mesh: Option<Mesh>,
 }
 
 impl Topology {
@@ -119,7 +123,7 @@ impl Topology {
             plan.tunnels.extend(local.map(|local| (local, Tunnel::default())));
         }
         let mut direct = BTreeSet::new();
-        for (addresses, ranges) in nodes.peers().filter(|_| mode != PodNetwork::Direct) {
+        for (_, addresses, ranges) in nodes.peers().filter(|_| mode != PodNetwork::Direct) {
             let ends = |family| first(own, family).zip(first(addresses, family));
             let Some((local, remote)) = Family::ALL.into_iter().find_map(ends) else { continue };
             let is_on_link = |family| {
@@ -162,8 +166,7 @@ impl Topology {
         plan.indirect_nodes.retain(|address| !direct.contains(address) && !own.contains(address));
         plan.routes = nodes.routes();
         plan.routes.retain(|route| plan.tunnels.values().all(|item| !item.remotes.contains_key(&route.to)));
-        let has_ipv6 = plan.own_ranges.iter().any(|range| range.addr().is_ipv6());
-        let floor = if has_ipv6 { IPV6_MINIMUM_MTU } else { 0 };
+        let floor = minimum_mtu(&plan.own_ranges);
         for (local, tunnel) in &mut plan.tunnels {
             tunnel.mtu = underlay.mtu(*local).saturating_sub(overhead(*local)).max(floor);
             tunnel.is_standby = mode == PodNetwork::Auto && tunnel.remotes.is_empty();
@@ -175,6 +178,26 @@ impl Topology {
         plan.pod_mtu = mtus.min().unwrap_or(ETHERNET_MTU).max(floor);
         plan
     }
+
+    /// The topology of `--pod-network=wireguard`, in which no route leads around the device.
+    pub(crate) fn encrypted(nodes: &Nodes, underlay: &Underlay, mesh: Mesh) -> Self {
+        let (own, own_ranges) = (nodes.own_addresses(), nodes.own_ranges().to_vec());
+        let mtu = own.iter().map(|address| underlay.mtu(*address)).min().unwrap_or(ETHERNET_MTU);
+        let unreachable = |range: &IpNet| Route { to: range.trunc(), target: Target::Nowhere };
+        let is_unlisted = |address: &IpAddr| !mesh.addresses.contains(address) && !own.contains(address);
+        Self {
+            routes: own_ranges.iter().chain(&mesh.ranges).map(unreachable).collect(),
+            indirect_nodes: nodes.addresses().filter(is_unlisted).collect(),
+            pod_mtu: mtu.saturating_sub(wireguard::OVERHEAD).max(minimum_mtu(&mesh.ranges)),
+            own_ranges,
+            mesh: Some(mesh),
+            ..Self::default()
+        }
+    }
+}
+
+fn minimum_mtu(ranges: &[IpNet]) -> u32 {
+    if ranges.iter().any(|range| range.addr().is_ipv6()) { IPV6_MINIMUM_MTU } else { 0 }
 }
 
 /// The first address of a node's pod range, which the CNI plugin gives the node's end of each pod's link.

@@ -99,7 +99,7 @@ fn set_device(socket: &mut Socket, local: IpAddr, mtu: u32, present: Option<&Lin
 }
 
 /// Gives the device the pods' gateway addresses. The node sends from them, so that responses return through the tunnel.
-fn set_addresses(socket: &mut Socket, link: u32, ranges: &[IpNet]) -> io::Result<()> {
+pub(super) fn set_addresses(socket: &mut Socket, link: u32, ranges: &[IpNet]) -> io::Result<()> {
     let mut missing: BTreeSet<_> = ranges.iter().map(gateway).collect();
     for entry in socket.addresses()?.iter().filter(|entry| entry.link == link) {
         let is_link_local = matches!(entry.address, IpAddr::V6(ip) if ip.is_unicast_link_local());

@@ -77,6 +77,7 @@ pub struct NodeNetwork {
     nodes: Nodes,
     pod_network: PodNetwork,
     topology: Topology,
+    wireguard_key_file: PathBuf,
     conntrack: ConntrackArgs,
     shapes_traffic: bool,
     holds_addresses: bool,
@@ -130,6 +131,7 @@ impl NodeNetwork {
             nodes: Nodes::of(&[], &settings.node),
             pod_network: PodNetwork::default(),
             topology: Topology::default(),
+            wireguard_key_file: PathBuf::new(),
             conntrack: ConntrackArgs::default(),
             shapes_traffic: false,
             holds_addresses: true,
@@ -175,8 +177,15 @@ impl NodeNetwork {
     pub fn with_pod_network(mut self, mode: PodNetwork) -> Self {
         if mode == PodNetwork::None {
             self.rules = Rules::services_only(self.settings.cluster_ranges.clone(), &self.settings.dns);
+        } else if mode == PodNetwork::Wireguard {
+            self.rules = Rules::wireguard(self.settings.cluster_ranges.clone(), &self.settings.dns);
         }
         Self { pod_network: mode, ..self }
+    }
+
+    /// Names the private key of [`PodNetwork::Wireguard`]. The file is read again at each check for drift.
+    pub fn with_wireguard_key_file(self, wireguard_key_file: PathBuf) -> Self {
+        Self { wireguard_key_file, ..self }
     }
 
     /// Sizes the conntrack table once the first rules are installed.
@@ -313,6 +322,7 @@ impl NodeNetwork {
             self.rules.reserve(self.reserved.clone());
             self.rules.configure(Draw::supported(), self.translates_dns);
             self.adopt_fallbacks();
+            self.remove_unused_wireguard();
         }
         // Checked first: if the pod list arrived after the changes were taken, the table would lack its host ports.
         let first_sync = *self.first_sync.get_or_insert(started);
@@ -328,7 +338,7 @@ impl NodeNetwork {
             let (nodes, problems) = Nodes::checked(&cluster.nodes.list(), node, cluster_ranges, is_routed);
             self.nodes = nodes;
             self.rules.problems.replace(Kind::Node, problems);
-            self.plan();
+            self.plan(cluster);
         }
         let is_full_sync = self.rules.update(cluster, &pending, &self.nodes);
         if pending.nodes || pending.services.contains(&crate::cluster::api_service()) {
@@ -499,7 +509,7 @@ impl NodeNetwork {
             self.rules.invalidate();
         }
         // No Node changes when an interface gets another MTU or prefix.
-        if self.plan() || self.needs_retry {
+        if self.plan(cluster) || self.needs_retry {
             let nodes = Pending { nodes: true, ..Pending::default() };
             self.update_network(cluster, &nodes);
         } else if let Err(error) = self.set_routes().and(self.set_addresses()) {

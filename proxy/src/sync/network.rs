@@ -1,6 +1,6 @@
 //! The part of a sync that is not nftables: routes, tunnels, addresses, sysctls and the CNI configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
@@ -12,6 +12,7 @@ use crate::balancer::{self, HeldAddresses, Snapshot};
 use crate::cluster::{Cluster, Pending};
 use crate::pods::fallback::Path;
 use crate::pods::topology::{Topology, Underlay, gateway};
+use crate::pods::wireguard::{self, Mesh};
 use crate::pods::{PodNetwork, cni, routes, vxlan};
 use crate::sysctl;
 
@@ -26,14 +27,40 @@ impl NodeNetwork {
         }
     }
 
+    /// Removes the WireGuard device of an earlier run with another `--pod-network`.
+    pub(super) fn remove_unused_wireguard(&mut self) {
+        if self.pod_network != PodNetwork::Wireguard
+            && let Err(error) = wireguard::remove(&mut self.socket)
+        {
+            warn!(%error, "cannot remove the WireGuard device of an earlier run");
+        }
+    }
+
+    fn plan_mesh(&mut self, cluster: &Cluster) -> Mesh {
+        let plan = |present: &_| {
+            Mesh::plan(&self.nodes, &self.settings.cluster_ranges, &cluster.wireguard_peers(), present)
+        };
+        wireguard::peers(&mut self.socket).map(|present| plan(&present)).unwrap_or_else(|error| {
+            warn!(%error, "cannot read the WireGuard device's peers");
+            let mut mesh = plan(&BTreeMap::new());
+            mesh.behind_nat.extend(self.topology.mesh.iter().flat_map(|earlier| &earlier.behind_nat));
+            mesh
+        })
+    }
+
     /// Recomputes the topology, and returns whether it changed.
-    pub(super) fn plan(&mut self) -> bool {
+    pub(super) fn plan(&mut self, cluster: &Cluster) -> bool {
         let underlay = Underlay::read(&mut self.socket);
         let Ok(underlay) = underlay.inspect_err(|error| warn!(%error, "cannot read the node's interfaces"))
         else {
             return false;
         };
-        let mut topology = Topology::plan(&self.nodes, self.pod_network, &underlay, &self.paths.borrow());
+        let mut topology = if self.pod_network == PodNetwork::Wireguard {
+            let mesh = self.plan_mesh(cluster);
+            Topology::encrypted(&self.nodes, &underlay, mesh)
+        } else {
+            Topology::plan(&self.nodes, self.pod_network, &underlay, &self.paths.borrow())
+        };
         topology.disables_checksum_offload = !self.has_checksum_offload;
         if topology == self.topology {
             return false;
@@ -123,7 +150,10 @@ impl NodeNetwork {
                 )),
             }
         }
-        routes::apply(&mut self.socket, &self.topology)
+        let routed = routes::apply(&mut self.socket, &self.topology);
+        wireguard::apply(&mut self.socket, &self.topology, &self.wireguard_key_file)
+            .map_err(|error| io::Error::new(error.kind(), format!("WireGuard: {error}")))
+            .and(routed)
     }
 
     /// Applies the addresses of load balancers, of cluster DNS, and of the pods' gateway, which responds to probes

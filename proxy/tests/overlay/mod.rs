@@ -2,6 +2,7 @@
 
 mod fallback;
 mod site;
+mod wireguard;
 
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};

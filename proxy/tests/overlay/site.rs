@@ -71,7 +71,7 @@ impl Site {
         site
     }
 
-    fn open(&self, node: &str) -> NodeNetwork {
+    pub(super) fn open(&self, node: &str) -> NodeNetwork {
         let settings = Settings {
             node: node.to_owned(),
             cluster_ranges: ["10.244.0.0/16", "fd44::/16"].map(|one| one.parse().unwrap()).into(),
