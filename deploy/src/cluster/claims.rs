@@ -16,7 +16,7 @@ use crate::pki::keys::digest;
 use crate::text::comma_separated;
 
 /// The label of every claim: `pending` until its Node exists, then `bound`.
-const LABEL: &str = "windlass.dev/node-claim";
+pub(crate) const LABEL: &str = "windlass.dev/node-claim";
 
 /// The claim on one node name.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,12 +42,13 @@ pub struct NodeIdentity {
     status: NodeStatus,
 }
 
-/// The name and UID of a Node.
+/// The name, UID and annotations of a Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeMetadata {
     pub name: String,
     pub uid: String,
+    annotations: serde_json::Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -196,6 +197,10 @@ impl NodeIdentity {
     /// The addresses and host names that the node's kubelet reports.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &str> {
         self.status.addresses.iter().flatten().filter_map(|one| one.address.as_deref())
+    }
+
+    pub(crate) fn annotation(&self, name: &str) -> Option<&str> {
+        self.metadata.annotations[name].as_str()
     }
 
     fn decode(json: &[u8]) -> Result<Self, Error> {

@@ -43,6 +43,9 @@ pub struct Config {
     pub profile: Profile,
     /// The pod CIDRs: one, or one of each IP family.
     pub pod_ranges: Vec<Text<IpNet>>,
+    /// Not serialized when it is the default, as an earlier wladm rejects the field.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pod_network: PodNetwork,
     /// The Service CIDRs: one, or one of each IP family with the primary family first.
     pub service_ranges: Vec<Text<IpNet>>,
     pub cluster_domain: String,
@@ -100,6 +103,17 @@ pub enum Profile {
     Default,
     /// The settings of the CIS Kubernetes Benchmark.
     Hardened,
+}
+
+/// How pod traffic reaches other nodes: the proxy's `--pod-network`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PodNetwork {
+    #[default]
+    Auto,
+    Direct,
+    Vxlan,
+    Wireguard,
 }
 
 /// What manages node addresses, routes and load balancers, if not Windlass.
@@ -203,6 +217,22 @@ impl Config {
             && self.extra_flag(Component::Proxy, "pod-network") != Some("none")
     }
 
+    /// Whether the cluster has `podNetwork: wireguard`.
+    pub(crate) fn has_wireguard(&self) -> bool {
+        self.pod_network == PodNetwork::Wireguard
+    }
+
+    /// The proxy's `--pod-network`; `None` for its default.
+    pub(crate) fn pod_network_flag(&self) -> Option<&str> {
+        match self.pod_network {
+            _ if !self.has_pod_network() => Some("none"),
+            PodNetwork::Auto => self.extra_flag(Component::Proxy, "pod-network"),
+            PodNetwork::Direct => Some("direct"),
+            PodNetwork::Vxlan => Some("vxlan"),
+            PodNetwork::Wireguard => Some("wireguard"),
+        }
+    }
+
     /// Whether the controller manager gives addresses from a range to Services of type LoadBalancer.
     pub(crate) fn has_load_balancer_range(&self) -> bool {
         let mut extra = self.extra_flags.get(&Component::ControllerManager).into_iter().flatten();
@@ -273,6 +303,7 @@ impl Default for Config {
             name: "windlass".to_owned(),
             profile: Profile::Default,
             pod_ranges: range([10, 244, 0, 0]),
+            pod_network: PodNetwork::Auto,
             service_ranges: range([10, 96, 0, 0]),
             cluster_domain: "cluster.local".to_owned(),
             load_balancer_range: None,

@@ -93,6 +93,9 @@ fn a_mistake_is_named() {
         ("containerd: {hosts: {a: {settings: 'plugins.cri.cni.bin_dir = \"/a\"'}}}", "hosts.a: wladm sets"),
         ("containerd: {hosts: {'*-gpu': {}}}", "prefix followed by *"),
         ("containerd: {hosts: {a: {hosts: {b: {}}}}}", "hosts of its own"),
+        ("podNetwork: wireguard\ndisable: [proxy]", "podNetwork has no effect"),
+        ("podNetwork: wireguard\nextraFlags: {proxy: [--pod-network=vxlan]}", "not both"),
+        ("extraFlags: {proxy: [--pod-network=wireguard]}", "write `podNetwork: wireguard`"),
         ("containerd: {sharedCNIDirectory: false}\ndisable: [pod-network]", "cannot be false"),
         ("backup:\n\tkeep: 1", "spaces, not tabs"),
         ("backup:\n\u{a0}\u{a0}keep: 1", "no-break spaces"),
@@ -131,8 +134,11 @@ fn only_a_hardened_cluster_stores_its_profile_and_a_running_one_may_change_it() 
 #[test]
 fn ranges_and_encryption_are_fixed_once_a_cluster_runs() {
     let running = Config::default();
-    parse("extraSANs: [api.example.com]\ndisable: [dns]").unwrap().validate_change(&running).unwrap();
-    for fields in ["podRanges: [10.1.0.0/16]", "disable: [secrets-encryption]"] {
+    parse("extraSANs: [api.example.com]\ndisable: [dns]\npodNetwork: vxlan")
+        .unwrap()
+        .validate_change(&running)
+        .unwrap();
+    for fields in ["podNetwork: wireguard", "podRanges: [10.1.0.0/16]", "disable: [secrets-encryption]"] {
         assert!(parse(fields).unwrap().validate_change(&running).is_err(), "{fields}");
     }
 }

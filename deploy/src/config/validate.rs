@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;
 use jiff::SignedDuration;
 
-use super::{BuiltIn, Component, Config};
+use super::{BuiltIn, Component, Config, PodNetwork};
 use crate::network::{is_dns_name, overlap};
 use crate::text::Text;
 
@@ -16,6 +16,7 @@ impl Config {
         ensure!(is_dns_name(&self.name), "name {:?} is not a lower-case DNS name", self.name);
         ensure!(is_dns_name(&self.cluster_domain), "clusterDomain is not a lower-case DNS name");
         self.validate_ranges()?;
+        self.validate_pod_network()?;
         self.validate_scheduler_config()?;
         ensure!(
             self.cloud_provider.is_none() || self.load_balancer_range.is_none(),
@@ -92,6 +93,11 @@ impl Config {
 
     /// Fails if going from `running` to this configuration would break the cluster.
     pub(crate) fn validate_change(&self, running: &Self) -> Result<()> {
+        ensure!(
+            self.has_wireguard() == running.has_wireguard(),
+            "podNetwork cannot change to or from wireguard in a running cluster: nodes that have changed could not \
+             reach the pods of the others"
+        );
         let encrypts = |config: &Self| config.has(BuiltIn::SecretsEncryption);
         for (field, is_same) in [
             ("name", self.name == running.name),
@@ -107,6 +113,22 @@ impl Config {
             ensure!(
                 is_same,
                 "{field} cannot change in a running cluster; `wladm config show` prints its value"
+            );
+        }
+        Ok(())
+    }
+
+    fn validate_pod_network(&self) -> Result<()> {
+        let flag = self.extra_flag(Component::Proxy, "pod-network");
+        ensure!(
+            flag != Some("wireguard"),
+            "extraFlags.proxy: write `podNetwork: wireguard`, which also distributes the keys"
+        );
+        if self.pod_network != PodNetwork::Auto {
+            ensure!(flag.is_none(), "give podNetwork or the proxy's --pod-network, not both");
+            ensure!(
+                self.has_pod_network(),
+                "podNetwork has no effect while the pod network or the proxy is disabled"
             );
         }
         Ok(())
@@ -186,6 +208,6 @@ fn is_reserved(component: Component, name: &str) -> bool {
             matches!(name, "etcd-servers" | "etcd-prefix" | "secure-port" | "advertise-address")
         }
 
-        _ => matches!(name, "kubeconfig" | "hostname-override" | "node-ip"),
+        _ => matches!(name, "kubeconfig" | "hostname-override" | "node-ip" | "wireguard-key-file"),
     }
 }

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 
 use super::Failure;
 use crate::network::firewall::{Firewall, Hook};
+use crate::node::services::WIREGUARD_PORT;
 
 /// The reason when no peer that is up was reached.
 pub(super) const ALL_PEERS_UNREACHABLE: &str = "NodesUnreachable";
@@ -24,7 +25,7 @@ pub(super) enum Symptom {
     Peers {
         names: Vec<String>,
         is_partial: bool,
-        is_tunnelled: bool,
+        path: Path,
     },
     Service {
         address: IpAddr,
@@ -36,6 +37,14 @@ pub(super) enum Symptom {
         address: IpAddr,
         name: String,
     },
+}
+
+/// How pod traffic travels to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Path {
+    Direct,
+    Vxlan,
+    Wireguard,
 }
 
 /// What is read from the host once a probe has failed.
@@ -91,9 +100,16 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
     let other_rules =
         format!("look in `nft list ruleset` for a rule that drops {range}, and see {proxy_log}");
     match (symptom, &facts.input) {
-        (Symptom::Peers { is_partial, is_tunnelled, .. }, _) => {
+        (Symptom::Peers { is_partial, path, .. }, _) => {
             let reason = if *is_partial { SOME_PEERS_UNREACHABLE } else { ALL_PEERS_UNREACHABLE };
-            let remedy = if *is_tunnelled {
+            if *path == Path::Wireguard {
+                let remedy = format!(
+                    "if those hosts are up and `wladm status` there names no other cause, allow UDP port \
+                     {WIREGUARD_PORT} between the nodes. Two nodes behind different NATs cannot reach each other"
+                );
+                return Failure::new(reason, format!("{seen} through WireGuard"), remedy);
+            }
+            let remedy = if *path == Path::Vxlan {
                 "allow UDP port 8472 (VXLAN) between the nodes, in their firewalls and in the network"
                     .to_owned()
             } else {
@@ -150,8 +166,7 @@ mod tests {
         let off = Facts { is_forwarding: false, ..blocking.clone() };
         let unready = Facts { proxy: Some("dns failed: in use".to_owned()), ..clean.clone() };
         let address = IpAddr::from([10, 96, 0, 10]);
-        let peers =
-            |is_partial, is_tunnelled| Symptom::Peers { names: vec!["w1".into()], is_partial, is_tunnelled };
+        let peers = |is_partial, path| Symptom::Peers { names: vec!["w1".into()], is_partial, path };
         let wrong = Symptom::DnsWrong { address, name: "kubernetes".to_owned() };
         for (symptom, facts, reason, text) in [
             (
@@ -163,9 +178,10 @@ mod tests {
             (Symptom::Forwarding, &off, "ForwardingDisabled", "net.ipv4.ip_forward=1"),
             (Symptom::Forwarding, &clean, "PodTrafficDropped", "nft list ruleset"),
             // A policy of DROP that lets pods through is not the cause.
-            (peers(false, false), &docker, "NodesUnreachable", "--pod-network=vxlan"),
-            (peers(true, true), &clean, "SomeNodesUnreachable", "UDP port 8472"),
-            (peers(false, true), &unready, "ProxyNotReady", "dns failed: in use"),
+            (peers(false, Path::Direct), &docker, "NodesUnreachable", "--pod-network=vxlan"),
+            (peers(true, Path::Wireguard), &clean, "SomeNodesUnreachable", "different NATs"),
+            (peers(true, Path::Vxlan), &clean, "SomeNodesUnreachable", "UDP port 8472"),
+            (peers(false, Path::Vxlan), &unready, "ProxyNotReady", "dns failed: in use"),
             (Symptom::Service { address }, &blocking, "FirewallDropsPodTraffic", "FORWARD"),
             (Symptom::Service { address }, &docker, "ServiceUnreachable", "port 6443"),
             (Symptom::DnsSilent { address }, &ufw, "FirewallDropsPodTraffic", "ufw allow from 10.244.0.0/16"),

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tracing::{Instrument, info};
 
 use super::Outcome;
-use super::causes::Symptom;
+use super::causes::{Path, Symptom};
 use super::peers::Peer;
 use crate::command::run_line;
 use crate::config::{BuiltIn, Component, Config};
@@ -64,12 +64,12 @@ impl StandIns {
         Ok(Self { ranges, first: first.into(), last: last.into(), _responders: responders })
     }
 
-    pub(super) async fn pod_network(&self, peers: &[Peer]) -> Observation {
+    pub(super) async fn pod_network(&self, peers: &[Peer], config: &Config) -> Observation {
         for address in self.last.addresses() {
             let connected = probes::connect(Some(&self.first), (*address, RESPONDER_PORT).into()).await;
             connected.map_err(|_| (Symptom::Forwarding, address.is_ipv4()))?;
         }
-        let results = join_all(peers.iter().map(|peer| self.reach(peer))).await;
+        let results = join_all(peers.iter().map(|peer| self.reach(peer, config))).await;
         let (mut reached, mut names, mut target) = (0, Vec::new(), None);
         for (peer, result) in peers.iter().zip(results) {
             match result {
@@ -90,16 +90,24 @@ impl StandIns {
             return Ok(Outcome::Passed(format!("on this node, and {others}")));
         };
         let route = spawn_blocking(move || run_line(&format!("ip route get {target}"))).await;
-        let is_tunnelled = matches!(route, Ok(Ok(route)) if route.contains("windlass-vx"));
-        Err((Symptom::Peers { names, is_partial: reached > 0, is_tunnelled }, target.is_ipv4()))
+        let path = match route {
+            _ if config.has_wireguard() => Path::Wireguard,
+            Ok(Ok(route)) if route.contains("windlass-vx") => Path::Vxlan,
+            _ => Path::Direct,
+        };
+        Err((Symptom::Peers { names, is_partial: reached > 0, path }, target.is_ipv4()))
     }
 
-    async fn reach(&self, peer: &Peer) -> Reach {
+    async fn reach(&self, peer: &Peer, config: &Config) -> Reach {
         for range in &peer.ranges {
             let target = range.broadcast();
             let has_family = self.last.addresses().iter().any(|own| own.is_ipv4() == target.is_ipv4());
             if has_family && probes::connect(Some(&self.last), (target, RESPONDER_PORT).into()).await.is_err()
             {
+                // Behind NAT, a host that is up does not respond either.
+                if config.has_wireguard() {
+                    return Reach::Unreachable(target);
+                }
                 // A node stays Ready for a while after its host has gone.
                 let host =
                     [KUBELET_PORT, API_PORT].map(|port| probes::connect(None, (peer.address, port).into()));

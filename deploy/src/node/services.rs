@@ -21,6 +21,10 @@ const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 /// The ports of SSH and of all components.
 const RESERVED_PORTS: &str = "22,2379-2381,6443-6445,8472,10241-10244,10248-10250,10255-10259";
+/// The proxy's UDP port with `podNetwork: wireguard`.
+pub(crate) const WIREGUARD_PORT: u16 = 8473;
+/// The host's WireGuard private key, which the agent creates and the proxy reads.
+pub(crate) const WIREGUARD_KEY: &str = "/etc/windlass/wireguard.key";
 
 pub(super) type Flags = Vec<(&'static str, String)>;
 
@@ -232,7 +236,8 @@ fn node_load_balancer(host: &Host) -> Flags {
         .extra_flag(Component::Proxy, "node-port-range")
         .or(config.extra_flag(Component::Apiserver, "service-node-port-range"))
         .filter(|range| range.contains('-'));
-    let reserved = [own.as_deref().unwrap_or(RESERVED_PORTS), node_ports.unwrap_or("30000-32767")];
+    let reserved =
+        [own.unwrap_or_else(|| all_reserved_ports(config)), node_ports.unwrap_or("30000-32767").to_owned()];
     vec![("load-balancer-on-nodes", "true".to_owned()), ("load-balancer-reserved-ports", reserved.join(","))]
 }
 
@@ -301,9 +306,8 @@ fn proxy(host: &Host) -> Flags {
     if config.has(BuiltIn::Dns) {
         flags.push(("cluster-dns", config.dns_address().to_string()));
     }
-    if !config.has(BuiltIn::PodNetwork) {
-        flags.push(("pod-network", "none".to_owned()));
-    }
+    flags.extend(config.pod_network_flag().map(|mode| ("pod-network", mode.to_owned())));
+    flags.extend(config.has_wireguard().then(|| ("wireguard-key-file", WIREGUARD_KEY.to_owned())));
     if runtime::cni::conf_directory(host) == runtime::cni::PRIVATE {
         flags.push(("cni-conf-dir", runtime::cni::PRIVATE.to_owned()));
     }
@@ -342,7 +346,7 @@ fn reserved_ports(host: &Host) -> Flags {
     let (node, control_plane) = if host.cluster.defaults >= 1 || config.is_hardened() {
         let port = |(flag, default)| config.extra_flag(Component::Ingress, flag).unwrap_or(default);
         let ingress = [("http-port", "80"), ("https-port", "443")].map(port);
-        (RESERVED_PORTS.to_owned(), config.has(BuiltIn::Ingress).then(|| ingress.join(",")))
+        (all_reserved_ports(config), config.has(BuiltIn::Ingress).then(|| ingress.join(",")))
     } else if host.machine.control_plane {
         (format!("{NODES},{CONTROL_PLANES}"), None)
     } else {
@@ -355,6 +359,14 @@ fn reserved_ports(host: &Host) -> Flags {
         ingress::chosen_nodes(&host.cluster).map(|nodes| ("ingress-nodes", comma_separated(nodes.iter()))),
     );
     flags
+}
+
+fn all_reserved_ports(config: &Config) -> String {
+    if config.has_wireguard() {
+        format!("{RESERVED_PORTS},{WIREGUARD_PORT}")
+    } else {
+        RESERVED_PORTS.to_owned()
+    }
 }
 
 fn pod_ranges(host: &Host) -> String {

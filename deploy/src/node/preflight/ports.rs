@@ -13,6 +13,7 @@ use crate::machine::{API_PORT, LOCAL_API, STORE_PEER_PORT, STORE_PORT};
 use crate::network::endpoint::Endpoint;
 use crate::network::firewall::{Firewall, Hook};
 use crate::network::probes;
+use crate::node::services::WIREGUARD_PORT;
 use crate::node::{Host, ingress, services};
 use crate::text::comma_separated;
 
@@ -47,12 +48,14 @@ pub(super) fn in_use(host: &Host) -> Findings {
         .map(|port| format!("TCP port {port} is in use: stop what `ss -tlnp sport = {port}` shows"))
         .collect();
     let is_taken = |port| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_err();
-    if config.has(BuiltIn::Proxy) && config.has(BuiltIn::Dns) && is_taken(DNS_PORT) {
-        problems
-            .push(format!("UDP port {DNS_PORT} is in use: stop what `ss -ulnp sport = {DNS_PORT}` shows"));
+    let has_dns = config.has(BuiltIn::Proxy) && config.has(BuiltIn::Dns);
+    for (port, is_needed) in [(DNS_PORT, has_dns), (WIREGUARD_PORT, config.has_wireguard())] {
+        if is_needed && is_taken(port) {
+            problems.push(format!("UDP port {port} is in use: stop what `ss -ulnp sport = {port}` shows"));
+        }
     }
     // VXLAN devices can share the port, and a cluster on one link may never need it.
-    let warning = (config.has_pod_network() && is_taken(VXLAN_PORT)).then(|| {
+    let warning = (config.has_pod_network() && !config.has_wireguard() && is_taken(VXLAN_PORT)).then(|| {
         format!(
             "UDP port {VXLAN_PORT} is in use, which may break the tunnel between nodes: see `ss -ulnp sport = \
              {VXLAN_PORT}`, and `ip link show type vxlan` for what an earlier cluster has left"
@@ -69,7 +72,8 @@ pub(super) fn closed(host: &Host) -> Vec<String> {
     let name = firewall.describe(Hook::Input);
     let own = if host.machine.control_plane { &[STORE_PORT, STORE_PEER_PORT, API_PORT][..] } else { &[] };
     let tcp = [own, &[KUBELET_PORT]].concat();
-    let udp = Vec::from_iter(host.cluster.config.has_pod_network().then_some(VXLAN_PORT));
+    let tunnel = if host.cluster.config.has_wireguard() { WIREGUARD_PORT } else { VXLAN_PORT };
+    let udp = Vec::from_iter(host.cluster.config.has_pod_network().then_some(tunnel));
     let closed = match try_ports(address, tcp, udp) {
         Ok(closed) => closed,
         Err(error) => return vec![format!("cannot test which ports {name} closes: {error:#}")],

@@ -69,11 +69,7 @@ pub(super) fn proxy(host: &Host) -> Findings {
         );
         return Findings { problems: Vec::new(), warnings: vec![warning] };
     }
-    let mode = if config.has_pod_network() {
-        config.extra_flag(Component::Proxy, "pod-network")
-    } else {
-        Some("none")
-    };
+    let mode = config.pod_network_flag();
     let ranges = comma_separated(config.pod_ranges.iter().map(|range| range.0));
     let directory = config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or(cni::conf_directory(host));
     let mut flags = vec![
