@@ -1,6 +1,6 @@
-//! Runs the tests in `tests/tests/whole_cluster`, with the sshd that their hosts need.
+//! Runs the tests in `tests/tests/whole_cluster`, with the sshd and the S3 server that their hosts need.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -12,12 +12,15 @@ const UNPACKED: [&str; 3] = ["openssh-server", "libwrap0", "sudo"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WholeClusterArgs {
-    /// Run only the tests whose name contains this text, such as `lifetime` or `failures`.
+    /// Run only the tests whose name contains this text, such as `lifetime`, `two_hosts` or `failures`.
     filter: Option<String>,
+    /// SeaweedFS's binary [default: conda-forge's, which micromamba installs in a temporary directory]
+    #[arg(long, value_name = "FILE")]
+    weed: Option<PathBuf>,
 }
 
 pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
-    let missing = missing_packages(&["openssh-client", "redis-tools"]);
+    let missing = missing_packages(&["age", "curl", "openssh-client", "redis-tools", "wireguard-go"]);
     ensure!(missing.is_empty(), "install these first: apt-get install {}", missing.join(" "));
     let (archives, unpacked) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let download = ["download", "-qq", "-o", "APT::Sandbox::User=root"];
@@ -25,13 +28,27 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
     for archive in std::fs::read_dir(&archives)? {
         output(Command::new("dpkg-deb").arg("-x").arg(archive?.path()).arg(unpacked.path()))?;
     }
+    let weed = match &args.weed {
+        Some(path) => path.canonicalize().context("--weed")?,
+        // These tests use no S3.
+        None if args.filter.as_ref().is_some_and(|filter| filter.starts_with("failures")) => PathBuf::new(),
+        None => install_seaweedfs(&unpacked.path().join("seaweedfs"))?,
+    };
     crate::cargo(root, "build --workspace --bins")?;
     let mut command = crate::cargo_command(root, "test --package windlass-tests --test whole_cluster --");
     // The tests use the same lab name and subnet.
     command
         .args(["--test-threads=1", "--nocapture"])
         .args(&args.filter)
+        .env("WINDLASS_TEST_WEED", weed)
         .env("WINDLASS_TEST_SSHD", unpacked.path());
     ensure!(command.status().context("cannot run the tests")?.success(), "a test failed");
     Ok(())
+}
+
+fn install_seaweedfs(prefix: &Path) -> Result<PathBuf> {
+    let create = ["create", "--yes", "--quiet", "--channel=conda-forge", "seaweedfs", "--prefix"];
+    output(Command::new("micromamba").args(create).arg(prefix))
+        .context("install micromamba, or give --weed")?;
+    Ok(prefix.join("bin/weed"))
 }

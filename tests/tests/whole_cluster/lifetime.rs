@@ -1,34 +1,42 @@
-//! Three control planes and two workers, when all goes well.
+//! Three control planes and two workers, one behind NAT, from a file to a restore on new hosts.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use windlass_tests::lab::{eventually, expect};
 
-use crate::redis;
 use crate::site::Site;
-
-const HOSTS: &str = "cp1 cp2 cp3 worker1 worker2";
+use crate::{disaster, nat, redis};
 
 #[test]
-fn a_file_becomes_a_cluster_that_changes_under_load() -> Result<()> {
-    Site::boot(3, 2)?.run(&[
-        ("five hosts from file to Ready", create),
+fn a_file_becomes_a_cluster_that_changes_under_load_and_outlives_its_hosts() -> Result<()> {
+    Site::boot(3, 3)?.run(&[
+        ("a sixth host serves S3", disaster::start_s3),
+        ("a worker moves behind NAT", nat::install_router),
+        ("five hosts from file to Ready", create_with_settings),
         ("a second run changes nothing", apply_again),
         ("Redis starts on the data directory", start_redis),
+        ("logs and exec pass the NAT", nat::reach_kubelet),
         ("one command upgrades all hosts", upgrade),
         ("a changed file reconfigures them", reconfigure),
+        ("all hosts are lost and restored", disaster::survive),
+        ("logs and exec pass the new NAT", nat::reach_kubelet),
         ("a host leaves only when told to", remove),
     ])
 }
 
-fn create(site: &mut Site) -> Result<()> {
-    site.file["config"] = json!({ "taintControlPlanes": true });
-    site.host("worker1")["dataDir"] = json!("/var/lib/disk");
+pub(crate) fn create(site: &mut Site) -> Result<()> {
+    site.file["config"]["podNetwork"] = json!("wireguard");
+    site.file["config"]["taintControlPlanes"] = json!(true);
+    site.host(nat::HOST)["dataDir"] = json!("/var/lib/disk");
+    println!("{}", site.apply("--yes")?);
+    site.ensure_ready()
+}
+
+fn create_with_settings(site: &mut Site) -> Result<()> {
     site.host("worker2")["labels"] = json!({ "disk": "ssd", "node-role.kubernetes.io/edge": "" });
     site.host("worker2")["taints"] = json!(["edge=true:NoSchedule"]);
     site.host("worker2")["snapshotter"] = json!("native");
-    println!("{}", site.apply("--yes")?);
-    expect(&nodes(site, "", r#"status.conditions[?(@.type=="Ready")].status"#)?, &["True"; 5].join(" "))?;
+    create(site)?;
     expect(
         &nodes(site, "disk=ssd,node-role.kubernetes.io/edge", r#"spec.taints[?(@.key=="edge")].value"#)?,
         "true",
@@ -38,7 +46,7 @@ fn create(site: &mut Site) -> Result<()> {
 
 fn apply_again(site: &mut Site) -> Result<()> {
     let processes =
-        || HOSTS.split(' ').map(|host| site.lab().pid(host, "kubelet")).collect::<Result<Vec<_>>>();
+        || site.hosts().iter().map(|host| site.lab().pid(host, "kubelet")).collect::<Result<Vec<_>>>();
     let (before, printed) = (processes()?, site.apply("--yes")?);
     ensure!(printed.contains("Nothing to do") && processes()? == before, "{printed}");
     expect(
@@ -47,15 +55,22 @@ fn apply_again(site: &mut Site) -> Result<()> {
     )
 }
 
-fn start_redis(site: &mut Site) -> Result<()> {
-    redis::deploy(site, "worker1")?;
-    site.shell("worker1", "find /var/lib/disk/volumes | grep appendonly").map(drop)
+pub(crate) fn start_redis(site: &mut Site) -> Result<()> {
+    redis::deploy(site, nat::HOST)?;
+    site.shell(nat::HOST, "find /var/lib/disk/volumes | grep appendonly").map(drop)
 }
 
-fn upgrade(site: &mut Site) -> Result<()> {
+pub(crate) fn upgrade(site: &mut Site) -> Result<()> {
     let next = site.release("next", None)?;
-    redis::write_during(site, || site.lab().wladm_on("cp2", &format!("upgrade --all --from {next}")))?;
-    expect(&site.releases(HOSTS)?, &["next"; 5].join(" "))
+    let hosts = site.hosts();
+    let coordinator = hosts.iter().rfind(|name| name.starts_with("cp")).context("no control plane")?;
+    // TCP would hide the packets that a recreated device loses.
+    let devices =
+        || hosts.iter().map(|host| site.shell(host, "ip link show windlass-wg")).collect::<Result<Vec<_>>>();
+    let before = devices()?;
+    redis::write_during(site, || site.lab().wladm_on(coordinator, &format!("upgrade --all --from {next}")))?;
+    ensure!(devices()? == before, "a WireGuard device was recreated");
+    expect(&site.releases(&hosts.join(" "))?, &vec!["next"; hosts.len()].join(" "))
 }
 
 fn reconfigure(site: &mut Site) -> Result<()> {
@@ -63,7 +78,7 @@ fn reconfigure(site: &mut Site) -> Result<()> {
     site.file["config"]["extraFlags"] = json!({ "kubelet": ["--max-pods=77"] });
     site.host("worker2")["labels"] = json!({ "rack": "2" });
     site.host("worker2")["taints"] = json!(["other:NoSchedule"]);
-    redis::write_during(site, || apply_next(site))?;
+    redis::write_during(site, || site.apply(&format!("--yes --from {}", site.path("next"))))?;
     eventually("the new capacity", || {
         expect(&nodes(site, "", "status.capacity.pods")?, &["77"; 5].join(" "))
     })?;
@@ -73,19 +88,15 @@ fn reconfigure(site: &mut Site) -> Result<()> {
 fn remove(site: &mut Site) -> Result<()> {
     let listed = site.file.clone();
     site.file["hosts"].as_array_mut().map(Vec::pop);
-    let printed = apply_next(site)?;
+    let printed = site.apply("--yes")?;
     ensure!(printed.contains("worker2 is not in the file") && printed.contains("Nothing to do"), "{printed}");
     site.file = listed;
     site.host("worker2")["state"] = json!("absent");
     site.host("cp3")["state"] = json!("absent");
-    apply_next(site)?;
+    site.apply("--yes")?;
     expect(&nodes(site, "", "metadata.name")?, "cp1 cp2 worker1")?;
-    ensure!(apply_next(site)?.contains("Nothing to do"));
+    ensure!(site.apply("--yes")?.contains("Nothing to do"));
     site.shell("worker2", "test ! -e /etc/windlass/host.json -a ! -e /var/lib/windlass/releases").map(drop)
-}
-
-fn apply_next(site: &Site) -> Result<String> {
-    site.apply(&format!("--yes --from {}", site.path("next")))
 }
 
 fn nodes(site: &Site, selector: &str, field: &str) -> Result<String> {

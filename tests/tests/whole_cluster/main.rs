@@ -3,7 +3,10 @@
 //!
 //! Each test is a list of stages that share a [`site::Site`].
 
+mod disaster;
 mod failures;
 mod lifetime;
+mod nat;
 mod redis;
 mod site;
+mod two_hosts;

@@ -18,7 +18,7 @@ pub(crate) fn deploy(site: &Site, host: &str) -> Result<()> {
     let built =
         Command::new(format!("{EXAMPLE}/redis/build")).arg(&image).env("WLADM", binary("wladm")).status()?;
     ensure!(built.success(), "cannot build the image");
-    lab.wladm_on(host, &format!("image load {image}"))?;
+    load_image(site, host)?;
     lab.kubectl(&format!("apply -f {EXAMPLE}/redis.yaml"))?;
     let spec =
         format!("{{type: NodePort, selector: {{app: redis}}, ports: [{{port: 6379, nodePort: {PORT}}}]}}");
@@ -29,13 +29,19 @@ pub(crate) fn deploy(site: &Site, host: &str) -> Result<()> {
     eventually("Redis", || request(&site.address("cp1")?, &["set", "writes", "0"])).map(drop)
 }
 
+/// Loads the image that [`deploy`] has built.
+pub(crate) fn load_image(site: &Site, host: &str) -> Result<()> {
+    site.lab().wladm_on(host, &format!("image load {}", site.path("redis.tar"))).map(drop)
+}
+
 /// The number of writes that Redis has.
 pub(crate) fn writes(site: &Site) -> Result<u64> {
     Ok(request(&site.address("cp1")?, &["get", "writes"])?.parse()?)
 }
 
 /// Writes, each time on a new connection, for as long as `event` runs. Fails if any write fails or is lost.
-pub(crate) fn write_during(site: &Site, event: impl FnOnce() -> Result<String> + Send) -> Result<()> {
+/// Returns the output of `event`.
+pub(crate) fn write_during(site: &Site, event: impl FnOnce() -> Result<String> + Send) -> Result<String> {
     let (address, mut count) = (site.address("cp1")?, writes(site)?);
     std::thread::scope(|scope| {
         let event = scope.spawn(event);
@@ -44,14 +50,19 @@ pub(crate) fn write_during(site: &Site, event: impl FnOnce() -> Result<String> +
             expect(&request(&address, &["incr", "writes"])?, &count.to_string())?;
             std::thread::sleep(WRITE_INTERVAL);
         }
-        println!("{}\nRedis has {count} writes", event.join().expect("the event does not panic")?);
-        Ok(())
+        let output = event.join().expect("the event does not panic")?;
+        println!("{output}\nRedis has {count} writes");
+        Ok(output)
     })
 }
 
 fn request(address: &str, words: &[&str]) -> Result<String> {
+    request_at(address, PORT, words)
+}
+
+pub(crate) fn request_at(address: &str, port: &str, words: &[&str]) -> Result<String> {
     let mut command = Command::new("redis-cli");
-    command.env("REDISCLI_AUTH", "an-example-not-a-secret").args(["-e", "-h", address, "-p", PORT]);
+    command.env("REDISCLI_AUTH", "an-example-not-a-secret").args(["-e", "-h", address, "-p", port]);
     let output = command.args(words).output()?;
     ensure!(output.status.success(), "{words:?} failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())

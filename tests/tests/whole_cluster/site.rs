@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use windlass_tests::lab::{Lab, LabGuard, binary, call, eventually};
+use windlass_tests::lab::{Lab, LabGuard, binary, call, eventually, expect};
 
 const LAB: &str = "apply";
 /// The directory of Debian's unpacked openssh-server and sudo.
@@ -92,6 +92,18 @@ impl Site {
 
     pub(crate) fn shell(&self, host: &str, script: &str) -> Result<String> {
         call("wladm", &["lab", "--name", LAB, "exec", host, "--", "sh", "-ec", script], "")
+    }
+
+    /// The names of the hosts in the file.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let hosts = self.file["hosts"].as_array().into_iter().flatten();
+        hosts.filter_map(|host| Some(host["name"].as_str()?.to_owned())).collect()
+    }
+
+    /// Fails unless there is a Ready node for each host in the file.
+    pub(crate) fn ensure_ready(&self) -> Result<()> {
+        let query = r#"get nodes -o jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}"#;
+        expect(&self.lab().kubectl(query)?, &vec!["True"; self.hosts().len()].join(" "))
     }
 
     /// The entry of a host in the file.

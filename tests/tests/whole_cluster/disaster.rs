@@ -1,0 +1,90 @@
+//! An encrypted backup to SeaweedFS, the loss of all hosts, and the restore of docs/backup.md.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use windlass_tests::lab::{binary, eventually, expect};
+
+use crate::site::Site;
+use crate::{nat, redis};
+
+/// The path of SeaweedFS's binary.
+const WEED: &str = "WINDLASS_TEST_WEED";
+const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=windlass AWS_SECRET_ACCESS_KEY=an-example-not-a-secret";
+const URL: &str = "s3://backups/site";
+
+/// Takes the last host out of the file, runs SeaweedFS there, and configures backups to it.
+pub(crate) fn start_s3(site: &mut Site) -> Result<()> {
+    let weed = std::env::var(WEED).context("run this as `cargo xtask whole-cluster`")?;
+    let host = site.hosts().pop().context("the file has no host")?;
+    site.file["hosts"].as_array_mut().map(Vec::pop);
+    let (address, key) = (site.address(&host)?, site.path("backup.key"));
+    let script = format!(
+        "ip route delete default
+         mount -t tmpfs tmpfs /mnt; cd /mnt
+         {CREDENTIALS} setsid {weed} server -dir=/mnt -ip={address} -master.telemetry=false -master.volumeSizeLimitMB=64 \
+             -volume.max=32 -filer.localSocket=/run/filer.sock -s3 -s3.localSocket=/run/s3.sock \
+             </dev/null >/var/log/weed.log 2>&1 &
+         age-keygen -o {key}; age-keygen -y {key}"
+    );
+    let (recipient, endpoint) = (site.shell(&host, &script)?, format!("http://{address}:8333"));
+    let create = format!("curl -fsS --noproxy '*' -X POST http://{address}:8888/buckets/backups/");
+    eventually("the bucket", || site.shell(&host, &create))?;
+    site.file["config"]["backup"] =
+        json!({ "recipients": [recipient], "s3": { "url": URL, "endpoint": endpoint } });
+    Ok(())
+}
+
+/// Backs up while Redis takes writes, destroys all hosts, and expects every write from before the backup on new ones.
+pub(crate) fn survive(site: &mut Site) -> Result<()> {
+    let literals = CREDENTIALS.replace("AWS_", "--from-literal=AWS_");
+    site.lab().kubectl(&format!("-n kube-system create secret generic windlass-backup-s3 {literals}"))?;
+    let before = redis::writes(site)?;
+    let archive = redis::write_during(site, || site.lab().wladm_on("cp1", "backup --volumes"))?;
+    ensure!(archive.starts_with(URL) && archive.ends_with(".backup.age"), "{archive}");
+    let after = redis::writes(site)?;
+
+    destroy_hosts(site)?;
+    restore(site, &archive)?;
+    let restored = eventually("Redis", || redis::writes(site))?;
+    println!("Redis had {before} writes before the backup and {after} after it, and has {restored} again");
+    ensure!(before > 0 && (before..=after).contains(&restored), "writes were lost");
+    Ok(())
+}
+
+fn destroy_hosts(site: &mut Site) -> Result<()> {
+    for host in site.hosts() {
+        site.lab().wladm(&format!("node wipe {host}"))?;
+    }
+    for host in site.hosts() {
+        site.lab().wladm(&format!("node start {host}"))?;
+        expect(&site.shell(&host, "find /etc /var/lib -name windlass -o -name '*.aof'")?, "")?;
+        site.start_sshd(&host)?;
+    }
+    fs::remove_file(site.lab().kubeconfig())?;
+    nat::install_router(site)
+}
+
+fn restore(site: &mut Site, archive: &str) -> Result<()> {
+    let source = format!("{archive} --identity {}", site.path("backup.key"));
+    let (wladm, endpoint) = (binary("wladm"), &site.file["config"]["backup"]["s3"]["endpoint"]);
+    site.shell(
+        "cp1",
+        &format!("{CREDENTIALS} {} restore {source} --s3-endpoint {endpoint}", wladm.display()),
+    )?;
+    for worker in site.hosts().iter().filter(|name| name.starts_with("worker")) {
+        let printed = site.lab().wladm_on("cp1", &format!("token create --node {worker}"))?;
+        let mut join = printed.strip_prefix("wladm ").context("no join command")?.to_owned();
+        for (field, flag) in [("dataDir", "data-dir"), ("snapshotter", "snapshotter")] {
+            join.extend(
+                site.host(worker).get(field).and_then(|value| Some(format!(" --{flag}={}", value.as_str()?))),
+            );
+        }
+        site.lab().wladm_on(worker, &join)?;
+    }
+    redis::load_image(site, nat::HOST)?;
+    println!("{}", site.lab().wladm_on("cp1", &format!("restore --volumes {source}"))?);
+    println!("{}", site.apply("--yes")?);
+    site.ensure_ready()
+}
