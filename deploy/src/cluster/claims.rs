@@ -2,7 +2,7 @@
 //! certificate is approved. Its creation decides between two hosts that ask for one name, also before either has a
 //! Node.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use client::{Client, Error, Key, ListOptions, Object, Target};
@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde::Deserialize;
 
+use super::address_proof::Response;
 use super::{NAMESPACE, record, reserved};
 use crate::pki::keys::digest;
 use crate::text::comma_separated;
@@ -28,6 +29,8 @@ pub struct Claim {
     pub requested: Timestamp,
     /// The addresses in the node's serving certificates.
     pub addresses: BTreeSet<IpAddr>,
+    /// The addresses at which no probe has reached the node, and which no administrator has allowed.
+    pub(crate) unproved: BTreeSet<IpAddr>,
     /// The UID of the Node whose deletion ends the claim.
     pub node_uid: Option<String>,
     /// The metadata of the stored ConfigMap; without a UID if there is none yet.
@@ -136,6 +139,14 @@ impl Claim {
         self.node_uid.as_ref().is_some_and(|uid| node.is_none_or(|node| node.metadata.uid != *uid))
     }
 
+    /// Records which of the claim's addresses the node has not proved. Such a one stays so, as a later probe could
+    /// reach the node through its WireGuard tunnel.
+    pub(crate) fn record_probes(&mut self, responses: &BTreeMap<IpAddr, Response>) {
+        let silent = responses.iter().filter(|(_, response)| !matches!(response, Response::Certificate(_)));
+        self.unproved.extend(silent.map(|(address, _)| address));
+        self.unproved.retain(|address| self.addresses.contains(address));
+    }
+
     /// Stores the claim, bound to `node` if that exists. Fails on a conflict.
     pub async fn save(mut self, client: &Client, node: Option<&NodeIdentity>) -> Result<(), Error> {
         self.node_uid = node.map(|node| node.metadata.uid.clone());
@@ -152,11 +163,13 @@ impl Claim {
     fn decode(object: ConfigMap) -> Self {
         let text =
             |name: &str| object.data.as_ref().and_then(|data| data.get(name)).map_or("", String::as_str);
+        let addresses = |name: &str| text(name).split(',').filter_map(|one| one.parse().ok()).collect();
         Self {
             node: text("node").to_owned(),
             key: text("key").to_owned(),
             requested: text("requested").parse().unwrap_or_default(),
-            addresses: text("addresses").split(',').filter_map(|one| one.parse().ok()).collect(),
+            addresses: addresses("addresses"),
+            unproved: addresses("unproved"),
             node_uid: object.metadata.owner_references.iter().flatten().next().map(|owner| owner.uid.clone()),
             metadata: object.metadata.clone(),
         }
@@ -181,6 +194,7 @@ impl Claim {
             ("key", self.key),
             ("requested", self.requested.to_string()),
             ("addresses", comma_separated(self.addresses)),
+            ("unproved", comma_separated(self.unproved)),
         ];
         let data = Some(data.map(|(name, value)| (name.to_owned(), value)).into());
         ConfigMap { metadata, data, ..ConfigMap::default() }
@@ -221,6 +235,10 @@ mod tests {
         let mut claim = Claim::new(&"n".repeat(253));
         (claim.key, claim.requested) = ("k".to_owned(), Timestamp::from_second(7).unwrap());
         claim.addresses = ["192.0.2.1", "fd00::1"].map(|one| one.parse().unwrap()).into();
+        for response in [Response::Unreachable, Response::Certificate(Vec::new().into())] {
+            claim.record_probes(&[([192, 0, 2, 1].into(), response)].into());
+            assert_eq!(comma_separated(&claim.unproved), "192.0.2.1");
+        }
         assert!(!claim.has_ended(None));
         claim.node_uid = Some("a".to_owned());
         let stored = Claim::decode(claim.clone().encode());

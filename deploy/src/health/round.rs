@@ -112,7 +112,7 @@ impl Checker {
         };
         let config = &host.cluster.config;
         let (pod_network, service, dns) =
-            tokio::join!(pods.pod_network(&peers, config), pods.service(config), pods.dns(config));
+            tokio::join!(pods.pod_network(&peers, &host.cluster), pods.service(config), pods.dns(config));
         self.sampler.set_unreachable(match &pod_network {
             Err((Symptom::Peers { names, .. }, _)) => names.clone().into_iter(),
             _ => Vec::new().into_iter(),

@@ -15,6 +15,7 @@ use tracing::{Instrument, info};
 use super::Outcome;
 use super::causes::{Path, Symptom};
 use super::peers::Peer;
+use crate::cluster::record::Cluster;
 use crate::command::run_line;
 use crate::config::{BuiltIn, Component, Config};
 use crate::machine::API_PORT;
@@ -64,12 +65,12 @@ impl StandIns {
         Ok(Self { ranges, first: first.into(), last: last.into(), _responders: responders })
     }
 
-    pub(super) async fn pod_network(&self, peers: &[Peer], config: &Config) -> Observation {
+    pub(super) async fn pod_network(&self, peers: &[Peer], cluster: &Cluster) -> Observation {
         for address in self.last.addresses() {
             let connected = probes::connect(Some(&self.first), (*address, RESPONDER_PORT).into()).await;
             connected.map_err(|_| (Symptom::Forwarding, address.is_ipv4()))?;
         }
-        let results = join_all(peers.iter().map(|peer| self.reach(peer, config))).await;
+        let results = join_all(peers.iter().map(|peer| self.reach(peer, cluster))).await;
         let (mut reached, mut names, mut target) = (0, Vec::new(), None);
         for (peer, result) in peers.iter().zip(results) {
             match result {
@@ -91,21 +92,23 @@ impl StandIns {
         };
         let route = spawn_blocking(move || run_line(&format!("ip route get {target}"))).await;
         let path = match route {
-            _ if config.has_wireguard() => Path::Wireguard,
+            _ if cluster.config.has_wireguard() => Path::Wireguard,
             Ok(Ok(route)) if route.contains("windlass-vx") => Path::Vxlan,
             _ => Path::Direct,
         };
-        Err((Symptom::Peers { names, is_partial: reached > 0, path }, target.is_ipv4()))
+        // Workers that may be down, or behind another NAT, do not show that this node is at fault.
+        let is_partial = reached > 0 || names.iter().all(|name| may_be_behind_nat(name, cluster));
+        Err((Symptom::Peers { names, is_partial, path }, target.is_ipv4()))
     }
 
-    async fn reach(&self, peer: &Peer, config: &Config) -> Reach {
+    async fn reach(&self, peer: &Peer, cluster: &Cluster) -> Reach {
         for range in &peer.ranges {
             let target = range.broadcast();
             let has_family = self.last.addresses().iter().any(|own| own.is_ipv4() == target.is_ipv4());
             if has_family && probes::connect(Some(&self.last), (target, RESPONDER_PORT).into()).await.is_err()
             {
                 // Behind NAT, a host that is up does not respond either.
-                if config.has_wireguard() {
+                if may_be_behind_nat(&peer.name, cluster) {
                     return Reach::Unreachable(target);
                 }
                 // A node stays Ready for a while after its host has gone.
@@ -145,6 +148,10 @@ impl StandIns {
             Err(_) => Err((Symptom::DnsSilent { address }, address.is_ipv4())),
         }
     }
+}
+
+fn may_be_behind_nat(node: &str, cluster: &Cluster) -> bool {
+    cluster.config.has_wireguard() && cluster.control_planes.iter().all(|one| one.name != node)
 }
 
 enum Reach {

@@ -1,5 +1,6 @@
 //! Routes of the main table: those that the proxy owns, and those to pods.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
@@ -59,6 +60,18 @@ impl Route {
         }
         message
     }
+}
+
+fn device_route(table: u32, to: IpNet, link: u32) -> RouteMessage {
+    let mut message = Route { to, target: Target::Nowhere }.message(None);
+    (message.header.kind, message.header.scope) = (RouteType::Unicast, RouteScope::Link);
+    message.attributes = vec![
+        RouteAttribute::Table(table),
+        RouteAttribute::Destination(to.network().into()),
+        RouteAttribute::Priority(DEVICE_METRIC),
+        RouteAttribute::Oif(link),
+    ];
+    message
 }
 
 fn ip(address: &RouteAddress) -> Option<IpAddr> {
@@ -147,16 +160,19 @@ impl Socket {
         link: u32,
         source: Option<IpAddr>,
     ) -> io::Result<()> {
-        let mut message = Route { to, target: Target::Nowhere }.message(None);
-        (message.header.kind, message.header.scope) = (RouteType::Unicast, RouteScope::Link);
-        message.attributes = vec![
-            RouteAttribute::Table(table),
-            RouteAttribute::Destination(to.network().into()),
-            RouteAttribute::Priority(DEVICE_METRIC),
-            RouteAttribute::Oif(link),
-        ];
+        let mut message = device_route(table, to, link);
         message.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
         self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
+    }
+
+    /// The destinations in a table that has only routes of [`Self::add_device_route`].
+    pub(crate) fn device_routes(&mut self, table: u32) -> io::Result<BTreeSet<IpNet>> {
+        let routes = self.dump_routes()?.filter(|route| find!(route, RouteAttribute::Table) == Some(&table));
+        Ok(routes.filter_map(|route| destination(&route)).collect())
+    }
+
+    pub(crate) fn delete_device_route(&mut self, table: u32, to: IpNet, link: u32) -> io::Result<()> {
+        self.delete(&DelRoute(device_route(table, to, link)), libc::ESRCH)
     }
 
     /// Deletes one of the proxy's routes. Succeeds if it is absent.

@@ -32,7 +32,7 @@ use crate::pods::fallback::{self, Paths, Probes};
 use crate::pods::host_ports::UdpHostPorts;
 use crate::pods::links::Links;
 use crate::pods::topology::Topology;
-use crate::pods::{Nodes, PodNetwork, attachments};
+use crate::pods::{Nodes, PodNetwork, attachments, wireguard};
 use crate::policy::gate::OpenLinks;
 use crate::policy::inherited;
 use crate::problems::{Kind, Problem, RULES_REJECTED};
@@ -335,7 +335,9 @@ impl NodeNetwork {
         if pending.nodes {
             let (Settings { node, cluster_ranges, .. }, is_routed) =
                 (&self.settings, self.pod_network != PodNetwork::None);
-            let (nodes, problems) = Nodes::checked(&cluster.nodes.list(), node, cluster_ranges, is_routed);
+            let objects = cluster.nodes.list();
+            let (nodes, mut problems) = Nodes::checked(&objects, node, cluster_ranges, is_routed);
+            wireguard::report_unproved(&objects, &cluster.wireguard_peers(), &mut problems);
             self.nodes = nodes;
             self.rules.problems.replace(Kind::Node, problems);
             self.plan(cluster);

@@ -37,13 +37,20 @@ impl NodeNetwork {
     }
 
     fn plan_mesh(&mut self, cluster: &Cluster) -> Mesh {
+        let earlier = self.topology.mesh.clone().unwrap_or_default();
         let plan = |present: &_| {
-            Mesh::plan(&self.nodes, &self.settings.cluster_ranges, &cluster.wireguard_peers(), present)
+            Mesh::plan(
+                &self.nodes,
+                &self.settings.cluster_ranges,
+                &cluster.wireguard_peers(),
+                present,
+                &earlier,
+            )
         };
         wireguard::peers(&mut self.socket).map(|present| plan(&present)).unwrap_or_else(|error| {
             warn!(%error, "cannot read the WireGuard device's peers");
             let mut mesh = plan(&BTreeMap::new());
-            mesh.behind_nat.extend(self.topology.mesh.iter().flat_map(|earlier| &earlier.behind_nat));
+            mesh.behind_nat.extend(&earlier.behind_nat);
             mesh
         })
     }

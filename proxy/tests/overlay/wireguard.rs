@@ -36,6 +36,12 @@ const ROUTER: &str = "table inet nat {
         }
     }";
 
+/// The reverse-path filters of firewalld and wg-quick, which include the packet mark.
+const STRICT_FILTERS: &str = "echo 1 >/proc/sys/net/ipv4/conf/all/src_valid_mark
+    nft 'table ip6 strict { chain c {
+        type filter hook prerouting priority 10; meta l4proto tcp fib saddr . mark . iif oif missing drop
+    }; }'";
+
 struct Mesh {
     site: Site,
     /// The public keys in the peer list.
@@ -60,6 +66,9 @@ fn no_plaintext_crosses_the_wire_and_a_node_behind_nat_takes_part() {
     mesh.site.lab.serve("n3", "[::]:10250", "kubelet");
     assert_eq!(mesh.site.call("n1", "10.2.0.13:10250"), "kubelet 10.244.1.1");
     assert_eq!(mesh.site.call("n1", "[fd02::13]:10250"), "kubelet fd44:1::1");
+
+    let tunnelled = mesh.shell("n1", "nft list set ip6 windlass-pods wireguard-nodes");
+    assert!(tunnelled.contains("{ fd01::12 }"), "an unproved address gets no other port: {tunnelled}");
 
     mesh.keys.remove("n2");
     mesh.run_proxy("n1");
@@ -118,6 +127,7 @@ impl Mesh {
             Self { site: Site::new("wireguard", PodNetwork::Wireguard, 1500), keys: BTreeMap::new() };
         mesh.shell("router", &format!("nft '{ROUTER}'"));
         for node in ALL {
+            mesh.shell(node, STRICT_FILTERS);
             mesh.keys.insert(node, mesh.shell(node, "wg genkey | tee /run/key | wg pubkey"));
         }
         for (node, pod) in ALL.iter().zip(["p1", "p2", "p3"]) {
@@ -133,7 +143,8 @@ impl Mesh {
         let entries = ALL.iter().zip(addresses).map(|(name, addresses)| {
             (
                 (*name).to_owned(),
-                json!({"publicKey": self.keys.get(name), "addresses": addresses}).to_string(),
+                json!({"publicKey": self.keys.get(name), "addresses": addresses, "unproved": ["fd02::13"]})
+                    .to_string(),
             )
         });
         let list = ConfigMap { data: Some(entries.collect()), ..ConfigMap::default() };

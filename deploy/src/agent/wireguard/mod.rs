@@ -15,7 +15,7 @@ use process::{Backoff, Drain};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use self::key::PrivateKey;
 use self::peer_list::{ANNOTATION, NAME, PeerList};
@@ -25,8 +25,10 @@ use crate::cluster::record::{self, Cluster};
 use crate::health::round::bounded;
 use crate::machine::ETC;
 use crate::node::services::WIREGUARD_KEY;
+use crate::node::{Host, leaves};
 use crate::task::{HostWatch, spawn_restarting};
 
+const CSR_TIMEOUT: Duration = Duration::from_secs(60);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Bounds the reads and writes that a worker causes by changing its offer.
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(500);
@@ -101,6 +103,7 @@ async fn offer_key(client: Client, current: HostWatch) -> Result<()> {
         KubeconfigArgs { kubeconfig, api_protocol: ProtocolArg::Rest }.client("wladm")?.api::<ConfigMap>();
     let options = ListOptions { fields: format!("metadata.name={NAME}"), ..ListOptions::default() };
     let (nodes, own, mut delay) = (client.api::<Node>(), Key::new("", name), OFFER_BACKOFF.initial);
+    let mut lacked_address = false;
     loop {
         let key = PrivateKey::load_or_create(&host.path(WIREGUARD_KEY))?;
         let list = PeerList::decode(bounded(maps.list(NAMESPACE, &options)).await?.first());
@@ -112,7 +115,21 @@ async fn offer_key(client: Client, current: HostWatch) -> Result<()> {
             bounded(nodes.patch(&own, PatchKind::Merge, &patch)).await?;
             info!(public_key = key.public(), "offered the node's WireGuard key");
         }
+        if !std::mem::replace(&mut lacked_address, list.lacks_address(name))
+            && lacked_address
+            && let Err(error) = reclaim_addresses(&host, &client).await
+        {
+            warn!("cannot claim the node's addresses again: {error:#}");
+        }
         sleep(if list.key_of(name) == Some(&key.public()) { RESYNC_INTERVAL } else { delay }).await;
         delay = OFFER_BACKOFF.next(delay);
     }
+}
+
+/// A claim ends when its Node is deleted, and only a request for a serving certificate makes a new one.
+async fn reclaim_addresses(host: &Host, client: &Client) -> Result<()> {
+    for leaf in leaves::required_by(host).into_iter().filter(|leaf| !leaf.subject.addresses.is_empty()) {
+        timeout(CSR_TIMEOUT, leaf.request(host, client)).await??;
+    }
+    Ok(())
 }

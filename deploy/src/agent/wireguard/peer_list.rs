@@ -28,6 +28,9 @@ struct Entry {
     public_key: Option<String>,
     /// The first is the endpoint.
     addresses: Vec<IpAddr>,
+    /// Those of `addresses` that the node has not proved.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unproved: Vec<IpAddr>,
     control_plane: bool,
 }
 
@@ -54,6 +57,11 @@ impl PeerList {
         self.0.get(node)?.public_key.as_ref()
     }
 
+    /// Whether a node is listed, but has no claim.
+    pub(super) fn lacks_address(&self, node: &str) -> bool {
+        self.0.get(node).is_some_and(|entry| entry.addresses.is_empty())
+    }
+
     /// The value of [`ANNOTATION`] for a worker.
     pub(super) fn offer(&self, node: &str, key: &PrivateKey) -> String {
         let verifiers = self.0.values().filter(|entry| entry.control_plane);
@@ -77,7 +85,10 @@ impl PeerList {
                 Some(stored) if stored.control_plane => (stored.public_key.clone(), stored.addresses.clone()),
                 _ => (None, vec![machine.address]),
             };
-            next.insert(machine.name.clone(), Entry { public_key, addresses, control_plane: true });
+            next.insert(
+                machine.name.clone(),
+                Entry { public_key, addresses, unproved: Vec::new(), control_plane: true },
+            );
         }
         let mut taken: BTreeSet<_> = next.values().flat_map(|entry| entry.addresses.clone()).collect();
         let claims = BTreeMap::from_iter(claims.iter().map(|claim| (&claim.node, claim)));
@@ -91,7 +102,9 @@ impl PeerList {
                 addresses.sort_by_key(|address| address.is_ipv4() != host.machine.address.is_ipv4());
                 addresses.dedup_by_key(|address| address.is_ipv4());
                 let public_key = self.new_key(node, key).or_else(|| self.key_of(name).cloned());
-                Entry { public_key, addresses, control_plane: false }
+                let mut unproved = addresses.clone();
+                unproved.retain(|address| claim.is_some_and(|claim| claim.unproved.contains(address)));
+                Entry { public_key, addresses, unproved, control_plane: false }
             });
         }
         Self(next)

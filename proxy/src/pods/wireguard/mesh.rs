@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use client::Object;
 use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
 use serde::Deserialize;
 use tracing::warn;
 
 use super::PORT;
 use crate::netlink::wireguard::{Key, Peer, Update};
 use crate::pods::Nodes;
+use crate::problems::{self, ByObject, Problem};
 
 /// Below the 30 seconds for which Linux's NAT keeps a UDP flow.
 const KEEPALIVE_SECONDS: u16 = 25;
@@ -22,7 +26,7 @@ const MAX_ADDRESSES: usize = 2;
 pub(crate) struct Mesh {
     /// The cluster's pod ranges.
     pub ranges: Vec<IpNet>,
-    /// The listed addresses of the other nodes, with a key or without.
+    /// The proved addresses of the other nodes, with a key or without.
     pub addresses: BTreeSet<IpAddr>,
     /// The addresses of the nodes whose packets arrive from another one.
     pub behind_nat: BTreeSet<IpAddr>,
@@ -39,29 +43,38 @@ pub(crate) struct Mesh {
 struct Entry {
     public_key: Option<String>,
     addresses: Vec<IpAddr>,
+    /// Those of `addresses` that may be another machine's. Only the kubelet's port, which has TLS, is tunnelled there.
+    unproved: Vec<IpAddr>,
 }
 
 impl Mesh {
-    /// `list` is the data of the peer list, and `present` are the peers that the device has.
+    /// `list` is the data of the peer list, `present` are the peers that the device has, and `earlier` is the last plan.
     pub(crate) fn plan(
         nodes: &Nodes,
         ranges: &[IpNet],
         list: &BTreeMap<String, String>,
         present: &BTreeMap<Key, Peer>,
+        earlier: &Self,
     ) -> Self {
         let name = nodes.local_node().node;
         let own = Entry::of(list, &name);
         let mut mesh = Self { ranges: ranges.to_vec(), problem: own.problem(&name), ..Self::default() };
         for (name, reported, pod_ranges) in nodes.peers() {
             let entry = Entry::of(list, name);
-            mesh.addresses.extend(&entry.addresses);
+            mesh.addresses.extend(entry.addresses.iter().filter(|ip| !entry.unproved.contains(ip)));
+            if entry.addresses.is_empty() {
+                // A lost entry must not turn the traffic to its node into plaintext.
+                mesh.addresses.extend(reported.iter().filter(|ip| earlier.addresses.contains(*ip)));
+            }
             let Some(key) = entry.key() else { continue };
             let roamed = present.get(&key).and_then(|peer| peer.endpoint);
             if roamed.is_some_and(|from| !entry.addresses.contains(&from.ip())) {
                 mesh.behind_nat.extend(&entry.addresses);
             }
             // An endpoint need not be trusted: it gets only ciphertext.
-            let endpoint = entry.addresses.first().or(reported.first()).map(|ip| SocketAddr::new(*ip, PORT));
+            let is_underlay = |ip: &&IpAddr| !ranges.iter().any(|range| range.contains(*ip));
+            let endpoint =
+                entry.addresses.iter().chain(reported).find(is_underlay).map(|ip| SocketAddr::new(*ip, PORT));
             let hosts = entry.addresses.into_iter().map(IpNet::from);
             let allowed_ips = hosts.chain(pod_ranges.iter().copied()).collect();
             mesh.peers.entry(key).or_insert(Peer {
@@ -81,6 +94,7 @@ impl Mesh {
             let is_stale = present.endpoint.is_none_or(|endpoint| {
                 let host = IpNet::from(endpoint.ip());
                 present.allowed_ips.contains(&host) && !desired.allowed_ips.contains(&host)
+                    || self.ranges.iter().any(|range| range.contains(&host))
             });
             let update = Peer { endpoint: desired.endpoint.filter(|_| is_stale), ..desired.clone() };
             (update != Peer { endpoint: None, ..present.clone() }).then_some(Update::SetPeer(*key, update))
@@ -117,6 +131,20 @@ impl Entry {
     }
 }
 
+/// Records a problem for each node that has an unproved address in the peer list.
+pub(crate) fn report_unproved(nodes: &[Arc<Node>], list: &BTreeMap<String, String>, found: &mut ByObject) {
+    for node in nodes {
+        let name = node.name();
+        if let Some(address) = Entry::of(list, name).unproved.first() {
+            let message = format!(
+                "no control plane has reached the node at {address}, so traffic to its host ports and hostNetwork pods \
+                 bypasses WireGuard: if the address is the node's, run `wladm address allow {name} {address}`"
+            );
+            problems::record(found, &**node, Problem::new("AddressUnproved", message));
+        }
+    }
+}
+
 /// Parses a key as `wg` prints it.
 pub(super) fn parse_key(text: &str) -> Option<Key> {
     BASE64_STANDARD.decode(text.trim()).ok()?.try_into().ok()
@@ -124,7 +152,6 @@ pub(super) fn parse_key(text: &str) -> Option<Key> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use serde_json::json;
 
@@ -143,7 +170,7 @@ mod tests {
             let entry = json!({"publicKey": BASE64_STANDARD.encode([key; 32]), "addresses": [address]});
             (name.to_owned(), entry.to_string())
         });
-        Mesh::plan(&nodes, &[], &list.into(), present)
+        Mesh::plan(&nodes, &[], &list.into(), present, &Mesh::default())
     }
 
     #[test]

@@ -9,7 +9,7 @@ mod mesh;
 pub(crate) mod rules;
 mod uapi;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use ipnet::IpNet;
 
 use self::control::Control;
 pub(crate) use self::control::probe;
-pub(crate) use self::mesh::Mesh;
+pub(crate) use self::mesh::{Mesh, report_unproved};
 use super::topology::Topology;
 use super::vxlan;
 use crate::netlink::wireguard::{Key, Peer, Update};
@@ -86,10 +86,16 @@ fn set_routes(socket: &mut Socket, link: u32, mesh: &Mesh) -> io::Result<()> {
             own.is_ipv4() == range.addr().is_ipv4() && local.iter().any(|entry| entry.address == *own)
         });
         socket.add_device_route(libc::RT_TABLE_MAIN.into(), *range, link, source)?;
-        socket.add_device_route(RULE.table, IpNet::new_assert(range.addr(), 0), link, None)?;
         socket.add_rule(&RULE, range.addr())?;
     }
-    Ok(())
+    // Not a default route, which would also be the reverse path of a marked packet.
+    let desired = BTreeSet::from_iter(mesh.addresses.union(&mesh.behind_nat).copied().map(IpNet::from));
+    let present = socket.device_routes(RULE.table)?;
+    present.difference(&desired).try_for_each(|to| socket.delete_device_route(RULE.table, *to, link))?;
+    desired
+        .difference(&present)
+        .map(|to| socket.add_device_route(RULE.table, *to, link, None))
+        .fold(Ok(()), Result::and)
 }
 
 fn read_private_key(file: &Path) -> io::Result<Key> {
