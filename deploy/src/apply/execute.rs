@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::file::{ClusterFile, HostSpec, State};
 use super::observed::ClusterView;
@@ -37,8 +37,22 @@ pub(super) async fn in_parallel<T>(
     results.into_iter().collect()
 }
 
+/// Runs the first `serial` tasks in turn until one fails, and meanwhile the others [`in_parallel`]. The store takes one
+/// learner at a time, but a worker needs only one control plane.
+pub(super) async fn overlap<T>(
+    mut tasks: impl Iterator<Item = impl Future<Output = Result<T>>>,
+    serial: usize,
+) -> Result<Vec<T>> {
+    let in_turn =
+        stream::iter(Vec::from_iter(tasks.by_ref().take(serial))).buffered(1).try_collect::<Vec<_>>();
+    match tokio::join!(in_turn, in_parallel(tasks)) {
+        (Err(first), Err(others)) => bail!("{first:#}\n{others:#}"),
+        (first, others) => Ok(first?.into_iter().chain(others?).collect()),
+    }
+}
+
 impl Executor<'_> {
-    /// Sends the binaries to all hosts that need them, then runs the steps until one fails. Only workers join at once.
+    /// Sends the binaries to all hosts that need them, then runs the steps until one fails. Only joins overlap.
     pub(super) async fn run(&self, steps: &[Step<'_>]) -> Result<()> {
         let needs_binaries = |host: &&HostSpec| {
             let mut own = steps.iter().filter(|step| step.host.name == host.name);
@@ -49,16 +63,16 @@ impl Executor<'_> {
         let prepare = async |host: &HostSpec| self.prepare(host).await.with_context(|| host.name.clone());
         in_parallel(self.file.hosts.iter().filter(needs_binaries).map(prepare)).await?;
 
-        let joins_worker = |step: &Step| step.change == Change::Join && !step.host.is_control_plane();
         let (mut started, mut upgraded) = (0, Vec::new());
-        for batch in steps.chunk_by(|a, b| joins_worker(a) && joins_worker(b)) {
+        for batch in steps.chunk_by(|a, b| a.change == Change::Join && b.change == Change::Join) {
             let tasks = batch.iter().zip(started + 1..).map(|(step, number)| async move {
                 eprintln!("[{number}/{}] {step}", steps.len());
                 self.step(step).await.with_context(|| step.host.name.clone())
             });
             let Step { host, change } = &batch[0];
             let upgrades_control_plane = *change == Change::Upgrade && host.is_control_plane();
-            match in_parallel(tasks).await {
+            let control_planes = batch.iter().take_while(|step| step.host.is_control_plane()).count();
+            match overlap(tasks, control_planes).await {
                 Ok(changed) => upgraded.extend((upgrades_control_plane && changed[0]).then_some(*host)),
                 Err(error) if upgrades_control_plane => bail!("{error:#}{}", self.roll_back(&upgraded).await),
                 Err(error) => return Err(error),
@@ -121,7 +135,13 @@ impl Executor<'_> {
         let id = invitation.token.split('.').next().unwrap_or_default().to_owned();
         let joined = self.install(host, Some(invitation)).await;
         let revoked = self.leader.wladm(&["token", "delete", &id]).await;
-        joined.and(revoked.map(drop))
+        joined.and(revoked)?;
+        // The file vouches for an address that a worker behind NAT cannot prove.
+        let addresses = crate::text::comma_separated(host.addresses());
+        if self.file.config.has_wireguard() && !host.is_control_plane() && !addresses.is_empty() {
+            self.leader.wladm(&["address", "allow", &host.name, &addresses]).await?;
+        }
+        Ok(())
     }
 
     async fn install(&self, host: &HostSpec, invitation: Option<Invitation>) -> Result<()> {

@@ -127,3 +127,16 @@ fn the_ingress_moves_only_after_its_node_has_joined() {
     assert_eq!(interim("w1", "w3"), None);
     assert_eq!(interim("w2", "w2"), None);
 }
+
+#[tokio::test]
+async fn workers_join_beside_a_control_plane_whose_failure_stops_the_next() {
+    let started = &std::cell::RefCell::new(Vec::new());
+    let tasks = ["cp2", "cp3", "w1"].into_iter().map(|name| async move {
+        started.borrow_mut().push(name);
+        tokio::task::yield_now().await;
+        anyhow::ensure!(name != "cp2", "failed beside {:?}", started.borrow());
+        Ok(())
+    });
+    assert!(super::execute::overlap(tasks, 2).await.unwrap_err().to_string().contains("w1"));
+    assert_eq!(*started.borrow(), ["cp2", "w1"]);
+}
