@@ -20,13 +20,14 @@ pub(crate) fn start_s3(site: &mut Site) -> Result<()> {
     let host = site.hosts().pop().context("the file has no host")?;
     site.file["hosts"].as_array_mut().map(Vec::pop);
     let (address, key) = (site.address(&host)?, site.path("backup.key"));
+    // SeaweedFS has sockets in /tmp, which the hosts otherwise share with this machine.
     let script = format!(
-        "ip route delete default
-         mount -t tmpfs tmpfs /mnt; cd /mnt
-         {CREDENTIALS} setsid {weed} server -dir=/mnt -ip={address} -master.telemetry=false -master.volumeSizeLimitMB=64 \
-             -volume.max=32 -filer.localSocket=/run/filer.sock -s3 -s3.localSocket=/run/s3.sock \
-             </dev/null >/var/log/weed.log 2>&1 &
-         age-keygen -o {key}; age-keygen -y {key}"
+        "age-keygen -o {key}; age-keygen -y {key}
+         ip route delete default
+         touch /run/weed; mount --bind {weed} /run/weed
+         mount -t tmpfs tmpfs /tmp; cd /tmp
+         {CREDENTIALS} setsid /run/weed server -s3 -dir=/tmp -ip={address} -master.telemetry=false \
+             -master.volumeSizeLimitMB=64 -volume.max=32 </dev/null >/var/log/weed.log 2>&1 &"
     );
     let (recipient, endpoint) = (site.shell(&host, &script)?, format!("http://{address}:8333"));
     let create = format!("curl -fsS --noproxy '*' -X POST http://{address}:8888/buckets/backups/");
