@@ -158,9 +158,12 @@ impl NodeNetwork {
             }
         }
         let routed = routes::apply(&mut self.socket, &self.topology);
-        wireguard::apply(&mut self.socket, &self.topology, &self.wireguard_key_file)
-            .map_err(|error| io::Error::new(error.kind(), format!("WireGuard: {error}")))
-            .and(routed)
+        let encrypted = wireguard::apply(&mut self.socket, &self.topology, &self.wireguard_key_file);
+        if self.topology.mesh.is_some() {
+            // The main table routes nodes' addresses elsewhere. The allowed IPs filter sources instead.
+            sysctl::loosen_reverse_path_filter(wireguard::DEVICE);
+        }
+        encrypted.map_err(|error| io::Error::new(error.kind(), format!("WireGuard: {error}"))).and(routed)
     }
 
     /// Applies the addresses of load balancers, of cluster DNS, and of the pods' gateway, which responds to probes

@@ -22,7 +22,6 @@ use super::topology::Topology;
 use super::vxlan;
 use crate::netlink::wireguard::{Key, Peer, Update};
 use crate::netlink::{MarkRule, Socket};
-use crate::sysctl;
 
 pub(crate) const DEVICE: &str = "windlass-wg";
 /// Not 51820, which a VPN on the host may use, and which is among the ephemeral ports.
@@ -53,8 +52,6 @@ pub(crate) fn apply(socket: &mut Socket, topology: &Topology, key_file: &Path) -
     if socket.link_states()?.get(&link).is_none_or(|state| state.mtu != topology.pod_mtu || !state.up) {
         socket.set_link_up(link, topology.pod_mtu)?;
     }
-    // Responses from nodes' addresses have no mark. The allowed IPs filter sources instead.
-    sysctl::loosen_reverse_path_filter(DEVICE);
     let routed = vxlan::set_addresses(socket, link, &topology.own_ranges).and(set_routes(socket, link, mesh));
     let keyed = read_private_key(key_file).and_then(|private_key| {
         if (device.private_key, device.port) == (private_key, PORT) {
