@@ -28,7 +28,7 @@ subjects:
   kind: User
   name: system:kube-proxy
 ---
-# The host entries and stub domains of cluster DNS.
+# The host entries and stub domains of cluster DNS, and the WireGuard peer list.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -37,7 +37,7 @@ metadata:
 rules:
 - apiGroups: [""]
   resources: [configmaps]
-  resourceNames: [coredns-custom]
+  resourceNames: [coredns-custom, windlass-wireguard]
   verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

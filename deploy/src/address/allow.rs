@@ -46,6 +46,7 @@ pub(super) async fn run(AllowArgs { node: name, address, force }: &AllowArgs) ->
     let mut claim = claim.unwrap_or_else(|| Claim::new(name));
     claim.addresses.retain(|own| wanted.iter().all(|new| new.is_ipv4() != own.is_ipv4()));
     claim.addresses.extend(&wanted);
+    claim.unproved.retain(|address| !wanted.contains(address));
     if node.is_none() {
         // The addresses of a host without a Node are released 15 minutes after this time.
         claim.requested = jiff::Timestamp::now();

@@ -10,6 +10,7 @@ mod ingress;
 mod record_sync;
 mod runtime_classes;
 mod virtual_ip;
+mod wireguard;
 
 use std::time::Duration;
 
@@ -51,6 +52,7 @@ pub async fn run() -> Result<()> {
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
     crate::certs::spawn(&client, &current, &drain);
     crate::fleet::executor::spawn(&client, &current, &drain);
+    wireguard::spawn(&client, &current, &drain);
     let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);

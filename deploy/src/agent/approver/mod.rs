@@ -251,6 +251,7 @@ impl Approver {
         }
         possession::check(request, responses, cluster, previous_release::may_join(client).await?)?;
         claim.addresses.extend(&request.addresses);
+        claim.record_probes(responses);
         if claim.key.is_empty() && node.is_none() {
             claim.requested = at;
         }
