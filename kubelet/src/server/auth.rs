@@ -4,16 +4,21 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use client::Client;
 use client::delegation::{Delegation, Subject, User};
 use process::server::Peer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::ServerState;
+use super::revocation::{self, RevocationCache};
 use super::tls::ClientCas;
 
-/// Verifies client certificates, and asks the API server about tokens and permissions.
+/// Verifies client certificates, and asks the API server about revocations, tokens and permissions.
 pub(super) struct Auth {
     pub(super) delegation: Delegation,
+    pub(super) client: Client,
+    pub(super) revocations: RevocationCache,
     pub(super) node: String,
     pub(super) client_cas: ClientCas,
 }
@@ -24,7 +29,11 @@ pub(crate) async fn check(State(state): State<ServerState>, request: Request, ne
     let peer = request.extensions().get::<Peer>();
     let certified = peer.and_then(|peer| auth.client_cas.verified(&peer.certificates)).and_then(user_of);
     let user = match certified {
-        Some(user) => Ok(Some(user)),
+        Some(user) => {
+            let is_revoked =
+                auth.revocations.is_revoked(&user, revocation::review(&auth.client, &user)).await;
+            Ok((!is_revoked).then_some(user))
+        }
         None => auth.delegation.authenticate(request.headers()).await,
     };
     let user = match user {
@@ -84,7 +93,8 @@ fn user_of(der: &[u8]) -> Option<User> {
     let subject = certificate.subject();
     let username = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
     let groups = subject.iter_organization().filter_map(|group| group.as_str().ok()).map(str::to_owned);
-    Some(User { username, groups: groups.collect(), ..User::default() })
+    let extra = [(revocation::CERTIFICATE.to_owned(), vec![BASE64_STANDARD.encode(der)])].into();
+    Some(User { username, groups: groups.collect(), extra, ..User::default() })
 }
 
 #[cfg(test)]
@@ -101,6 +111,10 @@ mod tests {
         params.distinguished_name.push(DnType::OrganizationName, MASTERS);
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
         let user = user_of(certificate.der()).unwrap();
+        assert_eq!(
+            user.extra["windlass.dev/client-certificate"],
+            [BASE64_STANDARD.encode(certificate.der())]
+        );
         assert_eq!(
             (user.username.as_str(), user.groups),
             ("kube-apiserver-kubelet-client", vec![MASTERS.to_owned()])

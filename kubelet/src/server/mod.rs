@@ -8,6 +8,7 @@ mod idle;
 mod network;
 mod node_logs;
 mod resource_metrics;
+mod revocation;
 mod stats;
 mod streaming;
 mod tls;
@@ -112,7 +113,13 @@ pub(crate) async fn serve(
     let context = ServerState {
         pods,
         drain: drain.clone(),
-        auth: Arc::new(auth::Auth { delegation: Delegation::new(client), node, client_cas }),
+        auth: Arc::new(auth::Auth {
+            delegation: Delegation::new(client.clone()),
+            client,
+            revocations: Default::default(),
+            node,
+            client_cas,
+        }),
         usage: Arc::default(),
     };
     drain.spawn("kubelet api", server.run(router(context, health), drain.clone()));
