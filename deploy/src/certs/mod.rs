@@ -2,6 +2,7 @@
 
 mod api_servers;
 mod check;
+pub(crate) mod issued;
 mod key_sync;
 mod reencrypt;
 mod renew;
@@ -17,8 +18,9 @@ use client::Client;
 use process::Drain;
 use tokio::sync::{Notify, watch};
 
+pub use self::issued::addresses::ensure_reservable;
 pub(crate) use self::renew::repair;
-pub(crate) use self::revoke::{node_entries, revoke};
+pub(crate) use self::revoke::{node_entries, revoke_node};
 use crate::pki::shared_key::SharedKey;
 use crate::task::{self, HostWatch};
 
@@ -96,6 +98,10 @@ pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
     let (own, name) = (client.clone(), host.machine.name.clone());
     task::spawn_restarting(drain, "trust", move || report::run(own.clone(), name.clone(), reported.clone()));
     if host.machine.control_plane {
+        let (own, current) = (client.clone(), current.clone());
+        task::spawn_restarting(drain, "issued", move || {
+            issued::control_plane::run(own.clone(), current.clone())
+        });
         let client = client.clone();
         task::spawn_restarting(drain, "keys", move || {
             key_sync::run(client.clone(), host.clone(), new_keys.clone())

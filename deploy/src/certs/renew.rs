@@ -176,9 +176,9 @@ impl Renewer {
 fn due_leaves(host: &Host) -> Result<Vec<(Leaf, RenewalReason)>> {
     let mut found = Vec::new();
     for leaf in leaves::required_by(host) {
-        found.extend(
-            leaf.renewal_reason(host, Timestamp::now())?.map(|renewal_reason| (leaf, renewal_reason)),
-        );
+        let unrecorded = leaf.is_unrecorded(host).then_some(RenewalReason::Unrecorded);
+        found
+            .extend(leaf.renewal_reason(host, Timestamp::now())?.or(unrecorded).map(|reason| (leaf, reason)));
     }
     Ok(found)
 }
@@ -226,6 +226,17 @@ mod tests {
         let renewed = leaves::identity(&host, leaves::ADMIN).unwrap();
         repair(&host).unwrap();
         assert_eq!(leaves::identity(&host, leaves::ADMIN).unwrap(), renewed);
+    }
+
+    #[test]
+    fn an_upgraded_worker_renews_its_proxys_certificate_to_have_the_key_recorded() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        host.machine.control_plane = false;
+        let due =
+            Vec::from_iter(due_leaves(&host).unwrap().into_iter().map(|(leaf, reason)| (leaf.name, reason)));
+        assert_eq!(due, [("proxy-client", RenewalReason::Unrecorded)]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use tokio::time::sleep;
 
-use super::api_servers;
+use super::{api_servers, issued};
 use crate::cluster::claims;
 use crate::cluster::record::Cluster;
 use crate::cluster::revocations::{self, Revocation};
@@ -67,16 +67,21 @@ pub(super) async fn run(args: &RevokeArgs) -> Result<()> {
     let client = host.connect().await?;
     host.cluster = progress.step("Reading the cluster's record", Cluster::fetch(&client)).await?;
     let node = entry.user.strip_prefix(NODE_PREFIX).filter(|_| entry.public_key.is_none());
-    let entries = node.map_or_else(|| vec![entry.clone()], |node| node_entries(&host.cluster, node));
+    let mut entries = node.map_or_else(|| vec![entry.clone()], |node| node_entries(&host.cluster, node));
     let problems = if args.undo {
+        if let Some(node) = node {
+            entries.extend(issued::revocations(&client, &host.cluster, node).await?);
+        }
         progress.step("Removing the revocation", revocations::remove(&client, &entries)).await?;
         confirm(&host, &client, &mut progress).await?
     } else {
         check(&host, &entry, args.force)?;
         if let Some(node) = node {
             progress.step("Updating the node's claim", forget_key(&client, node, args.force)).await?;
+            revoke_node(&host, &client, node, &entries, &mut progress).await?
+        } else {
+            revoke(&host, &client, &entries, &mut progress).await?
         }
-        revoke(&host, &client, &entries, &mut progress).await?
     };
     drop(progress);
     ensure!(problems.is_empty(), "the change is stored, but:\n- {}", problems.join("\n- "));
@@ -85,9 +90,6 @@ pub(super) async fn run(args: &RevokeArgs) -> Result<()> {
         (true, _) => println!("The revocation for {user} is removed on all API servers."),
         (_, Some(_)) => println!("All API servers reject this certificate of {user}."),
         (_, None) => println!("All API servers reject the certificates issued to {user} so far."),
-    }
-    if !args.undo && !user.starts_with(NODE_PREFIX) {
-        println!("Kubelets accept a certificate in the group system:masters until the CAs are rotated.");
     }
     Ok(())
 }
@@ -105,15 +107,37 @@ pub(super) async fn list() -> Result<()> {
     Ok(())
 }
 
+/// Revokes the [`node_entries`] of `node` and then its recorded keys, to which it can no longer add. Returns the
+/// problems of [`revoke`].
+pub(crate) async fn revoke_node(
+    host: &Host,
+    client: &Client,
+    node: &str,
+    entries: &[Revocation],
+    progress: &mut Progress,
+) -> Result<Vec<String>> {
+    let problems = revoke(host, client, entries, progress).await?;
+    let keys =
+        progress.step("Reading the node's keys", issued::revocations(client, &host.cluster, node)).await?;
+    if keys.is_empty() {
+        progress.note(&format!(
+            "Warning: no key of its own is recorded for {node}, as for a host of 0.2.0. If it has a proxy-client.crt \
+             or admin.crt, end that with `wladm certs revoke --certificate` or `wladm certs rotate-ca`."
+));
+        return Ok(problems);
+    }
+    revoke(host, client, &keys, progress).await
+}
+
 /// Stores `entries` with the present time. Certificates that are issued after this returns are valid. The result has a
 /// sentence for each API server that was not seen to enforce them.
-pub(crate) async fn revoke(
+async fn revoke(
     host: &Host,
     client: &Client,
     entries: &[Revocation],
     progress: &mut Progress,
 ) -> Result<Vec<String>> {
-    let obsolete = oldest_trusted(host)?;
+    let obsolete = oldest_trusted(&leaves::bundle(host, CLUSTER_CA)?, &host.cluster);
     progress.step("Storing the revocation", store(client, entries, obsolete)).await?;
     let problems = confirm(host, client, progress).await?;
     if entries.iter().all(|entry| entry.public_key.is_some()) {
@@ -133,9 +157,7 @@ async fn store(client: &Client, entries: &[Revocation], obsolete: Timestamp) -> 
     let mut margin = 1;
     loop {
         let time = Timestamp::from_second(Timestamp::now().as_second() + margin)?;
-        for entry in entries {
-            Revocation { time, ..entry.clone() }.store(client, obsolete).await?;
-        }
+        revocations::store(client, entries, time, obsolete).await?;
         if Timestamp::now() < time + Duration::from_millis(500) {
             return Ok(time);
         }
@@ -234,7 +256,7 @@ fn from_file(host: &Host, path: &Path) -> Result<Revocation> {
         bail!("it has {} certificates other than CAs, not one", found.len())
     };
     ensure!(
-        has_own_client_cas(host) || cas.iter().any(|ca| certificate.is_issued_by(ca)),
+        has_own_client_cas(&host.cluster) || cas.iter().any(|ca| certificate.is_issued_by(ca)),
         "the certificate is not from this cluster's ca.crt"
     );
     Ok(Revocation { user: certificate.user(), public_key: Some(certificate.pin()?), ..Revocation::default() })
@@ -253,18 +275,17 @@ async fn forget_key(client: &Client, name: &str, force: bool) -> Result<()> {
 }
 
 /// The time before which no certificate that is still trusted was issued.
-fn oldest_trusted(host: &Host) -> Result<Timestamp> {
-    let cas = leaves::bundle(host, CLUSTER_CA)?;
+pub(super) fn oldest_trusted(cas: &[Certificate], cluster: &Cluster) -> Timestamp {
     // Only a CA from a rotation is known to be backdated.
     let created = |ca: &Certificate| match ca.subject.name.starts_with("ca-20") {
         true => ca.not_before + BACKDATE,
         false => ca.not_before,
     };
-    Ok(cas.iter().map(created).min().filter(|_| !has_own_client_cas(host)).unwrap_or_default())
+    cas.iter().map(created).min().filter(|_| !has_own_client_cas(cluster)).unwrap_or_default()
 }
 
-fn has_own_client_cas(host: &Host) -> bool {
-    host.cluster.config.extra_flag(Component::Apiserver, "client-ca-file").is_some()
+fn has_own_client_cas(cluster: &Cluster) -> bool {
+    cluster.config.extra_flag(Component::Apiserver, "client-ca-file").is_some()
 }
 
 /// Waits for each API server to load the stored list, and describes those that do not.

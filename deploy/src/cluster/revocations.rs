@@ -43,6 +43,20 @@ pub(crate) async fn revision(client: &Client) -> Result<u64> {
     Ok(version.with_context(|| format!("the Secret {NAME} was deleted"))?.parse()?)
 }
 
+/// Stores `entries` with `time`, and drops those from before `obsolete`.
+pub(crate) async fn store(
+    client: &Client,
+    entries: &[Revocation],
+    time: Timestamp,
+    obsolete: Timestamp,
+) -> Result<()> {
+    let add = |data: &mut Data| {
+        drop_obsolete(data, obsolete);
+        entries.iter().try_for_each(|entry| Revocation { time, ..entry.clone() }.add_to(data))
+    };
+    update_secret(client, NAME, add).await.map(drop)
+}
+
 /// Removes the entries with these users and keys. Fails if there is none.
 pub(crate) async fn remove(client: &Client, entries: &[Revocation]) -> Result<()> {
     let remove = |data: &mut Data| {
@@ -59,13 +73,7 @@ impl Revocation {
         Self { user: format!("system:node:{name}"), ..Self::default() }
     }
 
-    /// Stores the entry, and drops those from before `obsolete`.
-    pub(crate) async fn store(&self, client: &Client, obsolete: Timestamp) -> Result<()> {
-        update_secret(client, NAME, |data| self.add_to(data, obsolete)).await.map(drop)
-    }
-
-    fn add_to(&self, data: &mut Data, obsolete: Timestamp) -> Result<()> {
-        data.retain(|key, value| !decode(key, value).is_ok_and(|entry| entry.time < obsolete));
+    fn add_to(&self, data: &mut Data) -> Result<()> {
         let key = self.key();
         // A clock that is behind must not bring certificates back.
         let earlier = data.get(&key).and_then(|value| decode(&key, value).ok());
@@ -83,6 +91,10 @@ impl Revocation {
     }
 }
 
+fn drop_obsolete(data: &mut Data, obsolete: Timestamp) {
+    data.retain(|key, value| !decode(key, value).is_ok_and(|entry| entry.time < obsolete));
+}
+
 fn decode(key: &str, value: &ByteString) -> Result<Revocation> {
     FORMAT.decode(&value.0, &format!("the entry {key} of the Secret {NAMESPACE}/{NAME}"))
 }
@@ -97,8 +109,9 @@ mod tests {
         let entry = |name, second| Revocation { time: at(second), ..Revocation::node(name) };
         let stored = r#"{"version": 1, "user": "system:node:a", "time": "1970-01-01T00:00:09Z"}"#;
         let mut data = Data::from([(entry("a", 0).key(), ByteString(stored.into()))]);
-        entry("b", 3).add_to(&mut data, at(0)).unwrap();
-        entry("a", 7).add_to(&mut data, at(4)).unwrap();
+        entry("b", 3).add_to(&mut data).unwrap();
+        entry("a", 7).add_to(&mut data).unwrap();
+        drop_obsolete(&mut data, at(4));
         assert_eq!(
             Vec::from_iter(data.iter().map(|(key, value)| decode(key, value).unwrap())),
             [entry("a", 9)]

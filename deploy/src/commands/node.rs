@@ -72,7 +72,7 @@ pub async fn run(command: NodeCommand) -> Result<()> {
     let entries = crate::certs::node_entries(&host.cluster, &name);
     host.cluster.control_planes.retain(|one| one.name != name);
     // Before the deletion, so that the kubelet cannot register again.
-    for problem in crate::certs::revoke(&host, &client, &entries, &mut progress).await? {
+    for problem in crate::certs::revoke_node(&host, &client, &name, &entries, &mut progress).await? {
         progress.note(&format!("The certificates of {name} are revoked, but {problem}"));
     }
     if let Some(node) = node {
@@ -104,6 +104,17 @@ pub(crate) async fn remove_control_plane(
     // The member may have been the leader.
     let update = async || Cluster::update(&rest.connect().await?, forget).await;
     progress.until("Updating the cluster's record", update).await.map(drop)
+}
+
+/// Whether `wladm node remove` has taken out this control plane: the others reject its certificate, and their store
+/// has no member for it.
+pub async fn is_removed(host: &Host) -> bool {
+    let mut rest = host.clone();
+    rest.cluster.control_planes.retain(|one| *one != host.machine);
+    let Ok(store) = Store::open(&rest, None).await else { return false };
+    let is_unauthorized =
+        |error: anyhow::Error| error.downcast_ref().and_then(client::Error::code) == Some(401);
+    store.member(&host.machine).is_none() && rest.connect().await.is_err_and(is_unauthorized)
 }
 
 /// Lists the pods of a node, without DaemonSet and mirror pods.

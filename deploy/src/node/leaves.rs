@@ -12,7 +12,7 @@ use super::Host;
 use crate::cluster::csr::{self, Signer};
 use crate::files;
 use crate::pki::certificate::Certificate;
-use crate::pki::keys::{CLUSTER_CA, FRONT_PROXY_CA, Keys, STORE_CA};
+use crate::pki::keys::{CLUSTER_CA, FRONT_PROXY_CA, Keys, STORE_CA, digest};
 use crate::pki::{self, BACKDATE, Subject};
 
 /// The identity of a node towards the API server.
@@ -27,6 +27,10 @@ pub(crate) const FRONT_PROXY: &str = "front-proxy-client";
 pub(crate) const INGRESS_CLIENT: &str = "ingress-client";
 /// The identity of the ingress's proxy on this host.
 pub(crate) const INGRESS_PROXY_CLIENT: &str = "ingress-proxy-client";
+/// The identity of the proxy, whose user all nodes share.
+pub(crate) const PROXY_CLIENT: &str = "proxy-client";
+/// Has the digest of a worker's [`PROXY_CLIENT`] certificate, if this release requested it: its approver records the key.
+const PROXY_KEY_RECORDED: &str = "proxy-client.recorded";
 /// The proxy's user.
 pub(crate) const PROXY_USER: &str = "system:kube-proxy";
 /// The kubeconfig with [`ADMIN`], which is in `system:masters` in every profile.
@@ -58,6 +62,8 @@ pub enum RenewalReason {
     Validity,
     /// The subject or the subjectAltNames differ from the configuration.
     Subject,
+    /// The cluster has no record of the key.
+    Unrecorded,
 }
 
 /// All leaves that `host` needs, [`KUBELET_CLIENT`] first: a worker asks for the others with that one.
@@ -69,7 +75,7 @@ pub(crate) fn required_by(host: &Host) -> Vec<Leaf> {
     let mut leaves = vec![
         requested(KUBELET_CLIENT, Signer::KubeletClient, node.clone()),
         requested("kubelet", Signer::KubeletServing, Subject { addresses: own.clone(), ..node }),
-        requested("proxy-client", Signer::Client, Subject::user(PROXY_USER, None)),
+        requested(PROXY_CLIENT, Signer::Client, Subject::user(PROXY_USER, None)),
     ];
     if super::ingress::has_proxy(host) {
         let subject = Subject::user(&crate::cluster::ingress::proxy_user(name), None);
@@ -108,7 +114,7 @@ pub(crate) fn required_by(host: &Host) -> Vec<Leaf> {
 
 /// Each kubeconfig of `host`, and the leaf it uses.
 pub(crate) fn kubeconfigs(host: &Host) -> Vec<(&'static str, &'static str)> {
-    let mut all = vec![("kubelet.conf", KUBELET_CLIENT), ("proxy.conf", "proxy-client")];
+    let mut all = vec![("kubelet.conf", KUBELET_CLIENT), ("proxy.conf", PROXY_CLIENT)];
     if host.machine.control_plane {
         all.extend([
             ("scheduler.conf", "scheduler-client"),
@@ -129,6 +135,11 @@ pub fn sign_all(host: &Host, keys: &Keys) -> Result<()> {
 pub(crate) fn identity(host: &Host, leaf: &str) -> Result<(Vec<u8>, Vec<u8>)> {
     let read = |suffix: &str| files::read(&host.pki(&format!("{leaf}.{suffix}"))).map(String::into_bytes);
     Ok((read("crt")?, read("key")?))
+}
+
+/// Makes a readmitted worker request its proxy's certificate for a new key: the old one may be revoked with the node.
+pub fn discard_proxy_key(host: &Host) -> Result<()> {
+    files::remove(&host.pki(&format!("{PROXY_CLIENT}.key"))).map(drop)
 }
 
 /// The CAs that `host` trusts under the name `ca`, the one that signs first.
@@ -180,6 +191,14 @@ impl Leaf {
         )
     }
 
+    /// Whether a worker got this leaf under 0.2.0, so that `wladm node remove` knows its key only after a renewal.
+    pub(crate) fn is_unrecorded(&self, host: &Host) -> bool {
+        self.name == PROXY_CLIENT
+            && !host.machine.control_plane
+            && files::read(&host.pki(PROXY_KEY_RECORDED)).ok()
+                != files::read(&self.path(host, "crt")).ok().map(|chain| digest(&chain))
+    }
+
     /// Writes a new certificate, signed here.
     pub(crate) fn sign(&self, host: &Host, keys: &Keys) -> Result<()> {
         self.sign_for(host, keys, &self.key(host)?)
@@ -215,7 +234,12 @@ impl Leaf {
     pub(crate) async fn request_for(&self, host: &Host, client: &Client, key: &KeyPair) -> Result<()> {
         let signer = self.signer.with_context(|| format!("only a control plane can sign {}", self.name))?;
         let prefix = format!("{}-{}-", self.name, host.machine.name);
-        self.write(host, key, &csr::submit(client, &prefix, signer, &self.subject.request(key)?).await?)
+        let chain = csr::submit(client, &prefix, signer, &self.subject.request(key)?).await?;
+        self.write(host, key, &chain)?;
+        if self.is_unrecorded(host) {
+            files::write_secret(&host.pki(PROXY_KEY_RECORDED), digest(&chain))?;
+        }
+        Ok(())
     }
 
     /// Reads the leaf's key, or generates one if it is missing or damaged.

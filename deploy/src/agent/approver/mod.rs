@@ -7,6 +7,7 @@ mod probes;
 mod request;
 mod rules;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +26,12 @@ use tracing::{info, warn};
 
 use self::probes::{Challenge, Probes, Responses};
 use self::request::Request;
+use crate::certs::issued::{self, ClientKey, Record};
 use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::csr::Signer;
 use crate::cluster::record::Cluster;
 use crate::cluster::{previous_release, token};
+use crate::node::leaves::PROXY_USER;
 use crate::task::HostWatch;
 
 /// Delay after a transient failure until the watch restarts, which delivers the CSR again.
@@ -181,7 +184,17 @@ impl Approver {
         let cluster = self.current.borrow().cluster.clone();
         match signer {
             Signer::Client => {
-                rules::proxy(&request, requesting_node(spec).unwrap_or_default()).map(|()| None)
+                let node = requesting_node(spec).unwrap_or_default();
+                rules::proxy(&request, node)?;
+                if request.common_name == PROXY_USER {
+                    let key = issued::approved(
+                        ClientKey { user: request.common_name, pin: request.key },
+                        &cluster,
+                    )?;
+                    issued::update(&self.client, &cluster, node, |record| key.add_to(&mut record.keys))
+                        .await?;
+                }
+                Ok(None)
             }
             Signer::KubeletClient => {
                 self.admit(&request, spec.groups.as_deref().unwrap_or_default(), &cluster, created).await?;
@@ -212,6 +225,13 @@ impl Approver {
             claim.as_ref(),
             node.is_some() || is_reserved,
         )?;
+        if claim.is_none() {
+            let evict = |record: &mut Record| {
+                record.evict_old_keys();
+                Ok(())
+            };
+            issued::update(&self.client, cluster, name, evict).await?;
+        }
         let mut claim = claim.unwrap_or_else(|| Claim::new(name));
         if claim.key != request.key {
             // Another host may have other addresses.
@@ -235,7 +255,7 @@ impl Approver {
         }
         let mut claim = claim.unwrap_or_else(|| Claim::new(name));
         if rules::is_renewal(request, &claim)? {
-            return Ok(None);
+            return self.record_unproved(request, &[], cluster).await.map(|()| None);
         }
         self.ensure_no_service(request).await?;
         let addresses = &request.addresses - &claim.addresses;
@@ -243,19 +263,35 @@ impl Approver {
             return Ok(Some(Challenge { node: name.to_owned(), addresses }));
         }
         let (nodes, claims) = (NodeIdentity::list(client).await?, claims::list(client, false).await?);
+        let unproved = rules::unproved(responses);
         if possession::is_certified(request, responses, cluster) {
             // Any worker can report any address, which must not block a renewal.
             rules::unclaimed(request, &nodes, &claims)?;
         } else {
             rules::unused(request, &nodes, &claims)?;
+            rules::one_per_family(name, &unproved)?;
         }
         possession::check(request, responses, cluster, previous_release::may_join(client).await?)?;
+        self.record_unproved(request, &unproved, cluster).await?;
         claim.addresses.extend(&request.addresses);
         claim.record_probes(responses);
         if claim.key.is_empty() && node.is_none() {
             claim.requested = at;
         }
         self.save(claim, node).await.map(|()| None)
+    }
+
+    /// Records the `new` unproved addresses of a request, and extends the entries of its earlier ones.
+    async fn record_unproved(&self, request: &Request, new: &[IpAddr], cluster: &Cluster) -> Result<()> {
+        let add = |record: &mut Record| {
+            for address in &request.addresses {
+                if new.contains(address) || record.unproved.iter().any(|one| one.value == *address) {
+                    issued::approved(*address, cluster)?.add_to(&mut record.unproved)?;
+                }
+            }
+            Ok(())
+        };
+        issued::update(&self.client, cluster, request.node()?, add).await
     }
 
     /// Rejects what the configuration does not cover: ServiceCIDRs added later, and the short name `SERVICE.NAMESPACE`.

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
+use super::probes::Responses;
 use super::request::Request;
+use crate::cluster::address_proof::Response;
 use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::record::Cluster;
 use crate::cluster::reserved;
@@ -82,6 +84,24 @@ pub(super) fn unmoved(request: &Request, node: &NodeIdentity) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// The probed addresses at which no server presented a certificate.
+pub(super) fn unproved(responses: &Responses) -> Vec<IpAddr> {
+    let silent = responses.iter().filter(|(_, response)| !matches!(response, Response::Certificate(_)));
+    silent.map(|(address, _)| *address).collect()
+}
+
+/// A worker behind NAT needs one unproved address in each IP family. More would let it collect free addresses.
+pub(super) fn one_per_family(node: &str, unproved: &[IpAddr]) -> Result<()> {
+    let ipv4 = unproved.iter().filter(|address| address.is_ipv4()).count();
+    ensure!(
+        ipv4 <= 1 && unproved.len() - ipv4 <= 1,
+        "{node} has not proved that it has the addresses {}: request one in each IP family, or open TCP port 10250 \
+         there to the control planes",
+        crate::text::comma_separated(unproved)
+    );
+    Ok(())
 }
 
 fn moved(node: &str, own: &IpAddr, address: &IpAddr) -> anyhow::Error {

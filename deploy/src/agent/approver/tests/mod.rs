@@ -6,10 +6,10 @@ mod proof;
 use rcgen::{CertificateParams, DnType, SanType};
 
 use super::*;
+use crate::cluster::address_proof::Response;
 use crate::cluster::token::NodeScope;
 use crate::config::Component;
 use crate::node::Host;
-use crate::node::leaves::PROXY_USER;
 
 /// `names` are `DNS:…` and `IP:…`, as openssl writes them.
 fn parsed(name: &str, group: Option<&str>, names: &[&str]) -> Result<Request> {
@@ -120,6 +120,18 @@ fn a_node_keeps_its_address_in_each_family() {
             .to_string()
             .contains("address allow w1 192.0.2.99")
     );
+}
+
+#[test]
+fn a_worker_gets_one_unproved_address_in_each_family() {
+    let check = |addresses: [&str; 2]| {
+        let mut responses =
+            Responses::from(addresses.map(|one| (one.parse().unwrap(), Response::Unreachable)));
+        responses.insert([192, 0, 2, 21].into(), Response::Certificate(Vec::new().into()));
+        rules::one_per_family("w1", &rules::unproved(&responses)).is_ok()
+    };
+    assert!(check(["192.0.2.22", "fd00::22"]));
+    assert!(!check(["192.0.2.22", "192.0.2.23"]) && !check(["fd00::22", "fd00::23"]));
 }
 
 #[test]
