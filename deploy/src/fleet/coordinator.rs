@@ -4,7 +4,7 @@ use std::fs::File;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{Client, Key, ListOptions, Object};
+use client::{Client, Key};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::{sleep, timeout};
@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::action::Action;
 use super::order::{self, Order, State};
 use super::sequence::{self, Phase, Summary, Target};
+use crate::cluster::claims::NodeIdentity;
 use crate::cluster::record::{self, Cluster};
 use crate::node::{Host, probe};
 use crate::progress::{Progress, Timeout};
@@ -49,9 +50,14 @@ impl Coordinator {
             Vec::from_iter(host.cluster.control_planes.iter().map(|one| one.name.as_str()));
         ensure!(control_planes.contains(&&*own), "the cluster no longer has the control plane {own}");
         control_planes.sort_by_key(|name| *name != own);
-        let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
-        let mut workers =
-            Vec::from_iter(nodes.iter().map(Object::name).filter(|name| !control_planes.contains(name)));
+        // A typed list would silently omit a Node that does not decode.
+        let nodes = NodeIdentity::list(&client).await?;
+        let mut workers = Vec::from_iter(
+            nodes
+                .iter()
+                .map(|node| node.metadata.name.as_str())
+                .filter(|name| !control_planes.contains(name)),
+        );
         for name in skip {
             ensure!(workers.contains(&name.as_str()), "--skip: the cluster has no worker {name}");
         }

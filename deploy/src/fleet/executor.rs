@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use client::{Client, ListOptions, RawKind, Target};
 use futures_util::StreamExt;
 use jiff::Timestamp;
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use process::Drain;
 use tracing::info;
 
-use super::action;
+use super::action::{self, Action};
 use super::order::{FORMAT, Order, State};
 use crate::cluster::{NAMESPACE, record};
 use crate::node::Host;
@@ -45,12 +45,36 @@ pub async fn run(id: &str) -> Result<()> {
     };
     report(State::Running).await?;
     // Held through the last report, which must not overwrite that of a later order.
-    let _lock = action::lock(timeout).await?;
+    let lock = action::lock(timeout).await;
     ensure!(current()?.expires > Timestamp::now(), "the order has expired");
-    match order.action.perform(timeout).await {
+    let result = match &lock {
+        Ok(_) => perform(&order.action, timeout).await,
+        Err(error) => Err(anyhow!("{error:#}")),
+    };
+    match result {
         Ok(has_changed) => report(State::Done { has_changed }).await,
         Err(error) => report(State::Failed(format!("{error:#}"))).await.and(Err(error)),
     }
+}
+
+/// Performs `action`. A worker that fails with a configuration returns its services to their earlier flags, as after a
+/// failed upgrade, since the coordinator reverts nothing for it.
+async fn perform(action: &Action, timeout: Timeout) -> Result<bool> {
+    let host = Host::open()?;
+    if host.machine.control_plane || !matches!(action, Action::Configure { .. }) {
+        return action.perform(timeout).await;
+    }
+    // Applying the configuration is also the repair of services that cannot be read.
+    let earlier = host.supervisor.installed();
+    let Err(error) = action.perform(timeout).await else { return Ok(true) };
+    let restore = || {
+        let (earlier, _lock) = (earlier?, crate::node::lock()?);
+        host.set_converged(false)?;
+        host.supervisor.retain(|name| earlier.iter().any(|one| one.name == name))?;
+        host.supervisor.start(&earlier)
+    };
+    restore().with_context(|| format!("{error:#}\nThe rollback failed too"))?;
+    bail!("{error:#}\nRolled back: the services of {} have their earlier flags again.", host.machine.name)
 }
 
 async fn watch(client: Client, host: Host) -> Result<()> {

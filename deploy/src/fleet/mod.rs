@@ -16,7 +16,7 @@ mod transfer;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,8 @@ use crate::format::Format;
 use crate::progress::Timeout;
 
 const JOURNAL: &str = "/etc/windlass/config-rollout.json";
+/// The configuration from before a rollout that stopped at a worker.
+const PREVIOUS_CONFIG: &str = "/etc/windlass/previous-config.yaml";
 const FORMAT: Format = Format { name: "configuration journal", version: 1 };
 
 /// The flags that extend a command to all hosts.
@@ -66,14 +68,18 @@ pub(crate) async fn upgrade(
     timeout: Timeout,
 ) -> Result<()> {
     let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
+    ensure!(
+        !crate::node::help_lacks(&coordinator.host.wladm, &["upgrade", "--help"], "--all"),
+        "this host runs a release whose agents take no orders. Upgrade once with `wladm apply`, or with `wladm upgrade` \
+         on each host, control planes first"
+    );
     let sources = Source::read_all(directories)?;
     let releases = Vec::from_iter(sources.iter().map(|source| source.manifest.clone()));
     let server = SocketAddr::new(coordinator.host.machine.address, transfer::PORT);
     let _server = transfer::serve(server, &sources).await?;
     let fetch = Action::Fetch { releases: releases.clone(), server };
     let mut summary = coordinator.roll(&fetch, &Action::Upgrade { releases, flags }).await;
-    // A worker's word must not downgrade the control planes, and a worker may be older than they are.
-    if summary.failure.as_ref().is_some_and(|(target, _)| target.control_plane) {
+    if summary.rollback_cause().is_some() {
         let changed = summary.changed.iter().rev().cloned().collect();
         coordinator.undo(changed, &Action::RollBack { only_from: None }, &mut summary).await;
     }
@@ -104,7 +110,7 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
 
     let action = |config: &Config| Action::Configure { config: Some(Box::new(config.clone())) };
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
-    if let Some((failed, error)) = summary.failure.clone().filter(|_| summary.has_begun) {
+    if let Some((failed, error)) = summary.rollback_cause().cloned() {
         let stored = async { Cluster::fetch(&coordinator.host.connect().await?).await }.await;
         let context =
             || format!("{} failed: {error}\nThe earlier configuration cannot be restored", failed.name);
@@ -115,6 +121,10 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
             hosts.extend(summary.changed.iter().skip(1).rev().cloned());
             coordinator.undo(hosts, &action(&journal.from), &mut summary).await;
         }
+    } else if summary.has_begun && summary.failure.is_some() && journal.from != journal.to {
+        files::write_secret(Path::new(PREVIOUS_CONFIG), journal.from.to_yaml()?)?;
+        summary.problems.push(format!(
+"The new configuration stays stored. To revert it, run on {}: wladm config apply --all {PREVIOUS_CONFIG}", coordinator.host.machine.name));
     }
     files::remove(Path::new(JOURNAL))?;
     coordinator.close(&summary, "configured").await

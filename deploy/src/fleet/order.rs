@@ -17,6 +17,8 @@ pub(super) const FORMAT: Format = Format { name: "rollout order", version: 1 };
 const ENTRY: &str = "order.json";
 const ANNOTATION: &str = "windlass.dev/rollout";
 const MAX_MESSAGE_CHARS: usize = 4000;
+/// Leaves space for the remedy among the lines that `wladm apply` relays.
+const MAX_MESSAGE_LINES: usize = 30;
 
 /// What one host is to do. Until it is withdrawn or expires, no other control plane starts a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,6 +74,7 @@ impl State {
     /// Bounds a message, and keeps a worker's escape sequences from the administrator's terminal.
     fn printable(&self) -> Self {
         let Self::Failed(message) = self else { return self.clone() };
+        let message = Vec::from_iter(message.lines().take(MAX_MESSAGE_LINES)).join("\n");
         Self::Failed(
             message.chars().filter(|c| *c == '\n' || !c.is_control()).take(MAX_MESSAGE_CHARS).collect(),
         )

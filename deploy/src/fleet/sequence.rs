@@ -27,8 +27,10 @@ pub(super) struct Summary {
     pub changed: Vec<Target>,
     /// The host at which it stopped, and why.
     pub failure: Option<(Target, String)>,
+    /// The workers that could not be prepared.
+    pub skipped: Vec<String>,
     pub undone: Vec<String>,
-    /// A line for each host that was skipped, or not rolled back.
+    /// A line for each host that was skipped or not rolled back, and for what else stays changed.
     pub problems: Vec<String>,
 }
 
@@ -54,6 +56,7 @@ pub(super) async fn run(
             && let Err(error) = send(target, Phase::Prepare).await
         {
             summary.problems.push(format!("{} was skipped: {error:#}", target.name));
+            summary.skipped.push(target.name.clone());
             continue;
         }
         match send(target, Phase::Change).await {
@@ -68,6 +71,12 @@ pub(super) async fn run(
 }
 
 impl Summary {
+    /// The failure for which the changed hosts roll back. A worker's report is none: it could downgrade the control
+    /// planes, or revert a stricter configuration.
+    pub(super) fn rollback_cause(&self) -> Option<&(Target, String)> {
+        self.failure.as_ref().filter(|(at, _)| self.has_begun && at.control_plane)
+    }
+
     /// The message for the user: an error unless every host is `done`, a participle.
     pub(super) fn message(&self, done: &str) -> Result<String> {
         let mut lines =
@@ -83,8 +92,12 @@ impl Summary {
             _ if is_complete => lines.push("Nothing to do on any host.".to_owned()),
             _ => {}
         }
-        if let Some((worker, _)) = self.failure.as_ref().filter(|(at, _)| !at.control_plane) {
-            lines.push(format!("Fix that and run the command again, or add --skip {}.", worker.name));
+        let failed = self.failure.iter().filter(|(at, _)| !at.control_plane).map(|(at, _)| &at.name);
+        let workers = comma_separated(self.skipped.iter().chain(failed));
+        if !workers.is_empty() {
+            lines.push(format!(
+                "Fix that and run the command again, or add --skip {workers}. `wladm apply` skips the workers that \
+                 its file does not list."));
         }
         if is_complete { Ok(lines.join("\n")) } else { bail!(lines.join("\n")) }
     }
@@ -116,6 +129,10 @@ mod tests {
             assert_eq!(sent.join(" "), expected);
             assert_eq!(summary.has_begun, expected.contains('!'));
             assert_eq!(summary.message("upgraded").is_ok(), failing.is_empty());
+            assert_eq!(summary.rollback_cause().is_some(), failing == "c1!");
+            let names_remedy =
+                summary.message("upgraded").is_err_and(|error| error.to_string().contains("--skip w1."));
+            assert_eq!(names_remedy, failing.starts_with('w'));
         }
     }
 }

@@ -21,8 +21,10 @@ fn a_worker_neither_orders_nor_stalls_an_upgrade() -> Result<()> {
         ("three hosts from file to Ready", |site| site.apply("--yes").map(drop)),
         ("a worker gives no orders", worker_gives_no_orders),
         ("bad settings are taken back", bad_settings),
+        ("a configuration stops at a failing worker", misconfigured_worker),
         ("an upgrade stops at a failing worker", failing_worker),
         ("a killed upgrade goes on, past a dead worker", dead_worker),
+        ("a removed worker has no valid client certificate", removed_worker),
     ])
 }
 
@@ -92,6 +94,35 @@ fn bad_settings(site: &mut Site) -> Result<()> {
     rejected(site.apply("--yes"), &["missing", "earlier settings are in force again"])?;
     site.host("worker1")["defaultRuntime"].take();
     ensure!(site.apply("")?.contains("Nothing to do"));
+    Ok(())
+}
+
+fn misconfigured_worker(site: &mut Site) -> Result<()> {
+    let (lab, file) = (site.lab(), site.path("config.yaml"));
+    // Only cp1 can listen there.
+    let flags = format!("{{kubelet: [--max-pods=77, --address={}]}}", site.address("cp1")?);
+    std::fs::write(&file, format!("apiVersion: wladm/v1\nkind: ClusterConfig\nextraFlags: {flags}"))?;
+    let (apply, revert) =
+        (format!("config apply --all {file}"), "config apply --all /etc/windlass/previous-config.yaml");
+    rejected(lab.wladm_on("cp1", &apply), &["earlier flags again", "--skip worker1", revert])?;
+    eventually("the new capacity on cp1 alone", || {
+        expect(&lab.kubectl("get nodes -o jsonpath={.items[*].status.capacity.pods}")?, "77 110 110")
+    })?;
+    lab.wladm_on("cp1", &format!("{apply} --skip worker1,worker2"))?;
+    lab.wladm_on("cp1", revert).map(drop)
+}
+
+fn removed_worker(site: &mut Site) -> Result<()> {
+    let server = format!("--server=https://{}:6443", site.address("cp1")?);
+    let read = |host, name| {
+        site.shell(host, &format!("kubectl --kubeconfig /etc/windlass/{name}.conf {server} get --raw /api"))
+    };
+    read("worker2", "proxy")?;
+    site.lab().wladm_on("cp1", "node remove worker2")?;
+    for name in ["kubelet", "proxy"] {
+        rejected(read("worker2", name), &["Unauthorized"])?;
+        read("cp1", name)?;
+    }
     Ok(())
 }
 
