@@ -213,11 +213,6 @@ fn check(host: &Host, entry: &Revocation, force: bool) -> Result<()> {
     for leaf in
         leaves::required_by(host).iter().filter(|leaf| leaf.ca == CLUSTER_CA && leaf.subject.name == *user)
     {
-        // Kubelets reject a user with any entry.
-        ensure!(
-            leaf.name != "apiserver-kubelet-client",
-            "revoking a certificate of {user} would stop all logs and exec: use `wladm certs rotate-ca`"
-        );
         let Some(key) = &entry.public_key else {
             bail!(
                 "the cluster itself uses the user {user}: revoke one of its certificates with --certificate"

@@ -49,10 +49,6 @@ fn own_keys(host: &Host) -> Result<Vec<Issued<ClientKey>>> {
         if leaf.ca != CLUSTER_CA || leaf.subject.name.starts_with("system:node:") {
             continue;
         }
-        // Kubelets reject a user with any entry, which for this one would stop all logs and exec.
-        if leaf.name == "apiserver-kubelet-client" {
-            continue;
-        }
         // An unreadable leaf is recorded after its renewal.
         let Ok(chain) = leaf.read(host) else { continue };
         let value = ClientKey { user: chain[0].user(), pin: chain[0].pin()? };
@@ -75,6 +71,7 @@ mod tests {
         let keys = own_keys(&host).unwrap();
         for user in [
             "admin",
+            "kube-apiserver-kubelet-client",
             "system:kube-controller-manager",
             "system:kube-proxy",
             "system:kube-scheduler",
