@@ -121,8 +121,8 @@ pub(crate) async fn revoke_node(
         progress.step("Reading the node's keys", issued::revocations(client, &host.cluster, node)).await?;
     if keys.is_empty() {
         progress.note(&format!(
-            "Warning: no key of its own is recorded for {node}, as for a host of 0.2.0. If it has a proxy-client.crt \
-             or admin.crt, end that with `wladm certs revoke --certificate` or `wladm certs rotate-ca`."
+            "Warning: no key is recorded for {node} alone: it runs 0.2.0, or shares its keys. If it has a \
+             proxy-client.crt or admin.crt, end that with `wladm certs revoke --certificate` or `wladm certs rotate-ca`."
 ));
         return Ok(problems);
     }

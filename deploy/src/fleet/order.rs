@@ -74,7 +74,12 @@ impl State {
     /// Bounds a message, and keeps a worker's escape sequences from the administrator's terminal.
     fn printable(&self) -> Self {
         let Self::Failed(message) = self else { return self.clone() };
-        let message = Vec::from_iter(message.lines().take(MAX_MESSAGE_LINES)).join("\n");
+        let mut lines = Vec::from_iter(message.lines());
+        if lines.len() > MAX_MESSAGE_LINES {
+            // The last lines have the outcome of the rollback.
+            lines.drain(MAX_MESSAGE_LINES / 2..lines.len() - MAX_MESSAGE_LINES / 2);
+        }
+        let message = lines.join("\n");
         Self::Failed(
             message.chars().filter(|c| *c == '\n' || !c.is_control()).take(MAX_MESSAGE_CHARS).collect(),
         )

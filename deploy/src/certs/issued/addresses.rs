@@ -46,7 +46,7 @@ fn check(before: &Cluster, after: &Cluster, claims: &[Claim], records: &[Record]
         if let Some(taken) = address.or_else(|| is_name_taken.then(|| node.clone())) {
             bail!(
                 "the worker {node} has a serving certificate for {taken}: choose another, or run `wladm node remove \
-                 {node}` on a control plane"
+                 {node}` on a control plane and, unless that host is reset, `wladm certs rotate-ca`"
             );
         }
     }
