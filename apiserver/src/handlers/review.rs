@@ -69,7 +69,7 @@ async fn access(
         return Err(Error::invalid_kind(&request.resource.group, "", "", errors));
     }
     let list = |value: &Value| serde_json::from_value(value.clone()).unwrap_or_default();
-    let user = match review {
+    let mut user = match review {
         Review::SelfAccess => (*request.user).clone(),
         _ => User {
             name: spec["user"].str().to_owned(),
@@ -78,9 +78,12 @@ async fn access(
             extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
         },
     };
-    // A kubelet verifies certificates itself, and does not say which one it saw.
+    // A kubelet verifies certificates itself. Windlass's sends the one that it saw, and matches the reason below.
+    let certificate = user.extra.remove("windlass.dev/client-certificate").and_then(|mut all| all.pop());
     let is_from_kubelet = matches!(review, Review::Access) && request.user.is_in("system:nodes");
-    if is_from_kubelet && handlers.authenticator.revocations.has_user(&user.name) {
+    if is_from_kubelet
+        && handlers.authenticator.revocations.covers_kubelet_client(&user.name, certificate.as_deref())
+    {
         let reason = "a certificate of this user is revoked; connect through the API server";
         return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
     }

@@ -9,6 +9,7 @@ pub(crate) use subscription::Subscription;
 
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use process::server::Peer;
 use tokio::sync::watch;
 
@@ -51,9 +52,14 @@ impl Revocations {
         }
     }
 
-    /// Whether any certificate of `user` is revoked.
-    pub(crate) fn has_user(&self, user: &str) -> bool {
-        self.0.borrow().as_ref().is_some_and(|list| list.has_user(user))
+    /// Whether a kubelet's client is revoked. Without its `certificate`, in base64, any entry of `user` counts, except
+    /// for the user of API servers: a removed control plane's entry must not stop all logs and exec.
+    pub(crate) fn covers_kubelet_client(&self, user: &str, certificate: Option<&str>) -> bool {
+        let covers = |list: &RevocationList| match certificate {
+            Some(text) => list.contains(&BASE64_STANDARD.decode(text).unwrap_or_default()),
+            None => user != "kube-apiserver-kubelet-client",
+        };
+        self.0.borrow().as_ref().is_some_and(|list| list.has_user(user) && covers(list))
     }
 
     /// Watches for later revocations, so it must precede the request's authentication. `None` without a certificate.

@@ -51,6 +51,16 @@ async fn only_health_checks_pass_before_the_list_is_loaded() {
 }
 
 #[test]
+fn a_kubelet_that_sends_the_certificate_admits_a_revoked_users_new_one() {
+    let revocations = Revocations::new(false);
+    revocations.replace(list("01T12:00:00"));
+    let [old, new] =
+        [20, 16].map(|serial| BASE64_STANDARD.encode(certificate("alice", serial, IsCa::NoCa, 90_000)));
+    let covers = |sent| revocations.covers_kubelet_client("alice", sent);
+    assert_eq!([Some(&*old), Some(&*new), Some("!"), None].map(covers), [true, false, true, true]);
+}
+
+#[test]
 fn a_revocation_ends_the_streams_of_that_user_alone() {
     let revocations = Revocations::new(false);
     let [mut alice, mut bob] = ["alice", "bob"].map(|user| {

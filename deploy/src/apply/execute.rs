@@ -75,6 +75,11 @@ impl Executor<'_> {
             match overlap(tasks, control_planes).await {
                 Ok(changed) => upgraded.extend((upgrades_control_plane && changed[0]).then_some(*host)),
                 Err(error) if upgrades_control_plane => bail!("{error:#}{}", self.roll_back(&upgraded).await),
+                Err(error)
+                    if matches!(change, Change::Upgrade | Change::Converge) && !host.is_control_plane() =>
+                {
+                    bail!("{error:#}\nTo go on without {}, leave it out of the file.", host.name)
+                }
                 Err(error) => return Err(error),
             }
             started += batch.len();

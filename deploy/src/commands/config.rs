@@ -80,6 +80,7 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
     if let Some(config) = new {
         config.validate_change(&host.cluster.config)?;
         host.cluster.config = config.clone();
+        crate::certs::ensure_reservable(&client, &before.cluster, &host.cluster).await?;
     }
     preflight::report(&[preflight::binaries(host), preflight::virtual_ip(host)?].concat())?;
     crate::store::apply_during_alarm(host, &before, progress).await?;

@@ -212,6 +212,7 @@ async fn start(host: &mut Host, grant: Option<JoinGrant>, progress: &mut Progres
             for leaf in
                 leaves::required_by(host).iter().filter(|leaf| is_locked_out && leaf.name == KUBELET_CLIENT)
             {
+                leaves::discard_proxy_key(host)?;
                 progress
                     .step("Waiting for the node's certificate", leaf.request(host, &contact.client))
                     .await?;
@@ -252,6 +253,9 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
              a control plane",
             own.name
         );
+        let mut joined = host.cluster.clone();
+        joined.control_planes.push(own.clone());
+        crate::certs::ensure_reservable(&host.connect().await?, &host.cluster, &joined).await?;
         // Recorded before it is a member, so that `wladm node remove` finds it whenever this command dies.
         let add = |cluster: &mut Cluster| {
             if !cluster.control_planes.contains(&own) {

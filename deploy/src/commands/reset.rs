@@ -155,6 +155,9 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     if !host.machine.control_plane || has_only_copy(host) || leaves::credentials(host).is_err() {
         return Ok(());
     }
+    if super::node::is_removed(host).await {
+        return Ok(());
+    }
     super::node::remove_control_plane(host, &host.machine, progress).await?;
     let nodes = rest.connect().await?.api::<Node>();
     // The name may belong to a replacement by now.
