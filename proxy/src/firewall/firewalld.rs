@@ -36,6 +36,7 @@ impl Firewalld {
             Some(pods) => apply(pods).await?,
             None => remove().await?,
         }
+        tokio::task::spawn_blocking(sync_files).await??;
         self.applied = state;
         Ok(())
     }
@@ -70,6 +71,17 @@ async fn remove() -> io::Result<()> {
     }
     set_ranges(&[PERMANENT], &[]).await?;
     run(&[PERMANENT, &format!("--delete-policy={POLICY_NAME}")]).await.map(drop)
+}
+
+/// firewalld writes its files in place and never syncs them. With an empty one it would start in its failsafe mode.
+fn sync_files() -> io::Result<()> {
+    for name in ["zones/trusted.xml", &format!("policies/{POLICY_NAME}.xml")] {
+        match std::fs::File::open(format!("/etc/firewalld/{name}")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            file => file?.sync_all()?,
+        }
+    }
+    Ok(())
 }
 
 /// `scope` is empty for the runtime configuration.
