@@ -21,6 +21,7 @@ fn a_file_becomes_a_cluster_that_changes_under_load_and_outlives_its_hosts() -> 
         ("all hosts are lost and restored", disaster::survive),
         ("logs and exec pass the new NAT", nat::reach_kubelet),
         ("a host leaves only when told to", remove),
+        ("logs and exec outlive a control plane's certificates", nat::reach_kubelet),
     ])
 }
 
