@@ -10,9 +10,12 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::machine::Machine;
 
-/// The longest wait for a boot, a command or a condition. Emulation on a loaded machine is slow.
+/// The longest wait for a boot or a condition. Emulation on a loaded machine is slow.
 const TIMEOUT: Duration = Duration::from_secs(900);
+/// A command such as `wladm upgrade --all` has many steps, each with a timeout of its own.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// The bytes of a file in one command. A command is one argument of bash, and so at most 128 KiB.
 const CHUNK_BYTES: usize = 48 << 10;
 
@@ -55,6 +58,7 @@ impl Guest {
     pub(super) fn poll(&self, script: &str) -> Result<String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
+            let start = Instant::now();
             let (status, output) = self.execute(script)?;
             if status == 0 {
                 return Ok(output);
@@ -64,7 +68,8 @@ impl Guest {
                 "{}: `{script}` still fails after {TIMEOUT:?}:\n{output}",
                 self.name
             );
-            std::thread::sleep(POLL_INTERVAL);
+            // The script competes for the guest's only CPU with what it waits for.
+            std::thread::sleep((start.elapsed() * 3).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
         }
     }
 
@@ -93,13 +98,16 @@ impl Guest {
         })
     }
 
-    /// Syncs the disk, and writes the failed units and the journal of all boots to NAME.journal.
+    /// Syncs the disk, and writes the failed units and the journal of all boots to NAME.journal.gz.
     pub(super) fn save_journal(&self) {
         let saved = self
-            .request("sync; systemctl --failed; journalctl --no-pager --lines 5000", TIMEOUT / 5)
+            .request(
+                "sync; { systemctl --failed; journalctl --lines 5000; } 2>&1 | gzip | base64 -w0",
+                TIMEOUT / 5,
+            )
             .and_then(|response| {
                 let (_, journal) = response.context("the guest does not respond")?;
-                Ok(fs::write(self.machine.file("journal"), journal)?)
+                Ok(fs::write(self.machine.file("journal.gz"), BASE64_STANDARD.decode(journal)?)?)
             });
         if let Err(error) = saved {
             eprintln!("cannot save the journal of {}: {error:#}", self.name);
@@ -107,8 +115,8 @@ impl Guest {
     }
 
     fn execute(&self, script: &str) -> Result<(u8, String)> {
-        self.request(script, TIMEOUT)?
-            .with_context(|| format!("{}: `{script}` did not end within {TIMEOUT:?}", self.name))
+        self.request(script, COMMAND_TIMEOUT)?
+            .with_context(|| format!("{}: `{script}` did not end within {COMMAND_TIMEOUT:?}", self.name))
     }
 
     /// The script's exit status and output, or `None` if the port stays silent for `timeout`.

@@ -35,7 +35,7 @@ pub(super) const FIREWALLD: Host = Host {
     name: "debian13-firewalld",
     suite: "trixie",
     architecture: Architecture::Amd64,
-    packages: &["network-manager", "firewalld", "openssh-server", "wireguard-tools"],
+    packages: &["login", "network-manager", "firewalld", "openssh-server", "wireguard-tools"],
     kernel_arguments: &[],
 };
 
@@ -44,7 +44,7 @@ pub(super) const SELINUX: Host = Host {
     name: "debian13-selinux",
     suite: "trixie",
     architecture: Architecture::Amd64,
-    packages: &["systemd-resolved", "selinux-basics", "selinux-policy-default", "auditd"],
+    packages: &["login", "systemd-resolved", "selinux-basics", "selinux-policy-default", "auditd"],
     // Without a display, the policy makes getty restart for ever.
     kernel_arguments: &[
         "security=selinux",

@@ -1,6 +1,6 @@
 //! A QEMU virtual machine: its disks, its power switch and its network link.
 //!
-//! The network devices of two machines send to each other's Unix socket, so they reach nothing else.
+//! The network devices of two machines are linked by Unix sockets, so they reach nothing else.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::hosts::Host;
+use super::link::Relay;
 use crate::command::output;
 use crate::dist::Architecture;
 
@@ -27,12 +28,16 @@ pub(super) struct Machine {
     image: PathBuf,
     work: PathBuf,
     qemu: Mutex<Option<Child>>,
+    _relay: Relay,
 }
 
 impl Machine {
     /// A machine that is off. Unless `work` has its disks already, it gets a fresh copy of `image`.
     pub(super) fn new(number: u8, host: &'static Host, image: PathBuf, work: &Path) -> Result<Self> {
-        let machine = Self { host, number, image, work: work.to_owned(), qemu: Mutex::default() };
+        let peer = work.join(format!("guest{}.link", 3 - number));
+        let relay = Relay::start(&work.join(format!("guest{number}.relay")), peer)?;
+        let machine =
+            Self { host, number, image, work: work.to_owned(), qemu: Mutex::default(), _relay: relay };
         let modified = |path: PathBuf| fs::metadata(path)?.modified();
         match modified(machine.file("qcow2")) {
             // The disk holds only its differences from the image.
@@ -106,8 +111,7 @@ impl Machine {
             self.host.kernel_arguments.join(" ")
         );
         let link = format!(
-            "dgram,id=link,local.type=unix,local.path={name}.link,remote.type=unix,remote.path=guest{}.link",
-            3 - number
+            "dgram,id=link,local.type=unix,local.path={name}.link,remote.type=unix,remote.path={name}.relay"
         );
         let mut command = Command::new("setpriv");
         command

@@ -3,6 +3,7 @@
 mod guest;
 mod hosts;
 mod image;
+mod link;
 mod machine;
 mod packages;
 mod scenario;
@@ -113,17 +114,24 @@ pub(crate) fn run(root: &Path, args: &VmTestArgs) -> Result<()> {
 
 fn run_scenario(scenario: Scenario, machines: Vec<Machine>, work: &Path, hold: bool) -> Result<()> {
     let guests = machines.into_iter().map(Guest::start).collect::<Result<Vec<_>>>()?;
-    let result = scenario.run(&guests, &work.join("passed-steps"));
-    if let Err(error) = &result {
-        guests.iter().for_each(Guest::save_journal);
+    while let Err(error) = scenario.run(&guests, &work.join("passed-steps")) {
         if hold {
-            let console = guests[0].machine.file("console");
-            eprintln!("{error:#}\nFor a shell: socat -,rawer UNIX:{}", console.display());
-            eprintln!("Press Enter to stop the guests.");
-            std::io::stdin().read_line(&mut String::new())?;
+            eprintln!("{error:#}");
+        }
+        guests.iter().for_each(Guest::save_journal);
+        if !(hold && asks_to_continue(&guests[0])?) {
+            return Err(error);
         }
     }
-    result
+    Ok(())
+}
+
+fn asks_to_continue(guest: &Guest) -> Result<bool> {
+    eprintln!("For a shell: socat -,rawer UNIX:{}", guest.machine.file("console").display());
+    eprintln!("Type `continue` to run the step again, or press Enter to stop the guests.");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "continue")
 }
 
 /// Any emulator on PATH will do: Debian 12's package conflicts with the qemu-utils of its backports.

@@ -76,7 +76,7 @@ pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
             // Docker's container keeps its shim, its network namespace and its veth.
             (
                 "processes",
-                "ps -e -o comm= -o args= | awk '/^(windlass-|wladm|containerd-shim|pause|httpd)/ && !/-namespace moby/'",
+                "ps -e -o comm= -o args= | awk '/^(windlass-|wladm|dns-standby|containerd-shim|pause|httpd)/ && !/-namespace moby/'",
             ),
             (
                 "units",
@@ -84,7 +84,7 @@ pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
             ),
             ("unit files", "find /etc/systemd -name '*windlass*'"),
             ("mounts", "awk '$2 ~ /windlass|kubelet|netns\\// && $2 !~ /^.run.docker/' /proc/mounts"),
-            ("nftables rules", "nft list ruleset | awk 'tolower($0) ~ /windlass/'"),
+            ("nftables rules", "nft list ruleset 2>&1 | awk 'tolower($0) ~ /windlass/'"),
             (
                 "firewalld files",
                 "[ ! -d /etc/firewalld ] || grep -rlE 'windlass|10\\.244\\.' /etc/firewalld --exclude='*.old' || [ $? = 1 ]",

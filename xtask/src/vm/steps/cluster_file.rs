@@ -32,7 +32,10 @@ pub(in crate::vm) fn create(guests: &[Guest]) -> Result<()> {
     println!("{}", apply()?);
     let again = apply()?;
     ensure!(again.contains("Nothing to do"), "a second run printed:\n{again}");
-    Ok(())
+    // Later steps build the example on each host, and only the package has it.
+    guests[1]
+        .run("dpkg-deb --fsys-tarfile /root/dist/*.deb | tar -xC / ./usr/share/windlass/example; sync")
+        .map(drop)
 }
 
 /// Pod traffic passes the module's device, as `wg` reports it.

@@ -41,7 +41,7 @@ pub(in crate::vm) fn reach_docker(guests: &[Guest]) -> Result<()> {
 /// When the kernel reclaims all that it can, a file in another tmpfs is swapped out and a Secret's is not.
 pub(in crate::vm) fn swap(guests: &[Guest]) -> Result<()> {
     guests[0].run(
-        "wlctl create secret generic canary --from-literal=key=canary-$((6*7))-secret
+        "wlctl get secret canary || wlctl create secret generic canary --from-literal=key=canary-$((6*7))-secret
          wlctl patch daemonset client -p '{\"spec\":{\"template\":{\"spec\":{
              \"volumes\":[{\"name\":\"canary\",\"secret\":{\"secretName\":\"canary\"}}],
              \"containers\":[{\"name\":\"client\",\"volumeMounts\":[{\"name\":\"canary\",\"mountPath\":\"/canary\"}]}]}}}}'

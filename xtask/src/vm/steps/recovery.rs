@@ -1,5 +1,7 @@
 //! Rotating the keys, and restoring a backup.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
 
 use super::{WAIT, cluster, example, keeping_containers, wait_until_healthy};
@@ -12,7 +14,7 @@ const MARKERS: &str = "wlctl get configmaps -o name | grep -E '/(before|after)$'
 /// After both rotations the old client certificate and the old token are rejected, and no container has restarted.
 pub(in crate::vm) fn rotate(guests: &[Guest]) -> Result<()> {
     let control = &guests[0];
-    control.run("mkdir /run/old; cp /etc/windlass/pki/admin.{crt,key} /run/old; wlctl create token default >/run/old/token")?;
+    control.run("mkdir -p /run/old; cp /etc/windlass/pki/admin.{crt,key} /run/old; wlctl create token default >/run/old/token")?;
     let is_accepted = |credentials: &str| -> Result<bool> {
         // curl fails, and prints 000, if the TLS handshake is rejected.
         let status = control.run(&format!(
@@ -39,7 +41,9 @@ pub(in crate::vm) fn rotate(guests: &[Guest]) -> Result<()> {
 /// The cluster returns to the state of a backup, while its containers run on.
 pub(in crate::vm) fn restore(guests: &[Guest]) -> Result<()> {
     let control = &guests[0];
+    control.run(&format!("rm -f {BACKUP}; wlctl delete configmap before after --ignore-not-found"))?;
     control.run(&format!("wlctl create configmap before; wladm backup --output {BACKUP}"))?;
+    fs::write(control.machine.file("backup"), control.read(BACKUP)?)?;
     control.run("wlctl delete configmap before; wlctl create configmap after")?;
     keeping_containers(guests, || {
         control.run(&format!("wladm restore {BACKUP} --yes {WAIT}"))?;
@@ -51,7 +55,7 @@ pub(in crate::vm) fn restore(guests: &[Guest]) -> Result<()> {
 /// The control plane gets an empty disk and the backup of [`restore`]. The worker finds it again by itself.
 pub(in crate::vm) fn restore_onto_fresh_host(guests: &[Guest]) -> Result<()> {
     let (control, (fresh, workers)) = (&guests[0], guests.split_at(1));
-    let backup = control.read(BACKUP)?;
+    let backup = fs::read(control.machine.file("backup"))?;
     keeping_containers(workers, || {
         control.machine.replace_disks()?;
         control.machine.power_on()?;
