@@ -3,14 +3,15 @@
 //! Write errors are ignored: a step must reach its health check and rollback after its SSH connection has closed.
 
 use std::io::{IsTerminal, Write, stderr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Args;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// An attempt that takes longer is abandoned for a new one: its peer may be frozen.
+/// An attempt that takes longer is abandoned for a new one: its peer may be frozen. The timeout then doubles, since
+/// the host may only be slow.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The flag of every command that waits for a cluster.
@@ -67,10 +68,15 @@ impl Progress {
 
     /// Shows `text` and polls `attempt` until it succeeds. At the time limit its last error is returned.
     pub async fn until<T>(&mut self, text: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-        let started = Instant::now();
+        let (started, mut attempt_timeout) = (Instant::now(), ATTEMPT_TIMEOUT);
         loop {
             self.show(text);
-            match timeout(ATTEMPT_TIMEOUT, attempt()).await.unwrap_or_else(|_| Err(anyhow!("no response"))) {
+            let remaining = self.limit.saturating_sub(started.elapsed()).max(ATTEMPT_TIMEOUT);
+            let result = timeout(attempt_timeout.min(remaining), attempt()).await.unwrap_or_else(|_| {
+                attempt_timeout *= 2;
+                Err(anyhow!("no response"))
+            });
+            match result {
                 Ok(value) => return Ok(value),
                 Err(error) if started.elapsed() > self.limit => {
                     return Err(error.context(format!("{text}: gave up after {} s", self.limit.as_secs())));
@@ -86,5 +92,26 @@ impl Drop for Progress {
         if self.is_terminal {
             let _ = write!(stderr(), "\r\x1b[K");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_that_is_always_slow_succeeds_and_one_that_hangs_ends_near_the_limit() {
+        let mut progress = Progress::new(Timeout { timeout: 180 });
+        let mut taking = async |seconds| {
+            let attempt = async || {
+                sleep(Duration::from_secs(seconds)).await;
+                Ok(())
+            };
+            progress.until("Waiting", attempt).await
+        };
+        taking(50).await.unwrap();
+        let started = Instant::now();
+        assert!(taking(1000).await.unwrap_err().to_string().contains("gave up after 180 s"));
+        assert!(started.elapsed() < Duration::from_secs(180) + ATTEMPT_TIMEOUT * 2);
     }
 }

@@ -98,9 +98,11 @@ impl<'a> Rollout<'a> {
     async fn ensure_healthy(&self, running: &[Service]) -> Result<()> {
         let started = Instant::now();
         loop {
+            // Before the checks, so that a host on which they outlast the timeout gets a second round.
+            let is_last = started.elapsed() > PREFLIGHT_TIMEOUT;
             let mut problems = checks::control_planes(self.host).await;
             problems.extend(self.problems(running).await);
-            if problems.is_empty() || started.elapsed() > PREFLIGHT_TIMEOUT {
+            if problems.is_empty() || is_last {
                 problems.extend((!problems.is_empty()).then(|| "fix that first, or use --force".to_owned()));
                 return preflight::report(&problems);
             }

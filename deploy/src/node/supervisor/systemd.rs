@@ -102,17 +102,29 @@ pub(super) fn restart(name: &str) -> Result<()> {
 }
 
 pub(super) fn observe() -> Result<Vec<ServiceHealth>> {
-    let observe = |name: &str| {
-        let shown = systemctl(&["show", "--property=ActiveState,SubState,NRestarts", &unit(name)])?;
-        let property = |key: &str| shown.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
-        Ok(ServiceHealth {
-            name: name.to_owned(),
-            state: property("SubState=").to_owned(),
-            is_up: property("ActiveState=") == "active",
-            restarts: property("NRestarts=").parse().unwrap_or(0),
-        })
-    };
-    installed().map(observe).collect()
+    let names: Vec<_> = installed().collect();
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let units: Vec<_> = names.iter().copied().map(unit).collect();
+    let mut arguments = vec!["show", "--property=Id,ActiveState,SubState,NRestarts"];
+    arguments.extend(units.iter().map(String::as_str));
+    let shown = systemctl(&arguments)?;
+    names.into_iter().map(|name| health(name, &shown)).collect()
+}
+
+/// Finds a service in the output of `systemctl show`, which has a paragraph for each unit.
+fn health(name: &str, shown: &str) -> Result<ServiceHealth> {
+    let id = format!("Id={}", unit(name));
+    let own = shown.split("\n\n").find(|paragraph| paragraph.lines().any(|line| line == id));
+    let own = own.with_context(|| format!("systemctl shows no {}", unit(name)))?;
+    let property = |key: &str| own.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+    Ok(ServiceHealth {
+        name: name.to_owned(),
+        state: property("SubState=").to_owned(),
+        is_up: property("ActiveState=") == "active",
+        restarts: property("NRestarts=").parse().unwrap_or(0),
+    })
 }
 
 pub(super) fn services() -> Result<Vec<Service>> {
@@ -215,6 +227,16 @@ mod tests {
         assert_eq!(needed_delay(&crate::node::services::agent(&host)), None);
         host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=0".to_owned()]);
         assert_eq!(needed_delay(&crate::node::services::component(&host, kubelet)), None);
+    }
+
+    #[test]
+    fn each_service_has_the_properties_of_its_own_unit() {
+        let shown = "NRestarts=0\nId=windlass-ingress-controller.service\nActiveState=active\nSubState=running\n\n\
+                     NRestarts=3\nId=windlass-ingress.service\nActiveState=activating\nSubState=auto-restart\n";
+        let found = |name| health(name, shown).ok().map(|one| (one.is_up, one.state, one.restarts));
+        assert_eq!(found("ingress-controller"), Some((true, "running".to_owned(), 0)));
+        assert_eq!(found("ingress"), Some((false, "auto-restart".to_owned(), 3)));
+        assert_eq!(found("store"), None);
     }
 
     #[test]
