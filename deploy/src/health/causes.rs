@@ -16,6 +16,7 @@ pub(super) const SOME_PEERS_UNREACHABLE: &str = "SomeNodesUnreachable";
 /// The text around the names of the unreachable peers in a cause.
 const BEFORE_PEERS: &str = "pods of this node cannot reach the pods of ";
 const AFTER_PEERS: &str = ", although the hosts reach each other";
+const AFTER_WIREGUARD_PEERS: &str = " through WireGuard";
 
 /// A probe that failed.
 #[derive(Clone, Debug)]
@@ -107,7 +108,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
                     "if those hosts are up and `wladm status` there names no other cause, allow UDP port \
                      {WIREGUARD_PORT} between the nodes. Two nodes behind different NATs cannot reach each other"
                 );
-                return Failure::new(reason, format!("{seen} through WireGuard"), remedy);
+                return Failure::new(reason, format!("{seen}{AFTER_WIREGUARD_PEERS}"), remedy);
             }
             let remedy = if *path == Path::Vxlan {
                 "allow UDP port 8472 (VXLAN) between the nodes, in their firewalls and in the network"
@@ -115,7 +116,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
             } else {
                 format!(
                     "let the network between the nodes carry {range} (in a cloud, turn off its check of source \
-                     addresses), or set `extraFlags: {{proxy: [--pod-network=vxlan]}}` with `wladm config apply`"
+                     addresses), or set `podNetwork: vxlan` with `wladm config apply`"
                 )
             };
             let remedy = format!("if `wladm status` there names no other cause, {remedy}");
@@ -136,7 +137,9 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
 
 /// The peers that a message of [`explain`] names as unreachable.
 pub(super) fn unreachable_peers(message: &str) -> Vec<&str> {
-    let names = message.strip_prefix(BEFORE_PEERS).and_then(|rest| rest.split_once(AFTER_PEERS));
+    let names = message
+        .strip_prefix(BEFORE_PEERS)
+        .and_then(|rest| rest.split_once(AFTER_PEERS).or_else(|| rest.split_once(AFTER_WIREGUARD_PEERS)));
     names.map(|(names, _)| names.split(", ").collect()).unwrap_or_default()
 }
 
@@ -178,7 +181,7 @@ mod tests {
             (Symptom::Forwarding, &off, "ForwardingDisabled", "net.ipv4.ip_forward=1"),
             (Symptom::Forwarding, &clean, "PodTrafficDropped", "nft list ruleset"),
             // A policy of DROP that lets pods through is not the cause.
-            (peers(false, Path::Direct), &docker, "NodesUnreachable", "--pod-network=vxlan"),
+            (peers(false, Path::Direct), &docker, "NodesUnreachable", "podNetwork: vxlan"),
             (peers(true, Path::Wireguard), &clean, "SomeNodesUnreachable", "different NATs"),
             (peers(true, Path::Vxlan), &clean, "SomeNodesUnreachable", "UDP port 8472"),
             (peers(false, Path::Vxlan), &unready, "ProxyNotReady", "dns failed: in use"),
@@ -191,6 +194,10 @@ mod tests {
             let failure = explain(&symptom, facts);
             assert_eq!(failure.reason, reason, "{symptom:?}");
             assert!(failure.to_string().contains(text), "{failure}");
+            assert_eq!(
+                unreachable_peers(&failure.to_string()) == ["w1"],
+                reason.ends_with("NodesUnreachable")
+            );
         }
     }
 }

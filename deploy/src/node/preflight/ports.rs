@@ -133,7 +133,7 @@ fn unreachable(results: &[(SocketAddr, io::Result<()>)]) -> Findings {
     } else if failed.len() == results.len() {
         Findings::from(vec![format!(
             "this host reaches no control plane at its recorded address, {list}: open that port in the firewalls on \
-             the way. NAT between nodes is not supported: join through a network or VPN that routes to those addresses"
+             the way. A control plane cannot be behind NAT: join through a network or VPN that routes to those addresses"
         )])
     } else {
         let warning =
