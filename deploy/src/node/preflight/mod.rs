@@ -1,6 +1,7 @@
 //! Preflight checks: what would keep a host from becoming a node, found before anything is changed.
 
 mod cni;
+mod filesystems;
 mod ports;
 mod trials;
 
@@ -76,6 +77,7 @@ pub fn check(host: &Host) -> Result<Problems> {
 pub(crate) fn examine(host: &Host) -> Result<Findings> {
     let mut problems =
         [packages(host), binaries(host), kernel(host), selinux::problems(), addresses(host)?].concat();
+    problems.extend(runtime::validate(host).err().map(|error| format!("{error:#}")));
     if !network::is_dns_name(&host.machine.name) {
         problems
             .push(format!("{:?} cannot be a node's name: give a DNS name with --name", host.machine.name));
@@ -86,7 +88,9 @@ pub(crate) fn examine(host: &Host) -> Result<Findings> {
     let has_proxy = host.cluster.config.has(BuiltIn::Proxy) && is_in_path("nft");
     let proxy = if has_proxy { trials::proxy(host) } else { Findings::default() };
     let findings = Findings { problems, warnings: ports::closed(host).into_iter().collect() };
-    Ok([findings, proxy, ports::in_use(host), cni::examine(host)].into_iter().collect())
+    Ok([findings, proxy, ports::in_use(host), cni::examine(host), filesystems::examine(host)]
+        .into_iter()
+        .collect())
 }
 
 /// Whether the components' binaries exist and accept the flags that come from the configuration.

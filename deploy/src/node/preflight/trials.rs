@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use nix::mount::{MsFlags, mount, umount};
 use nix::sched::{CloneFlags, unshare};
 
-use super::Findings;
+use super::{Findings, filesystems};
 use crate::config::Component;
 use crate::network::endpoint::on_thread;
 use crate::node::Host;
@@ -18,7 +18,7 @@ use crate::text::comma_separated;
 
 /// Mounts an overlay on the filesystem where containerd will keep its snapshots.
 pub(super) fn overlay(host: &Host) -> Option<String> {
-    let root = Path::new(Containerd::of(host)?.root);
+    let root = filesystems::resolve(host, Containerd::of(host)?.root);
     let snapshotter = host.containerd().snapshotter;
     if snapshotter.is_some_and(|name| name != "overlayfs") {
         return None;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::gvisor;
 use crate::command;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::Version;
@@ -16,7 +17,7 @@ use crate::node::supervisor::SERVICE_PATH;
 pub(crate) const KNOWN_RUNTIMES: [(&str, &str, Option<&str>); 3] = [
     ("crun", "crun", None),
     ("nvidia", "nvidia-container-runtime", None),
-    ("runsc", "containerd-shim-runsc-v1", Some("io.containerd.runsc.v1")),
+    ("runsc", "containerd-shim-runsc-v1", Some(gvisor::SHIM)),
 ];
 /// Where NVIDIA's GPU Operator installs the container toolkit.
 const NVIDIA_TOOLKIT: &str = "/usr/local/nvidia/toolkit";
@@ -30,6 +31,7 @@ pub(super) struct Installed {
     /// Those of [`KNOWN_RUNTIMES`] that the host has.
     pub runtimes: BTreeMap<String, Handler>,
     pub may_protect_processes: bool,
+    pub has_cgroup_v2: bool,
     pub has_selinux: bool,
     pub has_container_policy: bool,
     /// Whether the host has a binary, by path or name.
@@ -45,6 +47,7 @@ impl Installed {
             containerd,
             runtimes: runtimes(),
             may_protect_processes: may_protect_processes(),
+            has_cgroup_v2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             has_selinux: selinux::is_enabled(),
             has_container_policy: selinux::has_container_policy(),
             has_binary: |binary| find(binary).is_some(),

@@ -6,6 +6,7 @@ pub(crate) mod installed;
 pub(crate) mod plugins;
 
 mod edits;
+mod gvisor;
 mod plan;
 mod registries;
 mod write;
@@ -23,8 +24,8 @@ use proto::cri::{
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use self::cni::plugin_directory as cni_directory;
-pub(super) use self::write::write_files;
 pub(crate) use self::write::{is_current, read_config, refresh, restore_config, usable_handlers};
+pub(super) use self::write::{validate, write_files};
 use super::supervisor::Supervisor;
 use super::{Host, services};
 use crate::files;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::installed::Installed;
 use super::registries::Login;
-use super::{Containerd, PAUSE_IMAGE, SEPARATE_DEFAULTS, cni, registries};
+use super::{Containerd, PAUSE_IMAGE, SEPARATE_DEFAULTS, cni, gvisor, registries};
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, IMAGES, RUNC_SHIM, RUNTIME, RUNTIMES};
 use crate::node::Host;
 use crate::node::supervisor::Supervisor;
@@ -56,7 +56,7 @@ pub(super) fn plan(
             handler.add_to(name, &mut settings);
         }
     }
-    if installed.version >= (2, 1) && has_other_snapshotter(&given) {
+    if installed.version >= (2, 1) && snapshotters(&given).any(|name| name != "overlayfs") {
         // Its default, the transfer service, unpacks only for overlayfs, and every pull would fail.
         settings.set(&format!("{IMAGES}/use_local_image_pull"), true);
     }
@@ -68,8 +68,14 @@ pub(super) fn plan(
     let (mut usable_handlers, mut notes) = (BTreeSet::new(), Vec::new());
     for name in handlers(&settings) {
         // The kubelet has one cgroup driver for all pods.
-        if settings.get(&format!("{RUNTIMES}/{name}/runtime_type")).is_some_and(|shim| shim == RUNC_SHIM) {
-            settings.set(&format!("{RUNTIMES}/{name}/options/SystemdCgroup"), has_systemd(host));
+        match settings.get(&format!("{RUNTIMES}/{name}/runtime_type")).and_then(Value::as_str) {
+            Some(RUNC_SHIM) => {
+                settings.set(&format!("{RUNTIMES}/{name}/options/SystemdCgroup"), has_systemd(host))
+            }
+            Some(gvisor::SHIM) if has_systemd(host) => {
+                notes.extend(gvisor::use_systemd(&mut settings, &name, installed.has_cgroup_v2));
+            }
+            _ => {}
         }
         match binaries(&settings, &name).into_iter().find(|binary| !(installed.has_binary)(binary)) {
             _ if name == "runc" => {}
@@ -159,10 +165,10 @@ fn required(host: &Host, containerd: Containerd) -> Toml {
     settings
 }
 
-/// Whether containerd or one of its handlers has another snapshotter than overlayfs.
-fn has_other_snapshotter(settings: &Toml) -> bool {
-    let mut named = settings.0.iter().filter(|(key, _)| key.last().is_some_and(|name| name == "snapshotter"));
-    named.any(|(_, name)| name != "" && name != "overlayfs")
+/// The snapshotters that `settings` name for containerd or one of its handlers.
+pub(super) fn snapshotters(settings: &Toml) -> impl Iterator<Item = &str> {
+    let named = settings.0.iter().filter(|(key, _)| key.last().is_some_and(|name| name == "snapshotter"));
+    named.filter_map(|(_, name)| name.as_str()).filter(|name| !name.is_empty())
 }
 
 fn has_systemd(host: &Host) -> bool {

@@ -36,6 +36,7 @@ impl Fixture {
             version,
             runtimes: Default::default(),
             may_protect_processes: true,
+            has_cgroup_v2: true,
             has_selinux: false,
             has_container_policy: false,
             has_binary: |binary| !binary.contains("missing"),
@@ -425,4 +426,44 @@ fn image_names_are_completed_as_the_runtime_does() {
     ] {
         assert_eq!(images::qualified(name), expected);
     }
+}
+
+#[test]
+fn validation_rejects_what_would_stop_containerd_and_writes_nothing() {
+    let proxied =
+        "{snapshotter: stargz, settings: 'proxy_plugins.stargz = {type = \"snapshot\", address = \"/s\"}'}";
+    for (section, error) in [
+        ("{defaultRuntime: nvidia}", Some("the default runtime nvidia is not installed")),
+        ("{settings: 'oom_score = \"x\"'}", Some("config dump")),
+        ("{snapshotter: overlay}", Some("no snapshotter overlay")),
+        ("{snapshotter: native}", None),
+        (proxied, None),
+    ] {
+        for fixture in Fixture::real(&format!("containerd: {section}")) {
+            let result = write::checked_plan(&fixture.host, Containerd::HOST, &fixture.installed).map(drop);
+            match (result.map_err(|error| format!("{error:#}")), error) {
+                (Err(found), Some(expected)) => assert!(found.contains(expected), "{found}"),
+                (result, _) => assert!(result.is_ok() && error.is_none(), "{section}: {result:?}"),
+            }
+            assert!(!fixture.host.path("/etc").exists());
+        }
+    }
+}
+
+#[test]
+fn gvisor_gets_the_kubelets_cgroup_driver_from_a_file_that_keeps_its_edits() {
+    let config = "containerd: {runtimes: {
+        runsc: {type: io.containerd.runsc.v1}, own: {type: io.containerd.runsc.v1, options: {ConfigPath: /own.toml}}}}";
+    let (mut fixture, path) = (Fixture::new((1, 6), config), "/etc/windlass/runsc.toml");
+    assert_eq!(fixture.write().unwrap(), "");
+    assert_eq!(fixture.setting(CRI, "containerd/runtimes/runsc/options/ConfigPath"), path);
+    assert_eq!(fixture.setting(CRI, "containerd/runtimes/own/options/ConfigPath"), "/own.toml");
+    assert!(fixture.read(path).contains("systemd-cgroup = \"true\""));
+    fixture.put(path, "# edited");
+    fixture.write().unwrap();
+    assert_eq!(fixture.read(path), "# edited");
+
+    fixture.installed.has_cgroup_v2 = false;
+    assert!(fixture.write().unwrap().contains("runsc needs cgroup v2"));
+    assert_eq!(fixture.setting(CRI, "containerd/runtimes/runsc/options/ConfigPath"), Value::Null);
 }

@@ -3,27 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::installed::Installed;
 use super::plan::{self, Plan};
-use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, registries};
+use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, gvisor, registries};
 use crate::cluster::record::Cluster;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, Version};
 use crate::format::Format;
 use crate::node::Host;
 use crate::text::{comma_separated, hex};
-use crate::toml::{Toml, dotted};
+use crate::toml::{Toml, dotted, key};
 use crate::{command, files, image};
 
 const FORMAT: Format = Format { name: "containerd record", version: 1 };
 const RECORD: &str = "/etc/windlass/containerd.json";
-/// Where containerd checks a configuration before it is put in force.
-const CANDIDATE: &str = "/etc/windlass/containerd.toml.new";
+/// The snapshotters that come with containerd. `config dump` omits some.
+const SNAPSHOTTERS: [&str; 8] =
+    ["aufs", "blockfile", "btrfs", "devmapper", "erofs", "native", "overlayfs", "zfs"];
 const HEADER: &str = "# Written by wladm. Put this host's own settings in /etc/windlass/containerd.d/NAME.toml, and run\n\
                       # `wladm config apply`.\n";
 /// What `nvidia-ctk runtime configure` writes by default, for the system's containerd.
@@ -48,6 +49,12 @@ pub(in crate::node) fn write_files(host: &Host) -> Result<Vec<String>> {
     fs::create_dir_all(archive.parent().context("the archive is in a directory")?)?;
     image::pause::write(&archive, PAUSE_IMAGE)?;
     write_config(host, containerd, &Installed::detect()?)
+}
+
+/// Fails if [`write_files`] would reject the settings. It changes nothing.
+pub(in crate::node) fn validate(host: &Host) -> Result<()> {
+    let Some(containerd) = Containerd::of(host) else { return Ok(()) };
+    checked_plan(host, containerd, &Installed::detect()?).map(drop).context("cannot configure containerd")
 }
 
 /// Whether the configuration was written for the installed containerd and runtimes.
@@ -109,19 +116,13 @@ pub(super) fn write_config(
         let earlier = plan::of_earlier_release(&applied, containerd, installed);
         notes = edits::keep(host, containerd, &present, written.as_ref(), &earlier)?;
     }
-    let planned = || {
-        let drop_ins = edits::read_drop_ins(host)?;
-        let mut plan = plan::plan(host, containerd, installed, &drop_ins)?;
-        plan.notes.extend(edits::exposed_passwords(host, &drop_ins));
-        let settings = schema::for_version(plan.settings.clone(), installed.version);
-        let unknown = check(host, installed, &plan, &settings)?;
-        anyhow::Ok((plan, settings, unknown))
-    };
     let context = ["cannot configure containerd".to_owned()].into_iter().chain(notes.clone());
-    let (plan, settings, unknown) = planned().context(context.collect::<Vec<_>>().join("\n"))?;
-    notes.extend(plan.notes.iter().cloned().chain(unknown).chain(misdirected_nvidia_default(host, &plan)));
+    let (plan, settings) =
+        checked_plan(host, containerd, installed).context(context.collect::<Vec<_>>().join("\n"))?;
+    notes.extend(plan.notes.iter().cloned().chain(misdirected_nvidia_default(host, &plan)));
 
     cni::prepare(host)?;
+    gvisor::write(host, &settings)?;
     notes.extend(registries::write(host, containerd, installed.version, &applied.cluster.config.registries)?);
     let body = format!("{HEADER}{settings}");
     let text = format!("# {}\n{body}", checksum(&body));
@@ -144,19 +145,41 @@ impl Record {
     }
 }
 
+/// The plan, and its settings in the format of the installed containerd, which has accepted them.
+pub(super) fn checked_plan(
+    host: &Host,
+    containerd: Containerd,
+    installed: &Installed,
+) -> Result<(Plan, Toml)> {
+    let drop_ins = edits::read_drop_ins(host)?;
+    let mut plan = plan::plan(host, containerd, installed, &drop_ins)?;
+    plan.notes.extend(edits::exposed_passwords(host, &drop_ins));
+    let settings = schema::for_version(plan.settings.clone(), installed.version);
+    plan.notes.extend(check(installed, &plan, &settings)?);
+    Ok((plan, settings))
+}
+
 /// Has containerd read the settings if the user gave any. Returns a note on those that it does not know.
-fn check(host: &Host, installed: &Installed, plan: &Plan, settings: &Toml) -> Result<Option<String>> {
+fn check(installed: &Installed, plan: &Plan, settings: &Toml) -> Result<Option<String>> {
     let Some(binary) = installed.containerd.as_ref().filter(|_| !plan.given.0.is_empty()) else {
         return Ok(None);
     };
-    let candidate = host.path(CANDIDATE);
-    files::write_secret(&candidate, settings.to_string())?;
+    let candidate = tempfile::Builder::new().suffix(".toml").tempfile_in("/run")?.into_temp_path();
+    fs::write(&candidate, settings.to_string())?;
     let dump = command::run(
         &binary.to_string_lossy(),
         &["--config", &candidate.to_string_lossy(), "config", "dump"],
     );
-    files::remove(&candidate)?;
     let known = edits::parse(&dump?).context("the output of `containerd config dump`")?;
+    for name in plan::snapshotters(&plan.given).filter(|name| !SNAPSHOTTERS.contains(name)) {
+        let tables = ["proxy_plugins/", "plugins/io.containerd.snapshotter.v1."]
+            .map(|table| key(&format!("{table}{name}")));
+        ensure!(
+            known.0.keys().any(|path| tables.iter().any(|table| path.starts_with(table))),
+            "there is no snapshotter {name}: choose one of {}, or add it to proxy_plugins",
+            SNAPSHOTTERS.join(", ")
+        );
+    }
     // A dump omits some empty values.
     let is_empty = |value: &Value| [json!(""), json!(0), json!(false), json!([])].contains(value);
     let unknown = plan.given.0.iter().filter(|(key, value)| !known.0.contains_key(*key) && !is_empty(value));
