@@ -10,6 +10,7 @@ mod disruptive {
     mod federation;
     mod health;
     mod lifetime;
+    mod members;
     mod recovery;
     mod runtime;
     mod setup;
@@ -43,4 +44,11 @@ fn example_image(directory: &Path) -> Result<String> {
     let arguments = ["image", "build", &source, "--tag", "example/web:1", "--output", &archive];
     ensure!(Command::new(binary("wladm")).args(arguments).status()?.success(), "cannot build the image");
     Ok(archive)
+}
+
+/// Replaces the last byte of a host's address, as a DHCP client would.
+fn renumber(lab: &Lab, host: &str, network: &str, old: u8, new: u8) -> Result<()> {
+    lab.wladm(&format!("exec {host} -- ip address del {network}.{old}/24 dev eth0"))?;
+    lab.wladm(&format!("exec {host} -- ip address add {network}.{new}/24 dev eth0"))?;
+    lab.wladm(&format!("exec {host} -- ip route replace default via {network}.1")).map(drop)
 }

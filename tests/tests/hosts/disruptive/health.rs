@@ -45,6 +45,9 @@ fn a_forward_chain_that_drops_is_named_everywhere(lab: &Lab, join: &str) -> Resu
     lab.wladm_on("worker1", &format!("{join} --skip-checks"))?;
     wait_for_condition(lab, "FirewallDropsPodTraffic")?;
     rejected(lab.wladm_on("cp1", "status"), &["on worker1: ", remedy])?;
+    let metrics = lab.wladm("exec worker1 -- curl -fsS http://127.0.0.1:10243/metrics")?;
+    let is_failing = |line: &str| line.starts_with("windlass_health_check_failing{") && line.ends_with(" 1");
+    ensure!(metrics.lines().any(is_failing), "{metrics}");
     eventually("the event", || {
         ensure!(
             lab.kubectl("get events -o jsonpath={.items[*].reason}")?.contains("FirewallDropsPodTraffic")

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use windlass_tests::lab::{Lab, eventually, expect};
 
-use crate::{config, join_command, rejected};
+use crate::{config, join_command, rejected, renumber};
 
 const NETWORK: &str = "10.240.0";
 
@@ -29,7 +29,7 @@ fn a_cluster_recovers_from_new_addresses_and_an_exceeded_quota() -> Result<()> {
 }
 
 fn a_worker_moves_once_that_is_allowed(lab: &Lab) -> Result<()> {
-    renumber(lab, "worker1", 21, 78)?;
+    renumber(lab, "worker1", NETWORK, 21, 78)?;
     let allow = format!("address allow worker1 {NETWORK}.78");
     rejected(lab.wladm_on("worker1", "address change"), &["Denied", &allow])?;
     rejected(lab.wladm_on("worker1", "status"), &[&allow])?;
@@ -46,7 +46,7 @@ fn a_worker_moves_once_that_is_allowed(lab: &Lab) -> Result<()> {
 
 fn the_only_control_plane_moves(lab: &Lab) -> Result<()> {
     lab.kubectl("create configmap kept")?;
-    renumber(lab, "cp1", 11, 77)?;
+    renumber(lab, "cp1", NETWORK, 11, 77)?;
     rejected(lab.wladm_on("cp1", &format!("init --address {NETWORK}.77")), &["wladm address change"])?;
     lab.wladm_on("cp1", "address change")?;
     ensure!(lab.wladm_on("cp1", "address change")?.contains("already has"), "a second run changed the host");
@@ -88,13 +88,6 @@ fn quota(directory: &Path, bytes: u64, more: &str) -> Result<String> {
 
 fn use_cp1(lab: &Lab) -> Result<()> {
     lab.set_kubeconfig(&lab.wladm_on("cp1", "kubeconfig admin --group system:masters")?)
-}
-
-/// Replaces the last byte of a host's address, as a DHCP client would.
-fn renumber(lab: &Lab, host: &str, old: u8, new: u8) -> Result<()> {
-    lab.wladm(&format!("exec {host} -- ip address del {NETWORK}.{old}/24 dev eth0"))?;
-    lab.wladm(&format!("exec {host} -- ip address add {NETWORK}.{new}/24 dev eth0"))?;
-    lab.wladm(&format!("exec {host} -- ip route replace default via {NETWORK}.1")).map(drop)
 }
 
 /// Fails unless the API server reaches the kubelet at the Node's address, and accepts its certificate.

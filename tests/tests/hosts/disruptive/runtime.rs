@@ -6,19 +6,29 @@ use windlass_tests::lab::{Lab, eventually, expect};
 use crate::{config, example_image, rejected};
 
 const LEFTOVER: &str = r#"{"cniVersion": "0.3.1", "name": "other", "plugins": [{"type": "absent"}]}"#;
-/// A second interface with a routing table of its own, on which a registry and an HTTP proxy listen.
+/// A second interface with a routing table of its own, on which an HTTP proxy and a registry listen. The registry's
+/// second port requires a client certificate.
 const SIDE_NETWORK: &str = r#"
 ip link add side type veth peer side-peer; ip link set side-peer up; ip link set side up
 ip address add 198.51.100.1/24 dev side
 ip route add default via 198.51.100.254 table 100; ip rule add from 198.51.100.1 table 100
 cd /var/lib
-echo '{version: 0.1, storage: {inmemory: {}}, http: {addr: "198.51.100.1:5000"}}' >registry.yaml
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=registry \
+    -addext subjectAltName=IP:198.51.100.1 -keyout tls.key -out tls.crt
+registry='version: 0.1, storage: {filesystem: {rootdirectory: /var/lib/registry}}'
+echo "{$registry, http: {addr: '198.51.100.1:5000'}}" >registry.yaml
+echo "{$registry, http: {addr: '198.51.100.1:5001', tls: {certificate: tls.crt, key: tls.key, clientcas: [tls.crt]}}}" >tls.yaml
 printf 'Listen 198.51.100.1\nPort 3128\nBasicAuth user secret\nLogFile "/var/lib/proxy.log"\n' >proxy.conf
 setsid -f docker-registry serve registry.yaml >/dev/null 2>&1
+setsid -f docker-registry serve tls.yaml >/dev/null 2>&1
 setsid -f tinyproxy -d -c proxy.conf >/dev/null 2>&1
 "#;
 const BEHIND_PROXY: &str = "proxy: {http: 'http://user:secret@198.51.100.1:3128'}
-registries: {registry.invalid: {mirrors: ['http://198.51.100.1:5000']}}";
+registries:
+  registry.invalid: {mirrors: ['http://198.51.100.1:5000']}
+  secure.invalid: {mirrors: ['https://198.51.100.1:5001/v2/project']}
+  '198.51.100.1:5000': {plainHTTP: true}
+  '198.51.100.1:5001': {caFile: /var/lib/tls.crt, certFile: /var/lib/tls.crt, keyFile: /var/lib/tls.key}";
 
 #[test]
 fn containerd_follows_its_host() -> Result<()> {
@@ -52,10 +62,12 @@ fn containerd_follows_its_host() -> Result<()> {
     rejected(lab.wladm_on("cp1", "image remove example/web:1"), &["default/before"])?;
 
     let push = "ctr --address /run/windlass/containerd/containerd.sock -n k8s.io images push --plain-http \
-                198.51.100.1:5000/web:1 docker.io/example/web:1";
+                198.51.100.1:5000/project/web:1 docker.io/example/web:1";
     eventually("the registry", || shell(push))?;
-    runs("pulled", "registry.invalid/web:1", "")?;
-    shell("grep http://198.51.100.1:5000/v2/web/manifests/ /var/lib/proxy.log")?;
+    runs("pulled", "registry.invalid/project/web:1", "")?;
+    shell("grep http://198.51.100.1:5000/v2/project/web/manifests/ /var/lib/proxy.log")?;
+    runs("below-a-path", "secure.invalid/web:1", "")?;
+    runs("plain", "198.51.100.1:5000/project/web:1", "")?;
 
     shell("printf '[debug]\\nlevel = \"warn\"\\n' >>/etc/windlass/containerd.toml")?;
     lab.wladm_on("cp1", "config apply")?;
