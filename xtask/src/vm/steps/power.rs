@@ -18,7 +18,7 @@ for client in 1 2 3 4; do
 done
 wait
 "#;
-const ACKNOWLEDGED: &str = r#"grep -ohE '"name":"write-[a-z0-9]+"' /run/writers/*.json | cut -d'"' -f4"#;
+const ACKNOWLEDGED: &str = r#"grep -ohE '"name": ?"write-[a-z0-9]+"' /run/writers/*.json | cut -d'"' -f4"#;
 
 /// Reboots both guests: the worker first, while the API server is still there to record how its pods ended.
 pub(in crate::vm) fn reboot(guests: &[Guest]) -> Result<()> {
