@@ -48,7 +48,7 @@ pub(in crate::vm) fn reboot(guests: &[Guest]) -> Result<()> {
 
 /// Cuts the power of all hosts. What wladm had reported as done is on their disks, so they come back by themselves.
 pub(in crate::vm) fn cut(guests: &[Guest]) -> Result<()> {
-    cut_during(guests, || Ok(()))?;
+    cut_and_boot(guests)?;
     wait_until_healthy(guests)
 }
 
@@ -63,10 +63,9 @@ pub(in crate::vm) fn cut_under_writes(guests: &[Guest]) -> Result<()> {
     }
     worker.write("/run/writers/run", WRITERS.as_bytes())?;
     worker.run("systemd-run --quiet --unit writers bash /run/writers/run")?;
-    cut_during(&guests[..1], || {
-        worker.poll(&format!("test $({ACKNOWLEDGED} | wc -l) -ge {MIN_WRITES}"))?;
-        worker.run("systemctl is-active writers").map(drop)
-    })?;
+    worker.poll(&format!("test $({ACKNOWLEDGED} | wc -l) -ge {MIN_WRITES}"))?;
+    worker.run("systemctl is-active writers")?;
+    cut_and_boot(&guests[..1])?;
     worker.poll("! systemctl is-active writers")?;
 
     let acknowledged = worker.run(ACKNOWLEDGED)?;
@@ -78,12 +77,11 @@ pub(in crate::vm) fn cut_under_writes(guests: &[Guest]) -> Result<()> {
     Ok(())
 }
 
-/// Cuts the power as soon as `work` returns, boots again, and checks that the page cache was really lost.
-fn cut_during(guests: &[Guest], work: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Cuts the power, boots again, and checks that the page cache was really lost.
+fn cut_and_boot(guests: &[Guest]) -> Result<()> {
     guests
         .iter()
         .try_for_each(|guest| guest.run("echo cached >$(mktemp /root/unsynced.XXXXXX)").map(drop))?;
-    work()?;
     guests.iter().try_for_each(|guest| guest.machine.power_off())?;
     guests.iter().try_for_each(|guest| guest.machine.power_on())?;
     guests.iter().try_for_each(|guest| {
