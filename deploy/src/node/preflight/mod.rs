@@ -77,7 +77,6 @@ pub fn check(host: &Host) -> Result<Problems> {
 pub(crate) fn examine(host: &Host) -> Result<Findings> {
     let mut problems =
         [packages(host), binaries(host), kernel(host), selinux::problems(), addresses(host)?].concat();
-    problems.extend(runtime::validate(host).err().map(|error| format!("{error:#}")));
     if !network::is_dns_name(&host.machine.name) {
         problems
             .push(format!("{:?} cannot be a node's name: give a DNS name with --name", host.machine.name));
@@ -88,9 +87,29 @@ pub(crate) fn examine(host: &Host) -> Result<Findings> {
     let has_proxy = host.cluster.config.has(BuiltIn::Proxy) && is_in_path("nft");
     let proxy = if has_proxy { trials::proxy(host) } else { Findings::default() };
     let findings = Findings { problems, warnings: ports::closed(host).into_iter().collect() };
-    Ok([findings, proxy, ports::in_use(host), cni::examine(host), filesystems::examine(host)]
-        .into_iter()
-        .collect())
+    Ok([
+        findings,
+        proxy,
+        ports::in_use(host),
+        cni::examine(host),
+        containerd(host),
+        filesystems::examine(host),
+    ]
+    .into_iter()
+    .collect())
+}
+
+/// A join token cannot read `containerd.settings`, which may define the snapshotter or the default runtime.
+fn containerd(host: &Host) -> Findings {
+    match runtime::validate(host) {
+        Ok(()) => Findings::default(),
+        Err(error) if host.joined => {
+            let warning =
+                format!("{error:#}. Ignore this if the cluster's containerd.settings provide for it");
+            Findings { problems: Vec::new(), warnings: vec![warning] }
+        }
+        Err(error) => vec![format!("{error:#}")].into(),
+    }
 }
 
 /// Whether the components' binaries exist and accept the flags that come from the configuration.

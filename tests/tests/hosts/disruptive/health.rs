@@ -11,10 +11,13 @@ fn a_node_whose_pods_are_cut_off_is_not_healthy() -> Result<()> {
     let guard = Lab::empty("health", "--workers 1 --isolated --subnet 10.226.0.0/24")?;
     let lab = &guard.lab;
     lab.wladm_on("cp1", "preflight")?;
+    rejected(lab.wladm_on("cp1", "init --snapshotter stargz"), &["no snapshotter stargz"])?;
     lab.wladm("exec cp1 -- test ! -e /etc/windlass/host.json")?;
     lab.wladm_on("cp1", "init")?;
     lab.set_kubeconfig(&lab.wladm_on("cp1", "kubeconfig admin --group system:masters")?)?;
     let join = join_command(lab, "cp1", "")?;
+    // The settings that a token cannot read may define it.
+    lab.wladm_on("worker1", &format!("{} --snapshotter stargz", join.replacen("join", "preflight", 1)))?;
     lab.wladm_on("worker1", &join)?;
     let status = lab.wladm_on("worker1", "status")?;
     ensure!(status.matches("passed").count() == 4 && status.contains("to 1 other"), "{status}");
