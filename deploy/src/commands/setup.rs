@@ -81,7 +81,7 @@ impl HostArgs {
     }
 
     /// The preflight checks, and whether a directory lets the copies of the binaries be executed.
-    pub(super) fn examine(&self, host: &Host) -> Result<Findings> {
+    pub(crate) fn examine(&self, host: &Host) -> Result<Findings> {
         let error = release::directory().err().filter(|_| self.copies_binaries(host));
         let problems = Vec::from_iter(error.map(|error| format!("{error:#}")));
         Ok(Findings::from_iter([

@@ -20,6 +20,11 @@ const DIRECTORIES: [(&str, u32, bool); 4] = [
     ("backups", 0o700, false),
 ];
 
+/// Whether a path relative to [`DEFAULT`] is in one of the linked directories.
+pub(super) fn is_linked(path: &Path) -> bool {
+    DIRECTORIES.iter().any(|(name, ..)| path.starts_with(name))
+}
+
 /// What keeps a new host from using its data directory.
 pub(crate) fn problems(host: &Host) -> Problems {
     let mut problems = Vec::new();

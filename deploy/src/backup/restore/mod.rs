@@ -131,14 +131,16 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
     let revision = binary.verify(&archive)?.revision;
 
     progress.show("Checking this host");
-    let mut problems = if present.is_some() { preflight::binaries(&host) } else { preflight::check(&host)? };
+    let findings =
+        if present.is_some() { preflight::binaries(&host).into() } else { args.host.examine(&host)? };
+    let mut problems = Vec::new();
     if Timestamp::now().duration_until(created) > MAX_CLOCK_SKEW {
         problems.push(format!("this host's clock is before the archive's date, {created:.0}: set the clock"));
     }
     let known = present.iter().flat_map(|present| &present.cluster.control_planes);
     let former: Vec<_> = cluster.control_planes.iter().chain(known).cloned().collect();
     problems.extend(still_running(&host, &former).await);
-    preflight::report(&problems)?;
+    preflight::Findings::from_iter([findings, problems.into()]).report(progress)?;
 
     let journal = match Journal::find(&host)?.filter(|_| present.is_some()) {
         Some(journal) if journal.sum == archive.sum => journal,

@@ -1,19 +1,29 @@
-//! Where containers and volumes will be stored, and whether their files can be executed there.
+//! Where containers and volumes will be stored, and whether those filesystems suit them.
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, ensure};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::Findings;
-use crate::node::runtime::Containerd;
-use crate::node::{Host, data_links};
+use crate::node::{Host, data_links, runtime};
+
+/// The snapshotters that work only on the filesystem of their name.
+const OWN_FILESYSTEMS: [(&str, FsType); 2] = [("btrfs", BTRFS_SUPER_MAGIC), ("zfs", FsType(0x2fc1_2fc1))];
 
 /// Where `path` will be once the links of `--data-dir` exist.
 pub(super) fn resolve(host: &Host, path: &str) -> PathBuf {
     match (&host.settings.data_dir, Path::new(path).strip_prefix(data_links::DEFAULT)) {
-        (Some(directory), Ok(rest)) => directory.join(rest),
+        (Some(directory), Ok(rest)) if data_links::is_linked(rest) => directory.join(rest),
         _ => path.into(),
     }
+}
+
+/// Where to mount a filesystem for a snapshotter: at containerd's root, so that `wladm reset` empties it, unless the
+/// snapshotter has a `root_path`.
+pub(super) fn mount_point(root: &Path) -> &Path {
+    root.ancestors().find(|directory| directory.ends_with("containerd")).unwrap_or(root)
 }
 
 pub(super) fn examine(host: &Host) -> Findings {
@@ -21,6 +31,21 @@ pub(super) fn examine(host: &Host) -> Findings {
         let mount = path.ancestors().find_map(|directory| statvfs(directory).ok());
         mount.is_some_and(|mount| mount.flags().contains(FsFlags::ST_NOEXEC))
     })
+}
+
+/// containerd skips a snapshotter on another filesystem than its own, and then serves no CRI.
+pub(super) fn ensure_snapshotters_fit(host: &Host) -> Result<()> {
+    let roots = runtime::snapshotters::roots(host);
+    for (name, needed) in OWN_FILESYSTEMS {
+        let Some(root) = roots.get(name).map(|root| resolve(host, root)) else { continue };
+        let mount = root.ancestors().find_map(|directory| statfs(directory).ok());
+        ensure!(
+            mount.is_some_and(|mount| mount.filesystem_type() == needed),
+            "the {name} snapshotter needs a {name} filesystem at {}: mount one, or choose another snapshotter",
+            mount_point(&root).display()
+        );
+    }
+    Ok(())
 }
 
 /// A bind mount inherits `noexec` from its source. An overlay does not.
@@ -34,8 +59,8 @@ fn noexec(host: &Host, is_noexec: impl Fn(&Path) -> bool) -> Findings {
             )
         })
     };
-    let native = Containerd::of(host).filter(|_| host.containerd().snapshotter.as_deref() == Some("native"));
-    let images = native.and_then(|containerd| finding(containerd.root, "images of the native snapshotter"));
+    let native = runtime::snapshotters::roots(host).remove("native");
+    let images = native.and_then(|root| finding(&root, "images of the native snapshotter"));
     let volumes = [
         finding("/var/lib/kubelet", "files in emptyDir and ConfigMap volumes"),
         finding("/var/lib/windlass/volumes", "files in local volumes"),
@@ -60,5 +85,29 @@ mod tests {
         assert_eq!(counts(&host), (1, 2));
         host.settings.data_dir = Some("/data".into());
         assert_eq!(counts(&host), (0, 1));
+    }
+
+    #[test]
+    fn a_snapshotter_and_its_root_may_come_from_a_drop_in() {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host { supervisor: Supervisor::Systemd, ..Host::example(root.path()) };
+        let choose = |name: &str| {
+            let text = format!(
+                "version = 2\nplugins.'io.containerd.grpc.v1.cri'.containerd.snapshotter = '{name}'\n\
+                 plugins.'io.containerd.snapshotter.v1.{name}'.root_path = '/proc/snapshots'\n"
+            );
+            crate::files::write_secret(&host.path("/etc/windlass/containerd.d/own.toml"), text).unwrap();
+        };
+        choose("native");
+        assert_eq!(Vec::from_iter(runtime::snapshotters::roots(&host).into_keys()), ["native"]);
+        assert_eq!(noexec(&host, |path| path.starts_with("/proc")).problems.len(), 1);
+        ensure_snapshotters_fit(&host).unwrap();
+        let import = runtime::images::import_pause(&host, runtime::Containerd::of(&host).unwrap());
+        assert!(import.contains(&"--no-unpack".to_owned()), "{import:?}");
+        for name in ["btrfs", "zfs"] {
+            choose(name);
+            let error = ensure_snapshotters_fit(&host).unwrap_err().to_string();
+            assert!(error.contains(&format!("a {name} filesystem at /proc/snapshots")), "{error}");
+        }
     }
 }

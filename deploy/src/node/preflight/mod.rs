@@ -68,11 +68,6 @@ pub(crate) fn report(problems: &Problems) -> Result<()> {
     Ok(())
 }
 
-/// The problems of [`examine`].
-pub fn check(host: &Host) -> Result<Problems> {
-    Ok(examine(host)?.problems)
-}
-
 /// The checks for a host that is not part of a cluster yet.
 pub(crate) fn examine(host: &Host) -> Result<Findings> {
     let mut problems =
@@ -99,11 +94,12 @@ pub(crate) fn examine(host: &Host) -> Result<Findings> {
     .collect())
 }
 
-/// A join token cannot read `containerd.settings`, which may define the snapshotter or the default runtime.
+/// A join token cannot read `containerd.settings`, which may define the snapshotter or the default runtime. Only a
+/// joining host has no store planned.
 fn containerd(host: &Host) -> Findings {
-    match runtime::validate(host) {
+    match runtime::validate(host).and_then(|()| filesystems::ensure_snapshotters_fit(host)) {
         Ok(()) => Findings::default(),
-        Err(error) if host.joined => {
+        Err(error) if host.store.is_none() => {
             let warning =
                 format!("{error:#}. Ignore this if the cluster's containerd.settings provide for it");
             Findings { problems: Vec::new(), warnings: vec![warning] }

@@ -13,16 +13,12 @@ use super::{Findings, filesystems};
 use crate::config::Component;
 use crate::network::endpoint::on_thread;
 use crate::node::Host;
-use crate::node::runtime::{Containerd, cni};
+use crate::node::runtime::{self, cni};
 use crate::text::comma_separated;
 
 /// Mounts an overlay on the filesystem where containerd will keep its snapshots.
 pub(super) fn overlay(host: &Host) -> Option<String> {
-    let root = filesystems::resolve(host, Containerd::of(host)?.root);
-    let snapshotter = host.containerd().snapshotter;
-    if snapshotter.is_some_and(|name| name != "overlayfs") {
-        return None;
-    }
+    let root = filesystems::resolve(host, runtime::snapshotters::roots(host).get("overlayfs")?);
     if !super::has_overlay() {
         return Some("the kernel has no overlayfs: boot one with CONFIG_OVERLAY_FS".to_owned());
     }
@@ -32,7 +28,7 @@ pub(super) fn overlay(host: &Host) -> Option<String> {
         "the filesystem of {} cannot hold containers' overlay mounts ({error}): mount ext4, btrfs or XFS with ftype=1 \
          at {}, or set `containerd: {{snapshotter: native}}`, which copies every layer",
         directory.display(),
-        root.display()
+        filesystems::mount_point(&root).display()
     ))
 }
 

@@ -12,7 +12,7 @@ use proto::cri::{
     ImageSpec, ImageStatusRequest, ListContainersRequest, ListImagesRequest, RemoveImageRequest,
 };
 
-use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, connect, installed};
+use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, connect, installed, snapshotters};
 use crate::node::Host;
 use crate::{command, files};
 
@@ -45,7 +45,7 @@ pub(crate) fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
     import.args(ctr(containerd, &["import"]));
     // The transfer service of containerd 2 does not print the names in full.
     import.args((installed::version(Path::new("ctr"))? >= (2, 0)).then_some("--local"));
-    import.args(snapshotter(host).map(|name| format!("--snapshotter={name}")));
+    import.args(snapshotters::chosen(host).map(|name| format!("--snapshotter={name}")));
     let mut decompressor = None;
     if let Some((_, binary)) =
         DECOMPRESSORS.iter().find(|(suffix, _)| archive.extension() == Some(suffix.as_ref()))
@@ -80,10 +80,12 @@ pub(crate) fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
         command::run("ctr", &ctr(containerd, &["label", name, PIN_LABEL]))?;
     }
     // containerd syncs its record of a snapshot but not the files, which a power cut would leave empty for good.
-    let root = host.path(containerd.root);
-    File::open(&root)
-        .and_then(|root| Ok(nix::unistd::syncfs(root)?))
-        .with_context(|| format!("cannot sync {}", root.display()))?;
+    let roots = snapshotters::roots(host).into_values().map(|root| host.path(root));
+    for root in roots.filter(|root| root.exists()).chain([host.path(containerd.root)]) {
+        File::open(&root)
+            .and_then(|root| Ok(nix::unistd::syncfs(root)?))
+            .with_context(|| format!("cannot sync {}", root.display()))?;
+    }
     Ok(names.into_iter().map(str::to_owned).collect())
 }
 
@@ -151,7 +153,7 @@ pub async fn remove(host: &Host, names: &[String]) -> Result<()> {
 /// The arguments of `ctr` that import the pause image.
 pub(crate) fn import_pause(host: &Host, containerd: Containerd) -> Vec<String> {
     // The flags for a snapshotter differ by version, and containerd unpacks an image at its first use.
-    let unpack = snapshotter(host).map(|_| "--no-unpack");
+    let unpack = snapshotters::chosen(host).map(|_| "--no-unpack");
     ctr(containerd, &Vec::from_iter(["import"].into_iter().chain(unpack).chain([PAUSE_ARCHIVE])))
 }
 
@@ -166,10 +168,6 @@ pub(super) fn qualified(name: &str) -> String {
 
 fn own(host: &Host) -> Result<Containerd> {
     Containerd::of(host).context("this cluster uses containerRuntimeEndpoint: use that runtime's own tool")
-}
-
-fn snapshotter(host: &Host) -> Option<String> {
-    host.containerd().snapshotter
 }
 
 /// The arguments of a `ctr images` command in the kubelet's namespace.

@@ -44,12 +44,7 @@ pub(super) fn plan(
     installed: &Installed,
     drop_ins: &[DropIn],
 ) -> Result<Plan> {
-    let section = host.containerd();
-    let mut given = Toml::default();
-    given.0.extend(drop_ins.iter().flat_map(|file| file.settings.0.clone()));
-    given.0.retain(|key, _| schema::reserved(key).is_none());
-    given.0.extend(section.to_settings().0);
-
+    let (section, given) = (host.containerd(), given(host, drop_ins));
     let mut settings = defaults(host, installed);
     for (name, handler) in &installed.runtimes {
         if section.discover_runtimes != Some(false) && !section.runtimes.contains_key(name) {
@@ -107,6 +102,15 @@ pub(super) fn plan(
         ));
     }
     Ok(Plan { settings, given, usable_handlers, notes })
+}
+
+/// What the user has set, in the host's files and the cluster's configuration.
+pub(super) fn given(host: &Host, drop_ins: &[DropIn]) -> Toml {
+    let mut given = Toml::default();
+    given.0.extend(drop_ins.iter().flat_map(|file| file.settings.0.clone()));
+    given.0.retain(|key, _| schema::reserved(key).is_none());
+    given.0.extend(host.containerd().to_settings().0);
+    given
 }
 
 /// The settings that releases up to 0.2.0 wrote for this host, normalized.

@@ -1,7 +1,8 @@
 //! Writes containerd's files, and a record of what they were made from.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::installed::Installed;
 use super::plan::{self, Plan};
-use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, gvisor, registries};
+use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, cni, edits, gvisor, registries, snapshotters};
 use crate::cluster::record::Cluster;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, Version};
@@ -122,6 +123,11 @@ pub(super) fn write_config(
     notes.extend(plan.notes.iter().cloned().chain(misdirected_nvidia_default(host, &plan)));
 
     cni::prepare(host)?;
+    // Unlike the others, this snapshotter does not create its directory.
+    if let Some(root) = snapshotters::roots(host).get("zfs") {
+        let created = DirBuilder::new().recursive(true).mode(0o711).create(host.path(root));
+        created.with_context(|| format!("cannot create {root}"))?;
+    }
     gvisor::write(host, &settings)?;
     notes.extend(registries::write(host, containerd, installed.version, &applied.cluster.config.registries)?);
     let body = format!("{HEADER}{settings}");

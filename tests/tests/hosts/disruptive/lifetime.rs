@@ -178,6 +178,8 @@ fn restore_from_nothing(lab: &Lab, writer: Writer, directory: &Path) -> Result<(
     rejected(lab.wladm_on("cp1", &format!("restore {}", damaged.display())), &["damaged"])?;
     lab.wladm("exec cp1 -- test ! -e /etc/windlass/host.json -a ! -e /var/lib/windlass/store")?;
 
+    let absent = format!("restore {} --snapshotter stargz", archive.display());
+    rejected(lab.wladm_on("cp1", &absent), &["nothing was changed", "no snapshotter stargz"])?;
     lab.wladm_on("cp1", &format!("restore {}", archive.display()))?;
     ensure_stored(lab, &before_backup)?;
     Writer::start(lab, "late").assert_survives(lab, "control planes join the restored one", || {
