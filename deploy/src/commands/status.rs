@@ -135,7 +135,8 @@ fn node_problems(nodes: &[Node], own: &str, is_checked: bool) -> Vec<String> {
     for (name, reporters) in &missed {
         problems.push(format!(
             "{} nodes cannot reach the pods of {name} and miss no other node, so the fault is probably there: run \
-             `wladm status` on {name}, and check that its firewall and network admit the pod ranges and UDP port 8472",
+             `wladm status` on {name}, and check that its firewall and network admit the pod ranges and UDP port 8472, \
+             or 8473 with WireGuard",
             reporters.len()
         ));
     }
