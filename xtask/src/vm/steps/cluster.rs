@@ -101,6 +101,7 @@ pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
         ] {
             guest.expect_none(what, list)?;
         }
-        guest.run("dpkg --purge windlass; test ! -e /usr/bin/wladm").map(drop)
-    })
+        Ok(())
+    })?;
+    on_all(guests, |guest| guest.run("dpkg --purge windlass; test ! -e /usr/bin/wladm").map(drop))
 }
