@@ -15,15 +15,20 @@ fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Builds a busybox image whose ID no other image has, and loads it on one node.
-fn load_image(lab: &Lab, node: &str, name: &str) -> Result<()> {
+/// Builds a busybox image whose ID no other image has, as the file `tar` in a new directory.
+fn build_image(name: &str) -> Result<tempfile::TempDir> {
     let directory = tempfile::tempdir()?;
     let path = directory.path();
     fs::write(path.join("Dockerfile"), format!("FROM busybox\nENV BUILD={}\n", path.display()))?;
     run(Command::new(binary("wladm"))
         .current_dir(path)
         .args(["image", "build", ".", "-t", name, "-o", "tar"]))?;
-    lab.wladm(&format!("image load {}/tar --node {node}", path.display())).map(drop)
+    Ok(directory)
+}
+
+fn load_image(lab: &Lab, node: &str, name: &str) -> Result<()> {
+    let directory = build_image(name)?;
+    lab.wladm(&format!("image load {}/tar --node {node}", directory.path().display())).map(drop)
 }
 
 #[test]
@@ -236,6 +241,9 @@ fn the_kubelet_reports_node_cpu_and_runs_commands_on_post_only() -> Result<()> {
 mod disruptive {
     use super::*;
 
+    const CTR: &str =
+        "exec worker1 -- ctr --address /run/windlass/containerd/containerd.sock -n k8s.io images";
+
     /// Writes a kubelet whose root directory is a symbolic link, and that has another eviction threshold.
     fn wrap_kubelet(bin_dir: &Path, threshold: &str) -> Result<()> {
         let script = format!(
@@ -264,12 +272,31 @@ mod disruptive {
         load_image(&guard.lab, "worker1", "docker.io/library/busybox:1")?;
         let ns = Namespace::new(guard.lab.clone(), "linked")?;
         data_behind_a_sub_path_outlasts_its_pod(&ns)?;
+        add_unused_images(&guard.lab)?;
         wrap_kubelet(bin_dir.path(), "imagefs.available<1Ei,imagefs.free<1")?;
         a_deleted_node_returns_only_with_a_restart(&ns)?;
         ns.shows("get node worker1 -o jsonpath={.status.conditions}", "KubeletHasDiskPressure")?;
         ns.shows("get events -A", "there is no signal \"imagefs.free\"")?;
+        a_loaded_image_survives_disk_pressure(&guard.lab)?;
         drop(ns);
         lab_down_stops_at_a_mount(&guard.lab)
+    }
+
+    /// wladm pins the image that it loads, and ctr does not.
+    fn add_unused_images(lab: &Lab) -> Result<()> {
+        load_image(lab, "worker1", "example/loaded:1")?;
+        let imported = build_image("example/imported:1")?;
+        lab.wladm(&format!("{CTR} import {}/tar", imported.path().display())).map(drop)
+    }
+
+    fn a_loaded_image_survives_disk_pressure(lab: &Lab) -> Result<()> {
+        let left = eventually("image garbage collection", || {
+            let images = lab.wladm(&format!("{CTR} list -q"))?;
+            ensure!(!images.contains("example/imported"), "{images}");
+            Ok(images)
+        })?;
+        ensure!(left.contains("example/loaded:1") && left.contains("windlass.local/pause:1"), "{left}");
+        Ok(())
     }
 
     /// `WINDLASS_TEST_CONTAINERD` is a directory with the binaries of containerd 2.1 or later.

@@ -1,4 +1,5 @@
-//! Tests from objects to rules and events, without a kernel.
+//! Tests from objects to rules and events.
 
+mod draw;
 mod extreme;
 pub(crate) mod guards;

@@ -8,6 +8,7 @@ mod writer;
 mod disruptive {
     mod backup;
     mod federation;
+    mod firewall;
     mod health;
     mod lifetime;
     mod members;

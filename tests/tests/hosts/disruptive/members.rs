@@ -31,7 +31,9 @@ fn control_planes_recover_from_lost_data_a_full_disk_and_new_addresses() -> Resu
 
 fn a_full_disk_is_reported_until_it_has_space(lab: &Lab) -> Result<()> {
     rejected(lab.wladm(&format!("exec cp2 -- cp --sparse=never /dev/zero {DATA}/ballast")), &["No space"])?;
-    lab.kubectl("create configmap while-full")?;
+    // If cp2 leads, its failed write starts an election.
+    let marker = "{apiVersion: v1, kind: ConfigMap, metadata: {name: while-full}}";
+    eventually("a leader with free space", || lab.apply("default", marker))?;
     rejected(lab.wladm_on("cp2", "status"), &["disk", "free"])?;
     lab.wladm(&format!("exec cp2 -- rm {DATA}/ballast"))?;
     wait_until_healthy(lab, "cp2")
