@@ -104,8 +104,8 @@ pub(crate) enum Error {
     #[error("{0}")]
     Unavailable(String),
     /// 503: a kubelet, pod or aggregated server cannot be reached.
-    #[error("error trying to reach {target}: {source}")]
-    Unreachable { target: String, source: Source },
+    #[error("error trying to reach service: {0}")]
+    Unreachable(#[source] Source),
     /// 504: the request timed out.
     #[error("Timeout: {message}")]
     Timeout { message: String, retry_after: u32, causes: Vec<Value>, source: Option<Source> },
@@ -205,7 +205,7 @@ impl Error {
             Self::TooManyRequests { .. } => (429, "TooManyRequests"),
             Self::Internal(_) => (500, "InternalError"),
             Self::Opaque(_) => (500, ""),
-            Self::Unavailable(_) | Self::Unreachable { .. } => (503, "ServiceUnavailable"),
+            Self::Unavailable(_) | Self::Unreachable(_) => (503, "ServiceUnavailable"),
             Self::Timeout { .. } => (504, "Timeout"),
             Self::Status(_) => (500, ""),
         }

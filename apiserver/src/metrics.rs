@@ -111,6 +111,10 @@ pub(crate) static QUEUE_SECONDS: LazyLock<HistogramVec> = LazyLock::new(|| {
         WAITS,
     )
 });
+pub(crate) static NOMINAL_SEATS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let help = "Seats of each priority level, before lending and borrowing.";
+    gauges("apiserver_flowcontrol_nominal_limit_seats", help, &["priority_level"])
+});
 const FLOW: [&str; 2] = ["flow_schema", "priority_level"];
 
 /// Requests and response frames that currently run off the serving threads.

@@ -15,7 +15,7 @@ use crate::flowcontrol::FlowController;
 use crate::handlers::Handlers;
 use crate::registry::Registry;
 use crate::resource_metrics::Collector;
-use crate::scheme::Scheme;
+use crate::scheme::{Scheme, runtime_config};
 use crate::settings::Settings;
 use crate::storage::{Caches, DynamicEncryption, Kv, Store};
 use crate::transport::{self, Rest, Routes};
@@ -31,9 +31,12 @@ pub(crate) fn build(
     store.encryption.start(&health, drain);
     let caches = Caches::start(store.clone(), drain);
     let egress = Arc::new(Egress::new(&settings.kubelet, caches.clone(), drain.clone())?);
-    let scheme = Arc::new(Scheme::new(settings.aggregation.resource_metrics, egress.clone()));
-    let authenticator = Arc::new(Authenticator::new(settings, store.clone(), caches.clone())?);
+    let enabled =
+        runtime_config::enabled(&settings.serving.runtime_config).context("invalid --runtime-config")?;
+    let scheme = Arc::new(Scheme::new(enabled, settings.aggregation.resource_metrics, egress.clone()));
     let authorizer = Arc::new(Authorizer::new(&settings.authorization, caches.clone())?);
+    let authenticator =
+        Arc::new(Authenticator::new(settings, authorizer.has_always_allow(), store.clone(), caches.clone())?);
     let flows = Arc::new(FlowController::new(&settings.serving));
     let registry = Arc::new(Registry {
         store: store.clone(),
@@ -108,5 +111,5 @@ fn store(settings: &Settings) -> anyhow::Result<Store> {
     );
     let encryption = path.map(|path| DynamicEncryption::load(path, reloads)).transpose()?;
     let prefix = flags.etcd_prefix.trim_end_matches('/').to_owned();
-    Ok(Store { kv, prefix, encryption: Arc::new(encryption.unwrap_or_default()) })
+    Ok(Store { kv, prefix, encryption: Arc::new(encryption.unwrap_or_default()), event_ttl: flags.event_ttl })
 }

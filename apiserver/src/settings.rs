@@ -4,12 +4,17 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, Parser};
 use ipnet::IpNet;
 use process::flags::{ProfilingArgs, duration};
 use process::jwt::Algorithm;
 use process::tls::TlsArgs;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// Ten years. The store limits the TTL of a lease.
+const MAX_EVENT_TTL_HOURS: u64 = 87_600;
 
 /// The Kubernetes API server: the API over REST and gRPC on one TLS port.
 #[derive(Clone, Debug, Parser)]
@@ -57,6 +62,9 @@ pub(crate) struct StoreArgs {
     /// Interval between compactions of the store's history; 50,000 writes trigger one sooner. 0 disables compaction.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub(crate) etcd_compaction_interval: Duration,
+    /// How long an Event is kept after its last write; 0 keeps Events until they are deleted.
+    #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = event_ttl)]
+    pub(crate) event_ttl: Duration,
     /// EncryptionConfiguration file with the keys for encryption at rest.
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_provider_config: Option<PathBuf>,
@@ -92,6 +100,10 @@ pub(crate) struct ServingArgs {
     /// Directory for the self-signed certificate that is generated without --tls-cert-file.
     #[arg(long, default_value = "/var/run/kubernetes", value_name = "DIR")]
     pub(crate) cert_dir: PathBuf,
+    /// Built-in APIs to turn off or on. A key is GROUP/VERSION, GROUP/VERSION/RESOURCE, api/all, api/ga, api/beta or
+    /// api/alpha. Alpha and beta APIs cannot be turned on.
+    #[arg(long, value_delimiter = ',', value_name = "KEY=BOOL")]
+    pub(crate) runtime_config: Vec<String>,
     /// Minimum timeout in seconds of a watch without timeoutSeconds. Each gets a random one of up to twice this.
     #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
     pub(crate) min_request_timeout: u64,
@@ -236,6 +248,16 @@ pub(crate) struct AuthorizationArgs {
     /// Ordered list of authorizers, from: Node, RBAC, Webhook, AlwaysAllow, AlwaysDeny.
     #[arg(long, value_delimiter = ',', default_value = "Node,RBAC", value_name = "MODE")]
     pub(crate) authorization_mode: Vec<String>,
+    /// AuthorizationConfiguration file, instead of --authorization-mode and the --authorization-webhook-* flags.
+    /// Reloaded when it changes.
+    #[arg(long, value_name = "FILE", conflicts_with_all = [
+        "authorization_mode",
+        "authorization_webhook_config_file",
+        "authorization_webhook_version",
+        "authorization_webhook_cache_authorized_ttl",
+        "authorization_webhook_cache_unauthorized_ttl",
+    ])]
+    pub(crate) authorization_config: Option<PathBuf>,
     /// Kubeconfig of the authorization webhook, for --authorization-mode=Webhook.
     #[arg(long, value_name = "FILE")]
     pub(crate) authorization_webhook_config_file: Option<PathBuf>,
@@ -254,9 +276,15 @@ pub(crate) struct AuthorizationArgs {
     /// Default admission plugins to disable.
     #[arg(long, value_delimiter = ',', value_name = "PLUGIN")]
     pub(crate) disable_admission_plugins: Vec<String>,
-    /// AdmissionConfiguration file for the PodSecurity and EventRateLimit admission plugins.
+    /// AdmissionConfiguration file with the settings of admission plugins.
     #[arg(long, value_name = "FILE")]
     pub(crate) admission_control_config_file: Option<PathBuf>,
+    /// How long a new pod tolerates a node that is not ready, unless it has its own toleration for that.
+    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    pub(crate) default_not_ready_toleration_seconds: i64,
+    /// How long a new pod tolerates an unreachable node, unless it has its own toleration for that.
+    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    pub(crate) default_unreachable_toleration_seconds: i64,
     /// Allow privileged containers.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) allow_privileged: bool,
@@ -315,6 +343,9 @@ pub(crate) struct AggregationArgs {
     /// host.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) enable_aggregator_routing: bool,
+    /// Respond with 502 instead of passing on a redirect from an aggregated API server.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) aggregator_reject_forwarding_redirect: bool,
     /// Serve metrics.k8s.io from the kubelets, unless an APIService or a CRD has that group.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) resource_metrics: bool,
@@ -359,6 +390,36 @@ pub(crate) struct AuditArgs {
 /// Reads a text file that a flag names.
 pub(crate) fn read_file(path: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Reads a YAML or JSON configuration file.
+pub(crate) fn read_document(path: &Path) -> anyhow::Result<Value> {
+    let text = read_file(path)?;
+    api::yaml::from_str(&text).with_context(|| format!("in {}", path.display()))
+}
+
+/// The fields of a document besides its `kind` and `apiVersion`, which must be the given ones.
+pub(crate) fn typed<T: DeserializeOwned>(
+    mut document: Value,
+    kind: &str,
+    versions: &[impl AsRef<str>],
+) -> anyhow::Result<T> {
+    let mut take =
+        |field| document.as_object_mut().and_then(|fields| fields.remove(field)).unwrap_or_default();
+    let (found, version) = (take("kind"), take("apiVersion"));
+    ensure!(
+        found == kind && versions.iter().any(|known| version == known.as_ref()),
+        "the document must have kind {kind} and apiVersion {}",
+        versions[0].as_ref()
+    );
+    Ok(serde_json::from_value(document)?)
+}
+
+fn event_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration(text)?;
+    let range = Duration::from_secs(1)..=Duration::from_secs(MAX_EVENT_TTL_HOURS * 3600);
+    let is_valid = ttl.is_zero() || range.contains(&ttl);
+    is_valid.then_some(ttl).ok_or_else(|| format!("it must be 0, or from 1s to {MAX_EVENT_TTL_HOURS}h"))
 }
 
 /// Parses an asymmetric signing algorithm. With a shared secret, whoever verifies could also sign.

@@ -1,9 +1,10 @@
-//! Predicates on admission attributes, and the plugins' 403 error.
+//! Predicates and lookups on admission attributes, and the plugins' 403 error.
 
 use serde_json::Value;
 
-use super::{Attributes, Operation};
+use super::{Attributes, Context, Operation};
 use crate::error::Error;
+use crate::{offload, storage};
 
 impl Attributes<'_> {
     /// Whether the request is for this resource, without a subresource.
@@ -19,6 +20,13 @@ impl Attributes<'_> {
     /// Whether the operation is a create or an update.
     pub(super) fn writes(&self) -> bool {
         matches!(self.operation, Operation::Create | Operation::Update)
+    }
+
+    /// The annotations of the request's namespace.
+    pub(super) async fn namespace_annotations(&self, context: &Context) -> Result<Value, Error> {
+        let namespace = storage::namespace(&context.store, &context.caches, self.namespace).await?;
+        offload::charge(namespace.size()).await;
+        Ok(namespace.value()["metadata"]["annotations"].take())
     }
 
     /// A 403 error; `why` completes `pods "a" is forbidden: `.

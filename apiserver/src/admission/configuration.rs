@@ -4,19 +4,26 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use api::json::JsonExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::event_rate_limit::EventRateLimit;
+use super::image_policy::ImagePolicyWebhook;
+use super::node_selector::PodNodeSelector;
 use super::pod_security::PodSecurity;
-use crate::settings::read_file;
+use super::toleration_restriction::PodTolerationRestriction;
+use crate::settings::{read_document, typed};
 
 /// The plugins that take a configuration.
 #[derive(Default)]
 pub(super) struct Configuration {
     pub(super) pod_security: PodSecurity,
     pub(super) event_rate_limit: EventRateLimit,
+    pub(super) image_policy: ImagePolicyWebhook,
+    pub(super) node_selector: PodNodeSelector,
+    pub(super) toleration_restriction: PodTolerationRestriction,
     /// The names of the plugins that the file configures.
     pub(super) configured: BTreeSet<String>,
 }
@@ -41,7 +48,7 @@ impl Configuration {
     /// Loads the file. Fails on any setting that would be ignored.
     pub(super) fn load(path: &Path) -> anyhow::Result<Self> {
         let directory = path.parent().unwrap_or(Path::new(""));
-        Self::parse(read(path)?, directory).with_context(|| format!("in {}", path.display()))
+        Self::parse(read_document(path)?, directory).with_context(|| format!("in {}", path.display()))
     }
 
     fn parse(document: Value, directory: &Path) -> anyhow::Result<Self> {
@@ -59,7 +66,7 @@ impl Configuration {
         let path = entry.path.filter(|path| !path.as_os_str().is_empty());
         let document = match (entry.configuration, path) {
             (Some(inline), _) => inline,
-            (None, Some(path)) => read(&directory.join(path))?,
+            (None, Some(path)) => read_document(&directory.join(path))?,
             (None, None) => return Ok(()),
         };
         match entry.name.as_str() {
@@ -73,33 +80,35 @@ impl Configuration {
                 let versions = ["eventratelimit.admission.k8s.io/v1alpha1"];
                 self.event_rate_limit = EventRateLimit::new(typed(document, "Configuration", &versions)?)?;
             }
-            _ => bail!("only PodSecurity and EventRateLimit take a configuration"),
+            ImagePolicyWebhook::NAME => {
+                self.image_policy = ImagePolicyWebhook::new(unversioned(document, "imagePolicy")?)?
+            }
+            PodNodeSelector::NAME => {
+                self.node_selector =
+                    PodNodeSelector::new(unversioned(document, "podNodeSelectorPluginConfig")?)?
+            }
+            PodTolerationRestriction::NAME => {
+                let versions = ["podtolerationrestriction.admission.k8s.io/v1alpha1"];
+                self.toleration_restriction =
+                    PodTolerationRestriction::new(typed(document, "Configuration", &versions)?)?;
+            }
+            _ => bail!(
+                "only PodSecurity, EventRateLimit, ImagePolicyWebhook, PodNodeSelector and \
+                 PodTolerationRestriction take a configuration"
+            ),
         }
         ensure!(self.configured.insert(entry.name), "the plugin is configured twice");
         Ok(())
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<Value> {
-    let text = read_file(path)?;
-    api::yaml::from_str(&text).with_context(|| format!("in {}", path.display()))
-}
-
-/// The fields of a document besides its `kind` and `apiVersion`, which must be the given ones.
-fn typed<T: DeserializeOwned>(
-    mut document: Value,
-    kind: &str,
-    versions: &[impl AsRef<str>],
-) -> anyhow::Result<T> {
-    let mut take =
-        |field| document.as_object_mut().and_then(|fields| fields.remove(field)).unwrap_or_default();
-    let (found, version) = (take("kind"), take("apiVersion"));
+/// The only field of a document that has no `kind` and `apiVersion`.
+fn unversioned<T: DeserializeOwned>(mut document: Value, field: &str) -> anyhow::Result<T> {
     ensure!(
-        found == kind && versions.iter().any(|known| version == known.as_ref()),
-        "the document must have kind {kind} and apiVersion {}",
-        versions[0].as_ref()
+        document.members().map(|(name, _)| name).eq([field]),
+        "the document must have the field {field} and no other"
     );
-    Ok(serde_json::from_value(document)?)
+    Ok(serde_json::from_value(document[field].take())?)
 }
 
 #[cfg(test)]
@@ -138,7 +147,23 @@ mod tests {
     #[test]
     fn what_would_not_be_honoured_is_an_error() {
         let empty = pod_security("defaults", json!({}));
+        let plugin = |name, configuration| json!([{"name": name, "configuration": configuration}]);
+        let selectors = |entries| plugin("PodNodeSelector", json!({"podNodeSelectorPluginConfig": entries}));
+        let whitelist = |entry| {
+            let version = "podtolerationrestriction.admission.k8s.io/v1alpha1";
+            plugin(
+                "PodTolerationRestriction",
+                json!({"apiVersion": version, "kind": "Configuration", "whitelist": [entry]}),
+            )
+        };
+        let image_policy = json!({"kubeConfigFile": "a", "allowTTL": 1801});
         for (plugins, expected) in [
+            (selectors(json!({"a": "b!=c"})), "a: invalid selector"),
+            (selectors(json!({"clusterDefault": "b=c"})), "must be clusterDefaultNodeSelector or"),
+            (whitelist(json!({"keys": "a", "operator": "Exists"})), "unknown field `keys`"),
+            (whitelist(json!({"key": "a", "effect": "Never"})), "[0].effect: Unsupported value"),
+            (plugin("ImagePolicyWebhook", json!({"imagePolicy": image_policy})), "allowTTL: must be"),
+            (plugin("ImagePolicyWebhook", image_policy), "must have the field imagePolicy"),
             (
                 json!([{"name": "ResourceQuota", "configuration": {}}]),
                 "plugin ResourceQuota: only PodSecurity",

@@ -15,10 +15,14 @@ mod event_rate_limit;
 mod expressions;
 mod extended_resources;
 mod external_ips;
+mod image_policy;
 mod limit_ranger;
 mod matching;
+mod namespace_exists;
 mod namespace_lifecycle;
 mod node_restriction;
+mod node_selector;
+mod owner_references;
 mod pod_references;
 mod pod_resize;
 mod pod_security;
@@ -31,7 +35,9 @@ mod runtime_class;
 mod service_account;
 mod storage_in_use;
 mod taint_nodes;
+mod toleration_restriction;
 mod toleration_seconds;
+mod tolerations;
 mod topology_labels;
 mod webhook;
 
@@ -51,7 +57,10 @@ use crate::settings::AuthorizationArgs;
 use crate::storage::{Caches, Store, Write};
 use configuration::Configuration;
 use event_rate_limit::EventRateLimit;
+use image_policy::ImagePolicyWebhook;
+use node_selector::PodNodeSelector;
 use reinvocation::Reinvocation;
+use toleration_restriction::PodTolerationRestriction;
 
 /// The operation under admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,9 +191,13 @@ impl<P: Plugin> DynPlugin for P {
 
 /// Every plugin by its name in `--enable-admission-plugins`, in upstream's order, and whether it is on by default.
 /// Mutating policies and webhooks come after them all.
-fn plugins(configuration: Configuration) -> Vec<(&'static str, Box<dyn DynPlugin>, bool)> {
+fn plugins(
+    flags: &AuthorizationArgs,
+    configuration: Configuration,
+) -> Vec<(&'static str, Box<dyn DynPlugin>, bool)> {
     vec![
         ("NamespaceLifecycle", Box::<namespace_lifecycle::NamespaceLifecycle>::default(), true),
+        ("NamespaceExists", Box::new(namespace_exists::NamespaceExists), false),
         (
             "LimitPodHardAntiAffinityTopology",
             Box::new(anti_affinity::LimitPodHardAntiAffinityTopology),
@@ -195,13 +208,21 @@ fn plugins(configuration: Configuration) -> Vec<(&'static str, Box<dyn DynPlugin
         ("NodeRestriction", Box::new(node_restriction::NodeRestriction), false),
         ("TaintNodesByCondition", Box::new(taint_nodes::TaintNodesByCondition), true),
         ("AlwaysPullImages", Box::new(always_pull::AlwaysPullImages), false),
+        (ImagePolicyWebhook::NAME, Box::new(configuration.image_policy), false),
         ("PodSecurity", Box::new(configuration.pod_security), true),
+        (PodNodeSelector::NAME, Box::new(configuration.node_selector), false),
         ("Priority", Box::new(priority::Priority), true),
-        ("DefaultTolerationSeconds", Box::new(toleration_seconds::DefaultTolerationSeconds), true),
+        (
+            "DefaultTolerationSeconds",
+            Box::new(toleration_seconds::DefaultTolerationSeconds::new(flags)),
+            true,
+        ),
+        (PodTolerationRestriction::NAME, Box::new(configuration.toleration_restriction), false),
         (EventRateLimit::NAME, Box::new(configuration.event_rate_limit), false),
         ("ExtendedResourceToleration", Box::new(extended_resources::ExtendedResourceToleration), false),
         ("DefaultStorageClass", Box::new(default_class::STORAGE), true),
         ("StorageObjectInUseProtection", Box::new(storage_in_use::StorageObjectInUseProtection), true),
+        ("OwnerReferencesPermissionEnforcement", Box::new(owner_references::PermissionEnforcement), false),
         ("PersistentVolumeClaimResize", Box::new(claim_resize::PersistentVolumeClaimResize), true),
         ("RuntimeClass", Box::new(runtime_class::RuntimeClass), true),
         ("CertificateApproval", Box::new(certificates::APPROVAL), true),
@@ -218,27 +239,25 @@ fn plugins(configuration: Configuration) -> Vec<(&'static str, Box<dyn DynPlugin
     ]
 }
 
-/// Upstream's default plugins that only apply to alpha kinds, which are not served.
-const NO_OP_PLUGINS: [&str; 4] =
-    ["ClusterTrustBundleAttest", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
-/// Upstream's plugins that are not implemented. They may be disabled, but not enabled.
-const UNIMPLEMENTED_PLUGINS: [&str; 9] = [
+/// `AlwaysAdmit`, and upstream's default plugins that only apply to alpha kinds, which are not served.
+const NO_OP_PLUGINS: [&str; 5] = [
     "AlwaysAdmit",
-    "AlwaysDeny",
-    "ImagePolicyWebhook",
-    "NamespaceAutoProvision",
-    "NamespaceExists",
-    "OwnerReferencesPermissionEnforcement",
-    "PodNodeSelector",
-    "PodTolerationRestriction",
-    "SecurityContextDeny",
+    "ClusterTrustBundleAttest",
+    "JobValidation",
+    "PodGroupProtection",
+    "PodGroupWorkloadExists",
 ];
+/// Upstream's plugins that are not implemented. They may be disabled, but not enabled.
+const UNIMPLEMENTED_PLUGINS: [&str; 2] = ["AlwaysDeny", "SecurityContextDeny"];
+/// The create handler does this plugin's write: see [`Chain::needs_namespace`].
+const AUTO_PROVISION: &str = "NamespaceAutoProvision";
 
 /// The enabled plugins, in order.
 pub(crate) struct Chain {
     plugins: Vec<Box<dyn DynPlugin>>,
     policies: Option<policy::Mutating>,
     webhooks: Option<webhook::Mutating>,
+    provisions_namespaces: bool,
     charges_quota: bool,
     allows_privileged: bool,
     context: Context,
@@ -251,9 +270,9 @@ impl Chain {
         let file = flags.admission_control_config_file.as_deref();
         let configuration = file.map(Configuration::load).transpose()?.unwrap_or_default();
         let configured = configuration.configured.clone();
-        let all = plugins(configuration);
+        let all = plugins(flags, configuration);
         let exists = |name: &str| {
-            [policy::Mutating::NAME, webhook::Mutating::NAME].contains(&name)
+            [policy::Mutating::NAME, webhook::Mutating::NAME, AUTO_PROVISION].contains(&name)
                 || NO_OP_PLUGINS.contains(&name)
                 || all.iter().any(|(own, ..)| *own == name)
         };
@@ -268,6 +287,10 @@ impl Chain {
         anyhow::ensure!(
             !is_enabled(EventRateLimit::NAME, false) || configured.contains(EventRateLimit::NAME),
             "the admission plugin EventRateLimit needs limits in --admission-control-config-file"
+        );
+        anyhow::ensure!(
+            !is_enabled(ImagePolicyWebhook::NAME, false) || configured.contains(ImagePolicyWebhook::NAME),
+            "the admission plugin ImagePolicyWebhook needs an imagePolicy in --admission-control-config-file"
         );
         for (name, _, default) in &all {
             if configured.contains(*name) && !is_enabled(*name, *default) {
@@ -286,10 +309,19 @@ impl Chain {
             plugins,
             policies,
             webhooks,
+            provisions_namespaces: is_enabled(AUTO_PROVISION, false),
             charges_quota,
             allows_privileged: flags.allow_privileged,
             context,
         })
+    }
+
+    /// Whether `NamespaceAutoProvision` requires the namespace of a new object to be created first.
+    pub(crate) async fn needs_namespace(&self, attributes: &Attributes<'_>) -> Result<bool, Error> {
+        Ok(self.provisions_namespaces
+            && attributes.resource.namespaced
+            && !attributes.dry_run
+            && self.context.caches.of("", "namespaces").await?.get("", attributes.namespace).is_none())
     }
 
     /// The field errors of `--allow-privileged=false`, which are reported with those of validation.
@@ -344,6 +376,8 @@ impl Chain {
         object: &Value,
         old: Option<(&Value, i64)>,
     ) -> Result<Write, Error> {
+        let marked = image_policy::mark_failed_open(attributes, object);
+        let object = marked.as_ref().unwrap_or(object);
         if self.charges_quota && resource_quota::ResourceQuota.handles(attributes) {
             return resource_quota::commit(&self.context, attributes, stored, object, old).boxed().await;
         }

@@ -1,17 +1,13 @@
 //! `RuntimeClass`: adds the class's overhead, node selector and tolerations to a pod.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
-use api::json::{JsonExt, entries};
+use api::json::entries;
 use k8s_openapi::api::node::v1::RuntimeClass as Class;
 use serde_json::{Value, json};
 
-use super::{Attributes, Context, Operation, Outcome, Plugin};
+use super::{Attributes, Context, Operation, Outcome, Plugin, tolerations};
 use crate::error::Error;
-
-/// Merging compares each toleration with each other. Of more than these, only exact duplicates are dropped.
-const MAX_MERGED_TOLERATIONS: usize = 64;
 
 pub(super) struct RuntimeClass;
 
@@ -90,42 +86,9 @@ pub(super) fn merge_scheduling(spec: &mut Value, class: &Class) -> Result<(), St
             _ => drop(selector.insert(key.clone(), wanted.as_str().into())),
         }
     }
-    let more: Vec<_> = scheduling.tolerations.iter().flatten().map(|toleration| json!(toleration)).collect();
-    if !more.is_empty() {
-        spec["tolerations"] =
-            merge_tolerations(spec["tolerations"].items().iter().cloned().chain(more).collect()).into();
-    }
+    tolerations::add(
+        spec,
+        scheduling.tolerations.iter().flatten().map(|toleration| json!(toleration)).collect(),
+    );
     Ok(())
-}
-
-/// Tolerations without those that another one covers.
-fn merge_tolerations(all: Vec<Value>) -> Vec<Value> {
-    if all.len() > MAX_MERGED_TOLERATIONS {
-        let mut seen = HashSet::new();
-        return all.iter().filter(|toleration| seen.insert(*toleration)).cloned().collect();
-    }
-    let mut kept: Vec<Value> = Vec::new();
-    for (index, toleration) in all.iter().enumerate() {
-        let earlier = kept.iter().any(|other| covers(other, toleration));
-        let later = all[index + 1..].iter().any(|other| other != toleration && covers(other, toleration));
-        if !earlier && !later {
-            kept.push(toleration.clone());
-        }
-    }
-    kept
-}
-
-/// Whether `wide` tolerates everything that `narrow` does.
-fn covers(wide: &Value, narrow: &Value) -> bool {
-    if wide == narrow {
-        return true;
-    }
-    let same = |name: &str| wide[name].str() == narrow[name].str();
-    let exists = wide["operator"].str() == "Exists";
-    let key = same("key") || (wide["key"].str().is_empty() && exists);
-    let effect = same("effect") || wide["effect"].str().is_empty();
-    let seconds = |toleration: &Value| toleration["tolerationSeconds"].as_i64();
-    let long_enough = wide["effect"].str() != "NoExecute"
-        || seconds(wide).is_none_or(|max| seconds(narrow).is_some_and(|seconds| seconds <= max));
-    key && effect && long_enough && (exists || (narrow["operator"].str() == "Equal" && same("value")))
 }

@@ -26,6 +26,8 @@ pub(crate) struct Delegate {
     pub(crate) service: (String, String, u16),
     /// Whether requests go to an endpoint rather than to the cluster IP.
     pub(crate) routes_to_endpoints: bool,
+    /// `--aggregator-reject-forwarding-redirect`.
+    pub(crate) rejects_redirects: bool,
     pub(crate) tls: Reloading<Arc<ClientConfig>>,
     /// Whether the last availability check passed.
     pub(crate) is_available: bool,

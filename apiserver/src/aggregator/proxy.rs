@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Service;
 
@@ -40,6 +40,15 @@ pub(crate) async fn forward(
     set_identity_headers(request.headers_mut(), user);
     // This is the time until the response begins; streams may go on from there.
     match tokio::time::timeout(TIMEOUT, proxy(&egress.drain, request, &target)).await {
+        // A client would follow it with its credentials.
+        Ok(Ok(reply))
+            if delegate.rejects_redirects
+                && reply.status().is_redirection()
+                && reply.headers().contains_key(header::LOCATION) =>
+        {
+            let why = "the backend attempted to redirect this request, which is not permitted";
+            Ok((StatusCode::BAD_GATEWAY, why).into_response())
+        }
         Ok(reply) => reply,
         Err(_) => Err(Error::Unavailable(format!("{} does not respond in time", delegate.path()))),
     }

@@ -15,7 +15,7 @@ use super::certificates::Certificates;
 use super::oidc::{Anonymous, Issuers};
 use super::token_file::parse_token_file;
 use super::tokens::Tokens;
-use super::webhook::Webhook;
+use super::webhook::TokenWebhook;
 use crate::error::Error;
 use crate::metrics::AUTHENTICATIONS;
 use crate::request::{User, Warnings};
@@ -30,7 +30,7 @@ pub(crate) struct Authenticator {
     pub(crate) issuers: Issuers,
     pub(crate) certificates: Certificates,
     pub(crate) revocations: Revocations,
-    webhook: Option<Webhook>,
+    webhook: Option<TokenWebhook>,
     anonymous: Anonymous,
     accepts_bootstrap: bool,
     pub(crate) audiences: Vec<String>,
@@ -39,8 +39,13 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
-    /// Reads the files that the flags name.
-    pub(crate) fn new(settings: &Settings, store: Store, caches: Arc<Caches>) -> anyhow::Result<Self> {
+    /// Reads the files that the flags name. `allows_all` is whether `AlwaysAllow` is among the authorizers.
+    pub(crate) fn new(
+        settings: &Settings,
+        allows_all: bool,
+        store: Store,
+        caches: Arc<Caches>,
+    ) -> anyhow::Result<Self> {
         let flags = &settings.authentication;
         let static_tokens = match &flags.token_auth_file {
             Some(path) => {
@@ -55,8 +60,8 @@ impl Authenticator {
             issuers,
             certificates: Certificates::new(flags)?,
             revocations: Revocations::new(flags.client_revocation_list.is_some()),
-            webhook: Webhook::for_tokens(flags)?,
-            anonymous: anonymous(settings, configured)?,
+            webhook: TokenWebhook::new(flags)?,
+            anonymous: anonymous(settings, allows_all, configured)?,
             accepts_bootstrap: flags.enable_bootstrap_token_auth,
             audiences: settings.audiences().to_vec(),
             store,
@@ -160,7 +165,11 @@ impl Authenticator {
 }
 
 /// The anonymous authentication settings, from the configuration file or else the flag.
-fn anonymous(settings: &Settings, configured: Option<Anonymous>) -> anyhow::Result<Anonymous> {
+fn anonymous(
+    settings: &Settings,
+    allows_all: bool,
+    configured: Option<Anonymous>,
+) -> anyhow::Result<Anonymous> {
     let by_flag = settings.authentication.anonymous_auth;
     if let Some(configured) = configured {
         anyhow::ensure!(
@@ -169,10 +178,9 @@ fn anonymous(settings: &Settings, configured: Option<Anonymous>) -> anyhow::Resu
         );
         return Ok(configured);
     }
-    let allows_all = settings.authorization.authorization_mode.iter().any(|mode| mode == "AlwaysAllow");
     if by_flag && allows_all {
         warn!(
-            "anonymous authentication is disabled, because --authorization-mode=AlwaysAllow would allow it everything"
+            "anonymous authentication is disabled, because the AlwaysAllow authorizer would allow it everything"
         );
     }
     Ok(Anonymous { enabled: by_flag && !allows_all, conditions: Vec::new() })
@@ -267,7 +275,9 @@ mod tests {
         let enabled = |flag: &str, configured: Option<bool>| {
             let settings = Settings::parse_from(["", "--etcd-servers=unused", flag]);
             let configured = configured.map(|enabled| Anonymous { enabled, conditions: Vec::new() });
-            anonymous(&settings, configured).ok().map(|anonymous| anonymous.enabled)
+            anonymous(&settings, flag.ends_with("AlwaysAllow"), configured)
+                .ok()
+                .map(|anonymous| anonymous.enabled)
         };
         assert_eq!(enabled("--authorization-mode=Node,RBAC", None), Some(true));
         assert_eq!(enabled("--authorization-mode=RBAC,AlwaysAllow", None), Some(false));

@@ -1,14 +1,14 @@
-//! The union authorizer: the authorizers of `--authorization-mode`, in order.
+//! The union authorizer: the authorizers of `--authorization-mode` or `--authorization-config`, in order.
 
 use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
 use k8s_openapi::api::rbac::v1::PolicyRule;
+use process::Reloading;
 
+use super::authorization_config::{self, Mode};
 use super::node::NodeAuthorizer;
 use super::rbac::Rbac;
-use super::webhook::Webhook;
-use crate::error::Error;
+use crate::error::{Error, aggregate};
 use crate::request::{Access, User};
 use crate::settings::AuthorizationArgs;
 use crate::storage::Caches;
@@ -20,54 +20,38 @@ pub(crate) struct Decision {
     /// An explicit denial: later authorizers are skipped.
     pub(crate) denied: bool,
     pub(crate) reason: String,
+    /// Why webhooks failed. Never set if the request is allowed.
+    pub(crate) error: Option<String>,
 }
 
 impl Decision {
     pub(super) fn allow(reason: impl Into<String>) -> Self {
-        Self { allowed: true, denied: false, reason: reason.into() }
+        Self { allowed: true, denied: false, reason: reason.into(), error: None }
     }
 
     pub(super) fn no_opinion(reason: impl Into<String>) -> Self {
-        Self { allowed: false, denied: false, reason: reason.into() }
+        Self { allowed: false, denied: false, reason: reason.into(), error: None }
     }
-}
-
-/// One of `--authorization-mode`.
-enum Mode {
-    Node,
-    Rbac,
-    Webhook(Box<Webhook>),
-    AlwaysAllow,
-    AlwaysDeny,
 }
 
 /// Asks each authorizer until one decides.
 pub(crate) struct Authorizer {
-    modes: Vec<Mode>,
+    modes: Reloading<Arc<[Mode]>>,
     nodes: NodeAuthorizer,
     rbac: Rbac,
     caches: Arc<Caches>,
 }
 
 impl Authorizer {
-    /// Fails on an unknown mode, or if only one of the mode `Webhook` and its configuration is given.
+    /// Reads the files that the flags name.
     pub(crate) fn new(flags: &AuthorizationArgs, caches: Arc<Caches>) -> anyhow::Result<Self> {
-        const TOGETHER: &str =
-            "--authorization-mode Webhook and --authorization-webhook-config-file must be set together";
-        let mut webhook = Webhook::for_authorization(flags)?;
-        let mode = |name: &String| match name.as_str() {
-            "Node" => Ok(Mode::Node),
-            "RBAC" => Ok(Mode::Rbac),
-            "Webhook" => Ok(Mode::Webhook(webhook.take().context(TOGETHER)?.into())),
-            "AlwaysAllow" => Ok(Mode::AlwaysAllow),
-            "AlwaysDeny" => Ok(Mode::AlwaysDeny),
-            _ => bail!(
-                "--authorization-mode {name} is not one of Node, RBAC, Webhook, AlwaysAllow, AlwaysDeny"
-            ),
-        };
-        let modes = flags.authorization_mode.iter().map(mode).collect::<Result<_, _>>()?;
-        ensure!(webhook.is_none(), TOGETHER);
+        let modes = authorization_config::load(flags)?;
         Ok(Self { modes, nodes: NodeAuthorizer::default(), rbac: Rbac::default(), caches })
+    }
+
+    /// Whether `AlwaysAllow` is among the authorizers. No reload changes that.
+    pub(crate) fn has_always_allow(&self) -> bool {
+        self.modes.current().iter().any(|mode| matches!(mode, Mode::AlwaysAllow))
     }
 
     /// Fails with 403 unless the request is allowed.
@@ -81,23 +65,25 @@ impl Authorizer {
         self.rbac.rules(&self.caches, user, namespace).await
     }
 
-    /// Authorizes a request. `system:masters` may do everything.
+    /// Authorizes a request. Fails with 500 if a webhook that failed might have allowed it.
     pub(crate) async fn authorize(&self, user: &User, access: &Access) -> Result<Decision, Error> {
+        match self.decide(user, access).await? {
+            Decision { error: Some(why), .. } => Err(Error::internal(why)),
+            decision => Ok(decision),
+        }
+    }
+
+    /// The decision together with the failures of webhooks. `system:masters` may do everything.
+    pub(crate) async fn decide(&self, user: &User, access: &Access) -> Result<Decision, Error> {
         if user.is_in("system:masters") {
             return Ok(Decision::allow(""));
         }
-        let (mut reasons, mut failure) = (Vec::new(), None);
-        for mode in &self.modes {
+        let (mut reasons, mut errors) = (Vec::new(), Vec::new());
+        for mode in self.modes.current().iter() {
             let decision = match mode {
                 Mode::Node => self.nodes.authorize(&self.caches, user, access).await?,
                 Mode::Rbac => self.rbac.authorize(&self.caches, user, access).await?,
-                // A failing webhook must not keep later authorizers from allowing.
-                Mode::Webhook(webhook) => {
-                    Box::pin(webhook.authorize(user, access)).await.unwrap_or_else(|error| {
-                        failure = Some(error);
-                        Decision::default()
-                    })
-                }
+                Mode::Webhook(webhook) => Box::pin(webhook.authorize(user, access)).await,
                 Mode::AlwaysAllow => Decision::allow(""),
                 Mode::AlwaysDeny => {
                     Decision { denied: true, ..Decision::no_opinion("Everything is forbidden.") }
@@ -107,8 +93,9 @@ impl Authorizer {
                 return Ok(decision);
             }
             reasons.push(decision.reason);
+            errors.extend(decision.error);
         }
         reasons.retain(|reason| !reason.is_empty());
-        failure.map_or_else(|| Ok(Decision::no_opinion(reasons.join("\n"))), Err)
+        Ok(Decision { error: aggregate(errors), ..Decision::no_opinion(reasons.join("\n")) })
     }
 }

@@ -1,15 +1,19 @@
 //! Authentication and authorization.
 
 mod authenticate;
+mod authorization_config;
 mod authorize;
 mod certificates;
 pub(crate) mod coverage;
+mod expression;
 mod keys;
+mod match_conditions;
 mod node;
 mod oidc;
 pub(crate) mod policy;
 mod rbac;
 pub(crate) mod references;
+pub(crate) mod selectors;
 mod token_file;
 mod tokens;
 mod webhook;

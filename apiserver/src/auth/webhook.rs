@@ -1,65 +1,36 @@
-//! Webhook token authentication and webhook authorization, with a TTL cache.
+//! Webhook token authentication and webhook authorization.
 
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
-
-use bytes::Bytes;
 use k8s_openapi::api::authentication::v1::UserInfo;
-use parking_lot::Mutex;
-use process::{Backoff, error_chain};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::authorize::Decision;
-use crate::egress::CallError;
-use crate::egress::kubeconfig::{self, Remote};
-use crate::error::Error;
+use super::match_conditions::MatchConditions;
+use super::selectors::{field_requirements, label_requirements};
+use crate::egress::review::{ReviewClient, Ttls};
+use crate::offload;
 use crate::request::{Access, User};
-use crate::settings::{AuthenticationArgs, AuthorizationArgs};
+use crate::settings::AuthenticationArgs;
 
-/// Size of the response cache, which is cleared when full.
-const CACHE_CAPACITY: usize = 10_000;
-/// Retries after a failed call.
-const MAX_RETRIES: u32 = 3;
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
-/// The timeout of all attempts together.
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+/// A TokenReview webhook.
+pub(super) struct TokenWebhook(ReviewClient);
 
-/// A TokenReview or SubjectAccessReview webhook.
-pub(super) struct Webhook {
-    server: Remote,
-    api_version: String,
-    /// The cache TTLs of a denial and of an approval.
-    ttls: [Duration; 2],
-    /// Review status and expiry, keyed by the review's digest because it may hold a token.
-    responses: Mutex<HashMap<[u8; 32], (Value, Instant)>>,
+/// A SubjectAccessReview webhook.
+pub(super) struct AuthorizationWebhook {
+    pub(super) name: String,
+    pub(super) client: ReviewClient,
+    pub(super) conditions: MatchConditions,
+    /// `failurePolicy: Deny`.
+    pub(super) denies_on_failure: bool,
 }
 
-impl Webhook {
-    /// The token authentication webhook, if configured.
-    pub(super) fn for_tokens(flags: &AuthenticationArgs) -> anyhow::Result<Option<Self>> {
+impl TokenWebhook {
+    /// The webhook of the flags, if they name one.
+    pub(super) fn new(flags: &AuthenticationArgs) -> anyhow::Result<Option<Self>> {
         let Some(path) = &flags.authentication_token_webhook_config_file else { return Ok(None) };
-        Ok(Some(Self {
-            server: kubeconfig::read(path)?,
-            api_version: format!("authentication.k8s.io/{}", flags.authentication_token_webhook_version),
-            ttls: [flags.authentication_token_webhook_cache_ttl; 2],
-            responses: Mutex::default(),
-        }))
-    }
-
-    /// The authorization webhook, if configured.
-    pub(super) fn for_authorization(flags: &AuthorizationArgs) -> anyhow::Result<Option<Self>> {
-        let Some(path) = &flags.authorization_webhook_config_file else { return Ok(None) };
-        Ok(Some(Self {
-            server: kubeconfig::read(path)?,
-            api_version: format!("authorization.k8s.io/{}", flags.authorization_webhook_version),
-            ttls: [
-                flags.authorization_webhook_cache_unauthorized_ttl,
-                flags.authorization_webhook_cache_authorized_ttl,
-            ],
-            responses: Mutex::default(),
-        }))
+        let api_version = format!("authentication.k8s.io/{}", flags.authentication_token_webhook_version);
+        let ttl = flags.authentication_token_webhook_cache_ttl;
+        Ok(Some(Self(ReviewClient::new(path, api_version, Ttls { allowed: ttl, denied: ttl })?)))
     }
 
     /// Sends a TokenReview. Returns the user and audiences if the token is authenticated.
@@ -68,8 +39,8 @@ impl Webhook {
         token: &str,
         audiences: &[String],
     ) -> Result<Option<(User, Vec<String>)>, String> {
-        let status = self.review("TokenReview", json!({"token": token, "audiences": audiences})).await?;
-        let TokenStatus { authenticated, user, audiences } = parse(&status)?;
+        let spec = json!({"token": token, "audiences": audiences});
+        let TokenStatus { authenticated, user, audiences } = self.0.review("TokenReview", spec).await?;
         let user = user.unwrap_or_default();
         let user = User {
             name: user.username.unwrap_or_default(),
@@ -79,58 +50,51 @@ impl Webhook {
         };
         Ok((authenticated == Some(true)).then(|| (user, audiences.unwrap_or_default())))
     }
+}
 
-    /// Sends a SubjectAccessReview.
-    pub(super) async fn authorize(&self, user: &User, access: &Access) -> Result<Decision, Error> {
-        let groups = if self.api_version.ends_with("beta1") { "group" } else { "groups" };
-        let mut spec = json!({"user": user.name, "uid": user.uid, groups: user.groups, "extra": user.extra});
-        if access.is_resource() {
-            let Access { verb, group, version, resource, subresource, namespace, name, .. } = access;
-            spec["resourceAttributes"] = json!({"verb": verb, "group": group, "version": version,
-                "resource": resource, "subresource": subresource, "namespace": namespace, "name": name});
-        } else {
-            spec["nonResourceAttributes"] = json!({"verb": access.verb, "path": access.path});
+impl AuthorizationWebhook {
+    /// Sends a SubjectAccessReview if the match conditions hold, and applies the failure policy.
+    pub(super) async fn authorize(&self, user: &User, access: &Access) -> Decision {
+        offload::charge(access.fields.len() + access.labels.len()).await;
+        self.review(review_spec(user, access)).await.unwrap_or_else(|why| Decision {
+            denied: self.denies_on_failure,
+            error: Some(format!("the authorization webhook {:?} failed: {why}", self.name)),
+            ..Decision::default()
+        })
+    }
+
+    async fn review(&self, mut spec: Value) -> Result<Decision, String> {
+        if !self.conditions.hold(&spec)? {
+            return Ok(Decision::default());
         }
-        let status = self.review("SubjectAccessReview", spec).await.and_then(|status| parse(&status));
+        if self.client.api_version.ends_with("beta1") {
+            spec["group"] = spec.as_object_mut().and_then(|fields| fields.remove("groups")).into();
+        }
         let AccessStatus { allowed, denied, reason } =
-            status.map_err(|why| Error::internal(format!("the authorization webhook failed: {why}")))?;
-        let denied = denied == Some(true);
-        Ok(Decision { allowed: allowed == Some(true) && !denied, denied, reason: reason.unwrap_or_default() })
+            self.client.review("SubjectAccessReview", spec).await?;
+        let (denied, reason) = (denied == Some(true), reason.unwrap_or_default());
+        Ok(Decision { allowed: allowed == Some(true) && !denied, denied, reason, error: None })
     }
+}
 
-    async fn post(&self, review: Bytes) -> Result<Bytes, CallError> {
-        let mut pauses = (1..=MAX_RETRIES).map(|failures| BACKOFF.delay(failures));
-        loop {
-            match self.server.post(review.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(why) => tokio::time::sleep(pauses.next().ok_or(why)?).await,
-            }
+/// The `spec` of a v1 SubjectAccessReview. Empty strings are kept, because match conditions may read them.
+fn review_spec(user: &User, access: &Access) -> Value {
+    let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+    if !access.is_resource() {
+        spec["nonResourceAttributes"] = json!({"verb": access.verb, "path": access.path});
+        return spec;
+    }
+    let Access { verb, group, version, resource, subresource, namespace, name, fields, labels, .. } = access;
+    spec["resourceAttributes"] = json!({"verb": verb, "group": group, "version": version,
+        "resource": resource, "subresource": subresource, "namespace": namespace, "name": name});
+    for (selector, requirements) in
+        [("fieldSelector", field_requirements(fields)), ("labelSelector", label_requirements(labels))]
+    {
+        if !requirements.is_empty() {
+            spec["resourceAttributes"][selector]["requirements"] = requirements.into();
         }
     }
-
-    /// The status of a review, from the cache or the webhook. Failures are not cached.
-    async fn review(&self, kind: &str, spec: Value) -> Result<Value, String> {
-        let review =
-            Bytes::from(json!({"apiVersion": self.api_version, "kind": kind, "spec": spec}).to_string());
-        let digest = Sha256::digest(&review).into();
-        if let Some((status, _)) = self.responses.lock().get(&digest).filter(|(_, end)| *end > Instant::now())
-        {
-            return Ok(status.clone());
-        }
-        let response = tokio::time::timeout(REVIEW_TIMEOUT, self.post(review))
-            .await
-            .unwrap_or(Err(CallError::Timeout))
-            .map_err(|error| error_chain(&error))?;
-        let response: Value = serde_json::from_slice(&response).map_err(|error| error.to_string())?;
-        let status = &response["status"];
-        let end = Instant::now() + self.ttls[usize::from(status["allowed"] == true)];
-        let mut responses = self.responses.lock();
-        if responses.len() >= CACHE_CAPACITY {
-            responses.clear();
-        }
-        responses.insert(digest, (status.clone(), end));
-        Ok(status.clone())
-    }
+    spec
 }
 
 #[derive(Default, Deserialize)]
@@ -147,15 +111,10 @@ struct AccessStatus {
     reason: Option<String>,
 }
 
-/// A field of the wrong type fails the review: skipping `audiences` or `denied` would widen it.
-fn parse<'a, T: Deserialize<'a> + Default>(status: &'a Value) -> Result<T, String> {
-    let status = Option::<T>::deserialize(status).map_err(|error| format!("malformed status: {error}"))?;
-    Ok(status.unwrap_or_default())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::egress::review::parse;
 
     #[test]
     fn a_malformed_status_is_an_error() {

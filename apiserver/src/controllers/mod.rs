@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Resource;
+use process::health::Check;
 use process::{Drain, Health};
 use tracing::{info, warn};
 
@@ -33,6 +34,14 @@ use crate::flowcontrol::FlowController;
 use crate::registry::Registry;
 use crate::scheme::EXTENSION_CHECKS;
 use crate::settings::Settings;
+
+/// The steps of [`create_bootstrap_objects`], named as upstream's hooks that do the same.
+const BOOTSTRAP_CHECKS: [&str; 4] = [
+    "poststarthook/start-system-namespaces-controller",
+    "poststarthook/scheduling/bootstrap-system-priority-classes",
+    "poststarthook/priority-and-fairness-config-producer",
+    "poststarthook/rbac/bootstrap-roles",
+];
 
 /// The post-start hooks, and the parts that they hand to each controller.
 pub(crate) struct Controllers {
@@ -61,7 +70,8 @@ impl Controllers {
         }
         let ready = health.check("poststarthook/start-system-objects");
         let [crds_synced, api_services_synced] = EXTENSION_CHECKS.map(|name| health.check(name));
-        while let Err(why) = create_bootstrap_objects(&client).await {
+        let hooks = BOOTSTRAP_CHECKS.map(|name| health.check(name));
+        while let Err(why) = create_bootstrap_objects(&client, &hooks).await {
             warn!(error = %why, "cannot create the bootstrap objects; retrying");
             ready.fail(why.to_string());
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -104,11 +114,17 @@ impl Controllers {
     }
 }
 
-async fn create_bootstrap_objects(client: &Loopback) -> Result<(), Error> {
+async fn create_bootstrap_objects(client: &Loopback, checks: &[Check; 4]) -> Result<(), Error> {
+    let [namespaces, priority_classes, flow_control, rbac] = checks;
     client.caches.fresh().await?;
     system_objects::create(client).await?;
+    namespaces.pass();
+    priority_classes.pass();
     flow_schemas::create(client).await?;
-    roles::reconcile(client).await
+    flow_control.pass();
+    roles::reconcile(client).await?;
+    rbac.pass();
+    Ok(())
 }
 
 fn builtin(group: &str, version: &str, plural: &str) -> &'static Arc<Resource> {

@@ -1,7 +1,11 @@
 //! Outbound connections: to kubelets, pods, services and webhooks.
 
 pub(crate) mod endpoints;
+pub(crate) mod headers;
 pub(crate) mod kubeconfig;
+pub(crate) mod review;
+pub(crate) mod sniff;
+pub(crate) mod spdy_tunnel;
 pub(crate) mod tunnel;
 pub(crate) mod webhook;
 

@@ -1,21 +1,25 @@
 //! Proxies a request to a kubelet, pod or service (upstream's `UpgradeAwareHandler`). After an upgrade (WebSocket,
 //! SPDY), bytes are copied both ways.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode, Uri, header};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use process::Drain;
+use process::{Drain, error_chain};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::CallError;
+use super::headers::remove_hop_by_hop;
 use crate::error::{Error, Source};
 use crate::revocation::Subscription;
 
@@ -36,23 +40,39 @@ pub(crate) struct Target {
     pub(crate) client_host: Option<String>,
 }
 
+impl Target {
+    /// Host and port, as in a URL.
+    pub(crate) fn authority(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
+/// The extension that marks a backend's response.
+#[derive(Clone)]
+pub(crate) struct Proxied;
+
+type Connection = TokioIo<hyper::upgrade::Upgraded>;
+
 /// Proxies a request to the target, and streams the response.
-pub(crate) async fn proxy(
+pub(crate) async fn proxy(drain: &Drain, request: Request<Body>, target: &Target) -> Result<Response, Error> {
+    proxy_with(drain, request, target, copy).await
+}
+
+/// Proxies a request. After an upgrade, `relay` gets the client's connection and the target's.
+pub(super) async fn proxy_with(
     drain: &Drain,
     mut request: Request<Body>,
     target: &Target,
+    relay: fn(Connection, Connection) -> BoxFuture<'static, ()>,
 ) -> Result<Response, Error> {
     let upgrade = request.headers().get(header::UPGRADE).is_some();
     let client = upgrade.then(|| hyper::upgrade::on(&mut request));
     let revocation = request.extensions_mut().remove::<Subscription>();
-    let unreachable =
-        |source: Source| Error::Unreachable { target: format!("{}:{}", target.host, target.port), source };
-    let stream =
-        tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((target.host.as_str(), target.port)));
-    let stream = stream
-        .await
-        .map_err(|error| unreachable(error.into()))?
-        .map_err(|error| unreachable(error.into()))?;
+    let stream = dial(target).await.map_err(|error| Error::Unreachable(error_chain(&error).into()))?;
+    let unreachable = |source: Source| {
+        Error::Unreachable(format!("{}: {}", target.authority(), error_chain(&*source)).into())
+    };
     let _ = stream.set_nodelay(true);
     let mut reply = match &target.tls {
         None => send(drain, stream, request, target).await,
@@ -73,22 +93,43 @@ pub(crate) async fn proxy(
         && let Some(client) = client
     {
         let server = hyper::upgrade::on(&mut reply);
+        let join = async move {
+            if let Ok((client, server)) = tokio::try_join!(client, server) {
+                relay(TokioIo::new(client), TokioIo::new(server)).await;
+            }
+        };
         drain.spawn_until_drain("tunnel", async move {
             tokio::select! {
-                () = join(client, server) => {}
+                () = join => {}
                 () = Subscription::revoked(revocation) => {}
             }
         });
+    } else {
+        remove_hop_by_hop(reply.headers_mut());
     }
-    let (parts, body) = reply.into_parts();
+    let (mut parts, body) = reply.into_parts();
+    // The backend's HTTP version and reason phrase belong to its own connection.
+    parts.version = http::Version::HTTP_11;
+    parts.extensions.clear();
+    parts.extensions.insert(Proxied);
     Ok(Response::from_parts(parts, Body::new(body)))
 }
 
-async fn join(client: hyper::upgrade::OnUpgrade, server: hyper::upgrade::OnUpgrade) {
-    let Ok((client, server)) = tokio::try_join!(client, server) else { return };
-    let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+async fn dial(target: &Target) -> Result<TcpStream, CallError> {
+    let stream = TcpStream::connect((target.host.as_str(), target.port));
+    match tokio::time::timeout(CONNECT_TIMEOUT, stream).await {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            Err(CallError::Refused(target.authority()))
+        }
+        Ok(Err(error)) => Err(CallError::Connect(target.authority(), error.into())),
+        Err(_) => Err(CallError::Connect(target.authority(), "i/o timeout".into())),
+    }
+}
+
+fn copy(mut client: Connection, mut server: Connection) -> BoxFuture<'static, ()> {
     // Either side may close at any time, which is not an error.
-    let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+    Box::pin(async move { drop(tokio::io::copy_bidirectional(&mut client, &mut server).await) })
 }
 
 async fn send<S>(
@@ -100,14 +141,15 @@ async fn send<S>(
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) =
+        http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await?;
     drain.spawn_until_drain("proxied", async move {
         let _ = connection.with_upgrades().await;
     });
     let (mut parts, body) = request.into_parts();
     parts.uri = target.path.parse().unwrap_or_else(|_| Uri::from_static("/"));
     parts.version = http::Version::HTTP_11;
-    let host = target.client_host.clone().unwrap_or_else(|| format!("{}:{}", target.host, target.port));
+    let host = target.client_host.clone().unwrap_or_else(|| target.authority());
     // The client's credentials must not reach the backend.
     parts.headers.remove(header::AUTHORIZATION);
     if let Ok(host) = HeaderValue::from_str(&host) {

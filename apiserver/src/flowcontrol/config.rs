@@ -8,6 +8,7 @@ use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 use super::FlowController;
 use super::classify::Schema;
 use super::seats::{LevelConfig, Limits};
+use crate::metrics::NOMINAL_SEATS;
 use crate::storage::Object;
 
 /// Validation allows ten million, and every request looks at each queue of its level.
@@ -34,7 +35,14 @@ pub(crate) fn configure(
         })
         .collect();
     all.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
-    flows.seats.lock().configure(configs);
+    let mut seats = flows.seats.lock();
+    for deleted in seats.nominal().keys().filter(|name| !configs.contains_key(*name)) {
+        let _ = NOMINAL_SEATS.remove_label_values(&[&**deleted]);
+    }
+    seats.configure(configs);
+    for (name, nominal) in seats.nominal().into_iter().filter(|(name, _)| uids.contains_key(&**name)) {
+        NOMINAL_SEATS.with_label_values(&[&*name]).set(nominal.into());
+    }
     flows.schemas.store(Arc::new(all));
     uids
 }

@@ -122,6 +122,11 @@ impl<W> Seats<W> {
         }
     }
 
+    /// The nominal seats of each level.
+    pub(super) fn nominal(&self) -> BTreeMap<Arc<str>, u32> {
+        self.levels.iter().map(|(name, level)| (name.clone(), level.nominal)).collect()
+    }
+
     /// Asks for `count` seats. If the request is queued, `waiter` is kept for as long as it `is_alive`.
     pub(super) fn enter(
         &mut self,

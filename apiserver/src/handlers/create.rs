@@ -5,7 +5,8 @@ use std::sync::Arc;
 use api::apply::Manager;
 use api::{apply, defaults, validation};
 use bytes::Bytes;
-use serde_json::Value;
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
 
 use super::body::{self, Expected};
 use super::{Handlers, Reply};
@@ -13,7 +14,7 @@ use crate::admission::{Attributes, Operation};
 use crate::clock;
 use crate::error::Error;
 use crate::registry::{bounds, meta, strategy, subresources};
-use crate::request::Request;
+use crate::request::{Request, Verb};
 use crate::scheme::{Scheme, versions};
 use crate::storage::{Object, Write};
 
@@ -54,6 +55,10 @@ pub(super) async fn store_new(
     let attributes = attributes(request, Operation::Create, &name);
     check_crd_not_terminating(&handlers.scheme, request, &name)?;
     bounds::check(&object, None)?;
+    if handlers.admission.needs_namespace(&attributes).await? {
+        let provisioned = provision_namespace(handlers, &request.namespace).await;
+        provisioned.map_err(|why| Error::forbidden(&*request.resource, &name, why.to_string()))?;
+    }
     handlers.admission.mutate(&attributes, &mut object).await?;
     bounds::check(&object, None)?;
     meta::dedup_owners(request, &mut object, true);
@@ -73,6 +78,19 @@ pub(super) async fn store_new(
             result => return result,
         }
     }
+}
+
+/// Creates a namespace as the server itself, unless it exists. Boxed, because it recurses into [`create`].
+fn provision_namespace<'a>(handlers: &'a Handlers, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let namespaces = api::resource::find("", "v1", "namespaces").expect("namespaces are built in");
+        let request =
+            Request::loopback(Verb::Create, namespaces, "", "", &json!({"metadata": {"name": name}}));
+        match create(handlers, &request).await {
+            Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    })
 }
 
 async fn attempt(handlers: &Handlers, request: &Request, mut object: Value) -> Result<Bytes, Error> {

@@ -39,16 +39,8 @@ pub(crate) async fn run_limited(
 }
 
 fn effective_timeout(max: Duration, request: &Request) -> Result<Duration, Error> {
-    let text = request.query.text("timeout");
-    if text.is_empty() || text.starts_with('-') || request.verb == Verb::Watch {
-        return Ok(max);
-    }
-    let wanted = process::flags::duration(text).map_err(|_| {
-        Error::BadRequest(format!(
-            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
-        ))
-    })?;
-    Ok(if wanted.is_zero() { max } else { wanted.min(max) })
+    let wanted = if request.verb == Verb::Watch { None } else { request.query.timeout()? };
+    Ok(wanted.map_or(max, |wanted| wanted.min(max)))
 }
 
 /// Counts a body over [`LARGE_BODY_BYTES`], from its arrival to the end of its request.

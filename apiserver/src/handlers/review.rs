@@ -10,7 +10,7 @@ use super::create::{attributes, track_managed_fields};
 use super::subresource::read_as;
 use super::{Handlers, Reply};
 use crate::admission::Operation;
-use crate::auth::{Authenticator, Authorizer};
+use crate::auth::{Authenticator, Authorizer, selectors};
 use crate::clock;
 use crate::error::Error;
 use crate::registry::{Review, meta};
@@ -87,7 +87,7 @@ async fn access(
         let reason = "a certificate of this user is revoked; connect through the API server";
         return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
     }
-    let decision = handlers.authorizer.authorize(&user, &access_of(spec)).await?;
+    let decision = handlers.authorizer.decide(&user, &access_of(spec)).await?;
     let mut status = json!({"allowed": decision.allowed});
     if decision.denied {
         status["denied"] = true.into();
@@ -96,8 +96,9 @@ async fn access(
         status["reason"] = decision.reason.into();
     }
     let ignored = ignored_selectors(&spec["resourceAttributes"]);
-    if !ignored.is_empty() {
-        status["evaluationError"] = ignored.into();
+    let errors: Vec<_> = decision.error.into_iter().chain(ignored).collect();
+    if !errors.is_empty() {
+        status["evaluationError"] = errors.join("; ").into();
     }
     Ok(status)
 }
@@ -113,29 +114,23 @@ fn access_of(spec: &Value) -> Access {
             ..Access::default()
         };
     }
-    let requirements = on["fieldSelector"]["requirements"].items().iter();
-    // Only one value pins a field. Dropping a requirement asks for more objects, which is safe.
-    let fields = requirements
-        .filter(|one| one["operator"] == "In" && one["values"].as_array().is_some_and(|all| all.len() == 1))
-        .map(|one| [text(&one["key"]), text(&one["values"][0])])
-        .filter(|parts| parts.iter().all(|part| !part.contains([',', '=', '!', '\\'])))
-        .map(|parts| parts.join("="));
     Access {
         verb: text(&on["verb"]).into(),
         path: String::new(),
         is_non_resource: false,
         group: text(&on["group"]),
-        version: text(&on["version"]),
+        version: on["version"].as_str().filter(|version| !version.is_empty()).unwrap_or("*").to_owned(),
         resource: text(&on["resource"]),
         subresource: text(&on["subresource"]),
         namespace: text(&on["namespace"]),
         name: text(&on["name"]),
-        fields: fields.collect::<Vec<_>>().join(","),
+        fields: selectors::field_text(&on["fieldSelector"]),
+        labels: selectors::label_text(&on["labelSelector"]),
     }
 }
 
 /// The `evaluationError` for selectors of a review that are ignored, in whole or in part.
-fn ignored_selectors(on: &Value) -> String {
+fn ignored_selectors(on: &Value) -> Vec<String> {
     let part = |name: &str| {
         let (raw, requirements) = (&on[name]["rawSelector"], &on[name]["requirements"]);
         let (is_fields, raw) = (name == "fieldSelector", raw.as_str().unwrap_or_default());
@@ -155,7 +150,7 @@ fn ignored_selectors(on: &Value) -> String {
         };
         Some(format!("spec.resourceAttributes.{name} {how} due to parse error"))
     };
-    ["fieldSelector", "labelSelector"].into_iter().filter_map(part).collect::<Vec<_>>().join("; ")
+    ["fieldSelector", "labelSelector"].into_iter().filter_map(part).collect()
 }
 
 async fn rules(authorizer: &Authorizer, request: &Request, object: &Value) -> Result<Value, Error> {
@@ -181,19 +176,6 @@ async fn rules(authorizer: &Authorizer, request: &Request, object: &Value) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_field_is_pinned_by_exactly_one_value() {
-        for (values, expected) in
-            [(json!(["a"]), "f=a"), (json!(["a", "b"]), ""), (json!(["a,spec.nodeName=b"]), "")]
-        {
-            let selector = json!({"requirements": [{"key": "f", "operator": "In", "values": values}]});
-            assert_eq!(
-                access_of(&json!({"resourceAttributes": {"fieldSelector": selector}})).fields,
-                expected
-            );
-        }
-    }
 
     #[test]
     fn an_empty_path_is_not_a_resource_request() {

@@ -105,6 +105,9 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
             return reject(format!("pod {pod} has non-empty .spec.schedulingGates"));
         }
         object["spec"]["nodeName"] = node.into();
+        if let Some(status) = object["status"].as_object_mut() {
+            status.remove("nominatedNodeName");
+        }
         for field in ["annotations", "labels"] {
             for (key, value) in admitted["metadata"][field].members() {
                 object["metadata"][field][key] = value.clone();

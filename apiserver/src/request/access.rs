@@ -21,8 +21,10 @@ pub(crate) struct Access {
     pub(crate) subresource: String,
     pub(crate) namespace: String,
     pub(crate) name: String,
-    /// The field selector of a list or watch.
+    /// The field selector of a list, watch or deletecollection.
     pub(crate) fields: String,
+    /// The label selector of a list, watch or deletecollection.
+    pub(crate) labels: String,
 }
 
 impl Access {

@@ -70,7 +70,6 @@ impl RequestInfo {
             _ => "",
         };
         let fields = query.text("fieldSelector");
-        let reads_many = matches!(verb, "list" | "watch" | "deletecollection");
         Self {
             access: Access {
                 verb: verb.into(),
@@ -86,7 +85,8 @@ impl RequestInfo {
                 } else {
                     name
                 },
-                fields: if reads_many { fields.to_owned() } else { String::new() },
+                fields: query.selector("fieldSelector", verb),
+                labels: query.selector("labelSelector", verb),
             },
             rest: (parts.len() > 3).then(|| format!("/{}", parts[3..].join("/"))),
             is_watch,

@@ -1,5 +1,7 @@
 //! Query parameters, and the write options in them.
 
+use std::time::Duration;
+
 use api::decode::FieldValidation;
 use api::{Cause, FieldError, protobuf};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
@@ -36,6 +38,26 @@ impl Query {
                 .map(|(name, value)| (name.to_owned(), value)),
         );
         self
+    }
+
+    /// The `timeout` parameter; `None` unless it is positive.
+    pub(crate) fn timeout(&self) -> Result<Option<Duration>, Error> {
+        let text = self.text("timeout");
+        if text.is_empty() || text.starts_with('-') {
+            return Ok(None);
+        }
+        let wanted = process::flags::duration(text).map_err(|_| {
+            Error::BadRequest(format!(
+                "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+            ))
+        })?;
+        Ok((!wanted.is_zero()).then_some(wanted))
+    }
+
+    /// A selector parameter for authorization; empty if the verb does not apply it.
+    pub(crate) fn selector(&self, name: &str, verb: &str) -> String {
+        let selects = matches!(verb, "list" | "watch" | "deletecollection");
+        if selects { self.text(name).to_owned() } else { String::new() }
     }
 
     /// The first value of a parameter; empty if absent.

@@ -96,6 +96,11 @@ impl Warnings {
         self.annotations.lock().insert(key.into(), value.into());
     }
 
+    /// Whether the request has this audit annotation.
+    pub(crate) fn has_annotation(&self, key: &str) -> bool {
+        self.annotations.lock().contains_key(key)
+    }
+
     /// Removes and returns the audit annotations.
     pub(crate) fn take_annotations(&self) -> BTreeMap<String, String> {
         std::mem::take(&mut self.annotations.lock())

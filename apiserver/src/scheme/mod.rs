@@ -1,6 +1,7 @@
 //! The served resources (upstream's `runtime.Scheme` and `RESTMapper`): built-in kinds, CRDs and aggregated APIs, and
 //! the conversion between their versions.
 
+pub(crate) mod runtime_config;
 pub(crate) mod versions;
 
 use std::cmp::Reverse;
@@ -41,6 +42,8 @@ pub(crate) struct Custom {
 
 /// Every served resource by its name.
 pub(crate) struct Scheme {
+    /// The built-in resources that `--runtime-config` leaves on, in discovery order.
+    pub(crate) enabled: Vec<Arc<Resource>>,
     /// Built-in and custom resources are keyed by their plural.
     builtin: HashMap<String, Vec<Arc<Resource>>>,
     custom: ArcSwap<HashMap<String, Vec<Custom>>>,
@@ -52,10 +55,11 @@ pub(crate) struct Scheme {
 }
 
 impl Scheme {
-    /// A scheme with the built-in kinds, and optionally `metrics.k8s.io`.
-    pub(crate) fn new(resource_metrics: bool, egress: Arc<Egress>) -> Self {
-        let builtin = by_plural(api::builtin().to_vec(), |resource| resource);
+    /// A scheme with the `enabled` built-in kinds, and optionally `metrics.k8s.io`.
+    pub(crate) fn new(enabled: Vec<Arc<Resource>>, resource_metrics: bool, egress: Arc<Egress>) -> Self {
+        let builtin = by_plural(enabled.clone(), |resource| resource);
         Self {
+            enabled,
             builtin,
             custom: ArcSwap::default(),
             delegates: ArcSwap::default(),

@@ -17,9 +17,6 @@ use crate::clock;
 use crate::error::Error;
 use crate::offload;
 
-/// The TTL of Events.
-const EVENT_TTL: Duration = Duration::from_secs(3600);
-
 /// Typed access to the store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
@@ -27,6 +24,8 @@ pub(crate) struct Store {
     /// `--etcd-prefix`, such as `/registry`.
     pub(crate) prefix: String,
     pub(crate) encryption: Arc<DynamicEncryption>,
+    /// `--event-ttl`; zero if Events do not expire.
+    pub(crate) event_ttl: Duration,
 }
 
 /// Deeper JSON could not be parsed again.
@@ -128,8 +127,8 @@ impl Store {
         if !is_readable(&text) {
             return Err(Error::BadRequest("the object must have kind, apiVersion and metadata".to_owned()));
         }
-        let is_event = resource.plural == "events" && resource.group.is_empty();
-        let lease = if is_event { offload::io(self.kv.lease(EVENT_TTL)).await? } else { 0 };
+        let expires = resource.plural == "events" && resource.group.is_empty() && !self.event_ttl.is_zero();
+        let lease = if expires { offload::io(self.kv.lease(self.event_ttl)).await? } else { 0 };
         let key = self.key(resource, namespace, name);
         let sealed = self.encryption.current().encrypt(resource, &key, text.clone())?;
         let mut puts = vec![(key, sealed, revision)];

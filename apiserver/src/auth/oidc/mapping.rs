@@ -1,13 +1,13 @@
 //! Maps a token's claims to a user, by claim names or CEL expressions.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use anyhow::{anyhow, bail, ensure};
-use api::cel::{self, Environment, Object, Program, Type, Variables};
+use api::cel::{Program, Type};
 use serde_json::{Value, json};
 
 use super::config::{Jwt, Source};
+use crate::auth::expression::{compile, object_type, run};
 use crate::request::User;
 
 /// The compiled claim mappings and validation rules of an issuer.
@@ -31,15 +31,6 @@ struct Rule {
     program: Program,
     text: String,
     message: String,
-}
-
-/// The only variable of an expression.
-struct SingleVariable<'a>(&'a Value);
-
-impl<'a> Variables<'a> for SingleVariable<'a> {
-    fn get(&self, _: &str) -> Result<cel::Value<'a>, String> {
-        Ok(cel::Value::of(self.0, &Value::Null))
-    }
 }
 
 impl Mapping {
@@ -76,9 +67,7 @@ impl Mapping {
             ("groups", texts.clone()),
             ("extra", Type::map(texts)),
         ];
-        let fields = fields.map(|(name, of)| (name.to_owned(), of)).into();
-        let user =
-            Type::Object(Arc::new(Object { name: "kubernetes.UserInfo".to_owned(), fields: Some(fields) }));
+        let user = object_type("kubernetes.UserInfo", &fields);
         let mut user_rules = Vec::new();
         for (at, rule) in jwt.user_validation_rules.iter().enumerate() {
             let path = format!("userValidationRules[{at}].expression");
@@ -208,16 +197,6 @@ fn origin(source: &Source, path: &str) -> anyhow::Result<Option<Origin>> {
 
 fn compile_for_claims(text: &str, path: &str) -> anyhow::Result<Program> {
     compile(text, "claims", Type::map(Type::Dyn), path)
-}
-
-fn compile(text: &str, variable: &str, of: Type, path: &str) -> anyhow::Result<Program> {
-    ensure!(!text.is_empty(), "{path}: Required value");
-    let environment = Environment { variables: [(variable.to_owned(), of)].into(), ..Environment::default() };
-    Program::compile(text, &environment).map_err(|why| anyhow!("{path}: compilation failed: {why}"))
-}
-
-fn run(program: &Program, input: &Value) -> Result<Value, String> {
-    program.run(&SingleVariable(input)).0.map_err(|why| why.to_string())?.to_json()
 }
 
 /// A string or a list of strings, without the empty ones.

@@ -222,6 +222,7 @@ async fn check_server(
         service: (namespace, name, port),
         tls,
         routes_to_endpoints: flags.enable_aggregator_routing,
+        rejects_redirects: flags.aggregator_reject_forwarding_redirect,
         is_available: false,
         documents,
     };

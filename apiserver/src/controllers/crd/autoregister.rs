@@ -42,6 +42,9 @@ pub(super) async fn publish(client: &Loopback, retries: &mut Retries) -> Result<
     let resource = api::resource::find(GROUP, "v1", "apiservices").expect("APIServices are built in");
     let mut wanted: BTreeMap<String, Value> = PRIORITIES
         .iter()
+        .filter(|(group, version, ..)| {
+            client.scheme.enabled.iter().any(|one| one.group == *group && one.version == *version)
+        })
         .map(|&(group, version, group_priority, version_priority)| {
             service(group, version, "onstart", group_priority, version_priority)
         })

@@ -46,8 +46,10 @@ const ATTRIBUTES: &[(&str, &[&str])] = &[
 pub(super) struct LinkRewriter {
     /// The proxy's path, such as `/api/v1/namespaces/default/pods/web/proxy`.
     pub(super) path: String,
-    /// The backend's address and the client's `Host`. Links to other hosts are left alone.
-    pub(super) hosts: [Option<String>; 2],
+    /// The backend's address. Links to hosts other than it and `client_host` are left alone.
+    pub(super) backend: String,
+    /// The client's `Host`.
+    pub(super) client_host: Option<String>,
 }
 
 impl LinkRewriter {
@@ -77,15 +79,18 @@ impl LinkRewriter {
 
     /// The link through the proxy; `None` if it need not change.
     fn rewrite_link(&self, link: &str) -> Option<String> {
-        let absolute = link.split_once("://").map(|(_, rest)| rest).or_else(|| link.strip_prefix("//"));
-        let path = match absolute {
-            Some(rest) => {
-                let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-                self.hosts.iter().flatten().any(|known| known == host).then_some(path)?
-            }
-            None => link,
+        let is_scheme =
+            |text: &str| text.is_empty() || text.ends_with(':') && !text.contains(['/', '?', '#']);
+        let (origin, path) = match link.split_once("//").filter(|(before, _)| is_scheme(before)) {
+            Some((_, rest)) => match rest.split_at(rest.find('/')?) {
+                (host, path) if Some(host) == self.client_host.as_deref() => (link.strip_suffix(path)?, path),
+                (host, path) if host == self.backend => ("", path),
+                _ => return None,
+            },
+            None => ("", link),
         };
-        (path.starts_with('/') && !path.starts_with(&self.path)).then(|| format!("{}{path}", self.path))
+        let prefix = if path.starts_with(&self.path) { "" } else { &self.path };
+        path.starts_with('/').then(|| format!("{origin}{prefix}{path}")).filter(|new| new != link)
     }
 
     fn rewrite_gzipped(&self, page: &Bytes) -> Option<Bytes> {
@@ -153,8 +158,7 @@ fn holds_link(element: &[u8], attribute: &[u8]) -> bool {
 async fn buffer_page(mut body: Body) -> Result<Result<Bytes, Body>, Error> {
     let mut page = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame
-            .map_err(|error| Error::Unreachable { target: "service".to_owned(), source: error.into() })?;
+        let frame = frame.map_err(|error| Error::Unreachable(error.into()))?;
         page.extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
         if page.len() > MAX_PAGE_BYTES {
             let head = stream::once(async { Ok(Bytes::from(page)) });
@@ -169,8 +173,8 @@ mod tests {
     use super::*;
 
     fn front() -> LinkRewriter {
-        let hosts = [Some("10.0.0.7:80".to_owned()), Some("localhost:8001".to_owned())];
-        LinkRewriter { path: "/pods/p/proxy".to_owned(), hosts }
+        let (backend, client_host) = ("10.0.0.7:80".to_owned(), Some("localhost:8001".to_owned()));
+        LinkRewriter { path: "/pods/p/proxy".to_owned(), backend, client_host }
     }
 
     #[test]
@@ -179,7 +183,9 @@ mod tests {
             ("/a?b=1#c", Some("/pods/p/proxy/a?b=1#c")),
             ("/", Some("/pods/p/proxy/")),
             ("http://10.0.0.7:80/a/", Some("/pods/p/proxy/a/")),
-            ("//localhost:8001/a", Some("/pods/p/proxy/a")),
+            ("//localhost:8001/a", Some("//localhost:8001/pods/p/proxy/a")),
+            ("/login?next=http://a/b", Some("/pods/p/proxy/login?next=http://a/b")),
+            ("http://10.0.0.7:80/pods/p/proxy/a", Some("/pods/p/proxy/a")),
             ("/pods/p/proxy/a", None),
             ("a/b", None),
             ("", None),

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use api::{Cause, FieldError, Resource};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use http::{Request, StatusCode};
+use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use super::Handlers;
 use crate::admission::{Attributes, Chain, Operation};
-use crate::egress::Egress;
 use crate::egress::tunnel::{self, Target};
+use crate::egress::{Egress, spdy_tunnel};
 use crate::error::Error;
 use crate::offload;
 use crate::request::{Access, Options, Query, User, Warnings};
@@ -60,7 +60,17 @@ pub(crate) async fn connect(
         },
         _ => session_target(&handlers.egress, access, query).await?,
     };
-    let reply = tunnel::proxy(&handlers.egress.drain, request, &target).await?;
+    if opens_session && !request.headers().contains_key(header::UPGRADE) {
+        return Err(Error::BadRequest("Upgrade request required".to_owned()));
+    }
+    let reply = if access.subresource == "portforward" && spdy_tunnel::is_requested(request.headers()) {
+        spdy_tunnel::proxy(&handlers.egress.drain, request, &target).await?
+    } else {
+        tunnel::proxy(&handlers.egress.drain, request, &target).await?
+    };
+    if reply.status().is_redirection() {
+        return Err(Error::internal("the kubelet responded with a redirect, which is not followed"));
+    }
     if reply.status().as_u16() < 400 {
         return Ok(reply);
     }

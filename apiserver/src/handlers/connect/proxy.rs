@@ -5,14 +5,13 @@ use std::net::IpAddr;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
-use process::server::Peer;
 use tokio::net::lookup_host;
 
 use super::links::LinkRewriter;
 use super::pod;
-use crate::egress::Egress;
 use crate::egress::endpoints::{self, Eligible};
 use crate::egress::tunnel::{self, Target};
+use crate::egress::{Egress, sniff};
 use crate::error::Error;
 use crate::request::Access;
 
@@ -47,30 +46,21 @@ pub(super) async fn connect(
     target.path = format!("/{path}{query}");
     target.client_host =
         request.uri().authority().map(ToString::to_string).or_else(|| host(request.headers()));
-    let backend = format!("{}:{}", target.host, target.port);
-    let front = LinkRewriter { path: front, hosts: [Some(backend), target.client_host.clone()] };
-    set_forwarded_headers(&mut request, &format!("{}/{path}", front.path));
+    let front =
+        LinkRewriter { path: front, backend: target.authority(), client_host: target.client_host.clone() };
+    if let Ok(uri) = format!("{}/{path}", front.path).try_into() {
+        request.headers_mut().insert("x-forwarded-uri", uri);
+    }
     let mut reply = tunnel::proxy(&egress.drain, request, &target).await?;
     CORS.iter().for_each(|name| drop(reply.headers_mut().remove(*name)));
-    if reply.status() == StatusCode::SWITCHING_PROTOCOLS { Ok(reply) } else { front.rewrite(reply).await }
+    if reply.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(reply);
+    }
+    Ok(sniff::ensure_content_type(front.rewrite(reply).await?).await)
 }
 
 fn host(headers: &HeaderMap) -> Option<String> {
     headers.get(header::HOST)?.to_str().ok().map(str::to_owned)
-}
-
-/// Sets `X-Forwarded-Uri` and `X-Forwarded-For`.
-fn set_forwarded_headers(request: &mut Request<Body>, uri: &str) {
-    let requester = request.extensions().get::<Peer>().map(|peer| peer.address.ip().to_string());
-    let headers = request.headers_mut();
-    if let Ok(uri) = HeaderValue::from_str(uri) {
-        headers.insert("x-forwarded-uri", uri);
-    }
-    let before = headers.get("x-forwarded-for").and_then(|value| value.to_str().ok());
-    let all: Vec<_> = before.map(str::to_owned).into_iter().chain(requester).collect();
-    if let Ok(all) = HeaderValue::from_str(&all.join(", ")) {
-        headers.insert("x-forwarded-for", all);
-    }
 }
 
 fn redirect(to: &str) -> Result<Response, Error> {

@@ -97,7 +97,8 @@ impl Layers {
             subresource: target.subresource,
             namespace: target.namespace,
             name: if selects { query.selected_name() } else { target.name },
-            fields: query.text("fieldSelector").to_owned(),
+            fields: query.selector("fieldSelector", verb.name()),
+            labels: query.selector("labelSelector", verb.name()),
             ..Access::default()
         };
         let context = Context::new(None, &access);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::Resource;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -41,7 +42,7 @@ fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
         });
         one.cmp(&other)
     });
-    let builtin = api::builtin().iter().map(|one| (one.group.as_str(), one.version.as_str()));
+    let builtin = scheme.enabled.iter().map(|one| (one.group.as_str(), one.version.as_str()));
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for (group, version) in builtin.chain(others.iter().map(|(group, version, _)| (*group, *version))) {
         if group.is_empty() {
@@ -60,7 +61,7 @@ fn groups(scheme: &Scheme) -> Vec<(String, Vec<String>)> {
 
 fn of_version(scheme: &Scheme, group: &str, version: &str) -> Vec<Arc<Resource>> {
     let is_it = |resource: &Arc<Resource>| resource.group == group && resource.version == version;
-    let builtin = api::builtin().iter().filter(|resource| is_it(resource)).cloned();
+    let builtin = scheme.enabled.iter().filter(|resource| is_it(resource)).cloned();
     let mut custom: Vec<_> = scheme.custom().into_iter().filter(is_it).collect();
     custom.sort_by(|a, b| a.plural.cmp(&b.plural));
     builtin.chain(custom).collect()
@@ -196,4 +197,43 @@ fn aggregated_group(scheme: &Scheme, name: &str, versions: &[String]) -> Value {
         json!({"version": version, "resources": resources, "freshness": "Current"})
     };
     json!({"metadata": metadata, "versions": versions.iter().map(version_value).collect::<Vec<_>>()})
+}
+
+/// Encodes an unaggregated document with its keys in upstream's order, which scripts that use `grep` rely on.
+pub(super) fn to_json(document: &Value, pretty: bool) -> Vec<u8> {
+    let ordered = Ordered(document, &["kind", "apiVersion", "name", "versions"]);
+    let text = if pretty { serde_json::to_vec_pretty(&ordered) } else { serde_json::to_vec(&ordered) };
+    text.expect("a tree has string keys only")
+}
+
+/// A value, and the keys that precede the alphabetical rest.
+struct Ordered<'a>(&'a Value, &'static [&'static str]);
+
+impl Serialize for Ordered<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        const NESTED: &[&str] = &[
+            "name",
+            "singularName",
+            "namespaced",
+            "group",
+            "groupVersion",
+            "version",
+            "versions",
+            "kind",
+            "verbs",
+            "shortNames",
+        ];
+        match self.0 {
+            Value::Array(items) => serializer.collect_seq(items.iter().map(|item| Ordered(item, NESTED))),
+            Value::Object(fields) => {
+                let mut fields: Vec<_> =
+                    fields.iter().map(|(key, value)| (key, Ordered(value, NESTED))).collect();
+                fields.sort_by_key(|(key, _)| {
+                    self.1.iter().position(|first| first == key).unwrap_or(usize::MAX)
+                });
+                serializer.collect_map(fields)
+            }
+            scalar => scalar.serialize(serializer),
+        }
+    }
 }

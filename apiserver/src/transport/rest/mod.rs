@@ -1,5 +1,6 @@
 //! The Kubernetes REST API.
 
+mod compression;
 mod discovery;
 mod encode;
 mod lists;
@@ -30,7 +31,8 @@ use self::negotiation::{Offer, View, negotiate};
 use self::websocket::WebSocketUpgrade;
 use super::has_wrong_scope;
 use crate::aggregator;
-use crate::egress::Egress;
+use crate::egress::tunnel::Proxied;
+use crate::egress::{self, Egress};
 use crate::error::Error;
 use crate::filters::{Chain, Context, Head};
 use crate::handlers::{
@@ -60,6 +62,7 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     let has_good_token = websocket::take_token(request.headers_mut());
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let route = RequestInfo::parse(request.method(), request.uri().path(), &query);
+    let accepts_gzip = compression::is_accepted(request.headers());
     let for_watch = route.is_watch;
     let negotiated = negotiate(request.headers(), &query, Offer::ANY).unwrap_or_default();
     let context =
@@ -85,10 +88,15 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     };
     let is_stream = for_watch || connect::STREAMS.contains(&route.access.subresource.as_str());
     let mut response = context.audit.finish(response, is_stream).await;
+    let is_proxied = response.extensions().get::<Proxied>().is_some();
+    if accepts_gzip && !is_stream && !is_proxied {
+        response = compression::compress(response);
+    }
     rest.filters.observe(&route.access, for_watch, response.status().as_u16(), &context);
     let headers = response.headers_mut();
     context.warnings.set_headers(headers);
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    // Also beside a backend's own value: no shared cache may keep a response that needed authorization.
+    headers.append(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     if let Ok(id) = HeaderValue::from_str(&context.id) {
         headers.insert("audit-id", id);
     }
@@ -120,7 +128,10 @@ async fn dispatch(
         return Box::pin(peer_pods::respond(rest, route, user, query, &context.warnings)).await;
     }
     if let Some(delegate) = rest.scheme.delegate(access) {
-        rest.filters.authenticator.certificates.strip(request.headers_mut());
+        prepare_for_backend(rest, &mut request);
+        if let Ok(id) = HeaderValue::from_str(&context.id) {
+            request.headers_mut().insert("audit-id", id);
+        }
         return offload::io(Box::pin(aggregator::forward(&rest.egress, request, &user, &delegate))).await;
     }
     if !route.access.is_resource() {
@@ -137,6 +148,7 @@ async fn dispatch(
         return Ok(routes::page_not_found());
     };
     if connect::is_stream(&resource, &access.subresource) {
+        prepare_for_backend(rest, &mut request);
         return connect::connect(&rest.handlers, request, access, &resource, user, query, &context.warnings)
             .await;
     }
@@ -176,6 +188,12 @@ async fn dispatch(
     context.audit.record_body(&work.body, &work.content_type);
     let reply = handlers::run_limited(&rest.handlers, &work, &context.warnings).await?;
     encode::encode(&rest.scheme, &work.resource, reply, &negotiated, query).await
+}
+
+/// Removes the headers that were meant for this server.
+fn prepare_for_backend(rest: &Rest, request: &mut http::Request<Body>) {
+    rest.filters.authenticator.certificates.strip(request.headers_mut());
+    egress::headers::prepare_request(request);
 }
 
 /// The resource of a path. `None` means the plain-text 404 that upstream gives outside built-in groups.

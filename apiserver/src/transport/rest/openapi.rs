@@ -93,7 +93,7 @@ impl Documents {
         if let Some(document) = kept.1.get(path) {
             return Ok(Some(document.clone()));
         }
-        let resources: Vec<Arc<Resource>> = api::builtin().iter().cloned().chain(scheme.custom()).collect();
+        let resources: Vec<Arc<Resource>> = scheme.enabled.iter().cloned().chain(scheme.custom()).collect();
         let delegates = scheme.delegates();
         let v2 = || aggregator::merge_v2(api::openapi::v2(&resources), &delegates);
         let text = match path.split_once('/') {

@@ -10,8 +10,8 @@ use process::Health;
 use serde_json::{Value, json};
 
 use super::discovery::{self, AGGREGATED};
-use super::encode::value_response;
-use super::negotiation::{Negotiated, Offer, Range, check_route, negotiate, ranges};
+use super::encode::{json_response, value_response};
+use super::negotiation::{Format, Negotiated, Offer, Range, check_route, negotiate, ranges};
 use super::openapi::Documents;
 use crate::auth::Authenticator;
 use crate::error::Error;
@@ -53,6 +53,7 @@ pub(super) fn serve(
     query: &Query,
     headers: &HeaderMap,
 ) -> Result<Response, Error> {
+    query.timeout()?;
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     // The other paths accept any method.
     let is_strict =
@@ -121,6 +122,9 @@ pub(super) fn serve(
         ["apis", ..] => negotiate(headers, query, Offer::ANY)?,
         _ => Negotiated::default(),
     };
+    if matches!(parts[..], ["api" | "apis", ..]) && negotiated.format == Format::Json {
+        return Ok(json_response(StatusCode::OK, discovery::to_json(&document, negotiated.pretty).into()));
+    }
     Ok(value_response(StatusCode::OK, &document, &negotiated))
 }
 
@@ -179,7 +183,7 @@ fn paths(scheme: &Scheme) -> Vec<String> {
     ];
     let mut paths: Vec<String> = fixed.iter().map(|&path| path.to_owned()).collect();
     for resource in
-        api::builtin().iter().chain(&scheme.custom()).filter(|resource| !resource.group.is_empty())
+        scheme.enabled.iter().chain(&scheme.custom()).filter(|resource| !resource.group.is_empty())
     {
         paths.push(format!("/apis/{}", resource.group));
         paths.push(format!("/apis/{}/{}", resource.group, resource.version));

@@ -6,17 +6,17 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Buf;
 use futures_util::{SinkExt, StreamExt};
-use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Request, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use process::{Drain, contained};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
+use crate::egress::headers::{switch_to_websocket, tokens};
 use crate::offload;
 use crate::request::RequestInfo;
 
@@ -29,7 +29,7 @@ const MAX_CLIENT_MESSAGE_BYTES: usize = 4 << 10;
 /// A request to stream the response over a WebSocket.
 pub(super) struct WebSocketUpgrade {
     upgrade: OnUpgrade,
-    accept: String,
+    key: HeaderValue,
     /// The selected subprotocol. A browser requires one if it offered any.
     protocol: Option<HeaderValue>,
     form: Form,
@@ -63,8 +63,7 @@ pub(super) fn take_token(headers: &mut HeaderMap) -> bool {
 }
 
 fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
-    lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')).map(str::trim)
+    tokens(headers, header::SEC_WEBSOCKET_PROTOCOL)
 }
 
 impl WebSocketUpgrade {
@@ -75,9 +74,10 @@ impl WebSocketUpgrade {
             .get(header::UPGRADE)
             .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
         let is_log = route.access.resource == "pods" && route.access.subresource == "log";
-        let key =
-            headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_socket && (is_log || route.is_watch))?;
-        let accept = derive_accept_key(key.as_bytes());
+        let key = headers
+            .get(header::SEC_WEBSOCKET_KEY)
+            .filter(|_| is_socket && (is_log || route.is_watch))?
+            .clone();
         let known = |name: &&str| route.is_watch || matches!(*name, "binary.k8s.io" | "base64.binary.k8s.io");
         let protocol = protocols(headers).find(known);
         let form = match protocol {
@@ -90,22 +90,12 @@ impl WebSocketUpgrade {
         for name in [header::UPGRADE, header::CONNECTION, header::SEC_WEBSOCKET_KEY] {
             request.headers_mut().remove(name);
         }
-        Some(Self { upgrade, accept, protocol, form })
+        Some(Self { upgrade, key, protocol, form })
     }
 
     /// Sends the body of a response as messages.
     pub(super) fn upgrade(self, drain: &Drain, reply: Response) -> Response {
-        let mut switch = Response::new(Body::empty());
-        *switch.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        let headers = switch.headers_mut();
-        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-        if let Ok(accept) = HeaderValue::from_str(&self.accept) {
-            headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
-        }
-        if let Some(protocol) = self.protocol {
-            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
-        }
+        let switch = switch_to_websocket(&self.key, self.protocol);
         let (body, tenant) = (offload::keep_metered(reply.into_body()), offload::tenant());
         drain.spawn_until_drain("WebSocket", async move {
             let Ok(connection) = self.upgrade.await else { return };
