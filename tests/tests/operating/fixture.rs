@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 use windlass_tests::lab::binary;
 
 pub(crate) const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(crate) const NONE: &Value = &Value::Null;
 
 pub(crate) struct Fixture {
@@ -88,4 +89,14 @@ impl Drop for Process {
 
 pub(crate) fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
+}
+
+pub(crate) fn pod(name: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "a", "image": "a"}]}})
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: impl ToString, part: &str) {
+    let text = text.to_string();
+    assert!(text.contains(part), "{part:?} is not in: {text}");
 }

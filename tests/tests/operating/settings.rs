@@ -1,0 +1,74 @@
+//! kube-apiserver's flags for Events, tolerations and served APIs, and details of its responses.
+
+use anyhow::Result;
+use serde_json::{Value, json};
+use windlass_tests::lab::eventually;
+use windlass_tests::server::{ApiServer, Store};
+
+use crate::fixture::{Fixture, MAPS, NONE, PODS, assert_contains, pod};
+
+#[test]
+fn flags_and_responses_match_upstream() -> Result<()> {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let fixture = Fixture::new()?;
+    let flags = [
+        "--event-ttl=1s",
+        "--default-not-ready-toleration-seconds=20",
+        "--default-unreachable-toleration-seconds=30",
+        "--runtime-config=autoscaling/v2=false,batch/v1/cronjobs=false",
+        "--disable-admission-plugins=ServiceAccount",
+    ];
+    let server = ApiServer::start_with(Store::Windlass, &flags)?;
+    let get = |path: &str, status| server.request("admin", &format!("GET {path}"), NONE, status);
+    let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});
+    server.request("admin", &format!("POST {EVENTS}"), &event, 201)?;
+
+    let mut pod = server.request("admin", &format!("POST {PODS}"), &pod("a"), 201)?;
+    assert_eq!([0, 1].map(|at| &pod["spec"]["tolerations"][at]["tolerationSeconds"]), [20, 30]);
+    pod["status"]["nominatedNodeName"] = "n1".into();
+    assert_contains(&server.request("admin", &format!("PUT {PODS}/a/status"), &pod, 200)?["status"], "n1");
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n1"}});
+    server.request("admin", &format!("POST {PODS}/a/binding"), &binding, 201)?;
+    assert_eq!(get(&format!("{PODS}/a"), 200)?["status"]["nominatedNodeName"], Value::Null);
+
+    get("/apis/batch/v1/cronjobs", 404)?;
+    get("/apis/autoscaling/v2/horizontalpodautoscalers", 404)?;
+    get("/apis/autoscaling/v1/horizontalpodautoscalers", 200)?;
+    assert_eq!(get("/apis/batch/v1", 200)?["resources"][0]["name"], "jobs");
+    assert_eq!(get("/apis/autoscaling", 200)?["preferredVersion"]["version"], "v1");
+
+    assert_contains(get("/version?timeout=invalid", 400)?, "invalid timeout specified in the request URL");
+    get("/readyz/poststarthook/rbac/bootstrap-roles", 200)?;
+    check_encoding(&fixture, &server)?;
+    eventually("the seats of a priority level", || {
+        let series = r#"apiserver_flowcontrol_nominal_limit_seats{priority_level="catch-all"} 13"#;
+        anyhow::ensure!(get("/metrics", 200)?.as_str().is_some_and(|text| text.contains(series)));
+        Ok(())
+    })?;
+    eventually("the Event to expire", || get(&format!("{EVENTS}/a"), 404).map(drop))
+}
+
+fn check_encoding(fixture: &Fixture, server: &ApiServer) -> Result<()> {
+    for name in ["a", "b", "c"] {
+        let map = json!({"metadata": {"name": name}, "data": {"a": name.repeat(100_000)}});
+        server.request("admin", &format!("POST {MAPS}"), &map, 201)?;
+    }
+    let file = fixture.path("response");
+    let get = |path: &str, option: &str| {
+        server.curl(path, &["--oauth2-bearer", "admin-token", option, "--include", "-o", &file])?;
+        anyhow::Ok(std::fs::read_to_string(&file)?)
+    };
+    for (suffix, option, is_compressed) in
+        [("", "--compressed", true), ("", "--no-compressed", false), ("/c", "--compressed", false)]
+    {
+        let response = get(&format!("{MAPS}{suffix}"), option)?.to_lowercase();
+        assert_eq!(response.contains("content-encoding: gzip"), is_compressed, "{suffix} {option}");
+        assert!(response.contains(&"c".repeat(100_000)));
+    }
+    let watch = get(&format!("{MAPS}?watch=true&timeoutSeconds=1"), "--compressed")?;
+    assert!(!watch.contains("gzip"));
+    let entry =
+        r#"{"name":"configmaps","singularName":"configmap","namespaced":true,"kind":"ConfigMap","verbs":"#;
+    assert_contains(get("/api/v1?pretty=false", "--no-compressed")?, entry);
+    Ok(())
+}
