@@ -133,6 +133,8 @@ impl ApiServer {
         write_secrets(self.directory.path())?;
         let is_given = |default_flag: &str| {
             flags.iter().any(|flag| flag.split('=').next() == default_flag.split('=').next())
+                || default_flag.starts_with("--authorization-mode=")
+                    && flags.iter().any(|flag| flag.starts_with("--authorization-config="))
         };
         let mut command = Command::new(executable);
         command.args([

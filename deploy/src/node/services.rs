@@ -177,6 +177,9 @@ fn api_server(host: &Host) -> Flags {
         ("enable-bootstrap-token-auth", "true".to_owned()),
         ("allow-privileged", "true".to_owned()),
     ];
+    if config.extra_flag(Component::Apiserver, "authorization-config").is_some() {
+        flags.retain(|(name, _)| *name != "authorization-mode");
+    }
     let mut newer = vec![("client-revocation-list", crate::cluster::revocations::NAME.to_owned())];
     if config.has(BuiltIn::SecretsEncryption) {
         flags.push(("encryption-provider-config", pki(ENCRYPTION)));
