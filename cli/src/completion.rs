@@ -9,8 +9,11 @@ use clap::{Arg, Args, Command, CommandFactory, FromArgMatches};
 use clap_complete::Shell;
 
 use crate::Arguments;
+use crate::flags::Scan;
 use crate::kubeconfig::{self, Files};
+use crate::kuberc::{PluginPolicy, Preferences};
 use crate::output::{show, show_raw};
+use crate::plugins;
 use crate::session::{ConnectionArgs, Session};
 
 /// The hidden subcommand that completion scripts call, with the command line up to the cursor.
@@ -72,10 +75,26 @@ pub(crate) fn print(shell: Shell) -> Result<()> {
 pub(crate) async fn complete(words: &[String]) -> Result<()> {
     let Some((word, before)) = words.split_last() else { return Ok(()) };
     let mut root = Arguments::command();
+    let scan = Scan::path(&root, before.iter().map(String::as_str));
+    let mut preferences = Preferences::load(&scan)?;
+    // The arguments that an alias appends come after the cursor.
+    preferences.aliases.iter_mut().for_each(|alias| alias["appendArgs"] = serde_json::Value::Null);
+    let expanded = preferences.expand_alias(&root, &scan)?.or(preferences.add_defaults(&root, &scan)?);
+    let expanded: Option<Vec<_>> =
+        expanded.map(|words| words[1..].iter().map(|word| word.display().to_string()).collect());
     root.build();
-    let line = CommandLine::read(&root, before);
+    let line = CommandLine::read(&root, expanded.as_deref().unwrap_or(before));
     let (prefix, source) = line.source(word);
-    let mut found = tokio::time::timeout(TIMEOUT, line.candidates(source)).await??;
+    let mut found = tokio::time::timeout(TIMEOUT, line.candidates(source, preferences.policy)).await??;
+    if before.is_empty() {
+        found.extend(preferences.aliases.iter().map(|alias| plain(&alias["name"])));
+    }
+    if line.command.has_subcommands() {
+        let plugins = plugins::installed();
+        found.extend(
+            plugins.iter().filter_map(|plugin| plugin.words().strip_prefix(before)?.first().cloned()),
+        );
+    }
     found.sort();
     found.dedup();
     show(
@@ -225,10 +244,11 @@ impl<'a> CommandLine<'a> {
         }
     }
 
-    async fn candidates(&self, source: Source) -> Result<Vec<String>> {
+    async fn candidates(&self, source: Source, policy: PluginPolicy) -> Result<Vec<String>> {
         let parser =
             ConnectionArgs::augment_args(Command::new("wlctl")).no_binary_name(true).args_override_self(true);
-        let flags = ConnectionArgs::from_arg_matches(&parser.try_get_matches_from(&self.connection)?)?;
+        let mut flags = ConnectionArgs::from_arg_matches(&parser.try_get_matches_from(&self.connection)?)?;
+        flags.plugin_policy = policy;
         let names = |list: &serde_json::Value, at: &str| -> Vec<String> {
             list.as_array().into_iter().flatten().filter_map(|item| item.pointer(at)).map(plain).collect()
         };

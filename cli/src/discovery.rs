@@ -1,8 +1,11 @@
 //! The RESTMapper: resolves names such as `deploy` or `pods.v1` to the kinds in the server's discovery.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail};
 use client::discovery::{Discovery, Resource};
 use client::{Client, Error, Target};
+use parking_lot::Mutex;
 
 /// A kind that the server serves, with its resource names (upstream's `RESTMapping`).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,9 +21,9 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
-    /// The singular name with its group, as in `deployment.apps/web created`.
+    /// The kind in lower case with its group, as in `deployment.apps/web created`.
     pub(crate) fn qualified(&self) -> String {
-        format!("{}.{}", self.singular, self.group).trim_end_matches('.').to_owned()
+        format!("{}.{}", self.kind.to_lowercase(), self.group).trim_end_matches('.').to_owned()
     }
 
     /// The plural name with its group, as in `deployments.apps "web" is already paused`.
@@ -45,8 +48,11 @@ impl Kind {
     }
 
     fn has_name(&self, word: &str) -> bool {
-        let names = [&self.plural, &self.singular].into_iter().chain(&self.short_names);
-        names.into_iter().any(|name| name.eq_ignore_ascii_case(word)) || self.kind.eq_ignore_ascii_case(word)
+        [&self.plural, &self.singular, &self.kind].iter().any(|name| name.eq_ignore_ascii_case(word))
+    }
+
+    fn has_short_name(&self, word: &str) -> bool {
+        self.short_names.iter().any(|name| name.eq_ignore_ascii_case(word))
     }
 }
 
@@ -59,15 +65,22 @@ impl Kinds {
         Ok(Self(Discovery::read(client).await?.resources.into_iter().map(kind).collect()))
     }
 
-    /// Resolves a resource name to one kind, or a category to all its kinds.
-    pub(crate) fn resolve(&self, word: &str) -> Result<Vec<&Kind>> {
+    /// Finds the kind of `NAME`, `NAME.GROUP` or `NAME.VERSION.GROUP`, with the group spelled out.
+    pub(crate) fn find_exact(&self, word: &str) -> Option<&Kind> {
         let (name, rest) = word.split_once('.').unwrap_or((word, ""));
-        let fits = |kind: &&Kind| {
-            rest.is_empty()
-                || kind.group == rest
-                || format!("{}.{}", kind.version, kind.group).trim_end_matches('.') == rest
+        let (version, group) = rest.split_once('.').unwrap_or((rest, ""));
+        self.find_by_name(name, &|kind| {
+            rest.is_empty() || kind.group == rest || kind.version == version && kind.group == group
+        })
+    }
+
+    /// Resolves a resource name to one kind, or a category to all its kinds. A prefix of the group suffices.
+    pub(crate) fn resolve(&self, word: &str) -> Result<Vec<&Kind>> {
+        let by_prefix = || {
+            let (name, prefix) = word.split_once('.')?;
+            self.find_by_name(name, &|kind| kind.group.starts_with(prefix))
         };
-        if let Some(kind) = self.0.iter().filter(fits).find(|kind| kind.has_name(name)) {
+        if let Some(kind) = self.find_exact(word).or_else(by_prefix) {
             return Ok(vec![kind]);
         }
         let mut all: Vec<&Kind> = Vec::new();
@@ -85,6 +98,22 @@ impl Kinds {
     /// Finds the kind with a manifest's `apiVersion` and `kind`.
     pub(crate) fn find_by_kind(&self, api_version: &str, kind: &str) -> Option<&Kind> {
         self.0.iter().find(|known| known.kind == kind && known.api_version() == api_version)
+    }
+
+    /// Prefers any full name to a short name, and warns of an ambiguous short name (client-go's `shortcutExpander`).
+    fn find_by_name(&self, name: &str, fits: &dyn Fn(&Kind) -> bool) -> Option<&Kind> {
+        static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        if let Some(kind) = self.0.iter().find(|kind| fits(kind) && kind.has_name(name)) {
+            return Some(kind);
+        }
+        let mut matches = self.0.iter().filter(|kind| fits(kind) && kind.has_short_name(name));
+        let first = matches.next()?;
+        for other in matches.map(Kind::full_plural) {
+            if other != first.full_plural() && WARNED.lock().insert(other.clone()) {
+                eprintln!("Warning: short name {name:?} could also match lower priority resource {other}");
+            }
+        }
+        Some(first)
     }
 }
 
@@ -130,11 +159,26 @@ pub(crate) mod tests {
         let groups = |word: &str| {
             kinds.resolve(word).map(|found| found.iter().map(|kind| kind.qualified()).collect::<Vec<_>>())
         };
-        for word in ["deploy", "deployments", "Deployment", "deployments.apps", "deployment.v1.apps"] {
+        for word in [
+            "deploy",
+            "deployments",
+            "Deployment",
+            "deployments.apps",
+            "deployment.v1.apps",
+            "deploy.ap",
+            "deployments.a",
+        ] {
             assert_eq!(groups(word).unwrap(), ["deployment.apps"], "{word}");
         }
         assert_eq!(groups("all").unwrap(), ["pod", "deployment.apps"]);
         assert_eq!(groups("events.events.k8s.io").unwrap(), ["event.events.k8s.io"]);
         assert!(groups("nonsense").is_err());
+    }
+
+    #[test]
+    fn a_full_name_beats_an_earlier_short_name_and_the_kind_is_printed() {
+        let mut kinds = some();
+        "po".clone_into(&mut kinds.0[2].singular);
+        assert_eq!(kinds.resolve("po").unwrap()[0].qualified(), "deployment.apps");
     }
 }

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn every_command_shows_examples_of_itself_that_parse() {
-        for (path, mut command) in commands(&Arguments::command(), "wlctl") {
+        let root = Arguments::command();
+        for (path, mut command) in commands(&root, "wlctl") {
             let help = command.render_long_help().to_string();
             let (_, section) =
                 help.split_once("\nExamples:\n").unwrap_or_else(|| panic!("{path} has no examples"));
@@ -82,7 +83,7 @@ mod tests {
                 assert!(comment.starts_with("# "), "{path}: {comment}");
                 let words = split(line);
                 assert!(words.starts_with(&split(&path)), "{line} is not an example of {path}");
-                if let Err(error) = crate::flags::try_parse::<Arguments>(&words) {
+                if let Err(error) = crate::flags::try_parse::<Arguments>(&root, &words) {
                     panic!("{line}: {error}");
                 }
             }

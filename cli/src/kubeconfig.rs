@@ -260,7 +260,7 @@ fn assign(object: &mut Value, key: &str, source: &Value) {
 }
 
 /// Replaces the file that `path` resolves to, keeping its mode and owner. A new file gets mode 0600.
-fn replace(path: &Path, content: &[u8]) -> Result<()> {
+pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<()> {
     let mut path = std::path::absolute(path)?;
     for _ in 0..MAX_SYMLINKS {
         let Ok(target) = fs::read_link(&path) else { break };

@@ -11,13 +11,18 @@ mod diagnosis;
 mod discovery;
 
 mod examples;
+mod executables;
 mod failures;
 mod flags;
+mod klog;
 mod kubeconfig;
+mod kuberc;
 mod lookup;
 mod manifests;
 mod output;
+mod plugins;
 mod progress;
+mod record;
 mod resource_info;
 mod selection;
 mod session;
@@ -27,13 +32,18 @@ mod text;
 mod time;
 mod writing;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use anyhow::Result;
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::Command;
 use crate::examples::WithExamples;
 use crate::failures::{ExitCodeError, VerbatimError, exit_code, format_error};
+use crate::flags::Scan;
+use crate::kuberc::Preferences;
+use crate::record::Recorder;
 use crate::session::{ConnectionArgs, Session};
 
 /// Command-line client for Windlass and Kubernetes clusters, with the commands, flags and output of kubectl.
@@ -55,6 +65,12 @@ enum Verb {
     /// Show and change kubeconfig files.
     #[command(subcommand)]
     Config(Box<commands::config::ConfigCommand>),
+    /// Show and change your preferences: aliases, default flags and the credential plugin policy.
+    #[command(subcommand)]
+    Kuberc(Box<commands::kuberc::KubercCommand>),
+    /// Inspect plugins: executables named wlctl-NAME or kubectl-NAME, which run as `wlctl NAME`.
+    #[command(subcommand)]
+    Plugin(plugins::PluginCommand),
     #[command(name = completion::REQUEST, hide = true, disable_help_flag = true)]
     Complete {
         #[arg(last = true)]
@@ -68,22 +84,58 @@ enum Verb {
 }
 
 fn main() -> ExitCode {
-    let arguments = flags::parse::<Arguments>();
+    let (root, words) = (Arguments::command(), std::env::args_os().collect::<Vec<_>>());
+    let scan = Scan::new(&root, &words);
+    let (arguments, recorder) = match parse(&root, &scan, words) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            eprintln!("{}", format_error(&error, ""));
+            return ExitCode::from(flags::usage_exit_code(&scan.verbs));
+        }
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("the process can create an epoll instance");
-    let code = runtime.block_on(run(arguments));
+    let code = runtime.block_on(run(&root, arguments, recorder));
     // A blocking read of standard input would keep the runtime alive until the next key press.
     runtime.shutdown_background();
     code
 }
 
-async fn run(arguments: Arguments) -> ExitCode {
+/// Parses the command line with the user's preferences applied. Does not return if it names a plugin.
+fn parse(root: &clap::Command, scan: &Scan<'_>, words: Vec<OsString>) -> Result<(Arguments, Recorder)> {
+    let reads_own_file =
+        scan.verbs.first().is_some_and(|verb| verb == "kuberc" || verb == completion::REQUEST);
+    let preferences = if reads_own_file { Preferences::default() } else { Preferences::load(scan)? };
+    let words = match preferences.expand_alias(root, scan)? {
+        Some(expanded) => expanded,
+        None => {
+            plugins::exec(scan, &words)?;
+            preferences.add_defaults(root, scan)?.unwrap_or(words)
+        }
+    };
+    let mut arguments: Arguments = flags::parse(root, &words);
+    arguments.connection.plugin_policy = preferences.policy;
+    Ok((arguments, Recorder::new(&flags::binary_name(), &Scan::new(root, &words))))
+}
+
+async fn open(args: &ConnectionArgs, recorder: Recorder) -> Result<Session> {
+    let mut session = Session::open(args)?;
+    session.recorder = recorder;
+    if args.match_server_version {
+        session.ensure_same_version().await?;
+    }
+    Ok(session)
+}
+
+async fn run(root: &clap::Command, arguments: Arguments, recorder: Recorder) -> ExitCode {
     let (server, result) = match arguments.verb {
         Verb::Completion { shell } => (String::new(), completion::print(shell)),
         Verb::Kustomize(args) => (String::new(), args.run()),
         Verb::Complete { words } => (String::new(), completion::complete(&words).await),
         Verb::Config(command) => (String::new(), command.run(&arguments.connection)),
-        Verb::Cluster(command) => match Session::open(&arguments.connection) {
+        Verb::Kuberc(command) => (String::new(), command.run(root, arguments.connection.kuberc.as_deref())),
+        Verb::Plugin(command) => (String::new(), command.run(root)),
+        Verb::Cluster(command) => match open(&arguments.connection, recorder).await {
             Ok(session) => {
                 let result = command.run(&session).await;
                 (session.server.clone(), result.and_then(|()| session.finish(&arguments.connection)))

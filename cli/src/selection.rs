@@ -9,7 +9,7 @@ use client::ListOptions;
 
 use crate::discovery::{Kind, Kinds};
 use crate::failures::Failures;
-use crate::manifests::{FileArgs, ensure_name};
+use crate::manifests::{FileArgs, ensure_kind, ensure_name};
 pub(crate) use crate::resource_info::ResourceInfo;
 use crate::session::Session;
 
@@ -145,7 +145,7 @@ impl SelectionArgs {
         if self.has_arguments() || self.files.is_empty() {
             return self.find_to_change(session, (false, false), failures).await;
         }
-        let manifests = self.files.read_selected(session, &self.selector, failures).await?;
+        let manifests = self.files.read_checked(session, &self.selector, ensure_kind, failures).await?;
         Ok(manifests.into_iter().map(|item| ResourceInfo { kind: item.kind, object: item.object }).collect())
     }
 
@@ -214,7 +214,7 @@ impl SelectionArgs {
             );
             self.warn_of_unused_field_selector();
             let mut wanted = Vec::new();
-            for item in self.files.read_selected(session, &self.selector, failures).await? {
+            for item in self.files.read_checked(session, &self.selector, ensure_kind, failures).await? {
                 if failures.record(item.ensure_named()).is_some() {
                     let names = vec![item.name().to_owned()];
                     wanted.push(ResourceQuery { kind: item.kind, namespace: item.namespace, names });
@@ -310,8 +310,10 @@ pub(crate) async fn all(
     namespace: &str,
     options: &ListOptions,
 ) -> Result<Vec<ResourceInfo>> {
-    let mut options =
-        ListOptions { limit: if options.limit == 0 { 500 } else { options.limit }, ..options.clone() };
+    let mut options = ListOptions {
+        limit: if options.limit == 0 { session.page_size } else { options.limit },
+        ..options.clone()
+    };
     let mut found = Vec::new();
     loop {
         let page = session.client.list(&kind.target(namespace), &options).await?;

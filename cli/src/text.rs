@@ -2,9 +2,17 @@
 
 use std::io::Read;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 pub(crate) use input::decode;
+
+static IS_STDIN_CONSUMED: AtomicBool = AtomicBool::new(false);
+
+/// Whether standard input has been read as a file.
+pub(crate) fn is_stdin_consumed() -> bool {
+    IS_STDIN_CONSUMED.load(Ordering::Relaxed)
+}
 
 /// Reads a text file; `-` is standard input.
 pub(crate) fn read(path: &Path) -> Result<String> {
@@ -17,6 +25,10 @@ pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>> {
     if path != Path::new("-") {
         return std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
     }
+    ensure!(
+        !IS_STDIN_CONSUMED.swap(true, Ordering::Relaxed),
+        "standard input cannot be used for multiple arguments"
+    );
     let mut bytes = Vec::new();
     std::io::stdin().read_to_end(&mut bytes).context("cannot read standard input")?;
     Ok(bytes)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api::Schema;
 use clap::Args;
 use client::{PatchKind, Target, WriteOptions};
@@ -193,6 +193,17 @@ pub(crate) async fn patch(
     options: &WriteOptions<'_>,
 ) -> Result<Value> {
     Ok(serde_json::from_slice(&session.client.patch(target, kind, patch.to_string().into(), options).await?)?)
+}
+
+/// Implements `--record` after a write that could not carry the annotation. Returns the object if it was patched.
+pub(crate) async fn record(
+    session: &Session,
+    target: &Target,
+    options: &WriteOptions<'_>,
+) -> Result<Option<Value>> {
+    let Some(annotation) = session.recorder.patch() else { return Ok(None) };
+    let recorded = patch(session, target, (PatchKind::Merge, &annotation), options).await;
+    recorded.map(Some).context("the change was made, but --record failed")
 }
 
 /// `--raw`: sends the file, if any, to a path and prints the response.

@@ -94,7 +94,7 @@ fn link(server: &str, service: &ResourceInfo) -> String {
 impl DumpArgs {
     async fn run(mut self, session: &Session) -> Result<()> {
         self.output_directory = self.output_directory.filter(|directory| directory != Path::new("-"));
-        if self.print.output.is_empty() {
+        if !self.print.is_given() {
             "json".clone_into(&mut self.print.output);
         }
         self.dump(session, "nodes", "", "nodes").await?;

@@ -37,6 +37,12 @@ pub(super) async fn pods_of(
         return Ok(vec![owner.clone()]);
     }
     let selector = &owner.object["spec"]["selector"];
+    ensure!(
+        !selector.is_null() || owner.kind.kind == "Service",
+        "cannot find the pods of {}: selector for {} not implemented",
+        owner.title(),
+        owner.kind.kind
+    );
     let is_plain = !selector["matchLabels"].is_object() && !selector["matchExpressions"].is_array();
     let selector = if is_plain { json!({"matchLabels": selector}) } else { selector.clone() };
     let selector: LabelSelector = serde_json::from_value(selector)?;

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::failures::Failures;
+use crate::failures::{Failures, usage_error};
 use crate::lookup::Lookup;
 use crate::output::show_progress;
 use crate::selection::{ResourceInfo, list, parse, with_default_type};
@@ -26,10 +26,10 @@ const EVICTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Args, Debug, Default)]
 pub(crate) struct NodeArgs {
     /// Names of the nodes.
-    #[arg(required_unless_present = "selector", conflicts_with = "selector", value_name = "NODE")]
+    #[arg(value_name = "NODE")]
     nodes: Vec<String>,
     /// Label selector for the nodes.
-    #[arg(short = 'l', long, value_name = "LABELS", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(short = 'l', long, value_name = "LABELS")]
     selector: Option<String>,
     #[command(flatten)]
     dry_run: DryRunArgs,
@@ -37,7 +37,7 @@ pub(crate) struct NodeArgs {
 
 impl NodeArgs {
     pub(crate) async fn run(self, session: &Session, cordon: bool) -> Result<()> {
-        for node in nodes(session, &self).await? {
+        for node in nodes(session, &self, if cordon { "cordon" } else { "uncordon" }).await? {
             set_unschedulable(session, &node, cordon, self.dry_run.dry_run).await?;
         }
         Ok(())
@@ -72,15 +72,21 @@ pub(crate) struct DrainArgs {
     /// Skip pods that have been terminating for more than this many seconds; 0 skips none.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     skip_wait_for_delete_timeout: u32,
-    /// Page size for listing pods; 0 disables paging.
+    /// Page size for listing nodes and pods; 0 disables paging.
     #[arg(long, default_value_t = 500, value_name = "COUNT")]
     chunk_size: u32,
 }
 
-async fn nodes(session: &Session, args: &NodeArgs) -> Result<Vec<ResourceInfo>> {
+async fn nodes(session: &Session, args: &NodeArgs, verb: &str) -> Result<Vec<ResourceInfo>> {
     if let Some(labels) = args.selector.clone() {
+        ensure!(
+            args.nodes.is_empty(),
+            usage_error(verb, "cannot specify both a node name and a --selector option")
+        );
+        ensure!(!labels.trim().is_empty(), "You must provide one or more resources: --selector is empty");
         return list(session, "nodes", "", &ListOptions { labels, ..Default::default() }).await;
     }
+    ensure!(!args.nodes.is_empty(), usage_error(verb, &format!("USAGE: {verb} NODE [flags]")));
     let words: Vec<_> = args.nodes.iter().map(|name| with_default_type("node", name)).collect();
     let (mut failures, mut found) = (Failures::default(), Vec::new());
     for wanted in parse(&words, session.kinds().await?, "")? {
@@ -127,7 +133,8 @@ impl DrainArgs {
             Labels::parse(&self.pod_selector).is_ok(),
             "--pod-selector=<pod_selector> must be a valid label selector"
         );
-        let nodes = nodes(session, &self.nodes).await?;
+        let session = &session.with_page_size(super::get::limit(self.chunk_size));
+        let nodes = nodes(session, &self.nodes, "drain").await?;
         for node in &nodes {
             set_unschedulable(session, node, true, self.dry_run()).await?;
         }
@@ -164,7 +171,6 @@ impl DrainArgs {
         let options = ListOptions {
             fields: format!("spec.nodeName={}", node.name()),
             labels: self.pod_selector.clone(),
-            limit: super::get::limit(self.chunk_size),
             ..Default::default()
         };
         let mut by_action: BTreeMap<PodAction, Vec<ResourceInfo>> = BTreeMap::new();

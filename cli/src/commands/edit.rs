@@ -195,6 +195,7 @@ impl Editor<'_> {
         if let EditMode::Create { save_config } = self.save {
             let mut manifest = resolve_manifest(session, session.kinds().await?, object, "the edited file")?;
             writing::save_config(&mut manifest.object, save_config);
+            session.recorder.record(&mut manifest.object);
             return Ok((
                 manifest.with(writing::create_manifest(session, &manifest, &self.options).await?),
                 "created",
@@ -206,6 +207,7 @@ impl Editor<'_> {
         if matches!(self.save, EditMode::Patch(args) if args.save_config) {
             object = writing::with_last_applied(&object);
         }
+        session.recorder.record(&mut object);
         // A subresource may have a kind of its own.
         let kind = local_kind(&object);
         let Some((patch_kind, patch)) =

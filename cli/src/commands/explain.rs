@@ -91,7 +91,7 @@ impl ExplainArgs {
     fn kind<'a>(&self, kinds: &'a Kinds, words: &'a [&'a str]) -> Result<(&'a Kind, &'a [&'a str])> {
         let mut longest = (2..=words.len())
             .rev()
-            .filter_map(|count| Some((kinds.resolve(&words[..count].join(".")).ok()?, count)));
+            .filter_map(|count| Some((vec![kinds.find_exact(&words[..count].join("."))?], count)));
         let (found, count) =
             longest.next().map_or_else(|| kinds.resolve(words[0]).map(|found| (found, 1)), Ok)?;
         ensure!(found.len() == 1, "the server doesn't have a resource type {:?}", words[0]);

@@ -154,7 +154,10 @@ fn selector(found: &ResourceInfo) -> Result<Value> {
                 plain(&selector["matchExpressions"])
             )
         }
-        _ => (&selector["matchLabels"], "the workload has no labels or selectors and cannot be exposed"),
+        "Deployment" => {
+            (&selector["matchLabels"], "invalid deployment: no selectors, therefore cannot be exposed")
+        }
+        _ => (&selector["matchLabels"], "invalid replicaset: no selectors, therefore cannot be exposed"),
     };
     ensure!(labels.as_object().is_some_and(|labels| !labels.is_empty()), missing);
     Ok(labels.clone())

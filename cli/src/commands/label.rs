@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::failures::Failures;
 use crate::output::{show, show_progress, show_values};
+use crate::record::CHANGE_CAUSE;
 use crate::selection::{ResourceInfo, SelectionArgs};
 use crate::session::Session;
 use crate::writing::WriteArgs;
@@ -84,7 +85,7 @@ impl LabelArgs {
         let changes = map.parse(&self.selection.take_changes(map.noun())?)?;
         ensure!(self.list || !changes.is_empty(), "at least one {} update is required", map.noun());
         ensure!(
-            !self.list || self.write.print.output.is_empty(),
+            !self.list || !self.write.print.is_given(),
             "--list and --output may not be specified together"
         );
         let mut failures = Failures::default();
@@ -121,7 +122,7 @@ impl LabelArgs {
                     show_progress(format!("label {key:?} not found.\n"))?
                 }
                 (old, new) if old == new => {}
-                (Some(old), Some(_)) if !self.overwrite && key != "kubernetes.io/change-cause" => match map {
+                (Some(old), Some(_)) if !self.overwrite && key != CHANGE_CAUSE => match map {
                     MetadataField::Labels => {
                         bail!("'{key}' already has a value ({old}), and --overwrite is false")
                     }
@@ -144,9 +145,14 @@ impl LabelArgs {
         if let Some(version) = &self.resource_version {
             patch["metadata"]["resourceVersion"] = version.as_str().into();
         }
+        if !self.list {
+            session.recorder.record(&mut patch);
+        }
         if !is_sent {
             found.object = api::patch::merge(&found.object, &patch);
-        } else if !effective.is_empty() {
+        } else if !effective.is_empty()
+            || map == MetadataField::Annotations && session.recorder.patch().is_some()
+        {
             let manager = if map == MetadataField::Labels { "kubectl-label" } else { "kubectl-annotate" };
             found = self.write.patch(session, &found, (PatchKind::Merge, &patch), manager).await?;
         }

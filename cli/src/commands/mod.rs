@@ -22,6 +22,8 @@ mod exec;
 mod explain;
 mod expose;
 mod get;
+mod image;
+pub(crate) mod kuberc;
 mod label;
 mod logs;
 mod patch;
@@ -43,12 +45,14 @@ mod why;
 use anyhow::Result;
 use clap::Subcommand;
 
+use crate::record;
 use crate::session::Session;
 
 /// The subcommands that use a cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create or update objects from manifests.
+    #[command(arg = record::flag())]
     Apply(apply::ApplyArgs),
     /// List or show objects.
     Get(get::GetArgs),
@@ -96,22 +100,30 @@ pub(crate) enum Command {
     /// Show the Kubernetes versions of client and server.
     Version(version::VersionArgs),
     /// Create objects from manifests, or from flags.
+    #[command(arg = record::flag())]
     Create(create::CreateArgs),
     /// Run an image in a pod.
+    #[command(arg = record::flag())]
     Run(run::RunArgs),
     /// Create a Service for a workload, a pod or another Service.
+    #[command(arg = record::flag())]
     Expose(expose::ExposeArgs),
     /// Change objects in an editor.
+    #[command(arg = record::flag())]
     Edit(edit::EditArgs),
     /// Update fields of objects with a strategic merge, merge or JSON patch.
+    #[command(arg = record::flag())]
     Patch(patch::PatchArgs),
     /// Replace objects with manifests.
+    #[command(arg = record::flag())]
     Replace(replace::ReplaceArgs),
     /// Show the differences between live objects and the result of applying manifests.
     Diff(diff::DiffArgs),
     /// Set labels with KEY=VALUE, or remove them with KEY-.
+    #[command(arg = record::flag())]
     Label(label::LabelArgs),
     /// Set annotations with KEY=VALUE, or remove them with KEY-.
+    #[command(arg = record::flag())]
     Annotate(label::LabelArgs),
     /// Change the images, environment or another common setting of objects.
     #[command(subcommand)]
@@ -119,8 +131,10 @@ pub(crate) enum Command {
     /// Taint nodes with KEY[=VALUE]:EFFECT, or remove taints with KEY[:EFFECT]-.
     Taint(taint::TaintArgs),
     /// Create a HorizontalPodAutoscaler for a workload.
+    #[command(arg = record::flag())]
     Autoscale(autoscale::AutoscaleArgs),
     /// Set the number of replicas of a workload.
+    #[command(arg = record::flag())]
     Scale(scale::ScaleArgs),
     /// Manage the rollout of a workload.
     #[command(subcommand)]

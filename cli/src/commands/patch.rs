@@ -12,7 +12,9 @@ use crate::manifests::{documents, local_kind};
 use crate::selection::{ResourceInfo, SelectionArgs};
 use crate::session::Session;
 use crate::text;
-use crate::writing::{self, WriteArgs};
+use crate::writing::{self, DryRun, WriteArgs};
+
+const MANAGER: &str = "kubectl-patch";
 
 #[derive(Args, Debug)]
 pub(crate) struct PatchArgs {
@@ -69,15 +71,16 @@ impl PatchArgs {
         mut found: ResourceInfo,
         patch: (PatchKind, &Value),
     ) -> Result<()> {
+        let parent = found.target();
         let target = found.target().sub(self.subresource.as_deref().unwrap_or_default());
         if self.subresource.is_some() {
             let object = writing::get(session, &target).await?;
             found = ResourceInfo { kind: local_kind(&object), object };
         }
-        let object = if self.local || self.write.dry_run().is_client() {
+        let mut object = if self.local || self.write.dry_run().is_client() {
             writing::patch_locally(&found, patch)?
         } else {
-            match writing::patch(session, &target, patch, &self.write.options("kubectl-patch")).await {
+            match writing::patch(session, &target, patch, &self.write.options(MANAGER)).await {
                 Err(error) if error.downcast_ref().and_then(client::Error::code) == Some(415) => {
                     return Err(error)
                         .context("custom resources take no strategic merge patch, try --type merge");
@@ -87,6 +90,13 @@ impl PatchArgs {
         };
         ensure!(object.is_object(), "the result of the patch is not an object");
         let operation = if object == found.object { "patched (no change)" } else { "patched" };
+        if self.local || self.write.dry_run() != DryRun::None {
+            session.recorder.record(&mut object);
+        } else if let Some(recorded) = writing::record(session, &parent, &self.write.options(MANAGER)).await?
+            && self.subresource.is_none()
+        {
+            object = recorded;
+        }
         self.write.report(&ResourceInfo { object, ..found }, operation)
     }
 }

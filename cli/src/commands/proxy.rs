@@ -1,11 +1,12 @@
 //! `wlctl proxy`: the API on a local port, under the user's credentials.
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use client::rest::escape;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -146,6 +147,10 @@ impl ProxyArgs {
             return plain(StatusCode::BAD_REQUEST, "Bad Request\n");
         };
         if let Some(file) = self.file(&path) {
+            // The filter keeps web pages of other hosts from learning the names of files.
+            if file.is_dir() && !file.join("index.html").exists() && self.accepts("GET", host, &path) {
+                return directory_listing(&file, &path).unwrap_or_else(not_found);
+            }
             return file_response(file).await.unwrap_or_else(not_found);
         }
         // As in kubectl, a prefix that begins with /api is part of the API's own paths.
@@ -216,6 +221,23 @@ async fn file_response(path: PathBuf) -> Option<Response<Body>> {
     Some(response)
 }
 
+/// Lists a directory as HTML links. `url_path` is its decoded path in the request.
+fn directory_listing(directory: &Path, url_path: &str) -> Option<Response<Body>> {
+    let entries = directory.read_dir().ok()?.flatten();
+    let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.sort();
+    let base = url_path.trim_end_matches('/').split('/').map(escape).collect::<Vec<_>>().join("/");
+    let mut page = "<!doctype html>\n<pre>\n".to_owned();
+    for name in names {
+        let slash = if directory.join(&name).is_dir() { "/" } else { "" };
+        let label = name.replace('&', "&amp;").replace('<', "&lt;");
+        page += &format!("<a href=\"{base}/{}{slash}\">{label}{slash}</a>\n", escape(&name));
+    }
+    let mut response = plain(StatusCode::OK, page + "</pre>\n");
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    Some(response)
+}
+
 #[cfg(test)]
 mod tests {
     use clap::{Command, FromArgMatches};
@@ -233,6 +255,15 @@ mod tests {
         assert!(args.accepts("GET", "localhost", "/api/v1/pods"));
         assert!(!args.accepts("DELETE", "localhost", "/api/v1/pods"));
         assert!(!args.accepts("GET", "localhost", "/api/v1/namespaces/a/pods/b/exec"));
+    }
+
+    #[tokio::test]
+    async fn a_listing_escapes_file_names() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("<a\">"), "").unwrap();
+        let body = directory_listing(directory.path(), "/static/d").unwrap().into_body();
+        let page = http_body_util::BodyExt::collect(body).await.unwrap().to_bytes();
+        assert!(String::from_utf8_lossy(&page).contains(r#"<a href="/static/d/%3Ca%22%3E">&lt;a"></a>"#));
     }
 
     #[test]

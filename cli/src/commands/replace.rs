@@ -68,6 +68,7 @@ impl ReplaceArgs {
         for manifest in &mut manifests {
             manifest.ensure_named()?;
             writing::save_config(&mut manifest.object, self.save_config);
+            session.recorder.record(&mut manifest.object);
         }
         let options = self.validate.add_to(self.write.options("kubectl-replace"));
         if self.force {
@@ -104,7 +105,7 @@ impl ReplaceArgs {
         for manifest in std::mem::take(manifests) {
             let removed = remove(session, &manifest, &self.deletion, timeout).await;
             let Some(existed) = failures.record(removed) else { continue };
-            if existed && self.write.print.output.is_empty() {
+            if existed && !self.write.print.is_given() {
                 failures.record(show_progress(
                     delete::message(&manifest.kind, &manifest.target(), "deleted") + "\n",
                 ));

@@ -140,10 +140,8 @@ impl RunArgs {
     }
 
     fn pod(&self, labels: &Value) -> Result<Value> {
-        let is_reference =
-            |character: char| character.is_ascii_alphanumeric() || "._-/:@[]+".contains(character);
         ensure!(
-            !self.image.is_empty() && self.image.chars().all(is_reference),
+            super::image::is_reference(&self.image),
             "Invalid image name {:?}: invalid reference format",
             self.image
         );

@@ -58,11 +58,13 @@ impl ScaleArgs {
             let target = found.target().sub("scale");
             if !self.write.dry_run().is_client() {
                 self.scale(session, &target).await?;
+                writing::record(session, &found.target(), &self.write.options("")).await?;
             }
             if self.write.dry_run() == DryRun::None && !self.timeout.is_zero() {
                 self.wait(session, &target).await?;
             }
             found.object["spec"]["replicas"] = self.replicas.into();
+            session.recorder.record(&mut found.object);
             self.write.report(&found, "scaled")?;
         }
         failures.into_result()

@@ -25,6 +25,10 @@ impl VersionArgs {
         let client = json!({"major": major, "minor": minor, "gitVersion": process::VERSION, "platform": process::PLATFORM});
         let mut versions = json!({"clientVersion": client});
         let mut text = format!("Client Version: {}\n", process::VERSION);
+        if let Some(version) = crate::manifests::kustomize::version() {
+            text += &format!("Kustomize Version: {version}\n");
+            versions["kustomizeVersion"] = version.into();
+        }
         let server =
             if self.client { None } else { Some(session.document("/version", "application/json").await) };
         if let Some(Ok(server)) = &server {

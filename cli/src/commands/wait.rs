@@ -57,12 +57,7 @@ impl WaitCondition {
                 Ok(Self::Condition(name.to_lowercase(), value.to_lowercase()))
             }
             Some(("jsonpath", rest)) => {
-                let end = rest.rfind('}').map_or(rest.len(), |end| end + 1);
-                let (path, value) = if end == rest.len() && !rest.starts_with('{') {
-                    rest.split_once('=').map_or((rest, None), |(path, value)| (path, Some(value)))
-                } else {
-                    (&rest[..end], rest[end..].strip_prefix('='))
-                };
+                let (path, value) = split_path(rest);
                 let value = value.map(|value| value.trim_matches(['\'', '"']));
                 Ok(Self::Path(Template::parse(path)?, value.map(str::to_owned)))
             }
@@ -93,6 +88,23 @@ impl WaitCondition {
             }
         }
     }
+}
+
+/// Splits `PATH[=VALUE]` at the first `=` outside braces, brackets and quotes.
+fn split_path(text: &str) -> (&str, Option<&str>) {
+    let (mut depth, mut quote, mut characters) = (0, None, text.char_indices());
+    while let Some((at, character)) = characters.next() {
+        match (character, quote) {
+            ('\\', _) => drop(characters.next()),
+            ('"' | '\'', None) => quote = Some(character),
+            (_, Some(open)) if open == character => quote = None,
+            ('{' | '[', None) => depth += 1,
+            ('}' | ']', None) => depth -= 1,
+            ('=', None) if depth == 0 => return (&text[..at], Some(&text[at + 1..])),
+            _ => {}
+        }
+    }
+    (text, None)
 }
 
 impl WaitArgs {
@@ -177,6 +189,9 @@ mod tests {
             ("jsonpath={.status.readyReplicas}=3", false),
             ("jsonpath={.status.readyReplicas}", true),
             ("jsonpath={.status.conditions[?(@.type==\"Ready\")].status}=True", true),
+            ("jsonpath=status.conditions[?(@.type==\"Ready\")].status=True", true),
+            ("jsonpath=.status.conditions[?(@.type!='a]=')].status", true),
+            ("jsonpath={.status.readyReplicas}={2}", false),
             ("delete", false),
             ("create", true),
         ] {

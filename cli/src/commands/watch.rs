@@ -29,7 +29,12 @@ pub(super) async fn within_timeout(
     session: &Session,
     stream: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    tokio::time::timeout(session.timeout.unwrap_or(Duration::MAX), stream).await.unwrap_or(Ok(()))
+    tokio::time::timeout(session.timeout.unwrap_or(Duration::MAX), stream).await.unwrap_or_else(|_| {
+        if session.verbosity >= 3 {
+            crate::klog::info("Timeout: the stream was closed after --request-timeout");
+        }
+        Ok(())
+    })
 }
 
 /// Calls `each` with the type and object of every event after `version`. `uri` is a collection with a query. When the

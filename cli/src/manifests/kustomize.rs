@@ -23,6 +23,13 @@ impl KustomizeArgs {
     }
 }
 
+/// The version of the installed kustomize, if there is one.
+pub(crate) fn version() -> Option<String> {
+    let output =
+        Command::new("kustomize").arg("version").output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+}
+
 /// The manifests of a kustomization.
 pub(super) fn build(directory: &Path) -> Result<String> {
     crate::text::decode(&run_build(&[directory.into()])?, "the output of kustomize")

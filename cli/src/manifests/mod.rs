@@ -89,10 +89,22 @@ impl FileArgs {
         selector: &str,
         failures: &mut Failures,
     ) -> Result<Vec<Manifest>> {
+        self.read_checked(session, selector, |_, _| Ok(()), failures).await
+    }
+
+    /// Reads the selected manifests, and passes each object with its source to `check` before its kind is resolved.
+    pub(crate) async fn read_checked(
+        &self,
+        session: &Session,
+        selector: &str,
+        check: fn(&Value, &str) -> Result<()>,
+        failures: &mut Failures,
+    ) -> Result<Vec<Manifest>> {
         let objects = self.objects(selector).await?;
         let kinds = session.kinds().await?;
-        let resolved =
-            objects.into_iter().map(|(source, object)| resolve_manifest(session, kinds, object, &source));
+        let resolved = objects.into_iter().map(|(source, object)| {
+            check(&object, &source).and_then(|()| resolve_manifest(session, kinds, object, &source))
+        });
         Ok(resolved.filter_map(|manifest| failures.record(manifest)).collect())
     }
 
@@ -105,7 +117,9 @@ impl FileArgs {
     ) -> Result<Vec<ResourceInfo>> {
         let mut found = Vec::new();
         for (source, object) in self.objects(selector).await? {
-            let checked = ensure_typed(&object, &source).and_then(|()| ensure_namespace(session, &object));
+            let checked = ensure_kind(&object, &source)
+                .and_then(|()| ensure_typed(&object, &source))
+                .and_then(|()| ensure_namespace(session, &object));
             found.extend(
                 failures.record(checked).map(|()| ResourceInfo { kind: local_kind(&object), object }),
             );
@@ -221,6 +235,12 @@ pub(crate) fn resolve_manifest(
         metadata.remove("namespace");
     }
     Ok(Manifest { kind, namespace, object, source: source.to_owned() })
+}
+
+/// Rejects an object without a kind, in the words of the kubectl commands that do not validate manifests.
+pub(crate) fn ensure_kind(object: &Value, source: &str) -> Result<()> {
+    ensure!(!object.text("kind").is_empty(), "unable to decode \"{source}\": Object 'Kind' is missing");
+    Ok(())
 }
 
 fn ensure_typed(object: &Value, source: &str) -> Result<()> {

@@ -11,6 +11,7 @@ pub(super) fn parse(text: &str, allows_missing: bool) -> Result<Template> {
     let template = Template::new("output")
         .missing_key(if allows_missing { MissingKey::Invalid } else { MissingKey::Error })
         .func("exists", |arguments| Ok(Value::Bool(exists(arguments).is_some())))
+        .func("index", index)
         .func("base64decode", base64_decode);
     template.parse(text).map_err(|error| anyhow!("error parsing template {text}, {error}"))
 }
@@ -44,6 +45,14 @@ fn exists(arguments: &[Value]) -> Option<&Value> {
         (Value::List(items), Value::Int(index)) => items.get(usize::try_from(*index).ok()?),
         _ => None,
     })
+}
+
+/// Go's `index`, which unlike the library's also takes a value without any key.
+fn index(arguments: &[Value]) -> gotmpl::Result<Value> {
+    match arguments {
+        [] | [Value::Nil] => Err(TemplateError::Exec("index of untyped nil".to_owned())),
+        [root, keys @ ..] => keys.iter().try_fold(root.clone(), |value, key| value.index(key)),
+    }
 }
 
 fn base64_decode(arguments: &[Value]) -> gotmpl::Result<Value> {

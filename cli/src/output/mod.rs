@@ -41,6 +41,11 @@ pub(crate) struct PrintArgs {
 }
 
 impl PrintArgs {
+    /// Whether `-o` or `--template` is given.
+    pub(crate) fn is_given(&self) -> bool {
+        !self.output.is_empty() || self.template.is_some()
+    }
+
     /// Parses the output format that the flags select.
     pub(crate) fn format(&self) -> Result<OutputFormat> {
         let mut format = match (self.output.as_str(), &self.template) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::kuberc::PluginPolicy;
 use crate::time::duration;
 
 /// Flags that choose or override parts of the kubeconfig.
@@ -14,6 +15,12 @@ pub(crate) struct ConnectionArgs {
     /// Kubeconfig file (default: the files in $KUBECONFIG, else ~/.kube/config).
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
+    /// Preferences file (default: $KUBERC, else ~/.kube/kuberc). KUBERC=off ignores all preferences.
+    #[arg(long, global = true, hide_short_help = true, value_name = "FILE")]
+    pub(crate) kuberc: Option<PathBuf>,
+    /// The preferences' policy for exec credential plugins.
+    #[arg(skip)]
+    pub(crate) plugin_policy: PluginPolicy,
     /// Kubeconfig context to use instead of the current one.
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
@@ -70,6 +77,9 @@ pub(crate) struct ConnectionArgs {
     #[arg(long, global = true, hide_short_help = true, default_value = "0", value_parser = duration,
           value_name = "DURATION")]
     pub(super) request_timeout: Duration,
+    /// Fail unless the API server has the same Kubernetes version as wlctl.
+    #[arg(long, global = true, hide_short_help = true)]
+    pub(crate) match_server_version: bool,
     /// Exit with code 1 if the API server sends a warning.
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) warnings_as_errors: bool,

@@ -1,4 +1,4 @@
-//! Reads a URL without the cluster's credentials, for `-f URL`.
+//! Reads a URL without the cluster's credentials, for `-f URL` and OIDC discovery.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use http::{StatusCode, Uri, header};
@@ -12,10 +12,15 @@ const MAX_DOWNLOAD_BYTES: usize = 256 << 20;
 
 /// Downloads an http or https URL, following redirects.
 pub(crate) async fn download(url: &str) -> Result<Vec<u8>> {
+    fetch(url, None, MAX_DOWNLOAD_BYTES).await
+}
+
+/// Downloads at most `limit` bytes. Without `ca` it trusts the system's roots.
+pub(super) async fn fetch(url: &str, ca: Option<&[u8]>, limit: usize) -> Result<Vec<u8>> {
     let unreadable = || format!("unable to read URL {url:?}");
     let mut uri: Uri = url.parse().with_context(unreadable)?;
     for _ in 0..=MAX_REDIRECTS {
-        let client = connector::client(&uri, &Default::default(), None, None).with_context(unreadable)?;
+        let client = connector::client(&uri, &Default::default(), ca, None).with_context(unreadable)?;
         let request = http::Request::get(&uri).header(header::USER_AGENT, "wlctl").body(Default::default())?;
         let response =
             client.request(request).await.map_err(|error| anyhow!(cause(error))).with_context(unreadable)?;
@@ -30,7 +35,7 @@ pub(crate) async fn download(url: &str) -> Result<Vec<u8>> {
             unreadable(),
             status.as_u16()
         );
-        let body = Limited::new(response.into_body(), MAX_DOWNLOAD_BYTES).collect().await;
+        let body = Limited::new(response.into_body(), limit).collect().await;
         return Ok(body.map_err(|error| anyhow!("{}: {error}", unreadable()))?.to_bytes().into());
     }
     bail!("{}: stopped after {MAX_REDIRECTS} redirects", unreadable())

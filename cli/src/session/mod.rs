@@ -4,6 +4,7 @@ mod args;
 mod connector;
 mod download;
 pub(crate) mod forward;
+mod oidc;
 mod plugin;
 mod settings;
 mod transport;
@@ -24,6 +25,10 @@ pub(crate) use self::download::download;
 use self::settings::Settings;
 use self::transport::Transport;
 use crate::discovery::Kinds;
+use crate::record::Recorder;
+
+/// The page size of lists, unless `--chunk-size` gives another.
+const DEFAULT_PAGE_SIZE: i64 = 500;
 
 /// One command's connection. Cheap to clone.
 #[derive(Clone)]
@@ -38,6 +43,11 @@ pub(crate) struct Session {
     pub(crate) is_namespace_given: bool,
     /// The value of `--request-timeout`, unless it is 0.
     pub(crate) timeout: Option<Duration>,
+    /// The value of `-v`.
+    pub(crate) verbosity: u8,
+    /// The `limit` of lists that set none; negative for no paging.
+    pub(crate) page_size: i64,
+    pub(crate) recorder: Recorder,
     transport: Arc<Transport>,
     kinds: Arc<OnceCell<Kinds>>,
 }
@@ -60,9 +70,30 @@ impl Session {
             namespace,
             is_namespace_given,
             timeout,
+            verbosity: args.v,
+            page_size: DEFAULT_PAGE_SIZE,
+            recorder: Recorder::default(),
             transport,
             kinds: Arc::default(),
         })
+    }
+
+    /// Returns a session whose lists have another page size.
+    pub(crate) fn with_page_size(&self, page_size: i64) -> Self {
+        Self { page_size, ..self.clone() }
+    }
+
+    /// Implements `--match-server-version`.
+    pub(crate) async fn ensure_same_version(&self) -> Result<()> {
+        let version = self.document("/version", "application/json").await;
+        let version =
+            version.map_err(|error| anyhow::anyhow!("couldn't read version from server: {error:#}"))?;
+        let (server, client) = (&version["gitVersion"], process::VERSION);
+        anyhow::ensure!(
+            server == client,
+            "server version ({server}) differs from client version ({client:?})"
+        );
+        Ok(())
     }
 
     /// Returns the served kinds. Discovery runs once per session.

@@ -23,7 +23,7 @@ const V1BETA1: &str = "client.authentication.k8s.io/v1beta1";
 /// The extension of a cluster that is meant for the plugin.
 const EXTENSION: &str = "client.authentication.k8s.io/exec";
 
-/// The status of the ExecCredential that a plugin printed.
+/// A credential that an exec plugin or an auth provider has issued.
 #[derive(Debug, PartialEq)]
 pub(super) struct Credential {
     pub(super) token: Option<String>,
@@ -32,27 +32,41 @@ pub(super) struct Credential {
     pub(super) expiry: Option<Timestamp>,
 }
 
+/// Checks the part of the plugin's configuration that kubectl checks while it loads the kubeconfig.
+pub(super) fn validate(settings: &Settings) -> Result<()> {
+    let exec = &settings.resolved.user["exec"];
+    ensure!(
+        exec["apiVersion"] != V1 || exec.has("interactiveMode"),
+        "interactiveMode must be specified for {} to use exec authentication plugin",
+        settings.user
+    );
+    Ok(())
+}
+
 /// Runs the exec plugin. It inherits standard error, and standard input if it is interactive.
 pub(super) async fn run(settings: &Settings) -> Result<Credential> {
     let exec = ExecConfig::deserialize(&settings.resolved.user["exec"])?;
     let name = exec.command.as_deref().context("exec plugin: command must be specified")?;
     let version = exec.api_version.as_deref().unwrap_or_default();
     ensure!([V1, V1BETA1].contains(&version), "exec plugin: invalid apiVersion {version:?}");
-    let is_terminal = std::io::stdin().is_terminal();
-    let interactive = match exec.interactive_mode {
-        None if version == V1 => bail!("exec plugin: interactiveMode must be specified with {V1}"),
-        Some(ExecInteractiveMode::Never) => false,
-        Some(ExecInteractiveMode::Always) if !is_terminal => {
-            bail!("exec plugin cannot support interactive mode: standard input is not a terminal")
+    let obstacle = if std::io::stdin().is_terminal() {
+        crate::text::is_stdin_consumed().then_some("unavailable: used by stdin resource manifest reader")
+    } else {
+        Some("not a terminal")
+    };
+    let interactive = match (&exec.interactive_mode, obstacle) {
+        (Some(ExecInteractiveMode::Never), _) => false,
+        (Some(ExecInteractiveMode::Always), Some(why)) => {
+            bail!("exec plugin cannot support interactive mode: standard input is {why}")
         }
-        _ => is_terminal,
+        _ => obstacle.is_none(),
     };
     let mut info =
         json!({"apiVersion": version, "kind": "ExecCredential", "spec": {"interactive": interactive}});
     if exec.provide_cluster_info {
         info["spec"]["cluster"] = cluster_info(settings)?;
     }
-    let mut command = Command::new(name);
+    let mut command = Command::new(settings.plugin_policy.admit(name)?);
     command.args(exec.args.iter().flatten());
     for variable in exec.env.iter().flatten() {
         let name = variable.get("name").context("exec plugin: an env variable has no name")?;
@@ -95,8 +109,13 @@ fn cluster_info(settings: &Settings) -> Result<Value> {
 fn parse(output: &[u8], version: &str) -> Result<Credential> {
     // The cause is left out, since it may quote a secret.
     let document = api::yaml::read(output).ok().map(|(document, _)| document);
-    let document = document.filter(|document| document["kind"] == "ExecCredential");
-    let document = document.context("decoding stdout: the exec plugin printed no ExecCredential")?;
+    let Some(document) = document.filter(Value::is_object) else {
+        bail!("decoding stdout: json parse error: the exec plugin printed no object");
+    };
+    ensure!(
+        matches!(document.text("kind"), "" | "ExecCredential"),
+        "decoding stdout: the exec plugin printed no ExecCredential"
+    );
     ensure!(
         document["apiVersion"] == version,
         "exec plugin is configured to use API version {version}, plugin returned version {}",
@@ -139,6 +158,8 @@ mod tests {
             credential.unwrap(),
             Credential { token: Some("t".into()), identity: None, expiry: Some(Timestamp::UNIX_EPOCH) }
         );
+        let kindless = json!({"apiVersion": V1, "status": {"token": "t"}});
+        assert!(parse(kindless.to_string().as_bytes(), V1).is_ok());
         for (version, status, cause) in [
             (V1BETA1, json!({"token": "t"}), "configured to use API version"),
             (V1, Value::Null, "didn't return a status"),

@@ -1,5 +1,7 @@
 //! Resolves the kubeconfig and flags to one cluster and user (client-go's `DirectClientConfig`).
 
+use std::path::PathBuf;
+
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,12 +15,17 @@ use serde_json::{Value, json};
 use super::ConnectionArgs;
 use crate::failures::VerbatimError;
 use crate::kubeconfig::{self, Files};
+use crate::kuberc::PluginPolicy;
 
 /// The resolved connection settings. Paths are absolute, or relative to the working directory.
 pub(super) struct Settings {
     /// Empty if none is configured.
     pub(super) server: String,
     pub(super) context: String,
+    /// The name of the kubeconfig's user, and the file that defines it.
+    pub(super) user: String,
+    pub(super) user_file: PathBuf,
+    pub(super) plugin_policy: PluginPolicy,
     /// The typed form of the resolved cluster.
     pub(super) cluster: Cluster,
     /// The user in it is validated as an [`AuthInfo`] but kept as JSON, because that type hides its secrets.
@@ -75,9 +82,13 @@ impl Settings {
             };
         }
         let namespace = if namespace.is_empty() { "default".to_owned() } else { namespace };
+        let user_name = given(&args.user).unwrap_or(field("user")?);
         Ok(Self {
             server,
             context: name.to_owned(),
+            user: user_name.to_owned(),
+            user_file: files.origin("users", user_name).to_owned(),
+            plugin_policy: args.plugin_policy.clone(),
             cluster: typed_cluster,
             resolved: Resolved { cluster, user, namespace },
             impersonation: impersonation(&typed)?,
@@ -95,9 +106,11 @@ impl Settings {
             }
         }
         let provider = &self.resolved.user["auth-provider"];
-        let id_token = provider["config"]["id-token"].as_str().filter(|_| provider["name"] == "oidc");
-        if let Some(token) = field("token").or(id_token) {
+        if let Some(token) = field("token") {
             return Ok(Some(format!("Bearer {}", token.trim())));
+        }
+        if provider["name"] == "oidc" {
+            return Ok(None);
         }
         ensure!(
             provider.is_null(),

@@ -1,4 +1,4 @@
-//! Sends requests with the user's credentials, and renews those of an exec plugin (client-go's `transport`).
+//! Sends requests with the user's credentials, and renews those that expire (client-go's `transport`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,9 +15,11 @@ use jiff::Timestamp;
 use tokio::sync::Mutex;
 
 use super::connector;
+use super::oidc;
 use super::plugin;
 use super::settings::Settings;
 use super::warnings::Warnings;
+use crate::klog;
 
 const USER_AGENT: &str = concat!("wlctl/", env!("CARGO_PKG_VERSION"));
 /// How many bytes of a request body `-v=8` logs.
@@ -29,13 +31,14 @@ pub(super) struct Transport {
     verbosity: u8,
     /// Locked while a plugin runs, so that concurrent requests share one login.
     connection: Mutex<Option<Arc<Connection>>>,
+    oidc: Option<Mutex<oidc::Provider>>,
     pub(super) warnings: Warnings,
 }
 
 /// A connection pool and the credential that it uses.
 struct Connection {
     http: process::https::Client,
-    /// Set if a plugin issued the credential.
+    /// Set if a plugin or an auth provider issued the credential.
     issued: Option<plugin::Credential>,
     was_accepted: AtomicBool,
     was_rejected: AtomicBool,
@@ -51,7 +54,15 @@ impl Connection {
 
 impl Transport {
     pub(super) fn new(settings: Settings, timeout: Option<Duration>, verbosity: u8) -> Self {
-        Self { settings, timeout, verbosity, connection: Mutex::default(), warnings: Warnings::default() }
+        let oidc = oidc::Provider::new(&settings).map(Mutex::new);
+        Self {
+            settings,
+            oidc,
+            timeout,
+            verbosity,
+            connection: Mutex::default(),
+            warnings: Warnings::default(),
+        }
     }
 
     async fn connection(&self) -> Result<Arc<Connection>> {
@@ -69,11 +80,15 @@ impl Transport {
             .parse()
             .with_context(|| format!("server {:?} is not a valid URL", settings.server))?;
         let identity = settings.resolved.identity()?;
-        let has_plugin = !settings.resolved.user["exec"].is_null()
-            && identity.is_none()
-            && settings.authorization()?.is_none();
-        let issued =
-            if has_plugin { Some(plugin::run(settings).await.context("getting credentials")?) } else { None };
+        let issued = match &self.oidc {
+            _ if settings.authorization()?.is_some() => None,
+            Some(provider) => Some(provider.lock().await.credential().await.context("oidc auth provider")?),
+            None if identity.is_some() || settings.resolved.user["exec"].is_null() => None,
+            None => {
+                plugin::validate(settings)?;
+                Some(plugin::run(settings).await.context("getting credentials")?)
+            }
+        };
         let identity = issued.as_ref().and_then(|issued| issued.identity.as_ref()).or(identity.as_ref());
         let http = match current
             .as_ref()
@@ -131,7 +146,10 @@ impl Transport {
         if let Some(line) = line {
             let status =
                 response.as_ref().map_or_else(ToString::to_string, |response| response.status().to_string());
-            eprintln!("{line} {status} in {} milliseconds", started.elapsed().as_millis());
+            klog::info(&format!(
+                "\"Response\" {line} status={status:?} milliseconds={}",
+                started.elapsed().as_millis()
+            ));
         }
         let response = response?;
         self.warnings.print(response.headers());
@@ -144,15 +162,17 @@ impl Transport {
         ))
     }
 
-    /// Logs a request according to `-v`. Returns the start of the log line for its response.
+    /// Logs a request according to `-v`. Returns the verb and URL for the log line of its response.
     async fn log(&self, request: &Request<Full<Bytes>>) -> Option<String> {
-        let line = (self.verbosity >= 6).then(|| format!("{} {}", request.method(), request.uri()))?;
+        let line = (self.verbosity >= 6)
+            .then(|| format!("verb=\"{}\" url={:?}", request.method(), canonical_url(request.uri())))?;
         if self.verbosity >= 7 {
-            eprintln!("{line} headers {:?}", request.headers());
+            klog::info(&format!("\"Request\" {line} headers={:?}", request.headers()));
         }
         let Ok(body) = request.body().clone().collect().await.map(|body| body.to_bytes());
         if self.verbosity >= 8 && !body.is_empty() {
-            eprintln!("{line} body {:?}", String::from_utf8_lossy(&body[..body.len().min(LOGGED_BYTES)]));
+            let start = String::from_utf8_lossy(&body[..body.len().min(LOGGED_BYTES)]);
+            klog::info(&format!("\"Request Body\" body={start:?}"));
         }
         Some(line)
     }
@@ -172,6 +192,15 @@ impl Http for Transport {
     fn timeout(&self) -> Option<Duration> {
         self.timeout
     }
+}
+
+/// Formats a URL as Go does, with its parameters sorted by name.
+fn canonical_url(uri: &Uri) -> String {
+    let url = uri.to_string();
+    let (base, query) = url.split_once('?').unwrap_or((&url, ""));
+    let mut parameters: Vec<_> = query.split('&').filter(|parameter| !parameter.is_empty()).collect();
+    parameters.sort_by_key(|parameter| parameter.split('=').next());
+    if parameters.is_empty() { base.to_owned() } else { format!("{base}?{}", parameters.join("&")) }
 }
 
 /// Formats a transport error's sources, without hyper's generic top-level message.

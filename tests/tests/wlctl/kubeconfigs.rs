@@ -9,6 +9,9 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::{Context, Result, ensure};
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
+use axum::routing::{get, post};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -118,6 +121,8 @@ fn plugins_run_once_and_again_when_their_credential_expires() -> Result<()> {
     home.use_plugin("Always", json!({"token": "alice-token"}))?;
     home.expect_failure("", "standard input is not a terminal")?;
     expect(&home.shell(&format!("script -qec 'wlctl {WHOAMI}' /dev/null"))?, "alice")?;
+    let text = home.shell("echo '{}' | script -qec 'wlctl apply -f -' /dev/null")?;
+    ensure!(text.contains("used by stdin resource manifest reader"), "{text}");
 
     // One process meets an expired token, a rejected one, a certificate that has expired, and one that lasts.
     let (key, mut parameters) = (KeyPair::generate()?, CertificateParams::default());
@@ -152,6 +157,70 @@ fn plugins_run_once_and_again_when_their_credential_expires() -> Result<()> {
     let missing = json!({"apiVersion": "client.authentication.k8s.io/v1beta1", "command": "./none", "installHint": "Ask Bob"});
     home.configure(json!({}), json!({"exec": missing}))?;
     home.expect_failure("", "none not found\n\nAsk Bob")
+}
+
+#[test]
+fn the_kuberc_policy_decides_which_plugins_run() -> Result<()> {
+    let home = Home::new(&[])?;
+    home.use_plugin("Never", json!({"token": "alice-token"}))?;
+    let set =
+        |policy: &str| home.shell(&format!("wlctl kuberc set --section credentialplugin --policy {policy}"));
+    set("Allowlist --allowlist-entry command=sh")?;
+    home.expect_failure("", "is not permitted by the credential plugin allowlist")?;
+    set("DenyAll")?;
+    home.expect_failure("", "policy set to \"DenyAll\"")?;
+    home.shell("wlctl __complete -- get ''; echo '[' >> .kube/kuberc")?;
+    home.expect_failure("", ".kube/kuberc: yaml: line")?;
+    ensure!(home.runs()? == 0, "a forbidden plugin ran");
+    home.expect_user("KUBERC=off", "alice")?;
+    fs::remove_file(home.path(".kube/kuberc"))?;
+    set("Allowlist --allowlist-entry command=plugin")?;
+    home.expect_user("PATH=$PATH:$HOME", "alice")?;
+
+    // The kubeconfig's own PATH must not choose another executable under an allowed name.
+    home.shell("mkdir other; ln -s /bin/false other/plugin")?;
+    let env = json!([{"name": "PATH", "value": format!("{}:/usr/bin:/bin", home.path("other").display())}]);
+    let exec = json!({"apiVersion": "client.authentication.k8s.io/v1", "command": "plugin", "interactiveMode": "Never", "env": env});
+    home.configure(json!({}), json!({"exec": exec}))?;
+    home.expect_user("PATH=$PATH:$HOME", "alice")
+}
+
+#[test]
+fn an_expired_id_token_is_refreshed_and_stored() -> Result<()> {
+    let (home, runtime) = (Home::new(&[])?, tokio::runtime::Runtime::new()?);
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
+    let issuer = format!("http://{}", listener.local_addr()?);
+    let metadata = json!({"token_endpoint": format!("{issuer}/token")}).to_string();
+    let redeem = |headers: HeaderMap, form: String| async move {
+        let basic = headers.get("authorization").and_then(|value| value.to_str().ok());
+        match (basic, form.trim_start_matches("grant_type=refresh_token&refresh_token=")) {
+            (Some("Basic Yzpz"), "a%2B1") => {
+                (StatusCode::OK, r#"{"id_token": "alice-token", "refresh_token": "a2"}"#)
+            }
+            (None, "b&client_id=c&client_secret=s") => (StatusCode::OK, r#"{"id_token": "bob-token"}"#),
+            _ => (StatusCode::BAD_REQUEST, r#"{"error": "invalid_grant"}"#),
+        }
+    };
+    let routes =
+        Router::new().route("/.well-known/openid-configuration", get(metadata)).route("/token", post(redeem));
+    runtime.spawn(axum::serve(listener, routes).into_future());
+    let configure = |refresh_token: &str| {
+        // The claims are {"exp":1}.
+        let config = json!({
+            "idp-issuer-url": issuer, "client-id": "c", "client-secret": "s",
+            "id-token": "e30.eyJleHAiOjF9.", "refresh-token": refresh_token,
+        });
+        home.configure(json!({}), json!({"auth-provider": {"name": "oidc", "config": config}}))
+    };
+    for (refresh_token, user, stored) in [("a+1", "alice", "alice-token a2"), ("b", "bob", "bob-token b")] {
+        configure(refresh_token)?;
+        home.expect_user("", user)?;
+        expect(&home.shell("wlctl config view --raw -o jsonpath='{..id-token} {..refresh-token}'")?, stored)?;
+    }
+    configure("revoked")?;
+    home.expect_failure("", "failed to refresh token: 400 Bad Request invalid_grant")?;
+    configure("")?;
+    home.expect_failure("", "cannot refresh without refresh-token")
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(super) enum LastAppliedCommand {
     #[command(name = "set-last-applied")]
     Set(SetArgs),
     /// Edit the last-applied-configuration annotation of objects.
-    #[command(name = "edit-last-applied")]
+    #[command(name = "edit-last-applied", arg = crate::record::flag())]
     Edit(EditArgs),
 }
 

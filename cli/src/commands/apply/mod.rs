@@ -86,8 +86,9 @@ impl ApplyArgs {
         let prints_objects =
             !matches!(self.write.print.format()?, OutputFormat::Table { .. } | OutputFormat::Name);
         let (mut failures, mut applied) = (Failures::default(), Vec::new());
-        let manifests = self.files.read_selected(session, &self.selector, &mut failures).await?;
+        let mut manifests = self.files.read_selected(session, &self.selector, &mut failures).await?;
         ensure!(!manifests.is_empty() || !failures.is_empty(), "no objects passed to apply");
+        manifests.iter_mut().for_each(|manifest| session.recorder.record(&mut manifest.object));
         let prunable = self.prune.kinds(session).await?;
         for manifest in &manifests {
             let Some((operation, object)) = failures.record(self.apply(session, manifest).await) else {

@@ -52,7 +52,13 @@ impl ReconcileArgs {
         ensure!(!self.files.is_empty(), "must specify one of -f and -k");
         self.print.format()?;
         let mut failures = Failures::default();
-        for manifest in self.files.read(session, &mut failures).await? {
+        let ensure_v1 = |object: &Value, source: &str| {
+            let version =
+                object["apiVersion"].as_str().and_then(|text| text.strip_prefix(GROUP)?.strip_prefix('/'));
+            ensure!(version.is_none_or(|version| version == "v1"), "{source}: only {GROUP}/v1 is supported");
+            Ok(())
+        };
+        for manifest in self.files.read_checked(session, "", ensure_v1, &mut failures).await? {
             if manifest.kind.group == GROUP {
                 failures.record(self.reconcile(session, manifest).await);
             }

@@ -35,6 +35,7 @@ impl GeneratorArgs {
             found.object["metadata"]["namespace"] = session.namespace.as_str().into();
         }
         writing::normalize(&mut found)?;
+        session.recorder.record(&mut found.object);
         writing::save_config(&mut found.object, self.save_config);
         if !self.write.dry_run().is_client() {
             let namespace =

@@ -168,6 +168,7 @@ impl CreateArgs {
         }
         for mut manifest in manifests {
             writing::save_config(&mut manifest.object, self.save_config);
+            session.recorder.record(&mut manifest.object);
             let created = if self.write.dry_run().is_client() {
                 Ok(manifest.object.clone())
             } else {

@@ -103,8 +103,9 @@ impl RuleArgs {
             let (mut resource, mut group) = full_name.split_once('.').unwrap_or((full_name, ""));
             ensure!(!resource.is_empty(), "resource must be specified if apiGroup/subresource specified");
             if resource != "*" && !IDENTITIES.contains(&(group, resource)) {
-                let [kind] = session.kinds().await?.resolve(full_name)?[..] else {
-                    bail!("the server doesn't have a resource type {full_name:?}");
+                let [kind] = session.kinds().await?.resolve(full_name).unwrap_or_default()[..] else {
+                    let place = if group.is_empty() { String::new() } else { format!(" in group {group:?}") };
+                    bail!("the server doesn't have a resource type {resource:?}{place}");
                 };
                 (resource, group) = (&kind.plural, &kind.group);
             }

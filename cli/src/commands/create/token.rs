@@ -58,7 +58,7 @@ impl TokenArgs {
             Target::of::<ServiceAccount>().in_namespace(&session.namespace).named(&self.name).sub("token");
         let response = writing::create(session, &target, &request, &WriteOptions::default()).await;
         let object = response.map_err(|error| anyhow!("failed to create token: {error}"))?;
-        if !self.print.output.is_empty() {
+        if self.print.is_given() {
             return self.print.report(&ResourceInfo { kind: local_kind(&object), object }, "created");
         }
         let token = object["status"]["token"]

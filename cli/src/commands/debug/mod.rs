@@ -185,6 +185,12 @@ impl DebugArgs {
                 eprintln!("Warning: --keep-* and --share-processes have no effect without --copy-to");
             }
         }
+        for image in self.image.iter().chain(copy.set_image.iter().map(|(_, image)| image)) {
+            ensure!(
+                super::image::is_reference(image),
+                "invalid image name {image:?}: invalid reference format"
+            );
+        }
         ensure!(!self.words.is_empty() || !self.files.is_empty(), "NAME or filename is required for debug");
         ensure!(self.stdin || !self.tty, "-i/--stdin is required for containers with -t/--tty=true");
         Ok(())
@@ -240,6 +246,7 @@ impl DebugArgs {
         );
         let container =
             self.configure(json!({"name": name, "targetContainerName": self.target}), Style::Ephemeral)?;
+        profile::warn_if_not_root(&pod.object, &container);
         let order: Vec<_> = names(pod, "ephemeralContainers")
             .iter()
             .chain([&name])
@@ -300,6 +307,9 @@ impl DebugArgs {
             pod["spec"]["containers"].as_array_mut().context("the pod has no containers")?.push(new);
         } else {
             ensure!(container.is_empty(), "you must specify image when creating new container");
+        }
+        if let Some(debugger) = find(&pod["spec"], &CONTAINER_LISTS, &container) {
+            profile::warn_if_not_root(&pod, debugger);
         }
         let created =
             writing::create(session, &original.kind.target(original.namespace()), &pod, &OPTIONS).await?;

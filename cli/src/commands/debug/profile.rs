@@ -4,6 +4,8 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
+use crate::lookup::Lookup;
+
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(super) enum Profile {
     /// Adds SYS_PTRACE; on a node, uses the host namespaces and mounts its root at /host.
@@ -75,6 +77,17 @@ impl Profile {
 
     fn mounts_host(self) -> bool {
         matches!(self, Self::General | Self::Sysadmin | Self::Legacy)
+    }
+}
+
+/// Warns if the container has privileges that the pod's non-root user cannot use.
+pub(super) fn warn_if_not_root(pod: &Value, container: &Value) {
+    let context = &container["securityContext"];
+    let has_privileges = context["privileged"] == true || !context.items("capabilities.add").is_empty();
+    if has_privileges && pod.number("spec.securityContext.runAsUser") != 0 && context["runAsUser"] != 0 {
+        eprintln!(
+            r#"Warning: Non-root user is configured for the entire target Pod, and some capabilities granted by debug profile may not work. Please consider using "--custom" with a custom profile that specifies "securityContext.runAsUser: 0"."#
+        );
     }
 }
 

@@ -50,10 +50,14 @@ pub(crate) struct DescribeArgs {
     /// Show events (default: only when a single object is described).
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     show_events: Option<bool>,
+    /// Page size for list requests; 0 disables paging.
+    #[arg(long, default_value_t = 500, value_name = "COUNT")]
+    chunk_size: u32,
 }
 
 impl DescribeArgs {
     pub(crate) async fn run(self, session: &Session) -> Result<()> {
+        let session = &session.with_page_size(super::get::limit(self.chunk_size));
         let mut failures = Failures::default();
         let found = self.selection.find(session, &mut failures).await?;
         if let ([kind, prefix], [error]) = (self.selection.words(), &failures.0[..])

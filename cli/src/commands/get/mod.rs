@@ -131,7 +131,7 @@ impl GetArgs {
             !self.watch && !self.selection.has_selector(),
             "--raw may not be specified with other flags that filter the server request or alter the output"
         );
-        if !self.print.output.is_empty() {
+        if self.print.is_given() {
             return Err(usage_error("get", "--raw and --output are mutually exclusive"));
         }
         ensure!(path.starts_with('/'), "--raw must be a valid URL path: {path:?} does not start with /");
@@ -345,11 +345,12 @@ impl GetArgs {
         wanted: &[ResourceQuery],
         mut format: OutputFormat,
     ) -> Result<()> {
-        let [wanted] = wanted else { bail!("you may only specify a single resource type") };
+        let named: usize = wanted.iter().map(|query| query.names.len()).sum();
         ensure!(
-            wanted.names.len() < 2,
-            "watch is only supported on individual resources and resource collections"
+            named < 2,
+            "watch is only supported on individual resources and resource collections - {named} resources were found"
         );
+        let [wanted] = wanted else { bail!("you may only specify a single resource type") };
         let (mut options, mut version) = (self.options(), String::new());
         let collection = wanted.kind.target(&wanted.namespace);
         let (is_table, wide) =

@@ -12,11 +12,10 @@ use crate::failures::Failures;
 use crate::lookup::Lookup;
 use crate::output::columns::Columns;
 use crate::output::{PrintArgs, show};
+use crate::record::CHANGE_CAUSE;
 use crate::selection::{ResourceInfo, SelectionArgs, list};
 use crate::session::Session;
 use crate::writing::{self, DryRunArgs, LAST_APPLIED};
-
-const CAUSE: &str = "kubernetes.io/change-cause";
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryArgs {
@@ -43,12 +42,13 @@ pub(crate) struct UndoArgs {
 }
 
 /// Lists a workload's revision numbers with their ReplicaSets or ControllerRevisions, oldest first.
-async fn revisions(session: &Session, owner: &ResourceInfo) -> Result<Vec<(u64, ResourceInfo)>> {
+/// `role` is kubectl's name for the caller, in the error for other kinds.
+async fn revisions(session: &Session, owner: &ResourceInfo, role: &str) -> Result<Vec<(u64, ResourceInfo)>> {
     ensure!(
         owner.kind.group == "apps"
             && matches!(owner.kind.kind.as_str(), "Deployment" | "DaemonSet" | "StatefulSet"),
-        "{} have no rollout history",
-        owner.kind.full_plural()
+        "no {role} has been implemented for {:?}",
+        owner.object.group_kind()
     );
     let is_deployment = owner.kind.kind == "Deployment";
     let word = if is_deployment { "replicasets.apps" } else { "controllerrevisions.apps" };
@@ -80,23 +80,25 @@ fn template(revision: &ResourceInfo) -> Value {
 pub(super) async fn history(session: &Session, args: &HistoryArgs) -> Result<()> {
     let mut failures = Failures::default();
     for found in args.selection.find(session, &mut failures).await? {
-        let mut revisions = revisions(session, &found).await?;
+        let mut revisions = revisions(session, &found, "history viewer").await?;
         if args.revision > 0 {
             revisions.retain(|(number, _)| *number == args.revision);
             ensure!(!revisions.is_empty(), "unable to find the specified revision");
         }
         let cause = |revision: &ResourceInfo| {
-            revision.object["metadata"]["annotations"][CAUSE].as_str().map(str::to_owned)
+            revision.object["metadata"]["annotations"][CHANGE_CAUSE].as_str().map(str::to_owned)
         };
         match revisions.as_slice() {
-            _ if !args.print.output.is_empty() => {
+            // As in kubectl, `--template` without `-o` prints the workload, not its revisions.
+            _ if args.print.is_given() && args.print.output.is_empty() => args.print.report(&found, "")?,
+            _ if args.print.is_given() => {
                 revisions.iter().try_for_each(|(_, revision)| args.print.report(revision, ""))?;
             }
             [] => show(format!("{} \nNo rollout history found.\n", found.title()))?,
             [(number, revision)] if args.revision > 0 => {
                 let mut template = template(revision);
                 if let Some(cause) = cause(revision).filter(|_| found.kind.kind == "Deployment") {
-                    template["metadata"]["annotations"][CAUSE] = cause.into();
+                    template["metadata"]["annotations"][CHANGE_CAUSE] = cause.into();
                 }
                 show(format!("{} with revision #{number}\n{}\n", found.title(), pod_template(&template)))?;
             }
@@ -130,7 +132,7 @@ pub(super) async fn undo(session: &Session, args: &UndoArgs) -> Result<()> {
 }
 
 async fn roll_back(session: &Session, args: &UndoArgs, found: &mut ResourceInfo) -> Result<String> {
-    let revisions = revisions(session, found).await?;
+    let revisions = revisions(session, found, "rollbacker").await?;
     let (number, wanted) = match args.to_revision {
         0 => revisions.iter().rev().nth(1).with_context(|| {
             format!("no rollout history found for {} {:?}", found.kind.singular, found.name())
@@ -191,9 +193,9 @@ mod tests {
     #[test]
     fn a_rollback_restores_the_change_cause() {
         let deployment =
-            json!({"metadata": {"annotations": {CAUSE: "new", LAST_APPLIED: "{}", REVISION: "2"}}});
-        let revision = json!({"metadata": {"annotations": {CAUSE: "old", REVISION: "1"}}});
+            json!({"metadata": {"annotations": {CHANGE_CAUSE: "new", LAST_APPLIED: "{}", REVISION: "2"}}});
+        let revision = json!({"metadata": {"annotations": {CHANGE_CAUSE: "old", REVISION: "1"}}});
         let patch = rollback_patch(&deployment, &revision, &json!({}));
-        assert_eq!(patch[1]["value"], json!({CAUSE: "old", LAST_APPLIED: "{}", REVISION: "2"}));
+        assert_eq!(patch[1]["value"], json!({CHANGE_CAUSE: "old", LAST_APPLIED: "{}", REVISION: "2"}));
     }
 }

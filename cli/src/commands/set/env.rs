@@ -66,7 +66,7 @@ struct Changes {
 impl EnvArgs {
     pub(super) async fn run(mut self, session: &Session) -> Result<()> {
         ensure!(
-            !self.list || self.target.write.print.output.is_empty(),
+            !self.list || !self.target.write.print.is_given(),
             "--list and --output may not be specified together"
         );
         let words = [self.env.clone(), self.target.selection.take_changes("environment")?].concat();

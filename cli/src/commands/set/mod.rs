@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::create::generator::label_selector;
 use crate::failures::Failures;
+use crate::record;
 use crate::selection::{ResourceInfo, SelectionArgs};
 use crate::session::Session;
 use crate::writing::{self, WriteArgs};
@@ -17,15 +18,19 @@ use crate::writing::{self, WriteArgs};
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetCommand {
     /// Set container images with CONTAINER=IMAGE; the name * matches all containers.
+    #[command(arg = record::flag())]
     Image(TargetArgs),
     /// Set environment variables with NAME=VALUE, or remove them with NAME-.
     Env(env::EnvArgs),
     /// Set the requests and limits of containers.
+    #[command(arg = record::flag())]
     Resources(pod::ResourcesArgs),
     /// Set a Service's selector, given as the last argument.
+    #[command(arg = record::flag())]
     Selector(SelectorArgs),
     /// Set the ServiceAccount of a pod template, given as the last argument.
     #[command(name = "serviceaccount", visible_alias = "sa")]
+    #[command(arg = record::flag())]
     ServiceAccount(TargetArgs),
     /// Add users, groups or ServiceAccounts to a role binding.
     Subject(subject::SetSubjectArgs),
@@ -59,7 +64,7 @@ pub(crate) struct SelectorArgs {
 struct Change<'a> {
     /// The success message, such as `image updated`.
     operation: &'a str,
-    /// kubectl's prefix for the server's error.
+    /// kubectl's prefix for the server's error; empty if it has none.
     failure: &'a str,
     /// Whether an object that stays as it is gets printed.
     reports_unchanged: bool,
@@ -99,12 +104,16 @@ impl TargetArgs {
     async fn update_one(&self, session: &Session, before: &ResourceInfo, change: &Change<'_>) -> Result<()> {
         let mut after = before.clone();
         (change.edit)(&mut after)?;
+        session.recorder.record(&mut after.object);
         let sent = writing::three_way(&before.kind, &before.object, &after.object, &before.object);
         match sent {
             None if !change.reports_unchanged && !self.local => return Ok(()),
             Some((kind, patch)) if !self.local && !self.write.dry_run().is_client() => {
                 let patched = self.write.patch(session, before, (kind, &patch), "kubectl-set").await;
-                after = patched.map_err(|error| anyhow!("{} {error}", change.failure))?;
+                after = patched.map_err(|error| match change.failure {
+                    "" => error,
+                    prefix => anyhow!("{prefix} {error}"),
+                })?;
             }
             _ => {}
         }
@@ -128,8 +137,8 @@ impl SelectorArgs {
             }
             Ok(())
         };
-        let failure = "failed to patch the selector:";
-        let change = Change { operation: "selector updated", failure, reports_unchanged: true, edit: &edit };
+        let change =
+            Change { operation: "selector updated", failure: "", reports_unchanged: true, edit: &edit };
         self.target.update(session, change).await
     }
 }

@@ -1,10 +1,15 @@
 //! Parses the command line with the conventions of kubectl's cobra and pflag.
 
+mod scan;
+mod usage;
+
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::builder::BoolishValueParser;
-use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command, Id, Parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, Id};
+
+pub(crate) use self::scan::Scan;
 
 /// Flags whose value is optional, with the values that may also follow as a word of their own.
 const OPTIONAL_VALUES: [(&str, &[&str]); 3] = [
@@ -13,41 +18,50 @@ const OPTIONAL_VALUES: [(&str, &[&str]); 3] = [
     ("--cascade", &["background", "orphan", "foreground"]),
 ];
 
-/// Parses the process's arguments, or exits with help or a usage error.
-pub(crate) fn parse<T: Parser>() -> T {
-    let words: Vec<_> = std::env::args_os().collect();
-    try_parse(&words).unwrap_or_else(|error| {
+/// The name that the binary was called by, which is `kubectl` behind a link of that name.
+pub(crate) fn binary_name() -> String {
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    path.file_name().and_then(|name| name.to_str()).unwrap_or("wlctl").to_owned()
+}
+
+/// The exit code after a usage error of a command. For `diff`, 1 means that there are differences.
+pub(crate) fn usage_exit_code(verbs: &[String]) -> u8 {
+    if verbs == ["diff"] { 2 } else { 1 }
+}
+
+/// Parses a command line, or exits with help or a usage error.
+pub(crate) fn parse<T: FromArgMatches>(root: &Command, words: &[OsString]) -> T {
+    let help = [root.get_name(), "-h"].map(OsString::from);
+    try_parse(root, if words.len() < 2 { &help } else { words }).unwrap_or_else(|error| {
         if !error.use_stderr() {
             error.exit();
         }
-        let (verbs, _) = split_verbs(&T::command(), &words);
-        match error.get(ContextKind::InvalidArg).map(ToString::to_string) {
-            Some(flag) if error.kind() == ErrorKind::UnknownArgument && flag.starts_with("--") => {
-                eprintln!("error: unknown flag: {flag}\nSee '{} --help' for usage.", verbs.join(" "));
-            }
-            _ => drop(error.print()),
+        let (mut verbs, _) = split_verbs(root, words);
+        verbs[0] = binary_name();
+        match usage::message(&error, &verbs.join(" ")) {
+            Some(message) => eprintln!("error: {message}"),
+            None => drop(error.print()),
         }
-        // For `diff`, 1 means that there are differences.
-        std::process::exit(if verbs.get(1).is_some_and(|verb| verb == "diff") { 2 } else { 1 })
+        std::process::exit(usage_exit_code(&verbs[1..]).into())
     })
 }
 
 /// Parses as kubectl does: every boolean flag takes `=true` or `=false`, a flag may come before its subcommand, and the
 /// last value of a repeated flag wins.
-pub(crate) fn try_parse<T: Parser>(words: &[OsString]) -> Result<T, clap::Error> {
+pub(crate) fn try_parse<T: FromArgMatches>(root: &Command, words: &[OsString]) -> Result<T, clap::Error> {
     let words = join_optional_values(words);
-    let root = T::command().args_override_self(true);
+    let plain = || root.clone().args_override_self(true);
     // The plain form goes first, so that help does not show a value on every boolean flag.
-    let matches = match root.clone().try_get_matches_from(&words) {
+    let matches = match plain().try_get_matches_from(&words) {
         Err(error) if error.use_stderr() => {
-            let command = with_boolean_values(root.clone());
+            let command = with_boolean_values(plain());
             let (verbs, rest) = split_verbs(&command, &words);
             command.try_get_matches_from(verbs.into_iter().map(OsString::from).chain(rest))
         }
         result => result,
     };
     let mut matches = matches?;
-    for id in shadowed(&root, &matches) {
+    for id in shadowed(root, &matches) {
         // The id is that of one of the command's own flags.
         let _ = matches.try_clear_id(id.as_str());
     }
@@ -143,16 +157,25 @@ fn takes_value(command: &Command, word: &str, depth: u32) -> bool {
         flag.get_long().is_some_and(|long| word.strip_prefix("--") == Some(long))
             || flag.get_short().is_some_and(|short| word == format!("-{short}"))
     };
-    let has_value = |flag: &Arg| flag.get_action().takes_values() && !flag.is_require_equals_set();
     command.get_arguments().filter(is_named).any(has_value)
         || depth > 0 && command.get_subcommands().any(|inner| takes_value(inner, word, depth - 1))
 }
 
+/// Whether a flag takes the next word as its value.
+fn has_value(flag: &Arg) -> bool {
+    flag.get_action().takes_values() && !flag.is_require_equals_set()
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
-    use clap::CommandFactory;
+    use clap::{CommandFactory, Parser};
 
     use super::*;
+
+    /// Splits a command line at its spaces.
+    pub(crate) fn words(line: &str) -> Vec<OsString> {
+        line.split(' ').map(OsString::from).collect()
+    }
 
     /// Parses the flags of one command from words that are separated by spaces.
     pub(crate) fn parse_args<T: clap::Args>(line: &str) -> T {
@@ -182,14 +205,14 @@ pub(crate) mod tests {
             ("x rollout --watch false", (false, false, false, 1)),
             ("x -- --dry-run client", (false, false, true, 2)),
         ] {
-            let parsed: Line = try_parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).unwrap();
+            let parsed: Line = try_parse(&Line::command(), &words(line)).unwrap();
             assert_eq!(
                 (parsed.interactive, parsed.tty, parsed.watch, parsed.words.len()),
                 expected,
                 "{line}"
             );
         }
-        assert!(try_parse::<Line>(&["x".into(), "--tty=maybe".into()]).is_err());
+        assert!(try_parse::<Line>(&Line::command(), &words("x --tty=maybe")).is_err());
     }
 
     #[test]
