@@ -144,7 +144,8 @@ impl ProxyArgs {
         let host =
             request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let Some(path) = decode_path(request.uri().path()) else {
-            return plain(StatusCode::BAD_REQUEST, "Bad Request\n");
+            return redirect_to_single_slashes(request.uri())
+                .unwrap_or_else(|| plain(StatusCode::BAD_REQUEST, "Bad Request\n"));
         };
         if let Some(file) = self.file(&path) {
             // The filter keeps web pages of other hosts from learning the names of files.
@@ -183,6 +184,17 @@ impl ProxyArgs {
                 && !any(&self.reject_paths, path)
                 && !any(&self.reject_methods, method))
     }
+}
+
+/// Redirects a path whose only flaw is repeated slashes, as Go's `ServeMux` does. The filter sees the new request.
+fn redirect_to_single_slashes(uri: &http::Uri) -> Option<Response<Body>> {
+    let segments: String = uri.path().split_inclusive('/').filter(|segment| *segment != "/").collect();
+    // Browsers read `/\host` as another host.
+    decode_path(&format!("/{segments}")).filter(|path| !path.contains('\\'))?;
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut response = plain(StatusCode::TEMPORARY_REDIRECT, "");
+    response.headers_mut().insert(header::LOCATION, format!("/{segments}{query}").parse().ok()?);
+    Some(response)
 }
 
 /// Percent-decodes a path. Returns `None` for an ambiguous one, which could bypass the filter.
@@ -264,6 +276,13 @@ mod tests {
         let body = directory_listing(directory.path(), "/static/d").unwrap().into_body();
         let page = http_body_util::BodyExt::collect(body).await.unwrap().to_bytes();
         assert!(String::from_utf8_lossy(&page).contains(r#"<a href="/static/d/%3Ca%22%3E">&lt;a"></a>"#));
+    }
+
+    #[test]
+    fn only_repeated_slashes_are_redirected() {
+        let redirect = |uri| redirect_to_single_slashes(&http::Uri::from_static(uri));
+        assert_eq!(redirect("//a///b/?c=//").unwrap().headers()[header::LOCATION], "/a/b/?c=//");
+        assert!(["//a/../b", "/%2Fa", "//\\a"].into_iter().all(|uri| redirect(uri).is_none()));
     }
 
     #[test]
