@@ -8,6 +8,9 @@ use api::json::JsonExt;
 use api::selector::{Fields, Labels, Operator, Requirement};
 use serde_json::{Value, json};
 
+/// A longer selector is dropped: as requirements it grows twentyfold, and a webhook might reject the review.
+const MAX_SELECTOR_BYTES: usize = 4 << 10;
+
 /// The text of a review's `fieldSelector`.
 pub(crate) fn field_text(selector: &Value) -> String {
     text(selector, |requirement| {
@@ -32,7 +35,7 @@ pub(crate) fn label_text(selector: &Value) -> String {
 
 /// The requirements of a field selector; none if it is malformed.
 pub(super) fn field_requirements(text: &str) -> Vec<Value> {
-    if Fields::parse(text).is_err() {
+    if text.len() > MAX_SELECTOR_BYTES || Fields::parse(text).is_err() {
         return Vec::new();
     }
     let mut is_escaped = false;
@@ -54,6 +57,9 @@ pub(super) fn field_requirements(text: &str) -> Vec<Value> {
 
 /// The requirements of a label selector; none if it is malformed.
 pub(super) fn label_requirements(text: &str) -> Vec<Value> {
+    if text.len() > MAX_SELECTOR_BYTES {
+        return Vec::new();
+    }
     let convert = |Requirement { key, operator, values }: &Requirement| {
         let operator = match operator {
             Operator::In => "In",
@@ -77,6 +83,13 @@ fn text(selector: &Value, term: impl Fn(&Value) -> Option<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_selector_is_dropped() {
+        let text = ["a=bcdefgh"; 500].join(",");
+        assert!(Fields::parse(&text).is_ok() && Labels::parse(&text).is_ok());
+        assert!(field_requirements(&text).is_empty() && label_requirements(&text).is_empty());
+    }
 
     #[test]
     fn field_selectors_convert_both_ways() {

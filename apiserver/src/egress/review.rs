@@ -19,6 +19,8 @@ use crate::offload;
 
 /// Size of the response cache, which is cleared when full.
 const CACHE_CAPACITY: usize = 10_000;
+/// A larger status is not cached.
+const MAX_CACHED_BYTES: usize = 16 << 10;
 /// Retries after a failed call.
 const MAX_RETRIES: u32 = 3;
 const DEFAULT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
@@ -71,6 +73,9 @@ impl ReviewClient {
             .map_err(|error| error_chain(&error))?;
         let response: Value = serde_json::from_slice(&response).map_err(|error| error.to_string())?;
         let status = parse(&response["status"])?;
+        if response["status"].to_string().len() > MAX_CACHED_BYTES {
+            return Ok(status);
+        }
         let mut responses = self.responses.lock();
         if responses.len() >= CACHE_CAPACITY {
             responses.clear();

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::{Handlers, Reply, run};
 use crate::error::Error;
 use crate::offload::{self, UNKNOWN_COST};
-use crate::request::{Access, Request, User, Verb, Warnings};
+use crate::request::{Access, Query, Request, User, Verb, Warnings};
 
 /// The largest body a request may have.
 pub(crate) const MAX_BODY_BYTES: usize = 3 << 20;
@@ -39,8 +39,22 @@ pub(crate) async fn run_limited(
 }
 
 fn effective_timeout(max: Duration, request: &Request) -> Result<Duration, Error> {
-    let wanted = if request.verb == Verb::Watch { None } else { request.query.timeout()? };
+    let wanted = if request.verb == Verb::Watch { None } else { requested_timeout(&request.query)? };
     Ok(wanted.map_or(max, |wanted| wanted.min(max)))
+}
+
+/// The `timeout` parameter; `None` unless it is positive.
+pub(crate) fn requested_timeout(query: &Query) -> Result<Option<Duration>, Error> {
+    let text = query.text("timeout");
+    if text.is_empty() || text.starts_with('-') {
+        return Ok(None);
+    }
+    let wanted = process::flags::duration(text).map_err(|_| {
+        Error::BadRequest(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))
+    })?;
+    Ok((!wanted.is_zero()).then_some(wanted))
 }
 
 /// Counts a body over [`LARGE_BODY_BYTES`], from its arrival to the end of its request.

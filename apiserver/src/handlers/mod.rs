@@ -29,8 +29,8 @@ use futures_util::FutureExt;
 use serde_json::Value;
 
 pub(crate) use limits::{
-    BODY_TIMEOUT, LARGE_BODY_BYTES, MAX_BODY_BYTES, PerUserLimit, Permit, enter_large_body, reserve,
-    run_limited,
+    BODY_TIMEOUT, LARGE_BODY_BYTES, MAX_BODY_BYTES, PerUserLimit, Permit, enter_large_body,
+    requested_timeout, reserve, run_limited,
 };
 
 pub(crate) use read::List;

@@ -1,7 +1,5 @@
 //! Query parameters, and the write options in them.
 
-use std::time::Duration;
-
 use api::decode::FieldValidation;
 use api::{Cause, FieldError, protobuf};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
@@ -38,20 +36,6 @@ impl Query {
                 .map(|(name, value)| (name.to_owned(), value)),
         );
         self
-    }
-
-    /// The `timeout` parameter; `None` unless it is positive.
-    pub(crate) fn timeout(&self) -> Result<Option<Duration>, Error> {
-        let text = self.text("timeout");
-        if text.is_empty() || text.starts_with('-') {
-            return Ok(None);
-        }
-        let wanted = process::flags::duration(text).map_err(|_| {
-            Error::BadRequest(format!(
-                "invalid timeout specified in the request URL - time: invalid duration {text:?}"
-            ))
-        })?;
-        Ok((!wanted.is_zero()).then_some(wanted))
     }
 
     /// A selector parameter for authorization; empty if the verb does not apply it.

@@ -53,7 +53,7 @@ pub(super) fn serve(
     query: &Query,
     headers: &HeaderMap,
 ) -> Result<Response, Error> {
-    query.timeout()?;
+    crate::handlers::requested_timeout(query)?;
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     // The other paths accept any method.
     let is_strict =
