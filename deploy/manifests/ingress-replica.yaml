@@ -10,7 +10,8 @@ rules:
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   resourceNames: [$NODE-ipv4, $NODE-ipv6]
-  verbs: [create, patch]
+  # OwnerReferencesPermissionEnforcement requires delete for a change of the owner.
+  verbs: [create, patch, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
