@@ -85,7 +85,14 @@ pub(crate) async fn complete(words: &[String]) -> Result<()> {
     root.build();
     let line = CommandLine::read(&root, expanded.as_deref().unwrap_or(before));
     let (prefix, source) = line.source(word);
-    let mut found = tokio::time::timeout(TIMEOUT, line.candidates(source, preferences.policy)).await??;
+    let timeout = async {
+        tokio::time::sleep(TIMEOUT).await;
+        crate::session::oidc::finish_refresh().await;
+    };
+    let mut found = tokio::select! {
+        found = line.candidates(source, preferences.policy) => found?,
+        () = timeout => anyhow::bail!("no response in {TIMEOUT:?}"),
+    };
     if before.is_empty() {
         found.extend(preferences.aliases.iter().map(|alias| plain(&alias["name"])));
     }

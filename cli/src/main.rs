@@ -86,7 +86,7 @@ enum Verb {
 fn main() -> ExitCode {
     let (root, words) = (Arguments::command(), std::env::args_os().collect::<Vec<_>>());
     let scan = Scan::new(&root, &words);
-    let (arguments, recorder) = match parse(&root, &scan, words) {
+    let (arguments, recorder) = match parse(&root, &scan, &words) {
         Ok(parsed) => parsed,
         Err(error) => {
             eprintln!("{}", format_error(&error, ""));
@@ -102,19 +102,23 @@ fn main() -> ExitCode {
 }
 
 /// Parses the command line with the user's preferences applied. Does not return if it names a plugin.
-fn parse(root: &clap::Command, scan: &Scan<'_>, words: Vec<OsString>) -> Result<(Arguments, Recorder)> {
+fn parse(root: &clap::Command, scan: &Scan<'_>, typed: &[OsString]) -> Result<(Arguments, Recorder)> {
     let reads_own_file =
         scan.verbs.first().is_some_and(|verb| verb == "kuberc" || verb == completion::REQUEST);
     let preferences = if reads_own_file { Preferences::default() } else { Preferences::load(scan)? };
-    let words = match preferences.expand_alias(root, scan)? {
+    let mut words = match preferences.expand_alias(root, scan)? {
         Some(expanded) => expanded,
         None => {
-            plugins::exec(scan, &words)?;
-            preferences.add_defaults(root, scan)?.unwrap_or(words)
+            plugins::exec(scan, typed)?;
+            preferences.add_defaults(root, scan)?.unwrap_or_else(|| typed.to_vec())
         }
     };
     let mut arguments: Arguments = flags::parse(root, &words);
     arguments.connection.plugin_policy = preferences.policy;
+    // The options of a kuberc may hold secrets, and the change cause is stored in objects.
+    let is_private =
+        |word: &str| word.starts_with("--") && word.contains('=') && !word.starts_with("--record=");
+    words.retain(|word| typed.contains(word) || !is_private(&word.to_string_lossy()));
     Ok((arguments, Recorder::new(&flags::binary_name(), &Scan::new(root, &words))))
 }
 

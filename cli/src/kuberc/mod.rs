@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Arg, Command};
 use serde_json::Value;
 
@@ -37,12 +37,13 @@ impl Preferences {
         let context = || format!("kuberc {}", path.display());
         let bytes = match std::fs::read(&path) {
             // A home directory that this user cannot enter has no preferences either.
-            Err(_) if !is_explicit && !path.exists() => {
+            Err(_) if !is_explicit && path.symlink_metadata().is_err() => {
                 return Ok(Self::default());
             }
             bytes => bytes.with_context(context)?,
         };
-        let file = File::parse(&bytes, &path)?;
+        let file = File::parse(&bytes, &path)
+            .map_err(|error| anyhow!("{error:#}; set KUBERC=off to ignore the file"))?;
         if scan.value("v").and_then(|level| level.parse::<u8>().ok()) >= Some(5) {
             let outcome = if file.is_empty() { "no preferences found in" } else { "using" };
             klog::info(&format!("kuberc: {outcome} {}", path.display()));
@@ -103,17 +104,20 @@ impl Preferences {
 
 /// Checks that the command and the flags of an alias or a default exist.
 pub(crate) fn check_entry(root: &Command, entry: &Value) -> Result<()> {
-    with_options(root, &command_of(root, entry)?, entry.items("options")).map(drop)
+    let scan = command_of(root, entry)?;
+    ensure!(
+        scan.rest.is_empty(),
+        "kuberc: command {:?} has arguments, which belong in the prependArgs of an alias",
+        entry.text("command")
+    );
+    with_options(root, &scan, entry.items("options")).map(drop)
 }
 
+/// As in kubectl, an entry for `delete pods` applies to `delete`.
 fn command_of<'a>(root: &'a Command, entry: &Value) -> Result<Scan<'a>> {
     let command = entry.text("command");
     let scan = Scan::path(root, command.split_whitespace());
     ensure!(!scan.verbs.is_empty(), "kuberc: command {command:?} not found");
-    ensure!(
-        scan.rest.is_empty(),
-        "kuberc: command {command:?} has arguments, which belong in the prependArgs of an alias"
-    );
     Ok(scan)
 }
 
@@ -148,7 +152,7 @@ mod tests {
 
     #[test]
     fn the_command_line_overrides_defaults_and_aliases() {
-        let beta = "defaults: [{command: get, options: [{name: output, default: wide}]}]\naliases:\n\
+        let beta = "defaults: [{command: get pods, options: [{name: output, default: wide}]}]\naliases:\n\
             - {name: sh, command: exec, options: [{name: tty, default: 'true'}], appendArgs: ['--', sh]}\n\
             - {name: po, command: get, prependArgs: [pods]}";
         let alpha = beta.replace("defaults", "overrides").replace("options", "flags");

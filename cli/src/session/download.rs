@@ -12,14 +12,15 @@ const MAX_DOWNLOAD_BYTES: usize = 256 << 20;
 
 /// Downloads an http or https URL, following redirects.
 pub(crate) async fn download(url: &str) -> Result<Vec<u8>> {
-    fetch(url, None, MAX_DOWNLOAD_BYTES).await
+    fetch(url, None, MAX_DOWNLOAD_BYTES, false).await
 }
 
 /// Downloads at most `limit` bytes. Without `ca` it trusts the system's roots.
-pub(super) async fn fetch(url: &str, ca: Option<&[u8]>, limit: usize) -> Result<Vec<u8>> {
+pub(super) async fn fetch(url: &str, ca: Option<&[u8]>, limit: usize, requires_tls: bool) -> Result<Vec<u8>> {
     let unreadable = || format!("unable to read URL {url:?}");
     let mut uri: Uri = url.parse().with_context(unreadable)?;
     for _ in 0..=MAX_REDIRECTS {
+        ensure!(!requires_tls || uri.scheme_str() == Some("https"), "{}: {uri} has no TLS", unreadable());
         let client = connector::client(&uri, &Default::default(), ca, None).with_context(unreadable)?;
         let request = http::Request::get(&uri).header(header::USER_AGENT, "wlctl").body(Default::default())?;
         let response =
@@ -57,6 +58,12 @@ fn resolve_location(base: &Uri, location: &str) -> Result<Uri> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_url_without_tls_is_rejected_where_that_is_required() {
+        let error = fetch("http://issuer.invalid/", None, 1, true).await.unwrap_err();
+        assert!(error.to_string().ends_with("has no TLS"), "{error}");
+    }
 
     #[test]
     fn redirects_may_be_relative() {

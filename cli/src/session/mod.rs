@@ -4,7 +4,7 @@ mod args;
 mod connector;
 mod download;
 pub(crate) mod forward;
-mod oidc;
+pub(crate) mod oidc;
 mod plugin;
 mod settings;
 mod transport;

@@ -28,6 +28,13 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_STORE_ATTEMPTS: u32 = 5;
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+static REFRESHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// Waits for a refresh in progress. Cancelling one loses the new refresh token, and the old one may be spent.
+pub(crate) async fn finish_refresh() {
+    drop(REFRESHING.lock().await);
+}
+
 /// The auth provider of one user of a kubeconfig.
 pub(super) struct Provider {
     file: PathBuf,
@@ -56,6 +63,7 @@ impl Provider {
             self.reload();
         }
         if self.needs_refresh() {
+            let _refreshing = REFRESHING.lock().await;
             let tokens = tokio::time::timeout(REFRESH_TIMEOUT, refresh(&self.config)).await;
             let tokens =
                 tokens.with_context(|| format!("no response from the issuer in {REFRESH_TIMEOUT:?}"))??;
@@ -160,14 +168,15 @@ async fn refresh(config: &Value) -> Result<Value> {
 
 async fn token_endpoint(issuer: &str, ca: Option<&[u8]>) -> Result<Uri> {
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+    let requires_tls = !issuer.starts_with("http:");
     let metadata: Value =
-        serde_json::from_slice(&fetch(&url, ca, MAX_RESPONSE_BYTES).await?).unwrap_or_default();
+        serde_json::from_slice(&fetch(&url, ca, MAX_RESPONSE_BYTES, requires_tls).await?).unwrap_or_default();
     let endpoint: Uri = metadata
         .text("token_endpoint")
         .parse()
         .with_context(|| format!("{url} has no valid token_endpoint"))?;
     ensure!(
-        endpoint.scheme_str() == Some("https") || issuer.starts_with("http:"),
+        endpoint.scheme_str() == Some("https") || !requires_tls,
         "the token_endpoint {endpoint} would get the refresh token without TLS"
     );
     Ok(endpoint)
