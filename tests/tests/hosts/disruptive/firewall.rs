@@ -23,8 +23,6 @@ fn a_cluster_works_beside_ufw_and_dnsmasq_once_its_ports_are_open() -> Result<()
         ensure!(lab.wladm(&format!("exec {host} -- iptables -S FORWARD"))?.contains("-P FORWARD DROP"));
         lab.wladm(&format!("exec {host} -- {DNSMASQ}"))?;
     }
-    // A dropped connection gives the same error, after a timeout.
-    ufw("cp1", "reject 6443/tcp")?;
     lab.wladm_on("cp1", "init")?;
     let join = join_command(lab, "cp1", "")?;
     rejected(lab.wladm_on("worker1", &join), &[":6443", "firewall"])?;
