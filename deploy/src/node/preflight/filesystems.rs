@@ -102,8 +102,11 @@ mod tests {
         assert_eq!(Vec::from_iter(runtime::snapshotters::roots(&host).into_keys()), ["native"]);
         assert_eq!(noexec(&host, |path| path.starts_with("/proc")).problems.len(), 1);
         ensure_snapshotters_fit(&host).unwrap();
-        let import = runtime::images::import_pause(&host, runtime::Containerd::of(&host).unwrap());
-        assert!(import.contains(&"--no-unpack".to_owned()), "{import:?}");
+        for (name, is_deferred) in [("native", true), ("overlayfs", false)] {
+            choose(name);
+            let import = runtime::images::import_pause(&host, runtime::Containerd::of(&host).unwrap());
+            assert_eq!(import.contains(&"--no-unpack".to_owned()), is_deferred, "{import:?}");
+        }
         for name in ["btrfs", "zfs"] {
             choose(name);
             let error = ensure_snapshotters_fit(&host).unwrap_err().to_string();

@@ -11,9 +11,9 @@ use crate::toml::Toml;
 
 const DEFAULT: &str = "overlayfs";
 
-/// The snapshotter for images, if the user chose one.
+/// The snapshotter for images, unless it is the default.
 pub(super) fn chosen(host: &Host) -> Option<String> {
-    text(&given(host), &format!("{IMAGES}/snapshotter"))
+    text(&given(host), &format!("{IMAGES}/snapshotter")).filter(|name| name != DEFAULT)
 }
 
 /// The directory of each snapshotter that containerd or one of its handlers uses.
