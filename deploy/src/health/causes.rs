@@ -187,7 +187,12 @@ mod tests {
             (peers(false, Path::Vxlan), &unready, "ProxyNotReady", "dns failed: in use"),
             (Symptom::Service { address }, &blocking, "FirewallDropsPodTraffic", "FORWARD"),
             (Symptom::Service { address }, &docker, "ServiceUnreachable", "port 6443"),
-            (Symptom::DnsSilent { address }, &ufw, "FirewallDropsPodTraffic", "ufw allow from 10.244.0.0/16"),
+            (
+                Symptom::DnsSilent { address },
+                &ufw,
+                "FirewallDropsPodTraffic",
+                "ufw prepend allow from 10.244.0.0/16",
+            ),
             (Symptom::DnsSilent { address }, &off, "DNSUnreachable", "proxy.log"),
             (wrong, &unready, "ForeignDNSServer", "sport = 53"),
         ] {

@@ -82,7 +82,7 @@ impl Firewall {
             (Self::Firewalld, _) => format!(
                 "run `firewall-cmd --permanent --zone=trusted --add-source={range} && firewall-cmd --reload`"
             ),
-            (Self::Ufw, Hook::Input) => format!("run `ufw allow from {range}`"),
+            (Self::Ufw, Hook::Input) => format!("run `ufw prepend allow from {range}`"),
             (Self::Ufw, Hook::Forward) => {
                 format!("run `ufw route allow from {range} && ufw route allow to {range}`")
             }
@@ -110,7 +110,7 @@ impl Firewall {
                 let flags = Vec::from_iter(ports.iter().map(|port| format!("--add-port={port}/{protocol}")));
                 format!("run `firewall-cmd --permanent {} && firewall-cmd --reload`", flags.join(" "))
             }
-            Self::Ufw => format!("run `ufw allow {list}/{protocol}`"),
+            Self::Ufw => format!("run `ufw prepend allow {list}/{protocol}`"),
             Self::Iptables(binary) => {
                 format!(
                     "run `{binary} -I INPUT -p {protocol} -m multiport --dports {list} -j ACCEPT`, {PERSIST}"

@@ -26,7 +26,7 @@ fn a_cluster_works_beside_ufw_and_dnsmasq_once_its_ports_are_open() -> Result<()
     lab.wladm_on("cp1", "init")?;
     let join = join_command(lab, "cp1", "")?;
     rejected(lab.wladm_on("worker1", &join), &[":6443", "firewall"])?;
-    ufw("cp1", "allow 6443/tcp")?;
+    ufw("cp1", "prepend allow 6443/tcp")?;
     lab.wladm_on("worker1", &join)?;
     let status = lab.wladm_on("worker1", "status")?;
     ensure!(status.matches("passed").count() == 4 && status.contains("to 1 other"), "{status}");
