@@ -34,7 +34,7 @@ pub use interpreter::{RunError, Variables};
 pub(crate) use library::pattern::{
     Pattern, cached as cached_pattern, cost as pattern_cost, validate as validate_pattern,
 };
-pub use library::{Check, Decision, Opaque, Subject};
+pub use library::{Check, Decision, Opaque, Selectors, Subject};
 pub(crate) use library::{is_timestamp, is_uri};
 pub use types::{Object, Type};
 pub use value::{Key, Value};

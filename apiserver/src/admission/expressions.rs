@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::Resource;
-use api::cel::policy::{Compiler, Expression, Purpose, Scope};
-use api::cel::{self, Check, Decision, Opaque, Subject};
+use api::cel::policy::{Authorize, Compiler, Expression, Purpose, Scope};
+use api::cel::{self, Check, Decision, Opaque, Selectors, Subject};
 use futures_util::FutureExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ impl Activation {
         &'a self,
         params: &'a Value,
         attributes: &Attributes<'_>,
-        authorize: &'a dyn Fn(&Check) -> Decision,
+        authorize: Authorize<'a>,
     ) -> Scope<'a> {
         let mut scope = self.scope(params, &[], attributes, authorize);
         scope.values.insert("namespaceObject", cel::Value::Null);
@@ -95,9 +95,9 @@ impl Activation {
         params: &'a Value,
         variables: &'a [(String, Expression)],
         attributes: &Attributes<'_>,
-        authorize: &'a dyn Fn(&Check) -> Decision,
+        authorize: Authorize<'a>,
     ) -> Scope<'a> {
-        let mut scope = Scope::new(self.values(params), variables, authorize);
+        let mut scope = Scope::with_selectors(self.values(params), variables, authorize);
         let request = Check {
             group: attributes.resource.group.clone(),
             resource: attributes.resource.plural.clone(),
@@ -138,8 +138,12 @@ fn visible_namespace(namespace: &Value) -> Value {
     json!({"metadata": metadata, "spec": namespace["spec"], "status": namespace["status"]})
 }
 
-/// Evaluates a CEL `authorizer` check in a request of `user`.
-pub(super) fn authorize(context: &Context, user: &User, check: &Check) -> Decision {
+/// Decides the CEL `authorizer` checks in a request of `user`.
+pub(super) fn authorizer(context: &Context, user: &User) -> impl Fn(&Check, &Selectors) -> Decision {
+    move |check, selectors| authorize(context, user, check, selectors)
+}
+
+fn authorize(context: &Context, user: &User, check: &Check, selectors: &Selectors) -> Decision {
     let user = match &check.subject.service_account {
         None => user.clone(),
         Some((namespace, name)) => User {
@@ -157,6 +161,8 @@ pub(super) fn authorize(context: &Context, user: &User, check: &Check) -> Decisi
         subresource: check.subresource.clone(),
         namespace: check.namespace.clone(),
         name: check.name.clone(),
+        fields: selectors.fields.clone(),
+        labels: selectors.labels.clone(),
         ..Access::default()
     };
     // CEL evaluation is synchronous. Only an authorization webhook blocks, and it is awaited off the serving threads.

@@ -18,7 +18,7 @@ fn a_webhook_has_conditions_selectors_and_a_reloaded_failure_policy() -> Result<
         let webhook = json!({"timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": policy,
             "cacheAuthorizedRequests": false, "matchConditionSubjectAccessReviewVersion": "v1",
             "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": fixture.path("webhook")},
-            "matchConditions": [{"expression": "request.user == 'alice'"}]});
+            "matchConditions": [{"expression": "request.user.endsWith('alice')"}]});
         json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": [
             {"type": "Webhook", "name": "owners", "webhook": webhook}, {"type": "RBAC", "name": "rbac"}]})
     };
@@ -45,8 +45,32 @@ fn a_webhook_has_conditions_selectors_and_a_reloaded_failure_policy() -> Result<
     assert_eq!(failed["status"]["denied"], true);
     assert_contains(&failed["status"]["evaluationError"], "bool");
 
+    check_cel_selectors(&server)?;
+
     // RBAC allows this.
     server.request("alice", "GET /api", NONE, 500)?;
     fixture.replace("authorization-config", &file("NoOpinion").to_string())?;
     eventually("the reload", || server.request("alice", "GET /api", NONE, 200).map(drop))
+}
+
+fn check_cel_selectors(server: &ApiServer) -> Result<()> {
+    const ADMISSION: &str = "POST /apis/admissionregistration.k8s.io/v1";
+    let expression = "authorizer.serviceAccount('default', 'alice').group('').resource('pods')\
+        .labelSelector('owner=' + object.metadata.name).namespace('a').fieldSelector('a=b').check('list').allowed()";
+    let rule =
+        json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]});
+    let policy = json!({"metadata": {"name": "a"},
+        "spec": {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}]}});
+    let binding =
+        json!({"metadata": {"name": "a"}, "spec": {"policyName": "a", "validationActions": ["Deny"]}});
+    server.request("admin", &format!("{ADMISSION}/validatingadmissionpolicies"), &policy, 201)?;
+    server.request("admin", &format!("{ADMISSION}/validatingadmissionpolicybindings"), &binding, 201)?;
+    let create = |name: &str, status| {
+        let secret = json!({"metadata": {"name": name}});
+        server
+            .request("admin", "POST /api/v1/namespaces/default/secrets?dryRun=All", &secret, status)
+            .map(drop)
+    };
+    eventually("the policy", || create("bob", 422))?;
+    create("alice", 201)
 }

@@ -32,6 +32,16 @@ pub struct Check {
     pub verb: String,
 }
 
+/// The selectors of an authorization check, as text; empty for all objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Selectors {
+    /// The argument of `fieldSelector()`.
+    pub fields: String,
+    /// The argument of `labelSelector()`.
+    pub labels: String,
+}
+
 /// The result of an authorization check.
 #[derive(Clone, Debug, Default)]
 pub struct Decision {
@@ -53,17 +63,23 @@ impl Check {
     }
 }
 
-macro_rules! setter {
-    ($name:literal, $field:ident) => {
-        ($name, |args| match (super::receiver(args), &args[1]) {
-            (Some(Opaque::Check(check)), Value::String(text)) => {
-                let mut check = check.clone();
-                check.$field = text.to_string();
-                Ok(Value::opaque(Opaque::Check(check)))
-            }
-            _ => no_overload(),
-        })
-    };
+/// Splits a CEL value into a check and its selectors. [`Check`] and [`Opaque`] are exhaustive public types without room
+/// for selectors, so a check that has some is the list `[check, fields, labels]` at run time.
+pub(in crate::cel) fn split_check(value: &Value<'_>) -> Option<(Check, Selectors)> {
+    match value {
+        Value::Thing(opaque) => match &**opaque {
+            Opaque::Check(check) => Some((check.clone(), Selectors::default())),
+            _ => None,
+        },
+        Value::List(parts) => match (parts.get(0)?, parts.get(1)?, parts.get(2)?) {
+            (check @ Value::Thing(_), Value::String(fields), Value::String(labels)) => Some((
+                split_check(&check)?.0,
+                Selectors { fields: fields.to_string(), labels: labels.to_string() },
+            )),
+            _ => None,
+        },
+        _ => None,
+    }
 }
 
 pub(super) const FUNCTIONS: &[(&str, Function)] = &[
@@ -91,12 +107,11 @@ pub(super) const FUNCTIONS: &[(&str, Function)] = &[
         }
         _ => no_overload(),
     }),
-    setter!("subresource", subresource),
-    setter!("namespace", namespace),
-    setter!("name", name),
-    // Selectors are dropped: RBAC ignores them.
-    ("fieldSelector", |args| Ok(args[0].clone())),
-    ("labelSelector", |args| Ok(args[0].clone())),
+    ("subresource", |args| update(args, |check, _, text| check.subresource = text)),
+    ("namespace", |args| update(args, |check, _, text| check.namespace = text)),
+    ("name", |args| update(args, |check, _, text| check.name = text)),
+    ("fieldSelector", |args| update(args, |_, selectors, text| selectors.fields = text)),
+    ("labelSelector", |args| update(args, |_, selectors, text| selectors.labels = text)),
     ("allowed", |args| map_decision(args, |decision| Value::Bool(decision.allowed))),
     ("reason", |args| map_decision(args, |decision| Value::text(decision.reason.clone()))),
     ("errored", |args| map_decision(args, |decision| Value::Bool(decision.error.is_some()))),
@@ -112,6 +127,17 @@ fn start_check<'a>(args: &[Value<'a>], set: fn(&mut Check, String), if_empty: &s
     let mut check = Check { subject: subject.clone(), ..Check::default() };
     set(&mut check, text.to_string());
     Ok(Value::opaque(Opaque::Check(check)))
+}
+
+fn update<'a>(args: &[Value<'a>], set: fn(&mut Check, &mut Selectors, String)) -> EvalResult<'a> {
+    let [receiver, Value::String(text)] = args else { return no_overload() };
+    let Some((mut check, mut selectors)) = split_check(receiver) else { return no_overload() };
+    set(&mut check, &mut selectors, text.to_string());
+    let check = Value::opaque(Opaque::Check(check));
+    if selectors == Selectors::default() {
+        return Ok(check);
+    }
+    Ok(Value::list(vec![check, Value::text(selectors.fields), Value::text(selectors.labels)]))
 }
 
 fn map_decision<'a>(args: &[Value<'a>], part: fn(&Decision) -> Value<'a>) -> EvalResult<'a> {

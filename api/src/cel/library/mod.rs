@@ -19,7 +19,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-pub use authorizer::{Check, Decision, Subject};
+pub(super) use authorizer::split_check;
+pub use authorizer::{Check, Decision, Selectors, Subject};
 
 use super::value::Value;
 use crate::quantity::Quantity;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::cel::BUDGET;
 use api::cel::policy::Scope;
-use api::cel::{BUDGET, Check};
 use api::json::JsonExt;
 use api::patch::PatchError;
 use api::{Resource, Schema, apply, decode, defaults, patch, schema};
@@ -101,7 +101,7 @@ fn apply_mutations(
     activation: &mut Activation,
     invocation: &Invocation,
 ) -> Result<(bool, Vec<String>), Error> {
-    let authorize = |check: &Check| expressions::authorize(context, attributes.user, check);
+    let authorize = expressions::authorizer(context, attributes.user);
     let (policy, parameters) = (&*invocation.policy, &invocation.parameters);
     match activation.conditions(parameters, attributes, &authorize).holds(&policy.conditions.0) {
         Ok(true) => {}

@@ -2,7 +2,7 @@
 
 use api::cel;
 use api::cel::policy::{OutOfBudget, Scope};
-use api::cel::{BUDGET, Check, Decision};
+use api::cel::{BUDGET, Decision};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -150,7 +150,7 @@ fn evaluate(
     activation: &Activation,
     invocation: &Invocation,
 ) -> Evaluation {
-    let authorize = |check: &Check| expressions::authorize(context, attributes.user, check);
+    let authorize = expressions::authorizer(context, attributes.user);
     let (policy, parameters) = (&*invocation.policy, &invocation.parameters);
     let only = |denial: Denial| Evaluation { denials: vec![denial], ..Evaluation::default() };
     match activation.conditions(parameters, attributes, &authorize).holds(&policy.conditions.0) {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api::Resource;
-use api::cel::Check;
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
@@ -94,7 +93,7 @@ impl Webhook {
             return Ok(Some(matched));
         }
         let activation = Activation::new(context, attributes, &matched, object).await?;
-        let authorize = |check: &Check| expressions::authorize(context, attributes.user, check);
+        let authorize = expressions::authorizer(context, attributes.user);
         let result =
             activation.conditions(&Value::Null, attributes, &authorize).holds(&self.match_conditions.0);
         match result {
