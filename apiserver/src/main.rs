@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use process::server::Server;
 use process::{Drain, Health, logging};
 
@@ -59,7 +59,10 @@ fn main() -> anyhow::Result<()> {
 }
 
 async fn run() -> anyhow::Result<()> {
-    let settings = Settings::parse();
+    let matches = Settings::command().get_matches();
+    let settings = Settings::from_arg_matches(&matches)?;
+    settings.features.apply();
+    process::zpages::init("kube-apiserver", &["/version"], &Settings::command(), &matches);
     logging::init(&settings.log);
     settings.serving.profiling.warn();
     let (drain, serving) = (Drain::new(), Drain::new());

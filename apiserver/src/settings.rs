@@ -13,6 +13,8 @@ use process::tls::TlsArgs;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+/// The default of both `--default-*-toleration-seconds`.
+pub(crate) const TOLERATION_SECONDS: i64 = 300;
 /// Ten years. The store limits the TTL of a lease.
 const MAX_EVENT_TTL_HOURS: u64 = 87_600;
 
@@ -20,6 +22,11 @@ const MAX_EVENT_TTL_HOURS: u64 = 87_600;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "windlass-apiserver", version)]
 pub(crate) struct Settings {
+    /// TracingConfiguration file: the OpenTelemetry collector and the sampling rate.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tracing_config_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) features: process::features::FeatureArgs,
     #[command(flatten)]
     pub(crate) store: StoreArgs,
     #[command(flatten)]
@@ -280,10 +287,10 @@ pub(crate) struct AuthorizationArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) admission_control_config_file: Option<PathBuf>,
     /// How long a new pod tolerates a node that is not ready, unless it has its own toleration for that.
-    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    #[arg(long, default_value_t = TOLERATION_SECONDS, value_name = "SECONDS")]
     pub(crate) default_not_ready_toleration_seconds: i64,
     /// How long a new pod tolerates an unreachable node, unless it has its own toleration for that.
-    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    #[arg(long, default_value_t = TOLERATION_SECONDS, value_name = "SECONDS")]
     pub(crate) default_unreachable_toleration_seconds: i64,
     /// Allow privileged containers.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]

@@ -26,7 +26,7 @@ mod token_signer;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use client::kubeconfig::KubeconfigArgs;
 use client::leader::{self, Election, LeaseOptions};
 use client::{Client, Key, ServiceAccounts};
@@ -59,7 +59,10 @@ impl ControllerManager {
     /// Reads a command line, the binary's name first. Exits the process on `--help` or a malformed flag.
     /// With `--use-service-account-credentials` it needs a tokio runtime.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> anyhow::Result<Self> {
-        let flags = Flags::parse_from(args);
+        let matches = Flags::command().get_matches_from(args);
+        let flags = Flags::from_arg_matches(&matches)?;
+        flags.features.apply();
+        process::zpages::init("kube-controller-manager", &[], &Flags::command(), &matches);
         flags.check()?;
         let accounts = || ServiceAccounts::new(&flags.api, "windlass-controller-manager");
         let lease = flags.leader.options("kube-controller-manager")?;

@@ -4,6 +4,7 @@
 //! A daemon's `main` reads: parse flags, [`logging::init`], build, spawn on a [`Drain`],
 //! [`Drain::until_signal`].
 
+pub mod features;
 pub mod flags;
 pub mod fnv;
 pub mod health;
@@ -15,6 +16,7 @@ pub mod logging;
 pub mod series;
 pub mod server;
 pub mod tls;
+pub mod zpages;
 
 mod atomic_file;
 mod backoff;

@@ -50,9 +50,19 @@ pub struct OpsArgs {
 impl OpsArgs {
     /// Serves the endpoints on the given address, or on `default`, until the drain.
     pub async fn serve(&self, default: SocketAddr, health: Health, drain: &Drain) -> anyhow::Result<()> {
+        self.serve_routes(default, routes(health), drain).await
+    }
+
+    /// Like [`Self::serve`], for a daemon that adds to the usual routes.
+    pub async fn serve_routes(
+        &self,
+        default: SocketAddr,
+        routes: Router,
+        drain: &Drain,
+    ) -> anyhow::Result<()> {
         let address = self.ops_bind_address.unwrap_or(default);
         let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-        let router = routes(health).layer(middleware::from_fn(restrict_metrics_to_loopback));
+        let router = routes.layer(middleware::from_fn(restrict_metrics_to_loopback));
         drain.spawn("ops", server.run(router, drain.clone()));
         Ok(())
     }
@@ -86,8 +96,10 @@ async fn restrict_metrics_to_loopback(
     request: Request,
     next: Next,
 ) -> Response {
-    if request.uri().path().starts_with("/metrics") && !peer.address.ip().is_loopback() {
-        return (StatusCode::FORBIDDEN, "metrics are served to loopback only").into_response();
+    let is_private =
+        ["/metrics", "/flagz", "/statusz"].iter().any(|path| request.uri().path().starts_with(path));
+    if is_private && !peer.address.ip().is_loopback() {
+        return (StatusCode::FORBIDDEN, "metrics and z-pages are served to loopback only").into_response();
     }
     next.run(request).await
 }
@@ -124,6 +136,7 @@ mod tests {
             (&authorized, "10.0.0.1:1", "/metrics", StatusCode::OK),
             (&unauthenticated, "10.0.0.1:1", "/metrics", StatusCode::FORBIDDEN),
             (&unauthenticated, "10.0.0.1:1", "/metrics/slis", StatusCode::FORBIDDEN),
+            (&unauthenticated, "10.0.0.1:1", "/flagz", StatusCode::FORBIDDEN),
             (&unauthenticated, "10.0.0.1:1", "/healthz", StatusCode::OK),
             (&unauthenticated, "127.0.0.1:1", "/metrics", StatusCode::OK),
         ] {

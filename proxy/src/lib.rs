@@ -13,6 +13,7 @@ pub mod flags;
 pub mod metrics;
 pub mod netlink;
 pub mod nft;
+pub mod ops;
 pub mod pods;
 pub mod policy;
 pub mod preflight;

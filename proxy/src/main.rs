@@ -12,6 +12,7 @@ use windlass_proxy::cluster::Cluster;
 use windlass_proxy::dns::{self, DnsService, Resolver, Standby, StubDomains, Zone};
 use windlass_proxy::flags::{Flags, OPS_PORT};
 use windlass_proxy::metrics::Metrics;
+use windlass_proxy::ops::ProxyHealth;
 use windlass_proxy::pods::PodNetwork;
 use windlass_proxy::sync::{NodeNetwork, Settings};
 use windlass_proxy::{balancer, cleanup, preflight, sysctl};
@@ -23,6 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 async fn main() -> anyhow::Result<()> {
     let (flags, mut reserved, host, warnings) = Flags::load_all(std::env::args_os())?;
     logging::init(&flags.log);
+    host.features.apply();
     let standby = host
         .dns_standby
         .then(Standby::wait)
@@ -70,10 +72,12 @@ async fn main() -> anyhow::Result<()> {
         dns(Cluster::watch_services(&client, "", &drain)).start_standby(&client, standby).await?;
         return Ok(drain.until_signal(DRAIN_TIMEOUT).await?);
     }
-    flags.ops.serve(OPS_ADDRESS, health.clone(), &drain).await?;
+    let metrics = Metrics::register();
+    let ops = ProxyHealth::new(health.clone(), metrics.clone());
+    flags.ops.serve_routes(OPS_ADDRESS, ops.routes(), &drain).await?;
     if let Some(address) = flags.metrics_bind_address {
         let server = Server::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-        drain.spawn("metrics", server.public().run(process::ops_routes(health.clone()), drain.clone()));
+        drain.spawn("metrics", server.public().run(ops.metrics_routes(), drain.clone()));
     }
     let node = match flags.hostname_override {
         Some(name) => name,
@@ -121,8 +125,9 @@ async fn main() -> anyhow::Result<()> {
             cluster.clone().resolve_endpoint(endpoint.to_owned()),
         );
     }
+    ops.set_node(cluster.nodes.clone(), settings.node.clone());
     dns(cluster.clone()).start(&client, &settings.node, recorder, health.check("dns"));
-    drain.spawn("network", network.run(cluster, Metrics::register(), health.check("nftables")));
+    drain.spawn("network", network.run(cluster, metrics, health.check("nftables")));
     drain.until_signal(DRAIN_TIMEOUT).await?;
     Ok(())
 }

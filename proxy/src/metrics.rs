@@ -74,6 +74,11 @@ impl Metrics {
         self.last_sync.set(Timestamp::now().as_duration().as_secs_f64());
     }
 
+    /// When the last sync finished; the Unix epoch before the first.
+    pub(crate) fn last_sync_time(&self) -> Timestamp {
+        Timestamp::UNIX_EPOCH + Duration::try_from_secs_f64(self.last_sync.get()).unwrap_or_default()
+    }
+
     /// Records that a sync was requested.
     pub fn queued(&self) {
         self.last_queued.set(Timestamp::now().as_duration().as_secs_f64());

@@ -34,6 +34,8 @@ struct Args {
     #[command(flatten)]
     log: LogArgs,
     #[command(flatten)]
+    features: process::features::FeatureArgs,
+    #[command(flatten)]
     secure_port: SecurePortArgs,
     #[command(flatten)]
     autoscaler: windlass_scheduler::AutoscalerArgs,
@@ -70,6 +72,8 @@ async fn run(workers: tokio::runtime::Handle) -> anyhow::Result<()> {
     let flags = flags();
     let mut args = Args::from_arg_matches(&flags)?;
     logging::init(&args.log);
+    args.features.apply();
+    process::zpages::init("kube-scheduler", &[], &Args::command(), &flags);
     process::quarantine_stalls();
     args.secure_port.warn();
     let lease = match &args.config {

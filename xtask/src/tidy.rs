@@ -16,10 +16,11 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-input", &[]),
     ("windlass-api", &["windlass-unwind"]),
     ("windlass-process", &["windlass-unwind"]),
+    ("windlass-telemetry", &["windlass-process"]),
     ("windlass-deps", &[]),
     ("windlass-client", &["windlass-api", "windlass-proto", "windlass-process"]),
     ("windlass-store", &["windlass-proto", "windlass-process"]),
-    ("windlass-apiserver", &["windlass-api", "windlass-proto", "windlass-process"]),
+    ("windlass-apiserver", &["windlass-api", "windlass-proto", "windlass-process", "windlass-telemetry"]),
     ("windlass-cloud", &["windlass-api", "windlass-proto", "windlass-process"]),
     ("windlass-scheduler", &["windlass-api", "windlass-client", "windlass-cloud", "windlass-process"]),
     (
@@ -36,7 +37,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-acme", &["windlass-client", "windlass-process"]),
     ("windlass-federation", &["windlass-api", "windlass-client", "windlass-process"]),
     ("windlass-ingress", &["windlass-api", "windlass-client", "windlass-process"]),
-    ("windlass-kubelet", &["windlass-api", "windlass-client", "windlass-process", "windlass-proto"]),
+    (
+        "windlass-kubelet",
+        &["windlass-api", "windlass-client", "windlass-process", "windlass-proto", "windlass-telemetry"],
+    ),
     ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-process"]),
     (
         "windlass-simulation",

@@ -297,6 +297,13 @@ impl Chain {
                 tracing::warn!("the admission plugin {name} is configured but not enabled");
             }
         }
+        let seconds =
+            [flags.default_not_ready_toleration_seconds, flags.default_unreachable_toleration_seconds];
+        if named(disable, "DefaultTolerationSeconds") && seconds != [crate::settings::TOLERATION_SECONDS; 2] {
+            tracing::warn!(
+                "--default-*-toleration-seconds have no effect: DefaultTolerationSeconds is disabled"
+            );
+        }
         let webhooks = (!named(disable, webhook::Mutating::NAME)).then(webhook::Mutating::default);
         let policies = (!named(disable, policy::Mutating::NAME)).then_some(policy::Mutating);
         let plugins = all

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use process::Reloading;
+use process::features::Feature;
 use process::tls::{self, TlsError};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -209,6 +210,7 @@ fn subject(leaf: &[u8]) -> Option<User> {
     let uids: Vec<_> =
         subject.iter_attributes().filter(|one| one.attr_type().to_id_string() == UID).collect();
     let uid = match uids[..] {
+        _ if !Feature::AllowParsingUserUIDFromCertAuth.is_enabled() => "",
         [] => "",
         [uid] => uid.as_str().ok().filter(|uid| !uid.is_empty())?,
         _ => return None,

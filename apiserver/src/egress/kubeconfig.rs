@@ -42,7 +42,10 @@ impl Remote {
         if let Some(token) = &current.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Full::from(text)).map_err(CallError::other)?;
+        let mut request = request.body(Full::from(text)).map_err(CallError::other)?;
+        let span = telemetry::Span::client("HTTP POST");
+        span.set("server.address", request.uri().host().unwrap_or_default());
+        span.inject(request.headers_mut());
         let response = https::send(
             &current.client,
             request,
@@ -50,7 +53,7 @@ impl Remote {
             MAX_RESPONSE_BYTES,
             RESPONSE_TIMEOUT,
         );
-        Ok(response.await.map_err(CallError::other)?.into_body())
+        Ok(response.await.inspect_err(|error| span.fail(error)).map_err(CallError::other)?.into_body())
     }
 }
 

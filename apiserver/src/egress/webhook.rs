@@ -76,21 +76,27 @@ impl Client {
             _ => format!("{}:{}", address.host, address.port),
         };
         let body = Bytes::from(body.to_string());
+        let span = telemetry::Span::client("HTTP POST");
+        span.set("url.full", format_args!("https://{authority}{path}"));
         let request = || {
-            Request::post(&path)
+            let mut request = Request::post(&path)
                 .header(header::HOST, &authority)
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json, */*")
                 .header(header::USER_AGENT, "kube-apiserver-admission")
                 .body(Full::from(body.clone()))
-                .map_err(CallError::other)
+                .map_err(CallError::other)?;
+            span.inject(request.headers_mut());
+            Ok(request)
         };
         let exchange = self.exchange(egress, config, &address, request);
         // The wait for a thread must not count as the webhook's time: a timeout may mean that it is ignored.
         let result = offload::io(tokio::time::timeout(timeout, exchange)).await;
         let result = result.unwrap_or(Err(CallError::Timeout)).map_err(|error| error_chain(&error));
         let (code, text) = result
+            .inspect_err(|error| span.fail(error))
             .map_err(|why| format!("failed to call webhook: Post \"https://{authority}{path}\": {why}"))?;
+        span.set_status_code(code.as_u16());
         offload::charge(text.len()).await;
         if !code.is_success() {
             let text = String::from_utf8_lossy(&text);

@@ -2,11 +2,12 @@
 //! fairness, authorization; and at its end, metrics.
 
 mod impersonation;
+pub(crate) mod traces;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, Method, Uri};
 use process::Health;
 use process::server::Peer;
 use tracing::{Span, debug, debug_span, field};
@@ -42,6 +43,8 @@ pub(crate) struct Head<'a> {
     pub(crate) peer: Option<&'a Peer>,
     /// `None` for gRPC.
     pub(crate) uri: Option<&'a Uri>,
+    /// `None` for gRPC.
+    pub(crate) method: Option<&'a Method>,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) access: &'a Access,
     pub(crate) query: &'a Query,
@@ -59,6 +62,8 @@ pub(crate) struct Context {
     pub(crate) flow: OnceLock<Flow>,
     /// Enabled from `--v=4` on.
     pub(crate) span: Span,
+    /// The OpenTelemetry span.
+    pub(crate) trace: telemetry::Span,
     started: Instant,
 }
 
@@ -68,7 +73,7 @@ impl Context {
         let id = id.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
         let span = debug_span!("request", id, verb = &*access.verb, path = access.url(), user = field::Empty);
         let (warnings, audit, flow) = Default::default();
-        Self { id, warnings, audit, flow, span, started: Instant::now() }
+        Self { id, warnings, audit, flow, span, trace: telemetry::Span::pending(), started: Instant::now() }
     }
 
     /// Logs a failure with its sources, and passes admission's annotations to the audit log.
@@ -112,6 +117,7 @@ impl Chain {
         let subresource = &access.subresource;
         let is_served =
             found.is_some_and(|it| subresource.is_empty() || it.subresource(subresource).is_some());
+        context.trace.set_status_code(code);
         metrics::request(access, is_served, is_watch, context.started.elapsed(), code, &context.warnings);
     }
 
@@ -120,6 +126,7 @@ impl Chain {
         let &Head { peer, uri, headers, access, .. } = head;
         let peer = peer.ok_or_else(|| Error::internal("a request without a connection"))?;
         let user = self.authenticator.user(peer, uri.map_or("", Uri::path), headers, &context.warnings).await;
+        traces::accept(head, user.as_ref().ok(), context);
         if let Some(backend) = &self.audit {
             let uri = uri.map_or_else(
                 || access.url(),

@@ -3,6 +3,7 @@
 use api::json::JsonExt;
 use api::{Cause, FieldError, schema, validation};
 use bytes::Bytes;
+use process::features::Feature;
 use serde_json::{Value, json};
 
 use super::body::{self, Expected};
@@ -105,7 +106,9 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
             return reject(format!("pod {pod} has non-empty .spec.schedulingGates"));
         }
         object["spec"]["nodeName"] = node.into();
-        if let Some(status) = object["status"].as_object_mut() {
+        if Feature::ClearingNominatedNodeNameAfterBinding.is_enabled()
+            && let Some(status) = object["status"].as_object_mut()
+        {
             status.remove("nominatedNodeName");
         }
         for field in ["annotations", "labels"] {

@@ -176,14 +176,17 @@ impl Service<Request<Body>> for Channel {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let (channel, deadline) = (self.clone(), Instant::now() + CALL_TIMEOUT);
+        let span = telemetry::Span::client(request.uri().path().trim_start_matches('/'));
+        span.inject(request.headers_mut());
         Box::pin(async move {
-            let found = timeout_at(deadline, channel.connection()).await;
-            found
-                .map_err(|_| Status::unavailable("no member was reached in time"))??
-                .exchange(request, deadline)
-                .await
+            let result = match timeout_at(deadline, channel.connection()).await {
+                Ok(Ok(connection)) => connection.exchange(request, deadline).await,
+                Ok(Err(status)) => Err(status),
+                Err(_) => Err(Status::unavailable("no member was reached in time")),
+            };
+            result.inspect_err(|status| span.fail(status))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Upstream's secure port: health for anybody, and metrics for the tokens that RBAC allows, over HTTPS.
+//! Upstream's secure port: health for anybody, and metrics and z-pages for the tokens that RBAC allows, over HTTPS.
 
 mod args;
 
@@ -49,7 +49,7 @@ async fn serve(
     let config = Reloading::new(files, load).map_err(SecurePortError::Tls)?;
     let server = Server::bind(address).await.map_err(|error| SecurePortError::Bind(address, error))?;
     let guard = from_fn_with_state(Arc::new(Delegation::new(client)), guard);
-    let router = process::ops_routes(health).route_layer(guard);
+    let router = process::ops_routes(health).merge(process::zpages::routes()).route_layer(guard);
     drain.spawn("secure port", server.with_tls(config).public().run(router, drain.clone()));
     Ok(())
 }

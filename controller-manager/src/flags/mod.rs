@@ -43,10 +43,8 @@ pub(crate) struct Flags {
     /// Let each controller act as its own service account in kube-system instead of the kubeconfig's user.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) use_service_account_credentials: bool,
-    /// Feature gates. Only RotateKubeletServerCertificate=true is accepted, and it is always on: approved requests
-    /// for kubelet serving certificates are signed.
-    #[arg(long, value_delimiter = ',', value_name = "NAME=BOOL", value_parser = ["RotateKubeletServerCertificate=true"])]
-    feature_gates: Vec<String>,
+    #[command(flatten)]
+    pub(crate) features: process::features::FeatureArgs,
 
     /// CIDR of the cluster's pod IPs, from which each node gets a pod CIDR. For dual-stack, an IPv4 and an IPv6
     /// CIDR, comma-separated.

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
+use process::features::FeatureArgs;
 use process::logging::Format;
 use serde_json::Value;
 use thiserror::Error;
@@ -28,12 +29,14 @@ pub struct ConfigError {
 pub(super) fn apply(
     path: &Path,
     flags: &mut Flags,
+    features: &mut FeatureArgs,
     is_given: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<String>, ConfigError> {
     let mut read = || -> Result<_, Box<dyn std::error::Error + Send + Sync>> {
         let mut file = ConfigFile { settings: BTreeMap::new(), warnings: Vec::new(), is_given };
         file.parse(&std::fs::read(path)?)?;
         file.set_flags(flags)?;
+        file.set_features(features);
         file.warnings.extend(unsupported::defaults(&file.settings, flags));
         file.warnings
             .extend(file.settings.iter().filter_map(|(name, value)| unsupported::warning(name, value)));
@@ -89,6 +92,18 @@ impl ConfigFile<'_> {
             (false, _) => _ = self.settings.insert(name.to_owned(), value.clone()),
         }
         Ok(())
+    }
+
+    /// Unlike the flag, the file only warns of a gate that is not honoured: it may be shared with kube-proxy.
+    fn set_features(&mut self, features: &mut FeatureArgs) {
+        self.settings.retain(|name, value| {
+            let Some(gate) = name.strip_prefix("featureGates.") else { return true };
+            match format!("{gate}={value}").parse() {
+                Ok(gates) => features.add_defaults(gates),
+                Err(error) => self.warnings.push(format!("{name} has no effect: {error}")),
+            }
+            false
+        });
     }
 
     fn set_flags(&mut self, flags: &mut Flags) -> Result<(), String> {

@@ -119,7 +119,9 @@ impl Flags {
     ) -> Result<(Self, ReservedArgs, HostArgs, Vec<String>), ConfigError> {
         let more = HostArgs::augment_args(ReservedArgs::augment_args(Command::new("more")));
         let more = more.get_arguments().map(|flag| flag.clone().display_order(100));
-        let matches = Self::command().args(more).get_matches_from(arguments);
+        let command = Self::command().args(more);
+        let matches = command.clone().get_matches_from(arguments);
+        process::zpages::init("kube-proxy", &["/proxyMode"], &command, &matches);
         let reserved = ReservedArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let mut host = HostArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let mut flags = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -133,7 +135,7 @@ impl Flags {
         }
         flags.hold_load_balancer_addresses &= is_given("hold_load_balancer_addresses");
         host.manage_firewall &= is_given("manage_firewall");
-        let warnings = config::apply(&path, &mut flags, &is_given)?;
+        let warnings = config::apply(&path, &mut flags, &mut host.features, &is_given)?;
         Ok((flags, reserved, host, warnings))
     }
 }

@@ -81,9 +81,6 @@ pub(super) fn is_section(name: &str) -> bool {
 /// The warning for a setting without a flag; `None` if ignoring it loses nothing.
 pub(super) fn warning(name: &str, value: &Value) -> Option<String> {
     let unsupported = format!("{name}: {value} is not supported and has no effect");
-    if name.starts_with("featureGates.") {
-        return Some(unsupported);
-    }
     let Some((_, harmless)) = SETTINGS.iter().find(|(known, _)| *known == name) else {
         return Some(format!("{name} is not a field of KubeProxyConfiguration and has no effect"));
     };

@@ -193,10 +193,14 @@ fn readyz_and_preflight_name_a_cni_file_that_wins_over_the_proxys() {
     let output = preflight();
     assert!(output.contains("10-flannel.conflist would") && output.ends_with("\n1\n"), "{output}");
     daemon.wait_until("it is not ready", || readyz().contains("[-]cni failed"));
+    let healthz = || lab.within("node", || get("/healthz"));
+    assert!(healthz().contains(" 503 ") && healthz().contains(r#""healthy":false"#), "{}", healthz());
     assert!(readyz().contains("net.d/10-flannel.conflist"), "{}", readyz());
     std::fs::write(file("00-multus.conf"), r#"{"type": "multus", "delegates": [{"name": "windlass"}]}"#)
         .unwrap();
     daemon.wait_until("it is ready", || readyz().contains(" 200 "));
+    assert!(healthz().contains(" 200 ") && healthz().contains(r#""nodeEligible":true"#), "{}", healthz());
+    assert!(lab.within("node", || get("/proxyMode")).ends_with("nftables"));
     assert_eq!(preflight(), "0\n");
     assert_eq!(lab.output("nft list tables | grep -v windlass; cat /proc/net/ip*_tables_names"), "");
 }

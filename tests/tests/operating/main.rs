@@ -22,5 +22,6 @@ mod rotation;
 mod scheduler;
 mod settings;
 mod several;
+mod traces;
 mod upgrade;
 mod volume_controllers;

@@ -39,6 +39,9 @@ fn flags_and_responses_match_upstream() -> Result<()> {
 
     assert_contains(get("/version?timeout=invalid", 400)?, "invalid timeout specified in the request URL");
     get("/readyz/poststarthook/rbac/bootstrap-roles", 200)?;
+    assert_contains(get("/flagz", 200)?, "event-ttl=1s");
+    assert_contains(get("/statusz", 200)?, "Paths: /flagz /healthz /livez /metrics /readyz /version");
+    server.request("alice", "GET /flagz", NONE, 403)?;
     check_encoding(&fixture, &server)?;
     eventually("the seats of a priority level", || {
         let series = r#"apiserver_flowcontrol_nominal_limit_seats{priority_level="catch-all"} 13"#;
@@ -46,6 +49,22 @@ fn flags_and_responses_match_upstream() -> Result<()> {
         Ok(())
     })?;
     eventually("the Event to expire", || get(&format!("{EVENTS}/a"), 404).map(drop))
+}
+
+#[test]
+fn feature_gates_turn_features_off() -> Result<()> {
+    let gates = "--feature-gates=APIResponseCompression=false,ComponentFlagz=false,SidecarContainers=true";
+    let (fixture, server) = (Fixture::new()?, ApiServer::start_with(Store::Windlass, &[gates])?);
+    server.request("admin", "GET /flagz", NONE, 404)?;
+    assert_contains(server.request("admin", "GET /statusz", NONE, 200)?, "Paths: /healthz");
+    let map = json!({"metadata": {"name": "a"}, "data": {"a": "a".repeat(100_000)}});
+    server.request("admin", &format!("POST {MAPS}"), &map, 201)?;
+    let map = json!({"metadata": {"name": "b"}, "data": map["data"]});
+    server.request("admin", &format!("POST {MAPS}"), &map, 201)?;
+    let file = fixture.path("response");
+    server.curl(MAPS, &["--oauth2-bearer", "admin-token", "-H", "Accept-Encoding: gzip", "-o", &file])?;
+    assert!(std::fs::read_to_string(&file)?.len() > 200_000);
+    Ok(())
 }
 
 fn check_encoding(fixture: &Fixture, server: &ApiServer) -> Result<()> {

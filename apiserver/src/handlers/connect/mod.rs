@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Pod;
+use process::features::Feature;
 use serde_json::json;
 
 use super::Handlers;
@@ -46,7 +47,10 @@ pub(crate) async fn connect(
     warnings: &Warnings,
 ) -> Result<Response, Error> {
     let opens_session = matches!(access.subresource.as_str(), "exec" | "attach" | "portforward");
-    if opens_session && access.verb != "create" {
+    if opens_session
+        && access.verb != "create"
+        && Feature::AuthorizePodWebsocketUpgradeCreatePermission.is_enabled()
+    {
         // A WebSocket upgrade is a GET, but exec, attach and port-forward require the verb `create`.
         let create = Access { verb: "create".into(), ..access.clone() };
         handlers.authorizer.require(&user, &create).await?;
@@ -63,7 +67,8 @@ pub(crate) async fn connect(
     if opens_session && !request.headers().contains_key(header::UPGRADE) {
         return Err(Error::BadRequest("Upgrade request required".to_owned()));
     }
-    let reply = if access.subresource == "portforward" && spdy_tunnel::is_requested(request.headers()) {
+    let may_tunnel = access.subresource == "portforward" && Feature::PortForwardWebsockets.is_enabled();
+    let reply = if may_tunnel && spdy_tunnel::is_requested(request.headers()) {
         spdy_tunnel::proxy(&handlers.egress.drain, request, &target).await?
     } else {
         tunnel::proxy(&handlers.egress.drain, request, &target).await?

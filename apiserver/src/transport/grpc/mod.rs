@@ -104,7 +104,15 @@ impl Layers {
         let context = Context::new(None, &access);
         let work = async {
             let (peer, headers) = (extensions.get(), &headers);
-            let head = Head { peer, uri: None, headers, access: &access, query: &query, is_stream: false };
+            let head = Head {
+                peer,
+                uri: None,
+                method: None,
+                headers,
+                access: &access,
+                query: &query,
+                is_stream: false,
+            };
             let (user, _seat) = self.filters.enter(head, &context).await?;
             offload::identify(&user, &access).await;
             let resource = locate(&self.scheme, &access)?;
@@ -131,7 +139,7 @@ impl Layers {
             context.audit.record_body(&work.body, &work.content_type);
             handlers::run_limited(&self.handlers, &work, &context.warnings).await
         };
-        let result: Result<Reply, Error> = work.instrument(context.span.clone()).await;
+        let result: Result<Reply, Error> = context.trace.scope(work).instrument(context.span.clone()).await;
         context.finish(result.as_ref().err());
         context.audit.finish_call(audited_body(&result)).await;
         let code = result.as_ref().map_or_else(Error::code, |_| 200);

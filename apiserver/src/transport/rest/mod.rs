@@ -25,6 +25,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header};
 use http_body_util::BodyExt;
+use process::features::Feature;
 use tracing::Instrument;
 
 use self::negotiation::{Offer, View, negotiate};
@@ -62,7 +63,8 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
     let has_good_token = websocket::take_token(request.headers_mut());
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let route = RequestInfo::parse(request.method(), request.uri().path(), &query);
-    let accepts_gzip = compression::is_accepted(request.headers());
+    let accepts_gzip =
+        Feature::APIResponseCompression.is_enabled() && compression::is_accepted(request.headers());
     let for_watch = route.is_watch;
     let negotiated = negotiate(request.headers(), &query, Offer::ANY).unwrap_or_default();
     let context =
@@ -75,7 +77,13 @@ pub(super) async fn serve(rest: Arc<Rest>, mut request: http::Request<Body>) -> 
         request.extensions_mut().insert(revocation.clone());
     }
     let result = match has_good_token {
-        true => dispatch(&rest, request, &route, &query, &context).instrument(context.span.clone()).await,
+        true => {
+            context
+                .trace
+                .scope(dispatch(&rest, request, &route, &query, &context))
+                .instrument(context.span.clone())
+                .await
+        }
         false => Err(Error::Unauthorized),
     };
     context.finish(result.as_ref().err());
@@ -120,15 +128,15 @@ async fn dispatch(
     let access = &route.access;
     let is_stream = connect::STREAMS.contains(&access.subresource.as_str());
     let (peer, uri, headers) = (parts.extensions.get(), Some(&parts.uri), &parts.headers);
-    let (user, _seat) =
-        rest.filters.enter(Head { peer, uri, headers, access, query, is_stream }, context).await?;
+    let head = Head { peer, uri, method: Some(&parts.method), headers, access, query, is_stream };
+    let (user, _seat) = rest.filters.enter(head, context).await?;
     offload::identify(&user, access).await;
     let mut request = http::Request::from_parts(parts, body);
     if super::peer_pods::is_requested(access) {
         return Box::pin(peer_pods::respond(rest, route, user, query, &context.warnings)).await;
     }
     if let Some(delegate) = rest.scheme.delegate(access) {
-        prepare_for_backend(rest, &mut request);
+        prepare_for_backend(rest, &mut request, context);
         if let Ok(id) = HeaderValue::from_str(&context.id) {
             request.headers_mut().insert("audit-id", id);
         }
@@ -148,7 +156,7 @@ async fn dispatch(
         return Ok(routes::page_not_found());
     };
     if connect::is_stream(&resource, &access.subresource) {
-        prepare_for_backend(rest, &mut request);
+        prepare_for_backend(rest, &mut request, context);
         return connect::connect(&rest.handlers, request, access, &resource, user, query, &context.warnings)
             .await;
     }
@@ -190,8 +198,9 @@ async fn dispatch(
     encode::encode(&rest.scheme, &work.resource, reply, &negotiated, query).await
 }
 
-/// Removes the headers that were meant for this server.
-fn prepare_for_backend(rest: &Rest, request: &mut http::Request<Body>) {
+/// Removes the headers that were meant for this server, and passes on the trace context.
+fn prepare_for_backend(rest: &Rest, request: &mut http::Request<Body>, context: &Context) {
+    context.trace.inject(request.headers_mut());
     rest.filters.authenticator.certificates.strip(request.headers_mut());
     egress::headers::prepare_request(request);
 }

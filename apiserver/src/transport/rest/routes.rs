@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, Method, StatusCode, header};
 use process::Health;
+use process::zpages::{self, Page};
 use serde_json::{Value, json};
 
 use super::discovery::{self, AGGREGATED};
@@ -62,7 +63,9 @@ pub(super) fn serve(
         return Err(Error::MethodNotAllowed);
     }
     let is_directory = path.len() > 1 && path.ends_with('/');
-    if is_directory && matches!(parts[..], ["healthz" | "livez" | "readyz" | "metrics", ..]) {
+    if is_directory
+        && matches!(parts[..], ["healthz" | "livez" | "readyz" | "metrics" | "statusz" | "flagz", ..])
+    {
         return Ok(page_not_found());
     }
     let document = match &parts[..] {
@@ -102,6 +105,8 @@ pub(super) fn serve(
                 .unwrap_or_else(nothing));
         }
         ["healthz" | "livez" | "readyz", ..] => return Ok(health(&routes.health, &parts, query)),
+        ["statusz"] => return Ok(Page::Statusz.respond(headers)),
+        ["flagz"] => return Ok(Page::Flagz.respond(headers)),
         ["metrics"] => return Ok(metrics::all(|| routes.caches.counts())),
         ["metrics", "slis"] => return Ok(process::slis(&routes.health)),
         [".well-known", "openid-configuration"] => openid(routes),
@@ -181,7 +186,7 @@ fn paths(scheme: &Scheme) -> Vec<String> {
         "/readyz",
         "/version",
     ];
-    let mut paths: Vec<String> = fixed.iter().map(|&path| path.to_owned()).collect();
+    let mut paths: Vec<String> = fixed.into_iter().chain(zpages::paths()).map(str::to_owned).collect();
     for resource in
         scheme.enabled.iter().chain(&scheme.custom()).filter(|resource| !resource.group.is_empty())
     {

@@ -1,0 +1,74 @@
+//! The feature gates of Kubernetes 1.36 that have one value in Windlass, separated by white space.
+
+/// On by default upstream, and implemented.
+pub(super) const ENABLED: &str = "
+    AggregatedDiscoveryRemoveBetaType AllowServiceExternalIPs AnonymousAuthConfigurableEndpoints AnyVolumeDataSource
+    APIServerIdentity APIServerTracing AuthorizeNodeWithSelectors AuthorizeWithSelectors ConsistentListFromCache
+    ConstrainedImpersonation ContainerRestartRules CPUCFSQuotaPeriod CPUManagerPolicyBetaOptions
+    CPUManagerPolicyOptions CRDObservedGenerationTracking CRDValidationRatcheting CSIServiceAccountTokenSecrets
+    CustomResourceFieldSelectors DeploymentReplicaSetTerminatingReplicas DisableAllocatorDualWrite
+    DisableCPUQuotaWithExclusiveCPUs DisableNodeKubeProxyVersion DRAAdminAccess DRAConsumableCapacity
+    DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource DRAPartitionableDevices DRAPrioritizedList
+    DRAResourceClaimDeviceStatus DRAResourceClaimGranularStatusAuthorization DynamicResourceAllocation EnvFiles
+    ExecProbeTimeout ExtendWebSocketsToKubelet GracefulNodeShutdown GracefulNodeShutdownBasedOnPodPriority
+    HostnameOverride HPAConfigurableTolerance ImageMaximumGCAge ImageVolume InPlacePodLevelResourcesVerticalScaling
+    InPlacePodVerticalScaling InPlacePodVerticalScalingInitContainers JobBackoffLimitPerIndex JobManagedBy
+    JobPodReplacementPolicy JobSuccessPolicy KubeletCgroupDriverFromCRI KubeletCrashLoopBackOffMax
+    KubeletEnsureSecretPulledImages KubeletFineGrainedAuthz KubeletPodResourcesDynamicResources KubeletPodResourcesGet
+    KubeletPodResourcesListUseActivePods KubeletPSI KubeletServiceAccountTokenForCredentialProviders KubeletTracing
+    LogarithmicScaleDown LoggingBetaOptions MatchLabelKeysInPodAffinity MatchLabelKeysInPodTopologySpread
+    MatchLabelKeysInPodTopologySpreadSelectorMerge MultiCIDRServiceAllocator MutableCSINodeAllocatableCount
+    MutablePodResourcesForSuspendedJobs MutableSchedulingDirectivesForSuspendedJobs MutatingAdmissionPolicy
+    NFTablesProxyMode NodeDeclaredFeatures NodeInclusionPolicyInPodTopologySpread NodeLogQuery NodeSwap OpenAPIEnums
+    OrderedNamespaceDeletion PodDeletionCost PodLevelResources PodLifecycleSleepAction
+    PodLifecycleSleepActionAllowZero PodObservedGenerationTracking PodReadyToStartContainersCondition
+    PodSchedulingReadiness PodTopologyLabelsAdmission PreferSameTrafficDistribution ProcMountType
+    RecoverVolumeExpansionFailure RecursiveReadOnlyMounts RelaxedDNSSearchValidation
+    RelaxedEnvironmentVariableValidation RelaxedServiceNameValidation ReloadKubeletClientCAFile
+    ReloadKubeletServerCertificateFile RemoteRequestHeaderUID ResilientWatchCacheInitialization ResourceHealthStatus
+    ResourceHealthStatusMessage RestartAllContainersOnContainerExits RetryGenerateName RotateKubeletServerCertificate
+    SchedulerAsyncPreemption SchedulerQueueingHints SeparateTaintEvictionController
+    ServiceAccountNodeAudienceRestriction ServiceAccountTokenJTI ServiceAccountTokenNodeBinding
+    ServiceAccountTokenNodeBindingValidation ServiceAccountTokenPodNodeInfo ServiceCIDRStatusFieldWiping
+    SidecarContainers StaleControllerConsistencyDaemonSet StaleControllerConsistencyJob
+    StaleControllerConsistencyReplicaSet StaleControllerConsistencyStatefulSet StatefulSetSemanticRevisionComparison
+    StorageVersionHash StreamingCollectionEncodingToJSON StreamingCollectionEncodingToProtobuf StrictIPCIDRValidation
+    StructuredAuthenticationConfiguration SupplementalGroupsPolicy SystemdWatchdog
+    TokenRequestServiceAccountUIDValidation TopologyManagerPolicyBetaOptions TopologyManagerPolicyOptions
+    TranslateStreamCloseWebsocketRequests UserNamespacesSupport VolumeAttributesClass WatchList";
+
+/// Off by default upstream.
+pub(super) const DISABLED: &str = "
+    AllAlpha AllowDNSOnlyNodeCSR AllowInsecureKubeletCertificateSigningRequests
+    AllowOverwriteTerminationGracePeriodSeconds AllowUnsafeMalformedObjectDeletion APIServingWithRoutine
+    CBORServingAndStorage ChangeContainerStatusOnKubeletRestart ClientsAllowCBOR ClientsPreferCBOR
+    CloudControllerManagerWatchBasedRoutesReconciliation CloudControllerManagerWebhook ClusterTrustBundle
+    ClusterTrustBundleProjection ConcurrentWatchObjectDecode ContainerStopSignals
+    ControllerManagerReleaseLeaderElectionLockOnExit CoordinatedLeaderElection CPUManagerPolicyAlphaOptions
+    CRIListStreaming CrossNamespaceVolumeDataSource CSIVolumeHealth DeclarativeValidationTakeover DRADeviceTaintRules
+    DRAListTypeAttributes DRANodeAllocatableResources DRAResourcePoolStatus DRAWorkloadResourceClaims EventedPLEG
+    GangScheduling GenericWorkload GitRepoVolumeDriver HPAScaleToZero ImageVolumeWithDigest
+    InPlacePodVerticalScalingExclusiveCPUs InPlacePodVerticalScalingExclusiveMemory KMSv1 KubeletInUserNamespace
+    KubeletRegistrationGetOnExistsOnly LocalStorageCapacityIsolationFSQuotaMonitoring LoggingAlphaOptions
+    ManifestBasedAdmissionControlConfig MaxUnavailableStatefulSet MemoryQoS MutablePVNodeAffinity NativeHistograms
+    PersistentVolumeClaimUnusedSinceTime PodAndContainerStatsFromCRI PodCertificateRequest PodLevelResourceManagers
+    PodLogsQuerySplitStreams PodsAPI QOSReserved ReduceDefaultCrashLoopBackOffDecay RuntimeClassInImageCriAPI
+    SchedulerAsyncAPICalls SELinuxMount SeparateCacheWatchRPC ShardedListAndWatch StorageCapacityScoring
+    StorageVersionAPI StorageVersionMigrator TaintTolerationComparisonOperators TopologyAwareWorkloadScheduling
+    TopologyManagerPolicyAlphaOptions UserNamespacesHostNetworkSupport VolumeLimitScaling WindowsCPUAndMemoryAffinity
+    WindowsHostNetwork WorkloadAwarePreemption WorkloadWithJob";
+
+/// On by default upstream, and absent: docs/differences.md has the reasons.
+pub(super) const ABSENT: &str = "
+    DRASchedulerFilterTimeout ExternalServiceAccountTokenSigner KubeletSeparateDiskGC SELinuxChangePolicy
+    SELinuxMountReadWriteOncePod SizeBasedListCostEstimate StructuredAuthenticationConfigurationEgressSelector
+    StructuredAuthenticationConfigurationJWKSMetrics UnauthenticatedHTTP2DOSMitigation
+    UnknownVersionInteroperabilityProxy WindowsGracefulNodeShutdown WinDSR WinOverlay";
+
+/// On by default upstream, where they choose between two implementations in its Go code.
+pub(super) const INTERNAL: &str = "
+    AtomicFIFO BtreeWatchCache ClientsAllowCARotation ClientsAllowTLSCacheGC ContextualLogging DeclarativeValidation
+    DeclarativeValidationBeta DetectCacheInconsistency InformerResourceVersion InOrderInformers
+    InOrderInformersBatchProcess ListFromCacheSnapshot OpportunisticBatching PLEGOnDemandRelist
+    SchedulerPopFromBackoffQ StorageNamespaceIndex UnlockWhileProcessingFIFO WatchCacheInitializationPostStartHook
+    WatchListClient";

@@ -1,0 +1,167 @@
+//! `--feature-gates`. A setting is accepted only if Windlass behaves as it says. Upstream: `featuregate`.
+
+mod fixed;
+
+use std::str::FromStr;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use clap::Args;
+
+/// One bit for each [`Feature`] that is turned off in this process.
+static DISABLED: AtomicU32 = AtomicU32::new(0);
+
+macro_rules! features {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// A feature that is on by default and can be turned off. Variants are named as upstream's gates.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Feature {
+            $($(#[$doc])+ $name,)+
+        }
+
+        const FEATURES: &[(&str, Feature)] = &[$((stringify!($name), Feature::$name),)+];
+    };
+}
+
+features! {
+    /// The API server takes a user's UID from a client certificate.
+    AllowParsingUserUIDFromCertAuth,
+    /// The API server compresses large responses.
+    APIResponseCompression,
+    /// Exec, attach and port-forward need the verb `create` over WebSocket too.
+    AuthorizePodWebsocketUpgradeCreatePermission,
+    /// A binding clears `status.nominatedNodeName`.
+    ClearingNominatedNodeNameAfterBinding,
+    /// `/flagz` is served.
+    ComponentFlagz,
+    /// `/statusz` is served.
+    ComponentStatusz,
+    /// The kubelet serves `/checkpoint`.
+    ContainerCheckpoint,
+    /// The scheduler nominates a node for a pod whose binding has to wait.
+    NominatedNodeNameForExpectation,
+    /// The API server tunnels port-forward through WebSocket.
+    PortForwardWebsockets,
+    /// The kubelet rejects static pods that refer to API objects.
+    PreventStaticPodAPIReferences,
+}
+
+impl Feature {
+    /// Whether the feature is on in this process.
+    pub fn is_enabled(self) -> bool {
+        DISABLED.load(Ordering::Relaxed) & self.bit() == 0
+    }
+
+    fn bit(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+/// Upstream's `--feature-gates`. As there, every component accepts the gates of all components.
+#[derive(Args, Clone, Debug, Default)]
+pub struct FeatureArgs {
+    /// Comma-separated feature gates. A value that Windlass does not honour is an error; see docs/feature-gates.md.
+    #[arg(long, value_name = "NAME=BOOL")]
+    feature_gates: Vec<Gates>,
+}
+
+impl FeatureArgs {
+    /// Adds gates of a configuration file, which those of the command line override.
+    pub fn add_defaults(&mut self, gates: Gates) {
+        self.feature_gates.insert(0, gates);
+    }
+
+    /// Sets the gates of this process.
+    pub fn apply(&self) {
+        DISABLED.store(self.disabled(), Ordering::Relaxed);
+    }
+
+    fn disabled(&self) -> u32 {
+        let settings = self.feature_gates.iter().flat_map(|gates| &gates.0);
+        settings.fold(
+            0,
+            |bits, (feature, is_on)| if *is_on { bits & !feature.bit() } else { bits | feature.bit() },
+        )
+    }
+}
+
+/// Settings that Windlass honours, parsed from `NAME=BOOL,...`. The error names each one that it does not.
+#[derive(Clone, Debug, Default)]
+pub struct Gates(Vec<(Feature, bool)>);
+
+impl FromStr for Gates {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (mut gates, mut errors) = (Vec::new(), Vec::new());
+        for setting in text.split(',').filter(|setting| !setting.trim().is_empty()) {
+            match parse(setting) {
+                Ok(gate) => gates.extend(gate),
+                Err(error) => errors.push(error),
+            }
+        }
+        if errors.is_empty() { Ok(Self(gates)) } else { Err(errors.join("; ")) }
+    }
+}
+
+/// Parses `NAME=BOOL`. `None` stands for a gate that has this value in any case.
+fn parse(setting: &str) -> Result<Option<(Feature, bool)>, String> {
+    let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
+    let name = name.trim();
+    // The spellings of Go's `strconv.ParseBool`.
+    let is_on = match value.trim() {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
+        _ => return Err(format!("feature gate {name} must be set to true or false")),
+    };
+    if let Some((_, feature)) = FEATURES.iter().find(|(known, _)| *known == name) {
+        return Ok(Some((*feature, is_on)));
+    }
+    let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
+    let (fixed, reason) = match name {
+        _ if is_in(fixed::ENABLED) => (true, "it is always on in Windlass"),
+        _ if is_in(fixed::INTERNAL) => (true, "it selects Go code that Windlass does not have"),
+        _ if is_in(fixed::DISABLED) || is_in(fixed::ABSENT) => (false, "Windlass does not implement it"),
+        "AllBeta" => return Err("feature gate AllBeta is not supported: name each gate".to_owned()),
+        _ => return Err(format!("unrecognized feature gate: {name}")),
+    };
+    if is_on == fixed {
+        Ok(None)
+    } else {
+        Err(format!("cannot set feature gate {name} to {is_on}: {reason}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_last_setting_wins_and_flags_override_the_file() {
+        let flag = " ComponentFlagz = f,SidecarContainers=true,,ComponentStatusz=0,ComponentStatusz=True,AllAlpha=false";
+        let mut args = FeatureArgs { feature_gates: vec![flag.parse().unwrap()] };
+        args.add_defaults("ComponentStatusz=false,ContainerCheckpoint=false".parse().unwrap());
+        assert_eq!(args.disabled(), Feature::ComponentFlagz.bit() | Feature::ContainerCheckpoint.bit());
+    }
+
+    #[test]
+    fn every_setting_that_is_not_honoured_is_named() {
+        let settings = "SidecarContainers=false,MemoryQoS=true,WinDSR=true,BtreeWatchCache=false,AllBeta=true,\
+                        componentflagz=true,ComponentStatusz,ComponentFlagz=yes";
+        let errors = settings.parse::<Gates>().unwrap_err();
+        for setting in settings.split(',') {
+            assert!(errors.contains(setting.split('=').next().unwrap()), "{setting}: {errors}");
+        }
+    }
+
+    #[test]
+    fn a_gate_is_in_one_list() {
+        let lists = [fixed::ENABLED, fixed::DISABLED, fixed::ABSENT, fixed::INTERNAL];
+        let mut seen: BTreeSet<_> = FEATURES.iter().map(|(name, _)| *name).collect();
+        for name in lists.into_iter().flat_map(str::split_whitespace) {
+            assert!(seen.insert(name), "{name}");
+        }
+    }
+}
