@@ -153,7 +153,15 @@ fn plan_run(cron: &CronJob, schedule: &Schedule, jobs: &[Arc<Job>], now: Timesta
     let next =
         schedule.after(now).map(|next| Duration::try_from(next.duration_since(now)).unwrap_or_default());
     plan.wait = next.map(|wait| wait + MARGIN);
-    let Some((time, missed)) = due_time(cron, schedule, now) else { return };
+    let Some((time, missed)) = due_time(cron, schedule, now) else {
+        if next.is_none() {
+            // Upstream's text, which comes from subtracting two times that do not exist.
+            let cause = "time difference between two schedules is less than 1 second";
+            let message = format!("invalid schedule: {} : {cause}", spec.schedule);
+            plan.events.push((EventType::Warning, "InvalidSchedule", message));
+        }
+        return;
+    };
     if missed > MAX_MISSED_STARTS {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
@@ -226,6 +234,20 @@ mod tests {
             json!({"metadata": {"name": "c", "uid": "c"}, "spec": whole, "status": status}),
         )
         .unwrap()
+    }
+
+    #[test]
+    fn only_a_schedule_that_never_occurs_is_invalid() {
+        let warning = |schedule| {
+            let plan =
+                plan(&cron(json!({"schedule": schedule})), &[], "2026-01-02T00:00:00Z".parse().unwrap());
+            plan.events.into_iter().find(|event| event.1 == "InvalidSchedule").map(|event| event.2)
+        };
+        assert_eq!(
+            warning("59 23 31 2 *").unwrap(),
+            "invalid schedule: 59 23 31 2 * : time difference between two schedules is less than 1 second"
+        );
+        assert_eq!(warning("59 23 29 2 *"), None);
     }
 
     #[test]
