@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use api::selector::Labels;
 use client::{Change, Error, Key, Object, WorkQueue};
-use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::Resource;
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
@@ -40,6 +41,10 @@ pub(crate) fn plan<O: Object>(
     let data = snapshot(template);
     let same =
         revisions.iter().rposition(|revision| revision.data.as_ref().is_some_and(|known| known.0 == data));
+    let same = same.or_else(|| {
+        let latest = revisions.last().filter(|_| O::KIND == StatefulSet::KIND)?;
+        (defaulted_template(latest)? == *template).then(|| revisions.len() - 1)
+    });
     let found = same.map(|at| ControllerRevision::clone(&revisions.remove(at)));
     let next = revisions.last().map_or(0, |newest| newest.revision).saturating_add(1);
     let Some(mut current) = found else {
@@ -63,6 +68,15 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
     let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
     serde_json::from_value(template).ok()
+}
+
+/// A revision's template as the API server would store it now, so that a new default or encoding restarts no
+/// StatefulSet. Upstream: `setMatchesLatestExistingRevision`.
+fn defaulted_template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    let schema = api::schema::builtin(StatefulSet::GROUP, StatefulSet::VERSION, StatefulSet::KIND)?;
+    let mut set = json!({"spec": {"template": template(revision)?}});
+    api::defaults::apply_to(&schema, &mut set);
+    serde_json::from_value(set["spec"]["template"].take()).ok()
 }
 
 fn new_revision<O: Object>(
@@ -179,7 +193,29 @@ pub(crate) fn surplus(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
+    use k8s_openapi::api::apps::v1::DaemonSet;
+
+    #[test]
+    fn a_stateful_set_keeps_a_latest_revision_that_differs_only_in_defaults() {
+        let stored = |revision, image| {
+            let template = json!({"$patch": "replace", "metadata": {"creationTimestamp": null, "labels": {"a": "b"}},
+                "spec": {"containers": [{"name": "c", "image": image, "resources": {}}]}});
+            let data = Some(RawExtension(json!({"spec": {"template": template}})));
+            Arc::new(ControllerRevision { data, revision, ..Default::default() })
+        };
+        let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {
+            "containers": [{"name": "c", "image": "db:1", "imagePullPolicy": "IfNotPresent", "resources": {},
+                "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File"}],
+            "dnsPolicy": "ClusterFirst", "restartPolicy": "Always", "schedulerName": "default-scheduler",
+            "securityContext": {}, "terminationGracePeriodSeconds": 30,
+        }});
+        let template = serde_json::from_value(template).unwrap();
+        for (older, latest, expected) in [("db:2", "db:1", (2, false, 1)), ("db:1", "db:2", (3, true, 2))] {
+            let revisions = vec![stored(2, latest), stored(1, older)];
+            let history = plan(&StatefulSet::default(), &template, None, "hash", revisions);
+            assert_eq!((history.current.revision, history.is_changed, history.old.len()), expected);
+        }
+    }
 
     #[test]
     fn a_rolled_back_template_gets_the_newest_revision() {
