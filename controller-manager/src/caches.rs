@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Cache, Client, Index, Informer, Key, ListOptions, Object};
+use client::{Cache, Client, Index, Informer, Key, ListOptions, Object, Target};
+use futures_util::future::BoxFuture;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -21,14 +22,13 @@ use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass};
 use process::Drain;
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use crate::object_meta::CachedObject;
 use crate::pods::{self, Pod};
 use crate::selection::{self, by_label, by_selector, orphans_by_label};
 
-/// Upstream's API server may have this group turned off. Only the controllers for devices read it.
-const OPTIONAL_GROUP: &str = "resource.k8s.io";
 /// How long to wait for a kind's first list before checking whether the server has the kind at all.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -97,8 +97,10 @@ macro_rules! shared {
                 $(self.$field.has_unreadable_of(namespace, uid))||*
             }
 
+            /// Waits for the first list of every kind that the API server serves.
             pub(crate) async fn synced(&self, client: &Client) {
-                $(synced_or_unserved(&self.$field, client).await;)*
+                let first_probe = Instant::now() + PROBE_INTERVAL;
+                $(synced_or_unserved(&self.$field, client, first_probe).await;)*
             }
         }
     };
@@ -190,15 +192,47 @@ pub(crate) trait Visitor {
     fn visit<K: CachedObject>(&self, informer: &mut Informer<K>);
 }
 
-/// Waits for the first list, unless the kind is optional and not served. Its informer keeps trying.
-async fn synced_or_unserved<K: CachedObject>(cache: &Cache<K>, client: &Client) {
-    let (target, options) = (K::collection(), ListOptions { limit: 1, ..ListOptions::default() });
-    while tokio::time::timeout(PROBE_INTERVAL, cache.synced()).await.is_err() {
-        if target.group == OPTIONAL_GROUP
-            && client.list(&target, &options).await.is_err_and(|error| error.is_not_found())
-        {
-            warn!(kind = K::kind_name(), "the API server does not serve this kind; starting without it");
-            return;
+/// Selects the caches outside the core group without which a controller must not run.
+pub(crate) type Requirements = fn(&Caches) -> Vec<&dyn AnyCache>;
+
+/// A cache of any kind.
+pub(crate) trait AnyCache: Sync {
+    fn collection(&self) -> Target;
+
+    /// Waits for the first list. Once there is one, the first poll is ready.
+    fn listed(&self) -> BoxFuture<'_, ()>;
+
+    /// The resource's key in `--runtime-config`, such as `batch/v1/cronjobs`.
+    fn resource(&self) -> String {
+        let Target { group, version, resource, .. } = self.collection();
+        format!("{group}/{version}/{resource}")
+    }
+}
+
+impl<K: CachedObject> AnyCache for Cache<K> {
+    fn collection(&self) -> Target {
+        K::collection()
+    }
+
+    fn listed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::task::unconstrained(self.synced()))
+    }
+}
+
+/// Waits for the first list, unless the kind is outside the core group and not served. Its informer keeps trying.
+async fn synced_or_unserved(cache: &dyn AnyCache, client: &Client, first_probe: Instant) {
+    let (target, options) = (cache.collection(), ListOptions { limit: 1, ..ListOptions::default() });
+    let unserved = async {
+        sleep_until(first_probe).await;
+        while !client.list(&target, &options).await.is_err_and(|error| error.is_not_found()) {
+            sleep(PROBE_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = cache.listed() => {}
+        () = unserved, if !target.group.is_empty() => {
+            warn!(resource = cache.resource(), "the API server does not serve this resource; starting without it");
         }
     }
 }

@@ -125,7 +125,7 @@ impl ControllerManager {
                 }
                 None => setup.shared_client.clone(),
             };
-            (controller.register)(&mut setup);
+            controller.add_to(&mut setup);
         }
         setup.start().await;
         synced.pass();

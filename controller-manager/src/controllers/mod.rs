@@ -45,6 +45,7 @@ mod volumes;
 use anyhow::bail;
 use client::{Cached, Informer, Key, WorkQueue};
 
+use crate::caches::Requirements;
 use crate::setup::Setup;
 
 /// A controller, by the name that upstream gives it.
@@ -53,71 +54,108 @@ pub(crate) struct Controller {
     /// Upstream's service account for it in `kube-system`; `None` if it always acts as the kubeconfig's user.
     pub(crate) account: Option<&'static str>,
     /// Registers the controller's event handlers and workers.
-    pub(crate) register: fn(&mut Setup),
+    register: fn(&mut Setup),
+    required: Requirements,
+}
+
+impl Controller {
+    /// Registers the controller, to start once the APIs that it requires are served.
+    pub(crate) fn add_to(&self, setup: &mut Setup) {
+        setup.register(self.name, self.required, self.register);
+    }
+
+    const fn requires(self, required: Requirements) -> Self {
+        Self { required, ..self }
+    }
 }
 
 const fn controller(name: &'static str, account: &'static str, register: fn(&mut Setup)) -> Controller {
-    Controller { name, account: Some(account), register }
+    Controller { name, account: Some(account), register, required: |_| Vec::new() }
 }
 
 #[rustfmt::skip]
 const ALL: &[Controller] = &[
     controller("acme-controller", "acme-controller", acme::register),
     controller("bootstrap-signer-controller", "bootstrap-signer", bootstrap_signer::register),
-    controller("certificatesigningrequest-approving-controller", "certificate-controller", certificates::register_approver),
-    controller("certificatesigningrequest-cleaner-controller", "certificate-controller", certificates::register_cleaner),
-    controller("certificatesigningrequest-signing-controller", "certificate-controller", certificates::register_signer),
+    controller("certificatesigningrequest-approving-controller", "certificate-controller", certificates::register_approver)
+        .requires(|caches| vec![&caches.certificate_requests]),
+    controller("certificatesigningrequest-cleaner-controller", "certificate-controller", certificates::register_cleaner)
+        .requires(|caches| vec![&caches.certificate_requests]),
+    controller("certificatesigningrequest-signing-controller", "certificate-controller", certificates::register_signer)
+        .requires(|caches| vec![&caches.certificate_requests]),
     controller("cloud-node-controller", "node-controller", cloud::node::register),
     controller("cloud-node-lifecycle-controller", "node-controller", cloud::lifecycle::register),
-    controller("clusterrole-aggregation-controller", "clusterrole-aggregation-controller", role_aggregation::register),
-    controller("cronjob-controller", "cronjob-controller", cronjob::register),
-    controller("daemonset-controller", "daemon-set-controller", daemonset::register),
-    controller("deployment-controller", "deployment-controller", deployment::register),
-    controller("device-taint-eviction-controller", "device-taint-eviction-controller", device_taints::register),
-    controller("disruption-controller", "disruption-controller", disruption::register),
+    controller("clusterrole-aggregation-controller", "clusterrole-aggregation-controller", role_aggregation::register)
+        .requires(|caches| vec![&caches.cluster_roles]),
+    controller("cronjob-controller", "cronjob-controller", cronjob::register)
+        .requires(|caches| vec![&caches.cron_jobs, &caches.jobs]),
+    controller("daemonset-controller", "daemon-set-controller", daemonset::register)
+        .requires(|caches| vec![&caches.daemon_sets, &caches.revisions]),
+    controller("deployment-controller", "deployment-controller", deployment::register)
+        .requires(|caches| vec![&caches.deployments, &caches.replica_sets]),
+    controller("device-taint-eviction-controller", "device-taint-eviction-controller", device_taints::register)
+        .requires(|caches| vec![&caches.resource_claims, &caches.resource_slices]),
+    // A budget allows no disruption if the owner of one of its pods is not cached, so `apps` is not required.
+    controller("disruption-controller", "disruption-controller", disruption::register)
+        .requires(|caches| vec![&caches.disruption_budgets]),
     controller("endpoints-controller", "endpoint-controller", endpoints::register),
-    controller("endpointslice-controller", "endpointslice-controller", endpointslice::register),
-    controller("endpointslice-mirroring-controller", "endpointslicemirroring-controller", endpoint_mirroring::register),
+    controller("endpointslice-controller", "endpointslice-controller", endpointslice::register)
+        .requires(|caches| vec![&caches.endpoint_slices]),
+    controller("endpointslice-mirroring-controller", "endpointslicemirroring-controller", endpoint_mirroring::register)
+        .requires(|caches| vec![&caches.endpoint_slices]),
     controller("ephemeral-volume-controller", "ephemeral-volume-controller", ephemeral_volumes::register),
     controller("federation-controller", "federation-controller", |setup| {
         let (hub, shared) = (setup.client.clone(), setup.shared_client.clone());
         federation::start(hub, shared, setup.connect.clone(), &setup.drain);
     }),
     controller("garbage-collector-controller", "generic-garbage-collector", garbage_collector::register),
-    controller("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", horizontal_autoscaler::register),
-    controller("job-controller", "job-controller", job::register),
+    controller("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", horizontal_autoscaler::register)
+        .requires(|caches| vec![&caches.horizontal_autoscalers]),
+    controller("job-controller", "job-controller", job::register)
+        .requires(|caches| vec![&caches.jobs]),
     controller("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner", legacy_tokens::register),
-    controller("local-volume-provisioner-controller", "local-volume-provisioner", volumes::local::register),
+    controller("local-volume-provisioner-controller", "local-volume-provisioner", volumes::local::register)
+        .requires(|caches| vec![&caches.storage_classes]),
     controller("namespace-controller", "namespace-controller", namespace::register),
     controller("node-ipam-controller", "node-controller", node_ipam::register),
-    controller("node-lifecycle-controller", "node-controller", node_lifecycle::register),
+    controller("node-lifecycle-controller", "node-controller", node_lifecycle::register)
+        .requires(|caches| vec![&caches.node_leases]),
     controller("node-route-controller", "route-controller", cloud::routes::register),
-    controller("persistentvolume-attach-detach-controller", "attachdetach-controller", volumes::attach::register),
-    controller("persistentvolume-binder-controller", "persistent-volume-binder", volumes::register_binder),
+    controller("persistentvolume-attach-detach-controller", "attachdetach-controller", volumes::attach::register)
+        .requires(|caches| vec![&caches.attachments, &caches.csi_drivers]),
+    controller("persistentvolume-binder-controller", "persistent-volume-binder", volumes::register_binder)
+        .requires(|caches| vec![&caches.storage_classes]),
     controller("persistentvolume-expander-controller", "expand-controller", volumes::expand::register),
     controller("persistentvolume-protection-controller", "pv-protection-controller", volumes::register_volume_protection),
     controller("persistentvolumeclaim-protection-controller", "pvc-protection-controller", volumes::register_claim_protection),
     controller("pod-garbage-collector-controller", "pod-garbage-collector", pod_gc::register),
-    controller("replicaset-controller", "replicaset-controller", replicaset::register),
+    controller("replicaset-controller", "replicaset-controller", replicaset::register)
+        .requires(|caches| vec![&caches.replica_sets]),
     controller("replicationcontroller-controller", "replication-controller", replicaset::register_replication_controllers),
-    controller("resourceclaim-controller", "resource-claim-controller", resource_claims::register),
+    controller("resourceclaim-controller", "resource-claim-controller", resource_claims::register)
+        .requires(|caches| vec![&caches.resource_claims, &caches.resource_claim_templates]),
     controller("resourcequota-controller", "resourcequota-controller", resource_quota::register),
     controller("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", namespace_defaults::register_root_ca),
     controller("service-ca-certificate-publisher-controller", "root-ca-cert-publisher", namespace_defaults::register_service_ca),
     controller("serviceaccount-controller", "service-account-controller", namespace_defaults::register_service_accounts),
-    Controller { name: "serviceaccount-token-controller", account: None, register: token_secrets::register },
-    controller("service-cidr-controller", "service-cidrs-controller", service_cidrs::register),
+    Controller { name: "serviceaccount-token-controller", account: None, register: token_secrets::register, required: |_| Vec::new() },
+    controller("service-cidr-controller", "service-cidrs-controller", service_cidrs::register)
+        .requires(|caches| vec![&caches.service_cidrs]),
     controller("service-lb-controller", "service-controller", |setup| {
         loadbalancer::register(setup);
-        node_load_balancer::register(setup);
+        setup.register("node-load-balancer", |caches| vec![&caches.endpoint_slices], node_load_balancer::register);
     }),
-    controller("statefulset-controller", "statefulset-controller", statefulset::register),
+    controller("statefulset-controller", "statefulset-controller", statefulset::register)
+        .requires(|caches| vec![&caches.stateful_sets, &caches.revisions]),
     controller("taint-eviction-controller", "node-controller", taint_eviction::register),
     controller("token-cleaner-controller", "token-cleaner", token_cleaner::register),
-    controller("ttl-after-finished-controller", "ttl-after-finished-controller", ttl_after_finished::register),
+    controller("ttl-after-finished-controller", "ttl-after-finished-controller", ttl_after_finished::register)
+        .requires(|caches| vec![&caches.jobs]),
     controller("ttl-controller", "ttl-controller", node_ttl::register),
-    controller("validatingadmissionpolicy-status-controller", "validatingadmissionpolicy-status-controller", policy_status::register),
-    controller("volumeattributesclass-protection-controller", "volumeattributesclass-protection-controller", volumes::register_class_protection),
+    controller("validatingadmissionpolicy-status-controller", "validatingadmissionpolicy-status-controller", policy_status::register)
+        .requires(|caches| vec![&caches.admission_policies]),
+    controller("volumeattributesclass-protection-controller", "volumeattributesclass-protection-controller", volumes::register_class_protection)
+        .requires(|caches| vec![&caches.volume_classes]),
 ];
 
 /// Controllers that `*` leaves out; they run only when named.

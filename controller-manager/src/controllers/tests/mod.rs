@@ -8,10 +8,11 @@ mod server;
 mod stale_caches;
 mod storage;
 mod templates;
+mod unserved_apis;
 
 use serde_json::{Value, json};
 
-use self::server::{resource_of, starts_without, writes, writes_after, writes_with};
+use self::server::{resource_of, writes, writes_after, writes_with};
 use super::{ALL, select};
 use crate::tests::fixtures::with;
 

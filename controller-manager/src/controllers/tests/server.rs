@@ -69,7 +69,7 @@ async fn run(
     crate::controllers::select(&[wanted])
         .unwrap()
         .iter()
-        .for_each(|controller| (controller.register)(&mut setup));
+        .for_each(|controller| controller.add_to(&mut setup));
     setup.start().await;
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     drain.begin();
@@ -111,17 +111,16 @@ pub(super) async fn start_controller(
     move || server.writes.lock().join("\n")
 }
 
-/// Whether the controllers start within a minute if the server lacks an API group.
-pub(super) async fn starts_without(group: &'static str) -> bool {
-    let client = Client::over(Arc::new(Server { unserved: Some(group), ..Server::default() })).unwrap();
-    let setup = Setup::new(client, Flags::parse_from(["test", "--kubeconfig=none"]), Drain::new());
-    tokio::time::timeout(Duration::from_secs(60), setup.start()).await.is_ok()
+/// The writes of all controllers in two minutes, if a resource is not served for the first `seconds`.
+pub(super) async fn writes_without(resource: &'static str, seconds: u64, objects: &[Value]) -> String {
+    let unserved = Some((resource, Instant::now() + Duration::from_secs(seconds)));
+    run(Server { unserved, ..Server::default() }, None, "*", &[], 120, objects, objects).await
 }
 
 #[derive(Debug, Default)]
 struct Server {
-    /// An API group whose lists are not found.
-    unserved: Option<&'static str>,
+    /// A resource whose lists are not found, and until when.
+    unserved: Option<(&'static str, Instant)>,
     /// When lists fail, and whether they do so by hanging.
     outage: Option<(Range<Instant>, bool)>,
     objects: Mutex<Vec<Value>>,
@@ -198,7 +197,10 @@ impl Transport for Server {
                 Box::pin(ready(Err(Error::Unreachable(String::new()))))
             };
         }
-        if self.unserved.is_some_and(|group| target.group == group) {
+        if self
+            .unserved
+            .is_some_and(|(resource, until)| target.resource == resource && Instant::now() < until)
+        {
             return Box::pin(ready(Err(failure(404, "NotFound", target))));
         }
         let items = self.all(&target.resource).into_iter().map(raw).collect();

@@ -3,12 +3,6 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn controllers_start_without_the_api_for_devices_but_not_without_another() {
-    assert!(starts_without("resource.k8s.io").await);
-    assert!(!starts_without("storage.k8s.io").await);
-}
-
-#[tokio::test(start_paused = true)]
 async fn workloads_delete_no_pod_for_an_outdated_spec_or_owner() {
     for (kind, spec) in [
         ("ReplicaSet", json!({"replicas": 0})),
