@@ -89,6 +89,11 @@ fn main() -> ExitCode {
     let (arguments, recorder) = match parse(&root, &scan, &words) {
         Ok(parsed) => parsed,
         Err(error) => {
+            // Help and --version run nothing that an invalid kuberc could have forbidden.
+            if let Some(help) = flags::requested_help::<Arguments>(&root, &words) {
+                eprintln!("Warning: {error:#}");
+                help.exit();
+            }
             eprintln!("{}", format_error(&error, ""));
             return ExitCode::from(flags::usage_exit_code(&scan.verbs));
         }

@@ -260,9 +260,20 @@ impl SelectionArgs {
 
     /// Reads the selected objects, and records the errors of single objects.
     pub(crate) async fn find(&self, session: &Session, failures: &mut Failures) -> Result<Vec<ResourceInfo>> {
+        let queries = self.wanted(session, failures).await?;
+        self.fetch(session, &queries, failures).await
+    }
+
+    /// Runs the queries that [`Self::wanted`] returned.
+    pub(crate) async fn fetch(
+        &self,
+        session: &Session,
+        queries: &[ResourceQuery],
+        failures: &mut Failures,
+    ) -> Result<Vec<ResourceInfo>> {
         let mut found = Vec::new();
-        for wanted in self.wanted(session, failures).await? {
-            found.extend(wanted.read(session, &self.options(), failures).await?);
+        for query in queries {
+            found.extend(query.read(session, &self.options(), failures).await?);
         }
         Ok(found)
     }

@@ -114,12 +114,19 @@ impl WaitArgs {
         let conditions =
             self.conditions.iter().map(|text| WaitCondition::parse(text)).collect::<Result<Vec<_>>>()?;
         let started = Instant::now();
-        let (found, mut failures) = loop {
-            let mut failures = Failures::default();
-            let found = self.selection.find(session, &mut failures).await?;
+        let mut failures = Failures::default();
+        // Resolved once, since standard input or a pipe cannot be read again.
+        let queries = self.selection.wanted(session, &mut failures).await?;
+        let input_failures = failures.0.len();
+        let found = loop {
+            failures.0.truncate(input_failures);
+            let found = self.selection.fetch(session, &queries, &mut failures).await?;
             let is_missing = found.is_empty() || failures.0.iter().any(is_not_found);
-            if !is_missing || !conditions.iter().any(|condition| matches!(condition, WaitCondition::Create)) {
-                break (found, failures);
+            if !is_missing
+                || queries.is_empty()
+                || !conditions.iter().any(|condition| matches!(condition, WaitCondition::Create))
+            {
+                break found;
             }
             ensure!(started.elapsed() < self.timeout, "timed out waiting for the condition");
             sleep(Duration::from_millis(200)).await;

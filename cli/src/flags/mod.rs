@@ -31,8 +31,7 @@ pub(crate) fn usage_exit_code(verbs: &[String]) -> u8 {
 
 /// Parses a command line, or exits with help or a usage error.
 pub(crate) fn parse<T: FromArgMatches>(root: &Command, words: &[OsString]) -> T {
-    let help = [root.get_name(), "-h"].map(OsString::from);
-    try_parse(root, if words.len() < 2 { &help } else { words }).unwrap_or_else(|error| {
+    parse_or_help(root, words).unwrap_or_else(|error| {
         if !error.use_stderr() {
             error.exit();
         }
@@ -44,6 +43,17 @@ pub(crate) fn parse<T: FromArgMatches>(root: &Command, words: &[OsString]) -> T 
         }
         std::process::exit(usage_exit_code(&verbs[1..]).into())
     })
+}
+
+/// The help or version text, if that is all that the command line asks for.
+pub(crate) fn requested_help<T: FromArgMatches>(root: &Command, words: &[OsString]) -> Option<clap::Error> {
+    parse_or_help::<T>(root, words).err().filter(|error| !error.use_stderr())
+}
+
+/// An empty command line asks for help.
+fn parse_or_help<T: FromArgMatches>(root: &Command, words: &[OsString]) -> Result<T, clap::Error> {
+    let help = [root.get_name(), "-h"].map(OsString::from);
+    try_parse(root, if words.len() < 2 { &help } else { words })
 }
 
 /// Parses as kubectl does: every boolean flag takes `=true` or `=false`, a flag may come before its subcommand, and the

@@ -78,7 +78,9 @@ impl Preferences {
         let Some(index) = scan.unknown_command() else { return Ok(None) };
         let Some(alias) = find(&scan.rest[index].to_string_lossy()) else { return Ok(None) };
         let mut words = vec![OsString::from(root.get_name())];
-        words.extend(command_of(root, alias)?.verbs.into_iter().map(OsString::from));
+        let command = command_of(root, alias)?;
+        warn_of_extra_words(alias, &command);
+        words.extend(command.verbs.into_iter().map(OsString::from));
         words.extend_from_slice(&scan.rest[..index]);
         words.extend(alias.texts("prependArgs").into_iter().map(OsString::from));
         words.extend_from_slice(&scan.rest[index + 1..]);
@@ -92,7 +94,8 @@ impl Preferences {
         for entry in &self.defaults {
             match command_of(root, entry) {
                 Ok(command) if command.verbs == scan.verbs => {
-                    options.extend_from_slice(entry.items("options"))
+                    warn_of_extra_words(entry, &command);
+                    options.extend_from_slice(entry.items("options"));
                 }
                 Ok(_) => {}
                 Err(error) => eprintln!("Warning: {error}"),
@@ -119,6 +122,16 @@ fn command_of<'a>(root: &'a Command, entry: &Value) -> Result<Scan<'a>> {
     let scan = Scan::path(root, command.split_whitespace());
     ensure!(!scan.verbs.is_empty(), "kuberc: command {command:?} not found");
     Ok(scan)
+}
+
+fn warn_of_extra_words(entry: &Value, command: &Scan<'_>) {
+    if !command.rest.is_empty() {
+        eprintln!(
+            "Warning: kuberc: command {:?} is treated as {:?}; arguments belong in the prependArgs of an alias",
+            entry.text("command"),
+            command.verbs.join(" ")
+        );
+    }
 }
 
 /// Rebuilds a command line with those options that it does not set itself.

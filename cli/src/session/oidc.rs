@@ -1,6 +1,7 @@
 //! The `oidc` auth provider: refreshes an expired ID token and stores it in the kubeconfig (client-go's `auth/oidc`).
 
-use std::path::PathBuf;
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -27,6 +28,9 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Attempts to store new tokens, since another command may hold the kubeconfig's lock.
 const MAX_STORE_ATTEMPTS: u32 = 5;
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long to wait for another command's refresh; longer than one can take.
+const LOCK_TIMEOUT: Duration = REFRESH_TIMEOUT.saturating_add(Duration::from_secs(5));
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static REFRESHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
@@ -59,6 +63,7 @@ impl Provider {
 
     /// Returns the ID token, after refreshing it if it is absent or has expired.
     pub(super) async fn credential(&mut self) -> Result<Credential> {
+        let _lock = if self.needs_refresh() { lock_for_refresh(&self.file).await } else { None };
         if self.needs_refresh() {
             self.reload();
         }
@@ -122,6 +127,24 @@ impl Provider {
         };
         Files::edit(std::slice::from_ref(&self.file), &change).map(drop)
     }
+}
+
+/// Keeps other commands from redeeming the same refresh token; an issuer may revoke a login for that. Locks the
+/// kubeconfig's directory, since a write replaces the file. `None` if it cannot be locked.
+async fn lock_for_refresh(kubeconfig: &Path) -> Option<File> {
+    let directory = File::open(kubeconfig.canonicalize().ok()?.parent()?).ok()?;
+    let deadline = tokio::time::Instant::now() + LOCK_TIMEOUT;
+    while tokio::time::Instant::now() < deadline {
+        match directory.try_lock() {
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_POLL_INTERVAL).await,
+            result => return result.ok().map(|()| directory),
+        }
+    }
+    eprintln!(
+        "Warning: the directory of {} is still locked; refreshing the ID token anyway",
+        kubeconfig.display()
+    );
+    None
 }
 
 /// When a JWT is due for a refresh. `None` if it has no readable `exp`; the server then judges it.

@@ -6,6 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::{Context, Result, ensure};
@@ -171,6 +172,12 @@ fn the_kuberc_policy_decides_which_plugins_run() -> Result<()> {
     home.expect_failure("", "policy set to \"DenyAll\"")?;
     home.shell("wlctl __complete -- get ''; echo '[' >> .kube/kuberc")?;
     home.expect_failure("", ".kube/kuberc: yaml: line")?;
+    for help in ["", "--help", "get -h", "help get"] {
+        let text = home.shell(&format!("wlctl {help} && echo succeeded"))?;
+        ensure!(text.contains("Usage:") && text.contains("succeeded\nWarning: kuberc"), "{text}");
+    }
+    let text = home.shell("wlctl exec pod -- ls --help")?;
+    ensure!(text.starts_with("error: kuberc"), "{text}");
     ensure!(home.runs()? == 0, "a forbidden plugin ran");
     home.expect_user("KUBERC=off", "alice")?;
     fs::remove_file(home.path(".kube/kuberc"))?;
@@ -186,16 +193,54 @@ fn the_kuberc_policy_decides_which_plugins_run() -> Result<()> {
 }
 
 #[test]
+fn kuberc_options_are_not_recorded_and_extra_words_get_a_warning() -> Result<()> {
+    let home = Home::new(&[])?;
+    let options = json!([{"name": "output", "default": "jsonpath={.metadata.annotations.*}"}]);
+    let kuberc = json!({
+        "apiVersion": "kubectl.config.k8s.io/v1beta1", "kind": "Preference",
+        "defaults": [{"command": "label pods", "options": options}],
+        "aliases": [{"name": "tag", "command": "label pods", "options": options}],
+    });
+    fs::write(home.path(".kube/kuberc"), kuberc.to_string())?;
+    expect(&home.shell("wlctl create configmap one")?, "configmap/one created")?;
+    for verb in ["label", "tag"] {
+        let text = home.shell(&format!("wlctl {verb} cm one {verb}=a --record --namespace=default; echo"))?;
+        let (cause, warning) = text.split_once('\n').context(text.clone())?;
+        expect(cause, &format!("wlctl label cm one {verb}=a --record=true --namespace=default"))?;
+        ensure!(warning.contains(r#"command "label pods" is treated as "label""#), "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn waiting_for_creation_reads_standard_input_once() -> Result<()> {
+    let home = Home::new(&[])?;
+    home.shell("wlctl create configmap late --dry-run=client -o yaml > late.yaml")?;
+    let mut wait =
+        Running::start(&mut home.command("exec wlctl wait --for=create -f - -v 6 < late.yaml 2>&1"))?;
+    while !wait.line()?.contains(r#"configmaps/late" status="404"#) {}
+    home.shell("wlctl create -f late.yaml")?;
+    while wait.line()? != "configmap/late condition met" {}
+    Ok(())
+}
+
+#[test]
 fn an_expired_id_token_is_refreshed_and_stored() -> Result<()> {
     let (home, runtime) = (Home::new(&[])?, tokio::runtime::Runtime::new()?);
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
     let issuer = format!("http://{}", listener.local_addr()?);
     let metadata = json!({"token_endpoint": format!("{issuer}/token")}).to_string();
+    static IS_SPENT: AtomicBool = AtomicBool::new(false);
     let redeem = |headers: HeaderMap, form: String| async move {
         let basic = headers.get("authorization").and_then(|value| value.to_str().ok());
         match (basic, form.trim_start_matches("grant_type=refresh_token&refresh_token=")) {
             (Some("Basic Yzpz"), "a%2B1") => {
                 (StatusCode::OK, r#"{"id_token": "alice-token", "refresh_token": "a2"}"#)
+            }
+            (_, "once") if !IS_SPENT.swap(true, Ordering::Relaxed) => {
+                // Lets the other commands reach their own refresh.
+                tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+                (StatusCode::OK, r#"{"id_token": "bob-token", "refresh_token": "next"}"#)
             }
             (None, "b&client_id=c&client_secret=s") => (StatusCode::OK, r#"{"id_token": "bob-token"}"#),
             _ => (StatusCode::BAD_REQUEST, r#"{"error": "invalid_grant"}"#),
@@ -217,6 +262,8 @@ fn an_expired_id_token_is_refreshed_and_stored() -> Result<()> {
         home.expect_user("", user)?;
         expect(&home.shell("wlctl config view --raw -o jsonpath='{..id-token} {..refresh-token}'")?, stored)?;
     }
+    configure("once")?;
+    expect(&home.shell(&format!("for _ in 1 2 3; do wlctl {WHOAMI} & done; wait"))?, "bobbobbob")?;
     configure("revoked")?;
     home.expect_failure("", "failed to refresh token: 400 Bad Request invalid_grant")?;
     configure("")?;
