@@ -16,6 +16,7 @@ mod queue;
 mod run;
 #[cfg(test)]
 mod tests;
+mod unserved;
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use crate::extenders::Extenders;
 pub(crate) const DEFAULT_NAME: &str = "default-scheduler";
 
 /// The plugins that filter nodes.
-pub(crate) const FILTERS: [&str; 13] = [
+pub(crate) const FILTERS: [&str; 14] = [
     "NodeUnschedulable",
     "NodeName",
     "TaintToleration",
@@ -25,6 +25,7 @@ pub(crate) const FILTERS: [&str; 13] = [
     "PodTopologySpread",
     "InterPodAffinity",
     "DynamicResources",
+    "NodeDeclaredFeatures",
 ];
 
 /// The plugins that score nodes, with their default weights.

@@ -41,11 +41,18 @@ pub(crate) fn start(
     let interval = args.scan_interval;
     // Pending pods of every scheduler.
     let pods = Informer::new(client).fields("spec.nodeName=").without_managed_fields().start(drain);
-    let view = ClusterView { snapshot, pods: pods.clone(), budgets };
+    let view = ClusterView { snapshot, pods: pods.clone(), budgets: budgets.clone() };
     let (mut autoscaler, ending) =
         (Autoscaler::new(args, client.clone(), provider, view, drain), drain.clone());
     drain.spawn("autoscaler", async move {
         let scans = async {
+            if let Err(cause) = crate::unserved::require(&budgets) {
+                tracing::warn!(
+                    cause,
+                    "the node autoscaler will not start until it can list disruption budgets"
+                );
+                budgets.synced().await;
+            }
             pods.synced().await;
             loop {
                 if let Err(panicked) = process::contained(autoscaler.scan(Instant::now())).await {

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 
 use crate::node::PodInfo;
+use crate::unserved;
 
 /// The listers of storage objects.
 #[derive(Debug)]
@@ -18,6 +19,7 @@ pub(crate) struct Volumes {
     pub(crate) classes: Cache<StorageClass>,
     pub(crate) drivers: Cache<CSIDriver>,
     pub(crate) csi_nodes: Cache<CSINode>,
+    all_attachments: Cache<VolumeAttachment>,
     /// VolumeAttachments by node.
     pub(crate) attachments: Index<VolumeAttachment>,
     /// CSIStorageCapacities by storage class.
@@ -38,9 +40,27 @@ impl Volumes {
             let claim = volume.spec.as_ref()?.claim_ref.as_ref();
             Some(claim.and_then(|claim| claim.name.as_deref()).unwrap_or_default())
         });
+        let all_attachments = attachments.clone();
         let attachments = attachments.index(|attachment| Some(attachment.spec.node_name.as_str()));
         let capacities = capacities.index(|capacity| Some(capacity.storage_class_name.as_str()));
-        Self { claims, volumes, by_claim, classes, drivers, csi_nodes, attachments, capacities }
+        Self {
+            claims,
+            volumes,
+            by_claim,
+            classes,
+            drivers,
+            csi_nodes,
+            all_attachments,
+            attachments,
+            capacities,
+        }
+    }
+
+    /// Fails if an API is not served whose absence would lift a limit. A missing class or capacity only rejects nodes.
+    pub(crate) fn require_limits(&self) -> Result<(), String> {
+        unserved::require(&self.drivers)?;
+        unserved::require(&self.csi_nodes)?;
+        unserved::require(&self.all_attachments)
     }
 
     /// A claim that a pod needs; the error is for the pod's event.

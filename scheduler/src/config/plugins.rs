@@ -7,7 +7,6 @@ use crate::profile::{FILTERS, Profile, SCORES};
 
 pub(super) const COSCHEDULING: &str = "Coscheduling";
 const PREEMPTION: &str = "DefaultPreemption";
-const DECLARED_FEATURES: &str = "NodeDeclaredFeatures";
 const MULTI_POINT: &str = "multiPoint";
 const POINTS: &str = "multiPoint preEnqueue queueSort preFilter filter postFilter preScore score reserve permit \
     preBind bind postBind placementGenerate placementScore";
@@ -33,7 +32,7 @@ const PLUGINS: [(&str, &str); 21] = [
     ("NodeResourcesBalancedAllocation", "preScore score"),
     ("ImageLocality", "score"),
     ("DefaultBinder", "bind"),
-    (DECLARED_FEATURES, "preFilter filter"),
+    ("NodeDeclaredFeatures", "preFilter filter"),
     (COSCHEDULING, "queueSort preFilter postFilter reserve permit postBind"),
 ];
 
@@ -134,9 +133,7 @@ impl<'a> ExtensionPoints<'a> {
             for (plugin, entry) in &point.enabled {
                 let scores = SCORES.iter().any(|(name, _)| name == plugin);
                 let deciding_point = deciding_point(plugin, point.name);
-                if *plugin == DECLARED_FEATURES {
-                    entry.no_effect("features that nodes declare are not checked");
-                } else if point.name == "score" && !scores {
+                if point.name == "score" && !scores {
                     entry.no_effect(&format!("{plugin} does not score"));
                 } else if weight(entry) != 0 && !(may_score && scores) {
                     entry.get("weight").no_effect("only scores have a weight");

@@ -219,7 +219,6 @@ fn a_field_without_effect_is_named() {
         (with_plugins("preFilter: {disabled: [{name: NodePorts}]}"), "preFilter has no effect on NodePorts"),
         (with_plugins("filter: {enabled: [{name: NodeName, weight: 2}]}"), "enabled[0].weight has no effect"),
         (with_plugins("multiPoint: {disabled: [{name: SchedulingGates}]}"), "no effect on SchedulingGates"),
-        (with_plugins("multiPoint: {enabled: [{name: NodeDeclaredFeatures}]}"), "are not checked"),
         (with_args("Typo", ""), "profiles[0].pluginConfig[0] has no effect"),
         (with_args("NodeResourcesFit", "ignoredResources: [cpu]"), "args.ignoredResources[0] has no effect"),
         (with_args("DynamicResources", "filterTimeout: 10s"), "args.filterTimeout has no effect"),

@@ -1,6 +1,7 @@
 //! Pods and nodes in the form that plugins need, as upstream's `NodeInfo` and `PodInfo`: amounts as numbers, terms
 //! parsed once, nothing else kept.
 
+mod features;
 mod pod;
 mod properties;
 mod requests;

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Deserialize;
 
+use super::features::FeatureSet;
 use super::usage::Resources;
 use super::wire;
 use super::{LabelSet, digest};
@@ -20,6 +21,7 @@ pub(crate) struct NodeProperties {
     pub(crate) labels: LabelSet,
     pub(crate) taints: Vec<Taint>,
     pub(crate) is_cordoned: bool,
+    pub(crate) features: FeatureSet,
     pub(crate) allocatable: Resources,
     pub(crate) allowed_pods: usize,
     /// The digest of each image name, with the image's bytes, sorted.
@@ -53,8 +55,9 @@ struct Spec {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, bound(deserialize = "'de: 'a"))]
+#[serde(default, rename_all = "camelCase", bound(deserialize = "'de: 'a"))]
 struct Status<'a> {
+    declared_features: Option<Vec<String>>,
     allocatable: Option<BTreeMap<String, Quantity>>,
     images: Option<Vec<Image<'a>>>,
 }
@@ -99,6 +102,7 @@ impl NodeProperties {
             labels: metadata.labels.unwrap_or_default(),
             taints: spec.taints.unwrap_or_default(),
             is_cordoned: spec.unschedulable == Some(true),
+            features: FeatureSet::declared(&status.declared_features.unwrap_or_default()),
             allocatable: Resources::from_amounts(&amounts),
             allowed_pods: amounts.get("pods").map_or(0, |pods| usize::try_from(pods.value()).unwrap_or(0)),
             images,
@@ -120,5 +124,6 @@ impl NodeProperties {
     pub(crate) fn filters_as(&self, other: &Self) -> bool {
         (&self.labels, &self.taints, self.is_cordoned) == (&other.labels, &other.taints, other.is_cordoned)
             && (&self.allocatable, self.allowed_pods) == (&other.allocatable, other.allowed_pods)
+            && self.features == other.features
     }
 }

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::digest;
+use super::features::FeatureSet;
 use crate::profile::DEFAULT_NAME;
 
 /// Pods with the same `Arc<PodSignature>` also have the same namespace, priority and usage. What it reads of a pod must
@@ -21,6 +22,7 @@ pub(crate) struct PodSignature {
     pub(crate) is_gated: bool,
     pub(crate) may_preempt: bool,
     pub(crate) has_resource_claims: bool,
+    pub(crate) required_features: FeatureSet,
     /// A spec with nothing but the node selector and the required node affinity, if there is either.
     pub(crate) admission: Option<Arc<PodSpec>>,
     /// The only nodes that the affinity can select, if it names them, as that of a DaemonSet's pod does.
@@ -38,12 +40,14 @@ impl PodSignature {
     pub(super) fn of(pod: &Pod) -> Self {
         let spec = pod.spec.clone().unwrap_or_default();
         let size = super::size::of(&spec);
+        let required_features = FeatureSet::required_by(&spec);
         let affinity = spec.affinity.and_then(|affinity| affinity.node_affinity).unwrap_or_default();
         let required = affinity.required_during_scheduling_ignored_during_execution;
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let images = containers.filter_map(|container| container.image.as_deref());
         Self {
             size,
+            required_features,
             scheduler: spec.scheduler_name.unwrap_or_else(|| DEFAULT_NAME.to_owned()),
             is_gated: spec.scheduling_gates.is_some_and(|gates| !gates.is_empty()),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),

@@ -45,6 +45,7 @@ pub(super) struct Spec<'a> {
     overhead: RawField<'a>,
     resources: RawField<'a>,
     host_network: RawField<'a>,
+    host_users: RawField<'a>,
     scheduling_group: RawField<'a>,
     scheduler_name: RawField<'a>,
     scheduling_gates: RawField<'a>,
@@ -91,6 +92,7 @@ struct Container<'a> {
     allocated_resources: RawField<'a>,
     ports: RawField<'a>,
     restart_policy: RawField<'a>,
+    restart_policy_rules: RawField<'a>,
 }
 
 #[derive(Default, Deserialize)]
@@ -175,10 +177,11 @@ impl Projection<'_> {
         text.push_str(&spec.priority.unwrap_or(0).to_string());
         append(&mut text, &[spec.scheduler_name, spec.scheduling_gates, spec.preemption_policy]);
         append(&mut text, &[spec.node_selector, spec.affinity.and_then(|affinity| affinity.node_affinity)]);
-        append(&mut text, &[spec.tolerations, spec.topology_spread_constraints]);
+        append(&mut text, &[spec.tolerations, spec.topology_spread_constraints, spec.host_users]);
         append(&mut text, &[spec.resource_claims, self.status.resource_claim_statuses]);
         let containers = spec.containers.iter().chain(&spec.init_containers).flatten();
-        containers.for_each(|container| append(&mut text, &[container.image]));
+        containers
+            .for_each(|container| append(&mut text, &[container.image, container.restart_policy_rules]));
         // Only for the limit on their number; replicas name their claims differently.
         text.push_str(&format!("\0{}\0", spec.volumes.as_ref().map_or(0, Vec::len)));
         text.push_str(&spec.node_name);

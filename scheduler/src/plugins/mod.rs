@@ -3,6 +3,7 @@
 pub(crate) mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
+mod node_declared_features;
 mod node_ports;
 mod node_resources;
 mod node_selection;
@@ -44,6 +45,7 @@ pub(crate) fn framework(profile: Profile) -> Framework {
         Box::new(dynamic_resources::DynamicResources),
         Box::new(node_resources::BalancedAllocation(profile.balanced_resources.clone())),
         Box::new(image_locality::ImageLocality),
+        Box::new(node_declared_features::NodeDeclaredFeatures),
     ];
     Framework::new(profile, plugins)
 }

@@ -67,6 +67,7 @@ impl Plugin for VolumeBinding {
         if claims.bound.is_empty() && claims.unbound.is_empty() {
             return Ok(CycleState::default());
         }
+        cluster.volumes.require_limits()?;
         Ok(CycleState::filter(move |node| {
             claims.find_volumes(node).map_or_else(Status::unresolvable, |_| Status::Success)
         }))

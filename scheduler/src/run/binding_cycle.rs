@@ -86,8 +86,12 @@ impl Scheduler {
         if reserved.has_claims()
             && let Err(message) = Box::pin(self.pre_bind(&pod, node, volumes, devices)).await
         {
-            return Box::pin(self.handle_binding_failure(&pod, devices, SchedulingFailure::error(message)))
-                .await;
+            return Box::pin(self.handle_binding_failure(
+                &pod,
+                devices,
+                SchedulingFailure::of_binding(message),
+            ))
+            .await;
         }
         self.send_binding(pod, reserved, attempts).await;
     }
@@ -108,7 +112,7 @@ impl Scheduler {
             let retry_delay = match outcome {
                 BindOutcome::Bound(actual) => break actual,
                 BindOutcome::Rejected(error) => {
-                    let failure = SchedulingFailure::error(format!("Binding rejected: {error}"));
+                    let failure = SchedulingFailure::of_binding(format!("Binding rejected: {error}"));
                     return Box::pin(self.handle_binding_failure(&pod, &reserved.devices, failure)).await;
                 }
                 BindOutcome::Unknown(error, retry_delay) => {
@@ -190,6 +194,7 @@ impl Scheduler {
         let of_devices = |error| format!("running PreBind plugin \"DynamicResources\": {error}");
         let of_volumes =
             |error| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {error}");
+        self.publish_nomination(pod, node).await;
         self.store_claims(pod, devices).await.map_err(of_devices)?;
         self.bind_volumes(pod, node, volumes).await.map_err(of_volumes)?;
         self.await_devices(pod, node, devices).await.map_err(of_devices)

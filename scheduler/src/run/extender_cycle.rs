@@ -143,8 +143,11 @@ async fn post_filter(
             state.queue.add_unschedulable(pod, Instant::now());
             return None;
         };
-        let (framework, budgets) = (scheduler.frameworks.of(pod), scheduler.budgets.list());
-        match candidates(framework, pod, state.cluster.view(), &diagnosis, &budgets) {
+        let (framework, budgets) =
+            (scheduler.frameworks.of(pod), scheduler.budgets().map_err(Preemption::Ineligible));
+        match budgets
+            .and_then(|budgets| candidates(framework, pod, state.cluster.view(), &diagnosis, &budgets))
+        {
             Ok(found) => (diagnosis, found),
             Err(none) => return Some(failure::build(scheduler, &mut state, pod, &diagnosis, none)),
         }

@@ -16,7 +16,7 @@ use super::state::State;
 use super::{Scheduler, recovery};
 use crate::devices::extended::is_generated;
 use crate::framework::Diagnosis;
-use crate::node::PodInfo;
+use crate::node::{Detail, PodInfo};
 use crate::plugins::dynamic_resources;
 use crate::preemption::{Preemption, plan};
 
@@ -33,12 +33,26 @@ pub(super) struct SchedulingFailure {
     pub(super) victims: Vec<Arc<PodInfo>>,
     /// A resource claim of the pod that must give up its devices.
     pub(super) blocking_claim: Option<Arc<ResourceClaim>>,
+    /// Whether the attempt may have written to the pod, which outdates the version that it began with.
+    is_pod_stale: bool,
 }
 
 impl SchedulingFailure {
-    /// A plugin failed, or the pod could not be bound to the node that was found.
+    /// A plugin failed.
     pub(super) fn error(message: String) -> Self {
-        Self { reason: "SchedulerError", message, nominated: None, victims: Vec::new(), blocking_claim: None }
+        Self {
+            reason: "SchedulerError",
+            message,
+            nominated: None,
+            victims: Vec::new(),
+            blocking_claim: None,
+            is_pod_stale: false,
+        }
+    }
+
+    /// The pod could not be bound to the node that was found.
+    pub(super) fn of_binding(message: String) -> Self {
+        Self { is_pod_stale: true, ..Self::error(message) }
     }
 
     pub(super) fn unschedulable(message: String) -> Self {
@@ -57,8 +71,9 @@ pub(super) fn post_filter(
         state.nominate(None, pod);
         return SchedulingFailure::error(diagnosis.message());
     }
-    let preemption =
-        plan(scheduler.frameworks.of(pod), pod, state.cluster.view(), diagnosis, &scheduler.budgets.list());
+    let preemption = scheduler.budgets().map_or_else(Preemption::Ineligible, |budgets| {
+        plan(scheduler.frameworks.of(pod), pod, state.cluster.view(), diagnosis, &budgets)
+    });
     build(scheduler, state, pod, diagnosis, preemption)
 }
 
@@ -104,7 +119,7 @@ pub(super) fn build(
     }
     state.nominate(nominated.as_deref(), pod);
     state.register_hints(pod, &awaited);
-    SchedulingFailure { reason: "Unschedulable", message, nominated, victims, blocking_claim }
+    SchedulingFailure { nominated, victims, blocking_claim, ..SchedulingFailure::unschedulable(message) }
 }
 
 /// Reports the failure of an in-flight pod in the background, and then queues it again.
@@ -127,10 +142,13 @@ pub(super) async fn handle(scheduler: &Scheduler, pod: &PodInfo, mut failure: Sc
     scheduler.recorder(pod).event(pod.reference(), EventType::Warning, "FailedScheduling", message.as_str());
     let result = || async {
         update_condition(scheduler, pod, &failure).await?;
+        let node = failure.nominated.as_deref().unwrap_or_default();
+        if !failure.victims.is_empty() {
+            scheduler.clear_lower_nominations(pod, node).await;
+        }
         // After the condition's update, which proves that the pod is still pending and records the nomination for
         // the next leader.
         for victim in &failure.victims {
-            let node = failure.nominated.as_deref().unwrap_or_default();
             let event = format!("Preempted by pod {} on node {node}", pod.uid);
             evict(scheduler, victim, pod, "preempting to accommodate a higher priority pod", event).await?;
         }
@@ -155,7 +173,7 @@ pub(super) async fn handle(scheduler: &Scheduler, pod: &PodInfo, mut failure: Sc
 /// Reports what delays the binding of a pod that stays assumed.
 pub(super) async fn report_delay(scheduler: &Scheduler, pod: &PodInfo, message: String) {
     scheduler.recorder(pod).event(pod.reference(), EventType::Warning, "FailedScheduling", message.as_str());
-    if let Err(error) = update_condition(scheduler, pod, &SchedulingFailure::error(message)).await {
+    if let Err(error) = update_condition(scheduler, pod, &SchedulingFailure::of_binding(message)).await {
         debug!(pod = %pod.key, %error, "cannot update the pod's condition");
     }
 }
@@ -165,6 +183,8 @@ async fn update_condition(
     pod: &PodInfo,
     failure: &SchedulingFailure,
 ) -> Result<(), Error> {
+    let live = if failure.is_pod_stale { read_pending(scheduler, pod).await } else { None };
+    let pod = live.as_ref().unwrap_or(pod);
     let (message, nominated) = (failure.message.as_str(), failure.nominated.as_deref());
     let (before, generation) = (pod.unscheduled(), pod.generation);
     let is_known = before.is_some_and(|before| {
@@ -187,8 +207,15 @@ async fn update_condition(
     patch_status(scheduler, pod, &patch).await
 }
 
+/// The live pod, if it can be read and is still unbound.
+async fn read_pending(scheduler: &Scheduler, pod: &PodInfo) -> Option<PodInfo> {
+    let target = Target::of::<Pod>().in_namespace(&pod.key.namespace).named(&pod.key.name);
+    let live = PodInfo::decode(&scheduler.client.get(&target).await.ok()?, Detail::Usage).ok()?;
+    (live.uid == pod.uid && live.node.is_none() && !live.is_finished).then_some(live)
+}
+
 /// Patches the pod's status without decoding the response.
-async fn patch_status(scheduler: &Scheduler, pod: &PodInfo, patch: &Value) -> Result<(), Error> {
+pub(super) async fn patch_status(scheduler: &Scheduler, pod: &PodInfo, patch: &Value) -> Result<(), Error> {
     let target = Target::of::<Pod>().in_namespace(&pod.key.namespace).named(&pod.key.name).sub("status");
     scheduler
         .client

@@ -4,6 +4,7 @@ mod binding_cycle;
 mod extender_cycle;
 mod failure;
 mod gang;
+mod nomination;
 mod recovery;
 mod resource_claims;
 mod scheduling_cycle;
@@ -19,14 +20,15 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use client::{Api, Change, Client, Informer, Object, Recorder};
+use client::{Api, Change, Client, Error, Informer, Object, Recorder, Target};
+use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use parking_lot::Mutex;
 use process::{Drain, Health};
 use tokio::sync::Semaphore;
-use tracing::info;
+use tracing::{info, warn};
 
 use self::binding_cycle::UnconfirmedBinding;
 use self::resource_claims::ClaimLocks;
@@ -41,6 +43,7 @@ use crate::extenders::Extenders;
 use crate::framework::ClusterEvent;
 use crate::node::{Detail, PodInfo};
 use crate::profile::Settings;
+use crate::unserved;
 
 /// The most pods for which API calls are in flight at once.
 const MAX_CONCURRENT_CALLS: usize = 256;
@@ -93,18 +96,23 @@ pub(crate) async fn run(
     let (frameworks, shared) = (state.frameworks.clone(), Arc::new(Shared::new(state)));
     let weak = Arc::downgrade(&shared);
     let on_volume = |shared: &Shared| shared.requeue(ClusterEvent::Volume);
+    let budget_informer = Informer::new(&client);
+    let budgets = budget_informer.cache();
     let lists = [
         start_informer(claims, &weak, drain, move |shared, _| on_volume(shared)),
         start_informer(persistent_volumes, &weak, drain, move |shared, _| on_volume(shared)),
-        start_informer(classes, &weak, drain, move |shared, _| on_volume(shared)),
-        start_informer(drivers, &weak, drain, move |shared, _| on_volume(shared)),
-        start_informer(capacities, &weak, drain, move |shared, _| on_volume(shared)),
-        start_informer(csi_nodes, &weak, drain, |shared, _| shared.requeue(ClusterEvent::Attachment)),
-        start_informer(attachments, &weak, drain, |shared, change| {
+        start_optional(&client, classes, &weak, drain, move |shared, _| on_volume(shared)),
+        start_optional(&client, drivers, &weak, drain, move |shared, _| on_volume(shared)),
+        start_optional(&client, capacities, &weak, drain, move |shared, _| on_volume(shared)),
+        start_optional(&client, csi_nodes, &weak, drain, |shared, _| {
+            shared.requeue(ClusterEvent::Attachment)
+        }),
+        start_optional(&client, attachments, &weak, drain, |shared, change| {
             if change.new.is_none() {
                 shared.requeue(ClusterEvent::Attachment);
             }
         }),
+        start_optional(&client, budget_informer, &weak, drain, |_, _| {}),
     ];
     let device_lists = watch_devices::start(&client, device_classes, &weak, drain);
     let namespaces =
@@ -112,7 +120,6 @@ pub(crate) async fn run(
     let detail = if autoscaling.is_enabled() { Detail::Json } else { Detail::Usage };
     let node_detail = if settings.extenders.needs_nodes() { Detail::Json } else { detail };
     let nodes = EventHandler::new(Kind::Nodes, node_detail).start(&client, &shared, drain);
-    let budgets = Informer::new(&client).without_managed_fields().start(drain);
     // Nodes before pods, or the first pods would fail for lack of nodes.
     nodes.await;
     namespaces.await;
@@ -121,10 +128,7 @@ pub(crate) async fn run(
     let pods = EventHandler::new(Kind::Pods, detail)
         .with_recorder(recorders[0].clone())
         .start(&client, &shared, drain);
-    for list in lists {
-        list.await;
-    }
-    budgets.synced().await;
+    join_all(lists).await;
     pods.await;
     device_lists.await;
     synced.pass();
@@ -170,7 +174,44 @@ fn start_informer<K: Object>(
     Box::pin(async move { cache.synced().await })
 }
 
+/// Like [`start_informer`], but the future also ends if the API is not served. Once it is, pending pods are retried.
+fn start_optional<K: Object>(
+    client: &Client,
+    informer: Informer<K>,
+    shared: &std::sync::Weak<Shared>,
+    drain: &Drain,
+    handler: impl Fn(&Shared, &Change<K>) + Send + Sync + 'static,
+) -> BoxFuture<'static, ()> {
+    let mut listed = start_informer(informer, shared, drain, handler);
+    let (client, shared, drain, targets) =
+        (client.clone(), shared.clone(), drain.clone(), [Target::of::<K>()]);
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = &mut listed => return,
+            _ = unserved::probe(&client, &targets, Error::is_not_found) => {}
+        }
+        warn!(
+            resource = K::URL_PATH_SEGMENT,
+            "the API server does not serve this resource; pods that need it will wait"
+        );
+        drain.spawn_until_drain("unserved", async move {
+            listed.await;
+            if let Some(shared) = shared.upgrade() {
+                let queue = &mut shared.lock().queue;
+                Vec::from_iter(queue.keys().cloned()).iter().for_each(|key| queue.requeue_pod(key));
+            }
+        });
+    })
+}
+
 impl Scheduler {
+    /// All PodDisruptionBudgets. While they are unknown nothing is preempted, and the error says so.
+    fn budgets(&self) -> Result<Vec<Arc<PodDisruptionBudget>>, String> {
+        unserved::require(&self.budgets).map_err(|cause| format!("preemption: {cause}."))?;
+        Ok(self.budgets.list())
+    }
+
     /// The event recorder of a queued pod's profile.
     fn recorder(&self, pod: &PodInfo) -> &Recorder {
         &self.recorders[self.frameworks.position(pod).unwrap_or(0)]

@@ -212,6 +212,10 @@ impl State {
             .is_some_and(|old| Arc::ptr_eq(old.signature(), pod.signature()) && old.counts_as(&pod));
         // An unchanged status may be older than our own nomination.
         if old.as_ref().and_then(|old| old.nominated()) != pod.nominated() {
+            if self.cluster.view().nomination(&pod) != pod.nominated() {
+                // The pod's last attempt did not make this change, so its queueing hints are outdated.
+                self.queue.requeue_pod(&pod.key);
+            }
             self.nominate(pod.nominated(), &pod);
         } else if !is_same && let Some(node) = self.cluster.view().nomination(&pod).map(str::to_owned) {
             self.nominate(Some(&node), &pod);

@@ -1,9 +1,8 @@
 //! Watches the `resource.k8s.io` API, which upstream's API server may have turned off.
 
 use std::sync::Weak;
-use std::time::Duration;
 
-use client::{Client, Error, Informer, ListOptions, Target};
+use client::{Client, Error, Informer, Target};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use process::Drain;
 use tokio::sync::oneshot;
@@ -12,9 +11,7 @@ use tracing::warn;
 use super::shared::Shared;
 use super::start_informer;
 use crate::framework::ClusterEvent;
-
-/// How long the first lists are awaited before the server is asked whether it allows them.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+use crate::unserved;
 
 /// Starts the informers. The future ends once they have listed, or the API proves unavailable; they keep trying.
 pub(super) fn start(
@@ -46,17 +43,6 @@ pub(super) fn start(
 
 /// Ends when one of the kinds is not served, or is forbidden: without the API, upstream's role lacks it too.
 async fn unavailable(client: &Client) -> Error {
-    let options = ListOptions { limit: 1, ..ListOptions::default() };
-    loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
-        for target in
-            [Target::of::<ResourceClaim>(), Target::of::<ResourceSlice>(), Target::of::<DeviceClass>()]
-        {
-            if let Err(error) = client.list(&target, &options).await
-                && matches!(error.code(), Some(403 | 404))
-            {
-                return error;
-            }
-        }
-    }
+    let targets = [Target::of::<ResourceClaim>(), Target::of::<ResourceSlice>(), Target::of::<DeviceClass>()];
+    unserved::probe(client, &targets, |error| matches!(error.code(), Some(403 | 404))).await
 }

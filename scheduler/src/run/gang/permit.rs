@@ -48,7 +48,7 @@ async fn await_permit(scheduler: Arc<Scheduler>, gang: Gang) {
         };
         state.forget_assumed(&pod);
         let failure =
-            SchedulingFailure::error(format!("pod group {:?} starts over: {failure}", gang.key.name));
+            SchedulingFailure::of_binding(format!("pod group {:?} starts over: {failure}", gang.key.name));
         if state.queue.is_in_flight(&pod) && !scheduler.drain.is_draining() {
             recovery::spawn_for(&scheduler, "failure", pods, |scheduler| async move {
                 scheduler.unreserve(&pod, &reserved.devices).await;

@@ -63,6 +63,8 @@ pub(super) fn post_filter(scheduler: &Arc<Scheduler>, state: &mut State, mut gan
     );
     if plan.is_some() {
         message.push_str(" preemption: waiting for pods to leave the nominated nodes.");
+    } else if let Err(cause) = scheduler.budgets() {
+        message = format!("{message} {cause}");
     }
     let mut blocking_claim =
         dynamic_resources::blocking_claim(&first, state.cluster.view(), diagnosis).filter(|_| plan.is_none());
@@ -135,6 +137,7 @@ fn simulate_placement(
     gang: &Gang,
     rivals: &[(Key, usize)],
 ) -> Option<HashMap<Key, Candidate>> {
+    let mut budgets = scheduler.budgets().ok()?;
     let cluster = state.cluster.view();
     let nominated = gang.unplaced.iter().filter_map(|pod| cluster.node(cluster.nomination(pod)?));
     let leaving = nominated.flat_map(|node| &node.pods).filter(|pod| pod.is_terminating);
@@ -144,7 +147,6 @@ fn simulate_placement(
     let (mut removed, mut reserved, mut places) =
         (RemovedPods::default(), Vec::<(_, Reserved)>::new(), HashMap::new());
     gone.iter().for_each(|pod| removed.add(state, pod));
-    let mut budgets = scheduler.budgets.list();
     for (tried, pod) in gang.unplaced.iter().enumerate() {
         let lacking = gang.missing() - places.len();
         if lacking == 0 || lacking > gang.unplaced.len() - tried || gang.is_overdue() {

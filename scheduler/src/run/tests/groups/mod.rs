@@ -1,6 +1,9 @@
 //! Pod groups: the whole scheduler against an API server in memory, on paused time.
 
 mod bindings;
+mod declared_features;
+mod nominations;
+mod unserved_apis;
 mod victims;
 
 use std::collections::BTreeMap;
@@ -35,6 +38,8 @@ struct Objects {
     /// The pods that the scheduler deleted. Their controller replaces them.
     evicted: Vec<String>,
     pod_groups_status: Option<i32>,
+    /// A resource whose lists are not found.
+    unserved: &'static str,
     events: Vec<Value>,
 }
 
@@ -89,6 +94,9 @@ impl Transport for Server {
         if let Some(code) = objects.pod_groups_status.filter(|_| target.resource == "podgroups") {
             return Box::pin(ready(Err(status(code))));
         }
+        if target.resource == objects.unserved {
+            return Box::pin(ready(Err(status(404))));
+        }
         let found = objects.all.iter().filter(|((resource, _), _)| *resource == target.resource);
         let items = found.map(|(_, object)| object.to_string().into()).collect();
         Box::pin(ready(Ok(Page {
@@ -127,7 +135,11 @@ impl Transport for Server {
                 Ok(objects.put("pods", RawKind::Modified, pod))
             }
             (_, Write::Patch(_, json), Some(mut pod)) => {
-                pod["status"] = parse(&json)["status"].take();
+                let version = parse(&json)["metadata"]["resourceVersion"].take();
+                if version.is_string() && version != pod["metadata"]["resourceVersion"] {
+                    return Box::pin(ready(Err(status(409))));
+                }
+                pod["status"] = api::patch::merge(&pod["status"], &parse(&json)["status"]);
                 Ok(objects.put("pods", RawKind::Modified, pod))
             }
             (_, Write::Delete(_), Some(_)) => {
@@ -166,6 +178,30 @@ impl Server {
 
     fn group(&self, name: &str, size: usize, spec: &Value) {
         (0..size).for_each(|number| self.member(&format!("{name}-{number}"), size, spec.clone()));
+    }
+
+    /// Creates the claim `c`, which waits for its first consumer, and returns the spec of a pod that uses it.
+    fn unbound_claim(&self) -> Value {
+        let class = json!({"metadata": {"name": "sc"}, "provisioner": "csi", "volumeBindingMode": "WaitForFirstConsumer"});
+        let claim = json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {"storageClassName": "sc"}});
+        self.0.lock().create("storageclasses", class);
+        self.0.lock().create("persistentvolumeclaims", claim);
+        json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})
+    }
+
+    fn edit(&self, resource: &str, name: &str, patch: Value) {
+        let mut objects = self.0.lock();
+        let edited = api::patch::merge(&objects.all[&(resource.to_owned(), name.to_owned())], &patch);
+        objects.put(resource, RawKind::Modified, edited);
+    }
+
+    /// The `nominatedNodeName` of each version of a pod.
+    fn nominations(&self, name: &str) -> Vec<String> {
+        let objects = self.0.lock();
+        let versions =
+            objects.history.iter().map(|(.., json)| serde_json::from_slice::<Value>(json).unwrap());
+        let own = versions.filter(|pod| pod["metadata"]["name"] == name);
+        own.map(|pod| pod["status"]["nominatedNodeName"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
     fn schedule(self: &Arc<Self>) -> Drain {
