@@ -46,8 +46,8 @@ pub(super) async fn run(args: &RenewArgs) -> Result<()> {
     if host.machine.control_plane {
         let keys = host.keys()?;
         for leaf in &all {
-            if args.new_keys {
-                leaf.sign_for(&host, &keys, &pki::new_key()?)?
+            if args.new_keys || leaf.has_outdated_key(&host) {
+                leaf.sign_for(&host, &keys, &leaf.new_key()?)?
             } else {
                 leaf.sign(&host, &keys)?
             }
@@ -59,7 +59,7 @@ pub(super) async fn run(args: &RenewArgs) -> Result<()> {
         for leaf in &all {
             let text = format!("Waiting for the certificate {}", leaf.name);
             if args.new_keys {
-                progress.step(&text, leaf.request_for(&host, &client, &pki::new_key()?)).await?;
+                progress.step(&text, leaf.request_for(&host, &client, &leaf.new_key()?)).await?;
             } else {
                 progress.step(&text, leaf.request(&host, &client)).await?;
             }

@@ -8,8 +8,8 @@ use clap::Args;
 
 use crate::machine::API_PORT;
 use crate::node::Host;
-use crate::pki::Subject;
 use crate::pki::keys::CLUSTER_CA;
+use crate::pki::{Subject, rsa};
 
 /// Flags of `wladm kubeconfig`.
 #[derive(Args, Debug)]
@@ -41,10 +41,10 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
     Ok(())
 }
 
-/// A kubeconfig with a new certificate for `user`, signed on the control plane `host`.
+/// A kubeconfig with a new RSA key and certificate for `user`, signed on the control plane `host`.
 pub fn issue(host: &Host, user: &Subject, server: &str, lifetime: Duration) -> Result<String> {
     let keys = host.keys()?;
-    let identity = keys.ca(CLUSTER_CA)?.issue(user, lifetime)?;
+    let identity = keys.ca(CLUSTER_CA)?.issue_for(user, &rsa::new_key()?, lifetime)?;
     Ok(crate::kubeconfig::text(
         &host.cluster.config.name,
         server,

@@ -245,7 +245,22 @@ impl Leaf {
     /// Reads the leaf's key, or generates one if it is missing or damaged.
     fn key(&self, host: &Host) -> Result<KeyPair> {
         let pem = std::fs::read_to_string(self.path(host, "key"));
-        pem.ok().and_then(|pem| pki::parse_key(&pem).ok()).map_or_else(pki::new_key, Ok)
+        pem.ok().and_then(|pem| pki::parse_key(&pem).ok()).map_or_else(|| self.new_key(), Ok)
+    }
+
+    /// Generates a key of the leaf's algorithm.
+    pub(crate) fn new_key(&self) -> Result<KeyPair> {
+        if self.needs_rsa() { pki::rsa::new_key() } else { pki::new_key() }
+    }
+
+    /// Whether the leaf should have an RSA key and has the ECDSA key of an earlier release.
+    pub(crate) fn has_outdated_key(&self, host: &Host) -> bool {
+        self.needs_rsa() && self.key(host).is_ok_and(|key| !key.is_compatible(&rcgen::PKCS_RSA_SHA256))
+    }
+
+    /// Whether people use the leaf's kubeconfig. The fabric8 client of Spark and Flink reads only RSA keys.
+    fn needs_rsa(&self) -> bool {
+        [ADMIN, CLUSTER_ADMIN].contains(&self.name)
     }
 
     fn write(&self, host: &Host, key: &KeyPair, chain: &str) -> Result<()> {
@@ -306,9 +321,16 @@ mod tests {
     fn damage_and_other_names_are_found_and_signing_fixes_them() {
         let root = tempfile::tempdir().unwrap();
         let (mut host, keys) = signed(root.path());
+        let outdated = |host: &Host| {
+            Vec::from_iter(
+                required_by(host).iter().filter(|one| one.has_outdated_key(host)).map(|one| one.name),
+            )
+        };
+        assert!(outdated(&host).is_empty());
         std::fs::remove_file(host.pki("kubelet.crt")).unwrap();
         std::fs::write(host.pki("store.key"), b"\xff").unwrap();
         std::fs::copy(host.pki("kubelet.key"), host.pki("admin.key")).unwrap();
+        assert_eq!(outdated(&host), [ADMIN]);
         host.cluster.config.extra_sans.pop();
         let unreadable = |name| (name, RenewalReason::Unreadable);
         assert_eq!(

@@ -4,6 +4,7 @@ pub mod certificate;
 mod encryption;
 pub mod keys;
 pub mod rotation;
+pub(crate) mod rsa;
 pub mod seal;
 pub(crate) mod shared_key;
 
@@ -136,8 +137,12 @@ impl Ca {
 
     /// A new key and a certificate for it.
     pub fn issue(&self, subject: &Subject, lifetime: Duration) -> Result<PemPair> {
-        let key = new_key()?;
-        Ok(PemPair { public: self.sign(subject, &key, lifetime)?, private: key.serialize_pem() })
+        self.issue_for(subject, &new_key()?, lifetime)
+    }
+
+    /// A certificate for `key`, paired with it.
+    pub(crate) fn issue_for(&self, subject: &Subject, key: &KeyPair, lifetime: Duration) -> Result<PemPair> {
+        Ok(PemPair { public: self.sign(subject, key, lifetime)?, private: key.serialize_pem() })
     }
 }
 
