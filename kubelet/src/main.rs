@@ -13,6 +13,7 @@ mod metrics;
 mod node;
 mod plugins;
 mod pods;
+mod process_name;
 mod server;
 mod settings;
 mod spec;
@@ -33,7 +34,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let settings = Settings::load(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
+    let settings = Settings::load(process_name::rename()).unwrap_or_else(|error| error.exit());
     process::logging::init(&settings.log);
     process::quarantine_stalls();
     let drain = Drain::new();

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::Node;
-use nix::mount::{MntFlags, umount2};
+use nix::mount::{MntFlags, MsFlags, umount2};
 
 use super::setup;
 use crate::config::Component;
@@ -180,6 +180,13 @@ fn kubelet_root(host: &Host) -> PathBuf {
 fn remove(path: &Path) -> Result<()> {
     let Ok(real) = path.canonicalize() else { return Ok(()) };
     let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
+    // A pod's mount of a local volume is a peer of the volume, whose own submounts must stay.
+    let is_local =
+        |mount: &Path| mount.parent().is_some_and(|one| one.ends_with("kubernetes.io~local-volume"));
+    for mount in mounts.iter().filter(|mount| mount.starts_with(&real) && is_local(mount)) {
+        let flags = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
+        let _ = nix::mount::mount(None::<&str>, mount, None::<&str>, flags, None::<&str>);
+    }
     for mount in mounts.iter().rev().filter(|mount| mount.starts_with(&real) && **mount != real) {
         // A mount that stays makes the removal fail, which never crosses it.
         let _ = umount2(mount, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);

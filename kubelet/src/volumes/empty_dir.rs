@@ -18,7 +18,7 @@ use crate::host::selinux::Label;
 const UNFINISHED: u32 = 0;
 const HUGE_PAGES: &str = "HugePages";
 
-/// The directory for contents that must not reach a disk: one tmpfs for all pods, so that none needs a mount.
+/// The directory for contents that must not reach a disk: one tmpfs for all pods.
 pub(crate) fn memory_directory(root: &Path) -> PathBuf {
     root.join("memory")
 }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use super::{MountedVolume, unmount};
-use crate::error::{Context, OperationError, Result};
+use super::{MountedVolume, pod_mounts, unmount};
+use crate::error::{OperationError, Result};
 
 /// The options that a bind mount can have. The others belong to the filesystem below it.
 const OPTIONS: [(&str, MsFlags); 10] = [
@@ -33,10 +33,14 @@ const INHERITED: [(FsFlags, MsFlags); 4] = [
 const IGNORED: &str =
     "of a local volume's mountOptions only ro, nosuid, nodev, noexec and the atime options apply";
 
-/// The block device at `path`.
-pub(super) fn device(path: &str) -> Result<MountedVolume> {
+/// The block device at `path`, which also gets the symbolic link `link`.
+pub(super) fn device(path: &str, link: &Path) -> Result<MountedVolume> {
     match std::fs::metadata(path) {
         Ok(found) if found.file_type().is_block_device() => {
+            if !link.is_symlink() {
+                let file = process::AtomicFile::new(link).create_directories(0o750).sync(false);
+                file.symlink(path).map_err(io::Error::from)?;
+            }
             Ok(MountedVolume { path: path.into(), block: true, ..MountedVolume::default() })
         }
         Ok(_) => Err(format!("path {path:?} is not a block device").into()),
@@ -44,8 +48,8 @@ pub(super) fn device(path: &str) -> Result<MountedVolume> {
     }
 }
 
-/// The directory at `path`; with `options`, its bind mount at `target`. It is never created: a lost disk
-/// must not look like an empty volume.
+/// The directory at `path`; with `options`, `target`, where [`bind`] must mount it. It is never created: a lost
+/// disk must not look like an empty volume.
 pub(super) fn directory(path: &str, options: &[String], target: PathBuf) -> Result<MountedVolume> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => {}
@@ -64,7 +68,6 @@ pub(super) fn directory(path: &str, options: &[String], target: PathBuf) -> Resu
     if flags.is_empty() {
         return Ok(MountedVolume { path: path.into(), ignored, ..MountedVolume::default() });
     }
-    bind(Path::new(path), &target, flags).context(format!("cannot mount {path:?}"))?;
     Ok(MountedVolume {
         path: target,
         read_only: flags.contains(MsFlags::MS_RDONLY),
@@ -84,10 +87,14 @@ fn flags(options: &[String]) -> (MsFlags, Option<&'static str>) {
     (flags, ignored)
 }
 
-fn bind(source: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
+/// Mounts the volume in a pod's directory, unless it is mounted there.
+pub(super) fn bind(source: &Path, options: &[String], target: &Path) -> io::Result<()> {
     if !unmount::is_mounted(target)? {
-        std::fs::create_dir_all(target)?;
-        mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+        pod_mounts::bind(source, target)?;
+    }
+    let (flags, _) = flags(options);
+    if flags.is_empty() {
+        return Ok(());
     }
     let has = statvfs(source)?.flags();
     let inherited = INHERITED.iter().filter(|(flag, _)| has.contains(*flag));
@@ -106,6 +113,7 @@ mod tests {
         let open = |options: &[&str]| {
             let options: Vec<_> = options.iter().map(ToString::to_string).collect();
             directory(source.to_str().unwrap(), &options, target.clone())
+                .inspect(|_| bind(&source, &options, &target).unwrap())
         };
         assert!(open(&[]).unwrap_err().to_string().ends_with("does not exist"));
         std::fs::create_dir(&source).unwrap();
@@ -113,7 +121,12 @@ mod tests {
             open(&["rw"]).unwrap(),
             MountedVolume { path: source.clone(), ..MountedVolume::default() }
         );
-        assert!(device(source.to_str().unwrap()).unwrap_err().to_string().ends_with("is not a block device"));
+        assert!(
+            device(source.to_str().unwrap(), &target)
+                .unwrap_err()
+                .to_string()
+                .ends_with("is not a block device")
+        );
 
         open(&["ro,noexec", "discard"]).unwrap();
         let ready = open(&["ro,noexec", "discard"]).unwrap();

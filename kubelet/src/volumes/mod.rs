@@ -16,6 +16,7 @@ mod local;
 mod nfs;
 mod ownership;
 mod payload;
+mod pod_mounts;
 mod pod_spec;
 mod provisioner;
 mod refresh;
@@ -66,6 +67,8 @@ const RELEASE_WAIT: Duration = Duration::from_secs(15);
 const FORGET_WAIT: Duration = Duration::from_secs(2);
 /// The parent of `emptyDir` volumes within a pod's directory.
 const EMPTY_DIRS: &str = "volumes/kubernetes.io~empty-dir";
+/// A pod with more volumes gets no mounts of projected ones in its directory: each slows every container's start.
+const MAX_BOUND_VOLUMES: usize = 64;
 /// Provisioner requests handled concurrently, so that a long deletion blocks no creation.
 const PROVISIONER_WORKERS: usize = 4;
 
@@ -154,6 +157,11 @@ impl VolumeManager {
         for directory in [empty_dir::memory_directory(root), root.join("pods")] {
             if let Err(error) = empty_dir::create_private(&directory) {
                 warn!(directory = %directory.display(), %error, "cannot restrict the directory's permissions");
+            }
+        }
+        for (uid, directory) in subdirectories(&root.join("pods")) {
+            if let Err(error) = pod_mounts::reconstruct(&directory) {
+                warn!(uid, %error, "cannot clean up the pod's mount points");
             }
         }
         Self {
@@ -281,9 +289,9 @@ impl VolumeManager {
         unpublished.transpose().map_err(io::Error::other)?;
         emptied?;
         csi::check_released(&self.root, uid)?;
-        let claims = directory.join(users::DIRECTORY);
-        let had_claims = claims.exists();
-        remove(vec![directory.join("volumes"), directory.join("volumeDevices"), claims]).await?;
+        let had_claims = directory.join(users::DIRECTORY).exists();
+        let parts = ["volumes", "volumeDevices", pod_mounts::OWNERSHIP_MARKERS, users::DIRECTORY];
+        remove(parts.map(|part| directory.join(part)).into()).await?;
         if had_claims {
             self.waiting.notify();
         }
@@ -389,14 +397,21 @@ fn project(
     payload: &payload::Payload,
     parents: &[&PathBuf],
 ) -> io::Result<PathBuf> {
-    // Containers that upstream's kubelet started still read its copy.
-    let adopted = root.join(format!("pods/{}/volumes/kubernetes.io~{}/{name}", pod.uid(), source.plugin));
-    if adopted.join(atomic_writer::DATA).exists() {
-        atomic_writer::write(&adopted, payload, group(pod))?;
-    }
     let path = empty_dir::memory_directory(root).join(pod.uid()).join(name);
     parents.iter().try_for_each(|parent| std::fs::create_dir_all(path.join(parent)))?;
     atomic_writer::write(&path, payload, group(pod))?;
+    let target = pod_mounts::plugin_directory(&root.join("pods").join(pod.uid()), source.plugin).join(name);
+    if pod_mounts::is_bound(&path, &target) {
+        return Ok(path);
+    }
+    if target.join(atomic_writer::DATA).exists() {
+        // Containers that upstream's kubelet started still read its copy.
+        atomic_writer::write(&target, payload, group(pod))?;
+    } else if spec::of(pod).volumes.as_ref().map_or(0, Vec::len) <= MAX_BOUND_VOLUMES
+        && let Err(error) = unmount::remove(&target).and_then(|()| pod_mounts::bind(&path, &target))
+    {
+        warn!(target = %target.display(), %error, "cannot mount a volume in its pod's directory");
+    }
     Ok(path)
 }
 

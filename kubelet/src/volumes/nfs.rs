@@ -6,7 +6,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use tokio::process::Command;
 
-use super::{MountedVolume, unmount};
+use super::{MountedVolume, pod_mounts, unmount};
 use crate::error::{OperationError, Result};
 use crate::host::command;
 
@@ -17,7 +17,7 @@ pub(super) async fn mount(
     pod_directory: &Path,
     name: &str,
 ) -> Result<MountedVolume> {
-    let path = pod_directory.join("volumes/kubernetes.io~nfs").join(name);
+    let path = pod_mounts::plugin_directory(pod_directory, "nfs").join(name);
     let failed = |error: std::io::Error| {
         OperationError::failed(format!("cannot mount {}:{}", source.server, source.path), error)
     };
@@ -25,6 +25,7 @@ pub(super) async fn mount(
         std::fs::create_dir_all(&path).map_err(failed)?;
         command::run(Command::new("mount").args(arguments(source, options)).arg(&path))
             .await
+            .inspect_err(|_| pod_mounts::remove_if_unmounted(&path))
             .map_err(failed)?;
     }
     Ok(MountedVolume { path, read_only: source.read_only == Some(true), ..MountedVolume::default() })

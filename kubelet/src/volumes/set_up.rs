@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use client::Object;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 
 use super::pod_spec::{group, mounted_names};
 use super::source::VolumeSource;
 use super::{
     MountFailure, MountPass, MountedVolume, MountedVolumes, Purpose, VolumeManager, claims, csi, empty_dir,
-    host_path, image, local, nested, nfs, ownership, payload, project, source, stats, unmount,
+    host_path, image, local, nested, nfs, ownership, payload, pod_mounts, project, source, stats, unmount,
 };
 use crate::error::{Context, Result};
 use crate::spec;
@@ -140,7 +140,7 @@ impl VolumeManager {
             let source = csi::Source::persistent(volume.name(), &spec, source, read_only, claim);
             self.set_up_csi(pod, name, source, purpose).await?
         } else if let Some(source) = &spec.local {
-            self.set_up_local(pod, name, &source.path, &spec, wanted.read_only, purpose).await?
+            self.set_up_local(pod, name, &source.path, &volume, wanted.read_only, purpose).await?
         } else if claims::is_block(&spec) {
             return Err(format!(
                 "volume {} has volumeMode Block, which needs a csi or local source",
@@ -203,22 +203,25 @@ impl VolumeManager {
         pod: &Pod,
         name: &str,
         path: &str,
-        spec: &PersistentVolumeSpec,
+        volume: &PersistentVolume,
         read_only: bool,
         purpose: Purpose,
     ) -> Result<MountedVolume> {
-        if claims::is_block(spec) {
-            return local::device(path);
+        let (directory, spec) = (self.pod_directory(pod.uid()), volume.spec.as_ref());
+        if spec.is_some_and(claims::is_block) {
+            let link = directory.join("volumeDevices/kubernetes.io~local-volume").join(volume.name());
+            return local::device(path, &link);
         }
-        let volumes = self.pod_directory(pod.uid()).join("volumes");
-        let options = spec.mount_options.as_deref().unwrap_or_default();
-        let ready = local::directory(path, options, volumes.join("windlass.dev~local").join(name))?;
+        let target = pod_mounts::plugin_directory(&directory, pod_mounts::LOCAL).join(volume.name());
+        let options = spec.and_then(|spec| spec.mount_options.as_deref()).unwrap_or_default();
+        let ready = local::directory(path, options, target.clone())?;
         // A reader that changed the group or the SELinux label would lock the writer out.
         let is_managed = !read_only && !ready.read_only;
         if is_managed && purpose == Purpose::Start {
-            let marker = volumes.join("kubernetes.io~local-volume").join(name);
-            ownership::apply_once(&ready.path, pod, &marker).await?;
+            let marker = directory.join(pod_mounts::OWNERSHIP_MARKERS).join(name);
+            ownership::apply_once(Path::new(path), pod, &marker).await?;
         }
+        local::bind(Path::new(path), options, &target).context(format!("cannot mount {path:?}"))?;
         self.meters.add(pod.uid(), name, stats::Method::ClaimDirectory(path.into()));
         Ok(MountedVolume { relabel: is_managed, ..ready })
     }
