@@ -1,6 +1,6 @@
 //! Keeps the host's copy of the cluster record current, so that it finds the control planes after a reboot.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use client::{Client, ListOptions, RawKind, Target};
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Secret;
@@ -34,11 +34,12 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
         let cluster = Cluster::from_data(&secret.data.unwrap_or_default())?;
         if publish.borrow().cluster != cluster {
             info!("the cluster's record has changed");
-            publish.send_modify(|host| host.cluster = cluster);
+            publish.send_modify(|host| host.cluster = cluster.clone());
         }
         publish.borrow().save_cluster()?;
         if host.machine.control_plane {
             Cluster::share_with_tokens(&client).await?;
+            cluster::info::publish(&client, &cluster).await.context("cannot publish cluster-info")?;
         }
     }
     Ok(())

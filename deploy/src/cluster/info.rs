@@ -1,0 +1,42 @@
+//! The ConfigMap `kube-public/cluster-info`, in which add-ons find the API server. Upstream: kubeadm's `clusterinfo`.
+
+use std::net::SocketAddr;
+
+use anyhow::Result;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use client::{Client, Key};
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::json;
+
+use super::record::Cluster;
+use super::{MANAGED_BY, apply, apply_manifest, is_managed};
+use crate::machine::API_PORT;
+
+const NAMESPACE: &str = "kube-public";
+const NAME: &str = "cluster-info";
+const RBAC: &str = include_str!("../../manifests/cluster-info.yaml");
+
+/// Creates or updates the ConfigMap, and keeps the bootstrap signer's entries. One that somebody else created is left
+/// alone.
+pub(crate) async fn publish(client: &Client, cluster: &Cluster) -> Result<()> {
+    let virtual_ip = cluster.config.virtual_ip.map(|address| SocketAddr::new(address.into(), API_PORT));
+    let Some(server) = virtual_ip.or(cluster.api_servers().first().copied()) else { return Ok(()) };
+    match client.api::<ConfigMap>().get(&Key::new(NAMESPACE, NAME)).await? {
+        Some(present) if !is_managed(&present.metadata) => return Ok(()),
+        // Only with a new ConfigMap, so that an administrator can withdraw the permission.
+        None if !cluster.config.is_hardened() => apply_manifest(client, RBAC).await?,
+        _ => {}
+    }
+    let entry = json!({
+        "server": format!("https://{server}"),
+        "certificate-authority-data": BASE64_STANDARD.encode(&cluster.ca),
+    });
+    let kubeconfig =
+        json!({"apiVersion": "v1", "kind": "Config", "clusters": [{"name": "", "cluster": entry}]});
+    let config_map = json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"namespace": NAMESPACE, "name": NAME, "labels": {MANAGED_BY: "wladm"}},
+        "data": {"kubeconfig": serde_yaml::to_string(&kubeconfig)?},
+    });
+    apply(client, &config_map).await
+}
