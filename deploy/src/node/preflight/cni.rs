@@ -18,6 +18,14 @@ pub(super) fn examine(host: &Host) -> Findings {
     };
     let failure = Plugins::planned(host).try_out().err();
     findings.problems.extend(failure.map(|failure| format!("{}: {}", failure.cause, failure.remedy)));
+    findings.warnings.extend(runtime::cni::leftover(host).map(|file| {
+        format!(
+            "{} belongs to another network, so this host will read {} instead, where Multus and Istio CNI do not \
+             install themselves: to use those, remove the file and set containerd.sharedCNIDirectory",
+            file.display(),
+            runtime::cni::PRIVATE
+        )
+    }));
     if Containerd::of(host).is_none() && !Path::new(USUAL_PLUGINS).join("ptp").exists() {
         findings.warnings.push(format!(
             "the CNI plugins are in {installed}, and a runtime looks in {USUAL_PLUGINS} unless configured otherwise: \

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use nix::unistd::{AccessFlags, access};
 use process::AtomicFile;
 
 use super::{Containerd, SEPARATE_DEFAULTS, edits, read_config};
@@ -17,17 +18,36 @@ use crate::node::supervisor::Supervisor;
 pub const SHARED: &str = "/etc/cni/net.d";
 /// The configuration directory that only the built-in pod network uses.
 pub const PRIVATE: &str = "/etc/windlass/cni";
-/// The proxy's link in the configuration directory.
+/// The proxy's file in the configuration directory.
 const CONFIGURATION: &str = "10-windlass.conflist";
 /// Where third parties install their plugins, and where upstream's archive goes.
 const THIRD_PARTY_PLUGINS: &str = "/opt/cni/bin";
 /// Where the reference plugins may be: Debian's package, upstream's archive, Fedora's package.
 const PLUGIN_DIRECTORIES: [&str; 3] = ["/usr/lib/cni", THIRD_PARTY_PLUGINS, "/usr/libexec/cni"];
 
+/// Exists on a lab's node that has an overlay on /opt/cni, as its work directory. Other nodes see their machine's.
+pub const LAB_OVERLAY_WORK: &str = "/var/lib/opt-cni.work";
+
 /// The directory from which the host's runtime reads its CNI configuration.
 pub fn conf_directory(host: &Host) -> &'static str {
-    let is_shared = wants_shared(host).unwrap_or(host.cluster.defaults < SEPARATE_DEFAULTS);
+    let is_shared = wants_shared(host).unwrap_or_else(|| {
+        host.cluster.defaults < SEPARATE_DEFAULTS || !host.path(PRIVATE).exists() && leftover(host).is_none()
+    });
     if is_shared || Containerd::of(host).is_none() { SHARED } else { PRIVATE }
+}
+
+/// A file of another network for which a host that is being set up gets [`PRIVATE`]. Later files do not count: they
+/// may be a meta-plugin's.
+pub(crate) fn leftover(host: &Host) -> Option<PathBuf> {
+    let is_decided = wants_shared(host).is_some() || host.cluster.defaults < SEPARATE_DEFAULTS;
+    if is_decided || host.path(Containerd::of(host)?.config).exists() {
+        return None;
+    }
+    let paths = fs::read_dir(host.path(SHARED)).ok()?.flatten().map(|entry| entry.path());
+    let is_configuration = |path: &PathBuf| {
+        path.extension().is_some_and(|kind| ["conf", "conflist", "json"].iter().any(|known| kind == *known))
+    };
+    paths.filter(|path| is_configuration(path) && !path.ends_with(CONFIGURATION)).min()
 }
 
 /// The directory with the reference CNI plugins.
@@ -81,18 +101,27 @@ pub(super) fn bin_directory(host: &Host) -> &'static str {
 /// Fills the directories before containerd turns to them.
 pub(super) fn prepare(host: &Host) -> Result<()> {
     if has_third_party_plugins(host) {
-        copy_reference_plugins()?;
+        add_reference_plugins(host)?;
     }
     let used = conf_directory(host);
-    let [link, other] =
+    let [file, other] =
         [used, if used == SHARED { PRIVATE } else { SHARED }].map(|one| host.path(one).join(CONFIGURATION));
     // containerd restarts before the proxy does, and the node would be NotReady in between.
-    if let Ok(target) = other.read_link() {
-        if host.cluster.config.has_pod_network() && link.symlink_metadata().is_err() {
-            AtomicFile::new(&link).create_directories(0o777).symlink(&target)?;
+    if other.symlink_metadata().is_ok() {
+        if host.cluster.config.has_pod_network() && file.symlink_metadata().is_err() {
+            let moved = AtomicFile::new(&file).create_directories(0o777);
+            match other.read_link() {
+                Ok(target) => moved.symlink(target)?,
+                Err(_) => moved.write(files::read(&other)?)?,
+            }
         }
         files::remove(&other)?;
     }
+    // The private directory's existence records the choice.
+    if used == PRIVATE {
+        return fs::create_dir_all(host.path(PRIVATE)).with_context(|| format!("cannot create {PRIVATE}"));
+    }
+    _ = fs::remove_dir(host.path(PRIVATE));
     Ok(())
 }
 
@@ -105,21 +134,33 @@ fn wants_shared(host: &Host) -> Option<bool> {
     }
 }
 
-/// A lab's nodes share the machine's /opt, so they leave it alone.
+/// Whether containerd looks for plugins in [`THIRD_PARTY_PLUGINS`].
 fn has_third_party_plugins(host: &Host) -> bool {
-    host.supervisor != Supervisor::Lab && wants_shared(host) == Some(true)
+    let is_default = || {
+        let directory = host.path(THIRD_PARTY_PLUGINS);
+        let existing = directory.ancestors().find(|one| one.exists());
+        let is_writable = existing.is_some_and(|one| access(one, AccessFlags::W_OK).is_ok());
+        host.cluster.defaults >= SEPARATE_DEFAULTS && conf_directory(host) == SHARED && is_writable
+    };
+    (host.supervisor != Supervisor::Lab || host.path(LAB_OVERLAY_WORK).exists())
+        && wants_shared(host).unwrap_or_else(is_default)
 }
 
-/// A third party expects the reference plugins beside its own.
-fn copy_reference_plugins() -> Result<()> {
-    fs::create_dir_all(THIRD_PARTY_PLUGINS)
-        .with_context(|| format!("cannot create {THIRD_PARTY_PLUGINS}"))?;
-    for plugin in PLUGIN_DIRECTORIES.into_iter().flat_map(fs::read_dir).flatten().flatten() {
-        let copy = Path::new(THIRD_PARTY_PLUGINS).join(plugin.file_name());
-        if !copy.exists() && plugin.path().is_file() {
-            let binary = fs::read(plugin.path())
-                .with_context(|| format!("cannot read {}", plugin.path().display()))?;
-            AtomicFile::new(&copy).mode(0o755).write(&binary)?;
+/// A third party expects the reference plugins beside its own. Links follow the package's updates. Another pod
+/// network gets copies: its installer may overwrite them from a pod, where a link would dangle.
+fn add_reference_plugins(host: &Host) -> Result<()> {
+    let directory = host.path(THIRD_PARTY_PLUGINS);
+    fs::create_dir_all(&directory).with_context(|| format!("cannot create {THIRD_PARTY_PLUGINS}"))?;
+    let packaged = PLUGIN_DIRECTORIES.into_iter().filter(|one| *one != THIRD_PARTY_PLUGINS);
+    for entry in packaged.flat_map(fs::read_dir).flatten().flatten().filter(|entry| entry.path().is_file()) {
+        let (plugin, path) = (entry.path(), directory.join(entry.file_name()));
+        if host.cluster.config.has_pod_network() {
+            if !path.exists() {
+                AtomicFile::new(&path).symlink(&plugin)?;
+            }
+        } else if !path.exists() || path.read_link().is_ok_and(|target| target == plugin) {
+            let binary = fs::read(&plugin).with_context(|| format!("cannot read {}", plugin.display()))?;
+            AtomicFile::new(&path).mode(0o755).write(&binary)?;
         }
     }
     Ok(())

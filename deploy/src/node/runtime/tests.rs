@@ -121,7 +121,7 @@ containerd:
             (images, "max_concurrent_downloads", json!(7)),
             (CRI, "stream_idle_timeout", json!("1h")),
             (runtime, "max_container_log_line_size", json!(99)),
-            (runtime, "cni/conf_dir", json!("/etc/windlass/cni")),
+            (runtime, "cni/conf_dir", json!("/etc/cni/net.d")),
             (runtime, "containerd/default_runtime_name", json!("nvidia")),
             (runtime, "containerd/runtimes/nvidia/options/SystemdCgroup", json!(true)),
             (runtime, "containerd/runtimes/kata/options/ConfigPath", json!("/etc/kata.toml")),
@@ -312,6 +312,26 @@ fn the_pod_networks_link_moves_with_the_cni_directory() {
     assert!(!shared.is_symlink() && private.read_link().unwrap() == Path::new("/run/target"));
     let proxy = services::component(&fixture.host, crate::config::Component::Proxy);
     assert!(proxy.arguments.contains(&"--cni-conf-dir=/etc/windlass/cni".to_owned()));
+}
+
+#[test]
+fn only_a_file_that_precedes_the_setup_keeps_a_host_from_the_usual_cni_directories() {
+    let (clean, mut used) = (Fixture::new((1, 6), "{}"), Fixture::new((1, 6), "{}"));
+    clean.write().unwrap();
+    for (fixture, expected) in [(&clean, cni::SHARED), (&used, cni::PRIVATE)] {
+        fixture.put("/etc/cni/net.d/00-multus.conf", "{}");
+        for _apply in 0..2 {
+            fixture.write().unwrap();
+            assert_eq!(fixture.setting(CRI, "cni/conf_dir"), expected);
+        }
+        assert_eq!(fixture.host.path("/opt/cni/bin/ptp").exists(), expected == cni::SHARED);
+    }
+    assert_eq!(clean.setting(CRI, "cni/bin_dir"), "/opt/cni/bin");
+
+    used.put("/etc/windlass/cni/10-windlass.conflist", r#"{"type": "chained"}"#);
+    used.host.cluster.config.containerd.shared_cni_directory = Some(true);
+    used.write().unwrap();
+    assert!(cni::has_plugin(&used.host, "chained") && !used.host.path(cni::PRIVATE).exists());
 }
 
 #[test]
