@@ -1,14 +1,20 @@
 //! The kubelet API: logs, exec, attach, port-forward, stats and metrics. Upstream: `pkg/kubelet/server`.
 
+mod accounting;
 mod auth;
 mod cadvisor;
+mod checkpoint;
 mod container_logs;
 mod exposition;
 mod idle;
+mod journal;
+mod log_query;
 mod network;
 mod node_logs;
+mod psi;
 mod resource_metrics;
 mod revocation;
+mod running_pods;
 mod stats;
 mod streaming;
 mod tls;
@@ -46,6 +52,8 @@ pub(crate) struct ServerState {
     drain: Drain,
     auth: Arc<auth::Auth>,
     usage: Arc<usage::CpuRates>,
+    /// The CPU rates of the Summary API's system containers.
+    system_usage: Arc<usage::CpuRates>,
 }
 
 /// Which pod and container a path names.
@@ -121,6 +129,7 @@ pub(crate) async fn serve(
             client_cas,
         }),
         usage: Arc::default(),
+        system_usage: Arc::default(),
     };
     drain.spawn("kubelet api", server.run(router(context, health), drain.clone()));
     Ok(())
@@ -129,6 +138,9 @@ pub(crate) async fn serve(
 fn router(context: ServerState, health: Health) -> Router {
     let own = Router::new()
         .route("/pods", get(list))
+        .route("/runningpods", get(running_pods::get))
+        .route("/runningpods/", get(running_pods::get))
+        .route("/checkpoint/{namespace}/{pod}/{container}", post(checkpoint::create))
         .route("/configz", get(configz))
         .route("/logs", get(node_logs::get))
         .route("/logs/", get(node_logs::get))

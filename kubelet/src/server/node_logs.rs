@@ -1,4 +1,4 @@
-//! `/logs/`: the files below the node's log directory.
+//! `/logs/`: the files below the node's log directory, and the logs of its services.
 
 use std::fmt::Write;
 use std::fs::{File, OpenOptions};
@@ -9,12 +9,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use axum::body::Body;
-use axum::extract::{self, State};
+use axum::extract::{self, Query, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use futures_util::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
+use super::journal::{self, LogStream};
+use super::log_query::{self, LogQuery};
 use super::{HttpError, ServerState};
 
 const ROOT: &str = "/var/log";
@@ -32,33 +35,83 @@ enum Found {
 pub(super) async fn get(
     State(state): State<ServerState>,
     path: Option<extract::Path<String>>,
+    Query(parameters): Query<Vec<(String, String)>>,
     uri: Uri,
 ) -> Result<Response, HttpError> {
-    if !state.pods.shared().settings.enable_system_log_handler {
+    let settings = &state.pods.shared().settings;
+    if !settings.enable_system_log_handler {
         return Err(HttpError(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.".to_owned()));
     }
-    if uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("query="))) {
-        let message = format!("log queries are not supported; name a file below {ROOT}");
-        return Err(HttpError(StatusCode::BAD_REQUEST, message));
-    }
-    let path = path.map(|path| path.0).unwrap_or_default();
-    let found = tokio::task::spawn_blocking(move || open(Path::new(ROOT), &path)).await;
-    match found.unwrap_or_else(|error| Err(error.into())).map_err(rejection)? {
+    let query = if settings.enable_system_log_query { log_query::parse(&parameters)? } else { None };
+    let path = match query {
+        Some(LogQuery::Services { names, filters }) => {
+            return services(&names, &filters).await.map_err(rejection);
+        }
+        Some(LogQuery::File(path)) => path,
+        None if parameters.iter().any(|(key, _)| key == "query") => {
+            let message =
+                format!("log queries need the kubelet's enableSystemLogQuery; name a file below {ROOT}");
+            return Err(HttpError(StatusCode::BAD_REQUEST, message));
+        }
+        None => path.map(|path| path.0).unwrap_or_default(),
+    };
+    match find(path).await.map_err(rejection)? {
         Found::Listing(page) if uri.path().ends_with('/') => Ok(Html(page).into_response()),
         // Relative, so that it also holds behind the API server's proxy.
         Found::Listing(_) => {
             let name = uri.path().rsplit('/').next().unwrap_or_default();
             Ok(Redirect::permanent(&format!("./{name}/")).into_response())
         }
-        Found::File(file, length) => {
-            let headers = [
-                (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
-                (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            ];
-            let body = Body::from_stream(ReaderStream::new(tokio::fs::File::from_std(file).take(length)));
-            Ok((headers, body).into_response())
+        Found::File(file, length) => Ok(respond(vec![contents(file, length)])),
+    }
+}
+
+/// The services' entries in the journal, then the files of those that have none.
+async fn services(names: &[String], filters: &[String]) -> io::Result<Response> {
+    let (mut units, mut logs) = (Vec::new(), Vec::new());
+    for (name, unit) in names.iter().zip(journal::units(names).await) {
+        match unit {
+            Some(unit) => units.push(unit),
+            None if filters.is_empty() => logs.push(service_file(name).await?),
+            None => logs.push(notice(format!(
+                "options present and query resolved to log files for [{name}]\ntry without specifying options"
+            ))),
         }
     }
+    if !units.is_empty() {
+        logs.insert(0, journal::read(&units, filters)?);
+    }
+    Ok(respond(logs))
+}
+
+async fn service_file(name: &str) -> io::Result<LogStream> {
+    // The last path is that of a lab's node.
+    for path in
+        [name.to_owned(), format!("{name}.log"), format!("{name}/{name}.log"), format!("windlass/{name}.log")]
+    {
+        if let Some(Found::File(file, length)) = crate::host::files::optional(find(path).await)? {
+            return Ok(contents(file, length));
+        }
+    }
+    Ok(notice(format!("log not found for {name}")))
+}
+
+async fn find(path: String) -> io::Result<Found> {
+    tokio::task::spawn_blocking(move || open(Path::new(ROOT), &path)).await?
+}
+
+fn contents(file: File, length: u64) -> LogStream {
+    ReaderStream::new(tokio::fs::File::from_std(file).take(length)).boxed()
+}
+
+fn notice(text: String) -> LogStream {
+    stream::iter([Ok(format!("\n{text}\n").into())]).boxed()
+}
+
+fn respond(logs: Vec<LogStream>) -> Response {
+    let headers =
+        [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    (headers, Body::from_stream(stream::iter(logs).flatten())).into_response()
 }
 
 /// Maps an error to a response. Missing and out-of-bounds paths get the same 404, which reveals nothing.

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, HashMap};
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use client::Object;
 use jiff::Timestamp;
 use prometheus::TextEncoder;
 use prometheus::core::Collector;
 
 use super::ServerState;
+use super::accounting::{Swap, container_cgroup};
 use super::exposition::{Exposition, Family, labels};
 use crate::cri::message::Container;
 use crate::metrics;
@@ -27,6 +29,10 @@ const NODE: [Family; 2] = [
     ("node_cpu_usage_seconds_total", "CPU time of the node in core-seconds"),
     ("node_memory_working_set_bytes", "Working set of the node in bytes"),
 ];
+const NODE_SWAP: Family = ("node_swap_usage_bytes", "Swap usage of the node in bytes");
+const POD_SWAP: Family = ("pod_swap_usage_bytes", "Swap usage of the pod in bytes");
+const CONTAINER_SWAP: Family = ("container_swap_usage_bytes", "Swap usage of the container in bytes");
+const CONTAINER_SWAP_LIMIT: Family = ("container_swap_limit_bytes", "Swap limit of the container in bytes");
 const STARTED: Family = ("container_start_time_seconds", "Start of the container in seconds since the epoch");
 const ERROR: Family =
     ("resource_scrape_error", "1 if there was an error while getting container metrics, 0 otherwise");
@@ -40,6 +46,7 @@ pub(super) async fn get(State(state): State<ServerState>) -> Exposition {
     add(&mut out, NODE, "", (usage::node_cpu(), usage::node_memory().0, Timestamp::now()));
     let (used, running) = found.unwrap_or_default();
     add_containers(&mut out, &used, &running);
+    add_swap(&mut out, &state, &used);
     out
 }
 
@@ -83,6 +90,28 @@ fn add_containers(out: &mut Exposition, used: &[ContainerUsage], running: &[Cont
     }
     for (labels, amounts) in pods {
         add(out, POD, &labels, amounts);
+    }
+}
+
+fn add_swap(out: &mut Exposition, state: &ServerState, used: &[ContainerUsage]) {
+    let now = Timestamp::now().as_millisecond();
+    let mut add = |family, labels: &str, bytes: Option<u64>| {
+        if let Some(bytes) = bytes {
+            out.add(family, labels.to_owned(), format_args!("{bytes} {now}"));
+        }
+    };
+    add(NODE_SWAP, "", Swap::of_node().map(|swap| swap.usage));
+    for pod in state.pods.list() {
+        let Some(group) = state.pods.shared().cgroups.stats(Some(&*pod)) else { continue };
+        let of_pod = labels(&[("namespace", pod.namespace()), ("pod", pod.name())]);
+        add(POD_SWAP, &of_pod, Swap::of_cgroup(&group).map(|swap| swap.usage));
+        let children = group.children();
+        for one in used.iter().filter(|one| one.uid == pod.uid()) {
+            let Some(swap) = container_cgroup(&children, &one.id).and_then(Swap::of_cgroup) else { continue };
+            let own = format!("{},{of_pod}", labels(&[("container", &one.container)]));
+            add(CONTAINER_SWAP, &own, Some(swap.usage));
+            add(CONTAINER_SWAP_LIMIT, &own, swap.limit);
+        }
     }
 }
 

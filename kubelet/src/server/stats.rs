@@ -10,8 +10,10 @@ use client::Object;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use tokio::net::UnixStream;
 
-use super::{HttpError, ServerState, network};
+use super::{HttpError, ServerState, accounting, network};
+use crate::node::cgroups::{CgroupManager, Group};
 use crate::node::machine;
 use crate::node::usage::{self, ContainerUsage, DiskUsage, node_memory};
 use crate::pods::disk_usage::PodStorage;
@@ -45,7 +47,9 @@ pub(crate) async fn summary(
     let images = usage::image_filesystem(&*shared.runtime).await.ok().flatten();
     let image_disk = images.as_ref().map(|(directory, _)| filesystem(directory)).unwrap_or_default();
     let (known, image_disk, node_disk) = (&known, &image_disk, &filesystem(&shared.settings.root_dir));
-    let used = state.usage.containers(&*shared.runtime).await?;
+    let (used, running) =
+        tokio::try_join!(state.usage.containers(&*shared.runtime), usage::running(&*shared.runtime))?;
+    let created = &BTreeMap::from_iter(running.into_iter().map(|one| (one.id, one.created_at)));
     let pods = by_pod(used).into_iter().map(|((namespace, name, uid), used)| async move {
         let pod = known.get(&uid);
         let sum = |field: fn(&ContainerUsage) -> u64| used.iter().map(field).sum::<u64>();
@@ -53,11 +57,14 @@ pub(crate) async fn summary(
         let mut stats = json!({
             "podRef": {"name": name, "namespace": namespace, "uid": uid},
             "startTime": pod.and_then(|pod| pod.status.as_ref()?.start_time.clone()),
-            "containers": used.iter().map(|one| container(one, image_disk)).collect::<Vec<_>>(),
+            "containers": used.iter().map(|one| container(one, created.get(&one.id), image_disk)).collect::<Vec<_>>(),
             "cpu": cpu(time, sum(|one| one.cpu), sum(|one| one.cpu_rate)),
             "memory": memory(time, sum(|one| one.memory), sum(|one| one.memory_usage), sum(|one| one.rss)),
             "ephemeral-storage": {"time": seconds(time), "usedBytes": sum(|one| one.layer.bytes)},
         });
+        if let Some(group) = pod.and_then(|pod| shared.cgroups.stats(Some(&**pod))) {
+            complete_pod(&mut stats, &group, &used);
+        }
         if let Some(pod) = pod.filter(|_| has_storage) {
             let storage = shared
                 .events
@@ -71,6 +78,8 @@ pub(crate) async fn summary(
     });
     let pods = join_all(pods).await;
     let mut node = node(&state, node_disk);
+    accounting::complete_node(&mut node);
+    node["systemContainers"] = system_containers(&state).await;
     if has_storage {
         add_network(&mut node, &network::node_interfaces());
     }
@@ -79,6 +88,52 @@ pub(crate) async fn summary(
             json!({"imageFs": fs_stats(image_disk, used), "containerFs": fs_stats(image_disk, used)});
     }
     Ok(Json(json!({"node": node, "pods": pods})).into_response())
+}
+
+fn complete_pod(stats: &mut Value, group: &Group<'_>, containers: &[ContainerUsage]) {
+    accounting::complete_cgroup(stats, group);
+    let children = group.children();
+    for (index, container) in containers.iter().enumerate() {
+        if let Some(own) = accounting::container_cgroup(&children, &container.id) {
+            accounting::complete_cgroup(&mut stats["containers"][index], own);
+        }
+    }
+}
+
+/// The stats of the cgroups of the kubelet, the runtime and all pods.
+async fn system_containers(state: &ServerState) -> Value {
+    let shared = state.pods.shared();
+    let socket = UnixStream::connect(shared.settings.runtime_socket()).await;
+    // With socket activation the peer is systemd.
+    let runtime = socket.ok().and_then(|socket| socket.peer_cred().ok()?.pid()).filter(|pid| *pid > 1);
+    let process = |pid: &str| (cgroup_of(&shared.cgroups, pid), accounting::process_start_time(pid));
+    let groups = [
+        ("kubelet", process("self")),
+        ("runtime", runtime.map(|pid| process(&pid.to_string())).unwrap_or_default()),
+        // The kernel records no creation time of a cgroup.
+        ("pods", (shared.cgroups.stats(None), accounting::boot_time())),
+    ];
+    let measured = groups.into_iter().filter_map(|(name, (group, start_time))| {
+        let (group, now) = (group?, Timestamp::now());
+        let (directory, total) =
+            (group.directory("memory")?, accounting::cpu_nanoseconds(&group).unwrap_or(0));
+        let rss = accounting::memory_stat(&group, "total_rss", "anon")?;
+        let mut stats = json!({
+            "name": name,
+            "startTime": start_time.map(seconds),
+            "cpu": cpu(now, total, state.system_usage.sample(name, total)),
+            "memory": memory(now, usage::working_set_in(&directory)?, accounting::memory_usage(&group)?, rss),
+        });
+        accounting::complete_cgroup(&mut stats, &group);
+        Some(stats)
+    });
+    measured.collect()
+}
+
+fn cgroup_of<'a>(cgroups: &'a CgroupManager, pid: &str) -> Option<Group<'a>> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let path = |hierarchy| text.lines().find_map(|line| line.split_once(':')?.1.strip_prefix(hierarchy));
+    cgroups.stats_at(path("memory:").or_else(|| path(":"))?.to_owned())
 }
 
 fn add_network(stats: &mut Value, interfaces: &[network::Interface]) {
@@ -117,9 +172,10 @@ fn memory(time: Timestamp, working_set: u64, usage: u64, rss: u64) -> Value {
     json!({"time": seconds(time), "usageBytes": usage, "workingSetBytes": working_set, "rssBytes": rss})
 }
 
-fn container(used: &ContainerUsage, image_disk: &Value) -> Value {
+fn container(used: &ContainerUsage, created_at: Option<&i64>, image_disk: &Value) -> Value {
     json!({
         "name": used.container,
+        "startTime": created_at.and_then(|nanos| Timestamp::from_nanosecond((*nanos).into()).ok()).map(seconds),
         "cpu": cpu(used.time, used.cpu, used.cpu_rate),
         "memory": memory(used.time, used.memory, used.memory_usage, used.rss),
         "rootfs": fs_stats(image_disk, used.layer),
@@ -133,6 +189,7 @@ fn node(state: &ServerState, disk: &Value) -> Value {
     let (used, available) = node_memory();
     json!({
         "nodeName": shared.node.name,
+        "startTime": accounting::boot_time().map(seconds),
         "cpu": cpu(now, total, rate),
         "memory": {"time": seconds(now), "availableBytes": available, "usageBytes": used, "workingSetBytes": used},
         "fs": disk,

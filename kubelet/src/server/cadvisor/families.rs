@@ -2,8 +2,10 @@
 
 use crate::node::cgroups::Group;
 use crate::node::usage::working_set_in;
+use crate::server::accounting::{Swap, cpu_nanoseconds, memory_limit, memory_stat, memory_usage};
 use crate::server::exposition::{Exposition, Family, labels};
 use crate::server::network::Interface;
+use crate::server::psi::{self, Pressure};
 
 pub(super) const CPU: Family = ("container_cpu_usage_seconds_total", "Cumulative CPU time in seconds.");
 pub(super) const WORKING_SET: Family =
@@ -13,8 +15,6 @@ pub(super) const WORKING_SET: Family =
 const TICKS: f64 = 1e2;
 const MICROS: f64 = 1e6;
 const NANOS: f64 = 1e9;
-/// Cgroup v1 writes a memory limit above this where there is none.
-const NO_LIMIT: u64 = 1 << 62;
 
 type Row = (&'static str, &'static str, fn(&Group<'_>) -> Option<f64>);
 
@@ -41,11 +41,10 @@ const CGROUP_FAMILIES: [Row; 19] = [
         count(group.number("cpu.cfs_period_us").or_else(|| group.word("cpu.max", 1)))
     }),
     ("container_spec_memory_limit_bytes", "The memory limit; 0 for none.", |group| {
-        let limit = group.number("memory.limit_in_bytes").or_else(|| group.number("memory.max"));
-        count(limit.filter(|limit| *limit < NO_LIMIT).or(usage(group).map(|_| 0)))
+        count(memory_limit(group).or(memory_usage(group).map(|_| 0)))
     }),
     (WORKING_SET.0, WORKING_SET.1, |group| count(working_set_in(&group.directory("memory")?))),
-    ("container_memory_usage_bytes", "Memory in use, with all page cache.", |group| count(usage(group))),
+    ("container_memory_usage_bytes", "Memory in use, with all page cache.", |group| count(memory_usage(group))),
     ("container_memory_max_usage_bytes", "Peak memory usage in bytes.", |group| {
         count(group.number("memory.max_usage_in_bytes").or_else(|| group.number("memory.peak")))
     }),
@@ -53,7 +52,7 @@ const CGROUP_FAMILIES: [Row; 19] = [
     ("container_memory_cache", "Page cache in bytes.", |group| memory(group, "total_cache", "file")),
     ("container_memory_mapped_file", "Mapped files in bytes.", |group| memory(group, "total_mapped_file", "file_mapped")),
     ("container_memory_swap", "Swap in use in bytes.", |group| {
-        count(group.field("memory.stat", "total_swap").or_else(|| group.number("memory.swap.current")))
+        count(Swap::of_cgroup(group).map(|swap| swap.usage))
     }),
     ("container_memory_failcnt", "Times that memory reached its limit.", |group| {
         count(group.number("memory.failcnt").or_else(|| group.field("memory.events", "max")))
@@ -87,10 +86,26 @@ const INTERFACE_FAMILIES: [Family; 8] = [
     ("container_network_transmit_packets_dropped_total", "Packets dropped before they were transmitted."),
 ];
 
+/// `some` and `full` of each of [`psi::RESOURCES`].
+const PRESSURE_FAMILIES: [[Family; 2]; 3] = [
+    [
+        ("container_pressure_cpu_waiting_seconds_total", "Time in which some tasks waited for a CPU."),
+        ("container_pressure_cpu_stalled_seconds_total", "Time in which all tasks waited for a CPU."),
+    ],
+    [
+        ("container_pressure_memory_waiting_seconds_total", "Time in which some tasks waited for memory."),
+        ("container_pressure_memory_stalled_seconds_total", "Time in which all tasks waited for memory."),
+    ],
+    [
+        ("container_pressure_io_waiting_seconds_total", "Time in which some tasks waited for I/O."),
+        ("container_pressure_io_stalled_seconds_total", "Time in which all tasks waited for I/O."),
+    ],
+];
+
 /// Adds the samples of a cgroup under the labels `own`. What the kernel does not account is left out.
 pub(super) fn add_cgroup(out: &mut Exposition, own: &str, group: &Group<'_>) {
-    let of_v1 = seconds(group.number("cpuacct.usage"), NANOS);
-    if let Some(cpu) = of_v1.or_else(|| seconds(group.field("cpu.stat", "usage_usec"), MICROS)) {
+    add_pressure(out, own, psi::of_cgroup(group));
+    if let Some(cpu) = seconds(cpu_nanoseconds(group), NANOS) {
         add_cpu(out, own, cpu);
     }
     for (name, help, read) in CGROUP_FAMILIES {
@@ -110,6 +125,14 @@ pub(super) fn add_cgroup(out: &mut Exposition, own: &str, group: &Group<'_>) {
 
 pub(super) fn add_cpu(out: &mut Exposition, own: &str, seconds: f64) {
     out.add(CPU, format!("{own},cpu=\"total\""), seconds);
+}
+
+pub(super) fn add_pressure(out: &mut Exposition, own: &str, pressure: Pressure) {
+    for ([waiting, stalled], stats) in PRESSURE_FAMILIES.into_iter().zip(pressure) {
+        let Some(stats) = stats else { continue };
+        out.add(waiting, own.to_owned(), stats.some.total as f64 / MICROS);
+        out.add(stalled, own.to_owned(), stats.full.total as f64 / MICROS);
+    }
 }
 
 pub(super) fn add_interfaces(out: &mut Exposition, own: &str, interfaces: &[Interface]) {
@@ -132,10 +155,6 @@ fn quota(group: &Group<'_>) -> Option<f64> {
     count(group.number("cpu.cfs_quota_us").or_else(|| group.number("cpu.max")))
 }
 
-fn usage(group: &Group<'_>) -> Option<u64> {
-    group.number("memory.usage_in_bytes").or_else(|| group.number("memory.current"))
-}
-
 fn memory(group: &Group<'_>, of_v1: &str, of_v2: &str) -> Option<f64> {
-    count(group.field("memory.stat", of_v1).or_else(|| group.field("memory.stat", of_v2)))
+    count(memory_stat(group, of_v1, of_v2))
 }

@@ -11,13 +11,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::exposition::{Exposition, Family, labels};
-use super::{HttpError, ServerState, network};
+use super::{HttpError, ServerState, accounting, network, psi};
 use crate::cri::labels::{CONTAINER_NAME, POD_UID};
 use crate::cri::message::Container;
 use crate::node::cgroups::CgroupManager;
 use crate::node::{machine, usage};
 use crate::spec;
-use families::{WORKING_SET, add_cgroup, add_cpu, add_interfaces};
+use families::{WORKING_SET, add_cgroup, add_cpu, add_interfaces, add_pressure};
 
 const LAST_SEEN: Family = ("container_last_seen", "When the cgroup was read, in seconds since the epoch.");
 const STARTED: Family = ("container_start_time_seconds", "When the container was created, since the epoch.");
@@ -54,6 +54,7 @@ fn add_node(out: &mut Exposition, cgroups: &CgroupManager) {
     let root = identity("/", None, [""; 3]);
     add_cpu(out, &root, usage::node_cpu() as f64 / 1e9);
     out.add(WORKING_SET, root.clone(), usage::node_memory().0);
+    add_pressure(out, &root, psi::of_node());
     add_interfaces(out, &root, &network::node_interfaces());
     out.add(("machine_cpu_cores", "Number of logical CPUs of the node."), String::new(), machine::cpus());
     out.add(
@@ -78,7 +79,7 @@ fn add_pods(out: &mut Exposition, cgroups: &CgroupManager, pods: &[Arc<Pod>], ru
         for container in
             running.iter().filter(|one| one.labels.get(POD_UID).is_some_and(|uid| uid == pod.uid()))
         {
-            let child = children.iter().find(|child| child.path[group.path.len()..].contains(&container.id));
+            let child = accounting::container_cgroup(&children, &container.id);
             let (Some(child), Some(name)) = (child, container.labels.get(CONTAINER_NAME)) else { continue };
             let image = spec::find_container(spec::of(pod), name).and_then(|(_, found)| found.image.clone());
             let image = image.as_deref().unwrap_or(&container.image_ref);
