@@ -1,6 +1,8 @@
 //! The commands people type every day, with unmodified kubectl and with wlctl.
 
+mod add_ons;
 mod console;
+mod kubelet_api;
 mod why;
 
 use std::io::Write;
