@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use deploy::machine::ETC;
+use deploy::node::runtime::cni::LAB_OVERLAY_WORK;
 use nix::mount::{MsFlags, mount};
 
 use super::cgroups::{self, Cgroup};
@@ -73,6 +74,13 @@ pub(crate) fn mount_root(layout: &RootLayout, group: &Cgroup) -> Result<()> {
             )
         },
     )?;
+    // CNI add-ons install binaries there. A machine with a read-only /opt has no mount point.
+    if fs::create_dir_all("/opt/cni").is_ok() {
+        let [upper, work] = ["/opt/cni", LAB_OVERLAY_WORK].map(|path| layout.root.join(&path[1..]));
+        [&upper, &work].into_iter().try_for_each(fs::create_dir_all)?;
+        let layers = format!("lowerdir=/opt/cni,upperdir={},workdir={}", upper.display(), work.display());
+        fresh("overlay", "/opt/cni", &layers)?;
+    }
     if let Some(source) = own_state {
         source?.bind(Path::new(ETC))?;
     }

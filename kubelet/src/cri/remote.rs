@@ -118,6 +118,8 @@ runtime! {
     runtime.port_forward(PortForwardRequest) -> PortForwardResponse within |_| READ_TIMEOUT;
     /// Resource usage of the matching containers.
     runtime.list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse within |_| READ_TIMEOUT, split by per_pod;
+    /// Writes an archive of a running container's state.
+    runtime.checkpoint_container(CheckpointContainerRequest) -> CheckpointContainerResponse within |request| seconds(request.timeout) + READ_TIMEOUT;
     /// All images.
     images.list_images(ListImagesRequest) -> ListImagesResponse within |_| READ_TIMEOUT;
     /// One image, or none if it is not present.

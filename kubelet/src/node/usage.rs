@@ -82,6 +82,11 @@ impl CpuRates {
         Ok(all)
     }
 
+    /// The recent usage in nanocores of what has used `total` nanoseconds by now.
+    pub(crate) fn sample(&self, name: &str, total: u64) -> u64 {
+        rate(&mut self.last.lock(), name, total, Timestamp::now())
+    }
+
     /// The node's cumulative CPU time in nanoseconds, and its recent usage in nanocores.
     pub(crate) fn node_cpu(&self) -> (u64, u64) {
         let now = Timestamp::now();

@@ -45,6 +45,9 @@ impl Settings {
                     .to_owned(),
             ));
         }
+        if settings.enable_system_log_query && !settings.enable_system_log_handler {
+            return Err(invalid("enableSystemLogHandler is required for enableSystemLogQuery".to_owned()));
+        }
         // kubeadm's unit does not set the flag, and its API server does not speak gRPC.
         if settings.bootstrap_kubeconfig.is_some() && !is_given(&given, "api-protocol") {
             settings.api.api_protocol = ProtocolArg::Rest;

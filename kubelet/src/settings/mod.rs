@@ -159,6 +159,9 @@ pub(crate) struct Settings {
     /// Serve the files of /var/log at /logs/ of the kubelet API.
     #[arg(long, action = ArgAction::Set, default_value_t = true, boolean())]
     pub(crate) enable_system_log_handler: bool,
+    /// Serve the logs of the node's services at /logs/?query=SERVICE of the kubelet API.
+    #[arg(long, action = ArgAction::Set, default_value_t = false, boolean())]
+    pub(crate) enable_system_log_query: bool,
     #[command(flatten)]
     pub(crate) tls: process::tls::TlsArgs,
     #[command(flatten)]

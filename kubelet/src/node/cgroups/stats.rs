@@ -24,7 +24,11 @@ pub(crate) type DiskIo = BTreeMap<String, [u64; 4]>;
 impl CgroupManager {
     /// The group of a pod, or of all pods; `None` if it does not exist.
     pub(crate) fn stats(&self, pod: Option<&Pod>) -> Option<Group<'_>> {
-        let path = self.path(&pod.map_or_else(|| self.base.clone(), |pod| self.group(pod)));
+        self.stats_at(self.path(&pod.map_or_else(|| self.base.clone(), |pod| self.group(pod))))
+    }
+
+    /// The group at a path within the hierarchies; `None` if it does not exist.
+    pub(crate) fn stats_at(&self, path: String) -> Option<Group<'_>> {
         let group = Group { cgroups: self, path, files: RefCell::default() };
         group.directory("memory")?.exists().then_some(group)
     }

@@ -167,8 +167,13 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // The kubelet leaves it to the next one.
-        let _ = nix::mount::umount(&self.directory.path().join("memory"));
+        // The kubelet leaves its mounts to the next one.
+        let table = std::fs::read(crate::host::mounts::MOUNT_INFO).unwrap();
+        for mount in
+            crate::host::mounts::parse(&table).filter(|one| one.point.starts_with(self.directory.path()))
+        {
+            let _ = nix::mount::umount(&mount.point);
+        }
     }
 }
 

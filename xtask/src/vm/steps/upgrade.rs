@@ -18,7 +18,7 @@ pub(in crate::vm) fn run(guests: &[Guest]) -> Result<()> {
             println!("{}", guest.run(&format!("wladm upgrade {WAIT}"))?);
             guest.expect_none(
                 "services that do not run the package's binary",
-                "for pid in $(pgrep '^(windlass-|wladm)'); do
+                "for pid in $(pgrep '^(windlass-|wladm|kubelet)'); do
                      binary=$(readlink /proc/$pid/exe)
                      cmp -s $binary /usr/bin/${binary##*/} || echo $binary
                  done",
