@@ -67,7 +67,10 @@ async fn run() -> anyhow::Result<()> {
     settings.serving.profiling.warn();
     let (drain, serving) = (Drain::new(), Drain::new());
     let (flags, ip) = (&settings.serving, transport::serving::address(&settings));
-    let (router, controllers) = server::build(&settings, SocketAddr::new(ip, flags.secure_port), &serving)?;
+    let address = SocketAddr::new(ip, flags.secure_port);
+    let _tracing =
+        settings.tracing_config_file.as_ref().map(|path| filters::traces::init(path, address)).transpose()?;
+    let (router, controllers) = server::build(&settings, address, &serving)?;
     let bind = SocketAddr::new(flags.bind_address, flags.secure_port);
     let tls = transport::serving::server(&settings, ip)?;
     let server =

@@ -27,10 +27,6 @@ pub(crate) fn build(
     address: SocketAddr,
     drain: &Drain,
 ) -> anyhow::Result<(Router, Controllers)> {
-    if let Some(path) = &settings.tracing_config_file {
-        let config = filters::traces::read_config(path).context("invalid --tracing-config-file")?;
-        telemetry::init(config, "apiserver", ("service.instance.id", address.to_string()), drain)?;
-    }
     let (health, store) = (Health::new(), store(settings)?);
     store.encryption.start(&health, drain);
     let caches = Caches::start(store.clone(), drain);

@@ -16,7 +16,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-input", &[]),
     ("windlass-api", &["windlass-unwind"]),
     ("windlass-process", &["windlass-unwind"]),
-    ("windlass-telemetry", &["windlass-process"]),
+    ("windlass-telemetry", &[]),
     ("windlass-deps", &[]),
     ("windlass-client", &["windlass-api", "windlass-proto", "windlass-process"]),
     ("windlass-store", &["windlass-proto", "windlass-process"]),

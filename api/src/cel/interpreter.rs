@@ -22,7 +22,7 @@ pub trait Variables<'a> {
         Decision::default()
     }
 
-    /// Decides a check of the objects that the selectors match. By default it takes access to all objects.
+    /// Decides a check of the objects that the selectors match. By default it requires access to all objects.
     fn authorize_selected(&self, check: &Check, _selectors: &Selectors) -> Decision {
         self.authorize(check)
     }

@@ -1,11 +1,12 @@
 //! `--tracing-config-file`, and the OpenTelemetry span of a request. Upstream: `filters.WithTracing`.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::Path;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use serde::Deserialize;
-use telemetry::{Config, MAX_SAMPLING_RATE};
+use telemetry::{Config, MAX_SAMPLING_RATE, Provider};
 
 use super::{Context, Head};
 use crate::request::{Access, User};
@@ -23,8 +24,13 @@ struct TracingConfiguration {
     sampling_rate_per_million: Option<i64>,
 }
 
-/// Reads a TracingConfiguration.
-pub(crate) fn read_config(path: &Path) -> anyhow::Result<Config> {
+/// Starts tracing with a TracingConfiguration file. The advertise address identifies this server.
+pub(crate) fn init(path: &Path, address: SocketAddr) -> anyhow::Result<Provider> {
+    let config = read_config(path).context("invalid --tracing-config-file")?;
+    Ok(telemetry::init(config, "apiserver", ("service.instance.id", address.to_string()))?)
+}
+
+fn read_config(path: &Path) -> anyhow::Result<Config> {
     let file: TracingConfiguration = typed(read_document(path)?, "TracingConfiguration", &VERSIONS)?;
     let rate = file.sampling_rate_per_million.unwrap_or_default().try_into().unwrap_or(u32::MAX);
     ensure!(rate <= MAX_SAMPLING_RATE, "samplingRatePerMillion must be from 0 to {MAX_SAMPLING_RATE}");

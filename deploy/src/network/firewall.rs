@@ -84,7 +84,7 @@ impl Firewall {
             ),
             (Self::Ufw, Hook::Input) => format!("run `ufw prepend allow from {range}`"),
             (Self::Ufw, Hook::Forward) => {
-                format!("run `ufw route allow from {range} && ufw route allow to {range}`")
+                format!("run `ufw route prepend allow from {range} && ufw route prepend allow to {range}`")
             }
             (Self::Iptables(binary), Hook::Input) => {
                 format!("run `{binary} -I INPUT -s {range} -j ACCEPT`, {PERSIST}")

@@ -10,7 +10,6 @@ use opentelemetry_otlp::WithTonicConfig;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
-use process::Drain;
 use tracing::{info, warn};
 
 use crate::config::{Config, MAX_SAMPLING_RATE};
@@ -26,13 +25,12 @@ pub(crate) static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 #[error("cannot create the OTLP exporter")]
 pub struct InitError(#[from] opentelemetry_otlp::ExporterBuildError);
 
-/// Turns tracing on until the drain. `instance` is the resource attribute that tells replicas of `service` apart.
+/// Turns tracing on. `instance` is the resource attribute that tells replicas of `service` apart.
 pub fn init(
     config: Config,
     service: &'static str,
     instance: (&'static str, String),
-    drain: &Drain,
-) -> Result<(), InitError> {
+) -> Result<Provider, InitError> {
     let mut exporter = opentelemetry_otlp::SpanExporter::builder().with_tonic();
     if let Some(collector) = config.endpoint {
         let endpoint = collector.0.connect_timeout(EXPORT_TIMEOUT).timeout(EXPORT_TIMEOUT);
@@ -46,15 +44,20 @@ pub fn init(
         .with_resource(resource.with_attribute(KeyValue::new(instance.0, instance.1)).build())
         .build();
     TRACER.get_or_init(|| provider.tracer("windlass"));
-    let draining = drain.clone();
-    drain.spawn("tracing", async move {
-        draining.draining().await;
-        let flush = tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT));
-        if let Ok(Err(error)) = flush.await {
+    Ok(Provider(provider))
+}
+
+/// Keeps tracing on. Dropping it blocks briefly to export the last spans, so `main` holds it until after the drain.
+#[derive(Debug)]
+#[must_use]
+pub struct Provider(SdkTracerProvider);
+
+impl Drop for Provider {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.shutdown_with_timeout(FLUSH_TIMEOUT) {
             warn!(%error, "cannot export the last spans");
         }
-    });
-    Ok(())
+    }
 }
 
 /// Logs when exports begin to fail, and when they recover.

@@ -8,5 +8,5 @@ mod propagation;
 mod span;
 
 pub use config::{Collector, Config, MAX_SAMPLING_RATE};
-pub use export::{InitError, init};
+pub use export::{InitError, Provider, init};
 pub use span::Span;

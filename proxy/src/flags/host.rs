@@ -19,7 +19,7 @@ pub struct HostArgs {
     /// File with the node's private key, as `wg genkey` prints it; required with --pod-network=wireguard.
     #[arg(long, value_name = "FILE")]
     pub wireguard_key_file: Option<PathBuf>,
-    /// The feature gates.
+    /// The gates of `--feature-gates` and of the configuration file.
     #[command(flatten)]
     pub features: process::features::FeatureArgs,
     /// Load the rules and create a tunnel device in a temporary network namespace, print what fails, and exit.

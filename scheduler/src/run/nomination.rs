@@ -1,5 +1,6 @@
 //! Writes of `status.nominatedNodeName` alone (KEP-5278). The field is a hint, so a failed write stops nothing.
 
+use process::features::Feature;
 use serde_json::json;
 use tracing::warn;
 
@@ -12,7 +13,7 @@ impl Scheduler {
     /// Tells autoscalers and the next leader where a pod will go once its volumes, devices or group are ready.
     /// Upstream: `NominatedNodeNameForExpectation`.
     pub(super) async fn publish_nomination(&self, pod: &PodInfo, node: &str) {
-        if pod.nominated() != Some(node) {
+        if Feature::NominatedNodeNameForExpectation.is_enabled() && pod.nominated() != Some(node) {
             let _permit = self.calls.acquire().await;
             self.patch_nomination(pod, Some(node)).await;
         }
