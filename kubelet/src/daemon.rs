@@ -91,8 +91,9 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
         woken.wake_all();
     };
     let interval = settings.node_status_update_frequency;
-    drain
-        .spawn_until_drain("runtime health", watch_runtime(runtime.clone(), node.clone(), interval, changed));
+    let cni_config = settings.pod_network_config.clone();
+    let runtime_health = watch_runtime(runtime.clone(), node.clone(), interval, cni_config, changed);
+    drain.spawn_until_drain("runtime health", runtime_health);
     drain.spawn_until_drain("lease", run_lease_controller(client.clone(), node.name.clone()));
     if !settings.shutdown_grace_period.is_zero() {
         drain.spawn_until_drain("shutdown", shutdown::ShutdownManager { pods: pods.clone() }.run());

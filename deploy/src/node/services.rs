@@ -276,15 +276,20 @@ fn kubelet(host: &Host) -> Flags {
     if host.machine.control_plane && config.taint_control_planes {
         flags.push(("register-with-taints", CONTROL_PLANE_TAINT.to_owned()));
     }
+    let mut newer = Flags::new();
     if Containerd::of(host).is_some() {
-        let pinned = ("pinned-images-file", runtime::images::PINNED.to_owned());
-        flags.extend(if_supported(host, Component::Kubelet, vec![pinned]));
+        newer.push(("pinned-images-file", runtime::images::PINNED.to_owned()));
     }
     // Hosts of an upgraded cluster would start to reboot on a kernel oops.
     if host.cluster.defaults >= 2 {
-        let tunables = ("set-kernel-tunables", "true".to_owned());
-        flags.extend(if_supported(host, Component::Kubelet, vec![tunables]));
+        newer.push(("set-kernel-tunables", "true".to_owned()));
     }
+    if config.has(BuiltIn::PodNetwork) {
+        let directory =
+            config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or(runtime::cni::conf_directory(host));
+        newer.push(("pod-network-config", format!("{directory}/10-windlass.conflist")));
+    }
+    flags.extend(if_supported(host, Component::Kubelet, newer));
     if host.supervisor == Supervisor::Systemd {
         let shutdown = vec![
             ("shutdown-grace-period", "30s".to_owned()),

@@ -144,6 +144,9 @@ pub(crate) struct Settings {
     /// File with one image name on each line. Garbage collection reads it each time, and never removes those images.
     #[arg(long, value_name = "FILE")]
     pub(crate) pinned_images_file: Option<PathBuf>,
+    /// CNI configuration that windlass-proxy writes. The node is not ready until the proxy has installed its rules.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) pod_network_config: Option<PathBuf>,
     /// Pull one image at a time.
     #[arg(long, action = ArgAction::Set, default_value_t = false, boolean())]
     serialize_image_pulls: bool,

@@ -3,6 +3,7 @@
 pub(crate) mod conditions;
 pub(crate) mod lease;
 
+mod pod_network;
 mod warnings;
 
 use std::collections::{BTreeMap, HashSet};
@@ -53,6 +54,7 @@ pub(crate) async fn watch_runtime(
     runtime: Arc<dyn Runtime>,
     state: NodeState,
     interval: Duration,
+    cni_config: Option<std::path::PathBuf>,
     changed: impl Fn(),
 ) {
     let mut down_since = None;
@@ -69,7 +71,9 @@ pub(crate) async fn watch_runtime(
                 if state.update_features(&response) || has_new_version || is_back {
                     changed();
                 }
-                health(&response.status.unwrap_or_default().conditions)
+                let mut found = health(&response.status.unwrap_or_default().conditions);
+                found.network = found.network.or_else(|| pod_network::problem(cni_config.as_ref()?));
+                found
             }
             Err(error) => {
                 let since = *down_since.get_or_insert_with(|| {
@@ -363,7 +367,7 @@ mod tests {
         *state.runtime_version.write() = "1.6.20".to_owned();
         let status_changed = Notify::new();
         tokio::select! {
-            () = watch_runtime(Arc::new(Upgraded), state.clone(), REPORT_FREQUENCY, || status_changed.notify_one()) => {}
+            () = watch_runtime(Arc::new(Upgraded), state.clone(), REPORT_FREQUENCY, None, || status_changed.notify_one()) => {}
             () = status_changed.notified() => {}
         }
         assert_eq!(*state.runtime_version.read(), "2.1.9");
@@ -415,7 +419,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_node_stays_ready_through_30_seconds_without_its_runtime() {
         let (runtime, state) = (Arc::new(Restarting::default()), NodeState::healthy("n1", "10.0.0.9"));
-        tokio::spawn(watch_runtime(runtime.clone(), state.clone(), Duration::from_secs(1), || {}));
+        tokio::spawn(watch_runtime(runtime.clone(), state.clone(), Duration::from_secs(1), None, || {}));
         let down = Some("container runtime is down: refused");
         for (is_down, seconds, expected) in
             [(true, 28, None), (false, 2, None), (true, 28, None), (true, 4, down), (false, 1, None)]
