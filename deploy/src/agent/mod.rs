@@ -63,6 +63,10 @@ pub async fn run() -> Result<()> {
     crate::backup::serve_volumes(&client, &current, &drain);
     let last = current.clone();
     if control_plane {
+        let own = (client.clone(), current.clone());
+        spawn_restarting(&drain, "cluster-info", move || {
+            record_sync::publish_info(own.0.clone(), own.1.clone())
+        });
         crate::backup::spawn(&client, &current, &drain);
         let own = current.clone();
         spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));

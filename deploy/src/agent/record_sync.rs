@@ -39,8 +39,16 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
         publish.borrow().save_cluster()?;
         if host.machine.control_plane {
             Cluster::share_with_tokens(&client).await?;
-            cluster::info::publish(&client, &cluster).await.context("cannot publish cluster-info")?;
         }
     }
     Ok(())
+}
+
+/// Keeps `cluster-info` in step with the record. It is a task of its own, since admission may reject the ConfigMap.
+pub(super) async fn publish_info(client: Client, mut current: watch::Receiver<Host>) -> Result<()> {
+    loop {
+        let cluster = current.borrow_and_update().cluster.clone();
+        cluster::info::publish(&client, &cluster).await.context("cannot publish cluster-info")?;
+        current.changed().await?;
+    }
 }

@@ -24,7 +24,16 @@ pub(crate) async fn publish(client: &Client, cluster: &Cluster) -> Result<()> {
     match client.api::<ConfigMap>().get(&Key::new(NAMESPACE, NAME)).await? {
         Some(present) if !is_managed(&present.metadata) => return Ok(()),
         // Only with a new ConfigMap, so that an administrator can withdraw the permission.
-        None if !cluster.config.is_hardened() => apply_manifest(client, RBAC).await?,
+        None if !cluster.config.is_hardened() => match apply_manifest(client, RBAC).await {
+            Err(error)
+                if error
+                    .downcast_ref::<client::Error>()
+                    .is_some_and(|error| matches!(error.code(), Some(400 | 403 | 422))) =>
+            {
+                tracing::warn!("anonymous clients cannot read cluster-info: {error:#}");
+            }
+            result => result?,
+        },
         _ => {}
     }
     let entry = json!({

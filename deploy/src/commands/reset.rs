@@ -66,7 +66,8 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
             progress.step("Removing pods", runtime::remove_pods(host)).await?;
         }
         clean_network(host)?;
-        directories.extend([kubelet_root(host), "/var/log/pods".into(), "/var/log/containers".into()]);
+        directories.extend(kubelet_data(host));
+        directories.extend(["/var/log/pods".into(), "/var/log/containers".into()]);
         directories.extend(Containerd::of(host).iter().flat_map(|own| [own.state.into(), own.root.into()]));
     }
     supervisor.retain(|_| false)?;
@@ -169,10 +170,16 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     Ok(())
 }
 
-fn kubelet_root(host: &Host) -> PathBuf {
+fn kubelet_data(host: &Host) -> Vec<PathBuf> {
     let given = host.cluster.config.extra_flag(Component::Kubelet, "root-dir");
+    let Some(root) = given.map(Path::new) else { return vec![KUBELET_ROOT.into()] };
     // A directory of the user's choice may hold other things.
-    given.map_or_else(|| KUBELET_ROOT.into(), |root| Path::new(root).join("pods"))
+    let is_checkpoint = |name: &str| {
+        name.starts_with("checkpoint-") && name.contains('_') && name.contains(':') && name.ends_with(".tar")
+    };
+    let entries = root.join("checkpoints").read_dir().into_iter().flatten().flatten();
+    let checkpoints = entries.filter(|entry| is_checkpoint(&entry.file_name().to_string_lossy()));
+    checkpoints.map(|entry| entry.path()).chain([root.join("pods")]).collect()
 }
 
 /// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a

@@ -89,12 +89,23 @@ fn flags(options: &[String]) -> (MsFlags, Option<&'static str>) {
 
 /// Mounts the volume in a pod's directory, unless it is mounted there.
 pub(super) fn bind(source: &Path, options: &[String], target: &Path) -> io::Result<()> {
-    if !unmount::is_mounted(target)? {
+    if !pod_mounts::is_bound(source, target) {
+        // After a restore, the mount shows a directory that has been replaced.
+        if unmount::is_mounted(target)? {
+            unmount::remove(target)?;
+        }
         pod_mounts::bind(source, target)?;
     }
     let (flags, _) = flags(options);
     if flags.is_empty() {
-        return Ok(());
+        // Containers use the source. As its peer, this mount would on removal unmount a disk mounted there since.
+        return Ok(mount(
+            None::<&str>,
+            target,
+            None::<&str>,
+            MsFlags::MS_SLAVE | MsFlags::MS_REC,
+            None::<&str>,
+        )?);
     }
     let has = statvfs(source)?.flags();
     let inherited = INHERITED.iter().filter(|(flag, _)| has.contains(*flag));

@@ -173,6 +173,6 @@ fn reset_keeps_the_data_of_volumes(lab: &Lab) -> Result<()> {
     expect(&lab.wladm("exec cp1 -- ls /var/lib/data/db")?, "kept")?;
     expect(&lab.wladm("exec cp1 -- nft list tables")?, "")?;
     let processes = lab.wladm("exec cp1 -- busybox ps")?;
-    ensure!(!processes.contains("31337") && !processes.contains("windlass-"), "{processes}");
+    ensure!(!["31337", "windlass-", "/kubelet "].iter().any(|name| processes.contains(name)), "{processes}");
     ensure_untouched(lab, "cp1")
 }

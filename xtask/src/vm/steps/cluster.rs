@@ -76,7 +76,7 @@ pub(in crate::vm) fn reset(guests: &[Guest]) -> Result<()> {
             // Docker's container keeps its shim, its network namespace and its veth.
             (
                 "processes",
-                "ps -e -o comm= -o args= | awk '/^(windlass-|wladm|dns-standby|containerd-shim|pause|httpd)/ && !/-namespace moby/'",
+                "ps -e -o comm= -o args= | awk '/^(windlass-|kubelet|wladm|dns-standby|containerd-shim|pause|httpd)/ && !/-namespace moby/'",
             ),
             (
                 "units",
