@@ -51,16 +51,7 @@ pub(crate) fn allocated(spec: &PodSpec) -> Option<Texts> {
 fn texts(spec: &PodSpec, amounts: &Amounts) -> Option<Texts> {
     let binary = binary_names(spec);
     let text = |name: &String, amount: &Amount| {
-        let rounded = if name == "cpu" {
-            Amount::from_milli(amount.milli())
-        } else {
-            Amount::from_value(amount.value())
-        };
-        rounded.text(if name != "cpu" && binary.contains(name) {
-            Notation::Binary
-        } else {
-            Notation::Decimal
-        })
+        amount.text(if name != "cpu" && binary.contains(name) { Notation::Binary } else { Notation::Decimal })
     };
     let texts: Texts =
         amounts.iter().map(|(name, amount)| (name.clone(), Quantity(text(name, amount)))).collect();
@@ -89,6 +80,7 @@ mod tests {
             ("memory", "16384Ki", "16Mi"),
             ("memory", "1.5Gi", "1536Mi"),
             ("memory", "100", "100"),
+            ("memory", "10m", "10m"),
             ("memory", "200000000", "200M"),
             ("memory", "0", "0"),
         ] {
