@@ -1,4 +1,4 @@
-//! The flags for device plugins and CPUs.
+//! The flags for device plugins, CPUs and their NUMA alignment.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,10 @@ use process::flags::duration;
 
 use super::cpu::CpuSet;
 
-/// The flags of the device and CPU managers.
+/// The default of `max-allowable-numa-nodes`, and its minimum.
+pub(super) const DEFAULT_MAX_NUMA_NODES: usize = 8;
+
+/// The flags of the device, CPU and topology managers.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "devices")]
 pub(crate) struct Flags {
@@ -17,7 +20,8 @@ pub(crate) struct Flags {
     /// CPU manager policy. With static, Guaranteed pods' containers that request whole CPUs get them exclusively.
     #[arg(long, value_name = "POLICY", default_value = "none", value_parser = ["none", "static"])]
     pub(super) cpu_manager_policy: String,
-    /// Options of the static CPU manager policy: full-pcpus-only, strict-cpu-reservation.
+    /// Options of the static CPU manager policy: full-pcpus-only, strict-cpu-reservation, distribute-cpus-across-numa,
+    /// prefer-align-cpus-by-uncorecache.
     #[arg(long, value_name = "NAME=BOOL,...", value_delimiter = ',', value_parser = policy_option)]
     pub(super) cpu_manager_policy_options: Vec<(PolicyOption, bool)>,
     /// How often the static CPU manager policy reconciles the cpusets of running containers.
@@ -26,9 +30,15 @@ pub(crate) struct Flags {
     /// CPUs kept for the system, as 0-1,4. Overrides the cpu of --kube-reserved and --system-reserved.
     #[arg(long, value_name = "CPUS")]
     pub(super) reserved_cpus: Option<CpuSet>,
-    /// Topology manager policy. Only none is supported.
-    #[arg(long, value_name = "POLICY", default_value = "none", value_parser = only_none)]
-    topology_manager_policy: String,
+    /// How strictly exclusive CPUs and devices are aligned by NUMA node.
+    #[arg(long, value_name = "POLICY", default_value = "none", ignore_case = true)]
+    pub(super) topology_manager_policy: TopologyPolicy,
+    /// Whether each container is aligned by itself, or all containers of a pod together.
+    #[arg(long, value_name = "SCOPE", default_value = "container")]
+    pub(super) topology_manager_scope: TopologyScope,
+    /// Options of the topology manager: prefer-closest-numa-nodes, max-allowable-numa-nodes.
+    #[arg(long, value_name = "NAME=VALUE,...", value_delimiter = ',', value_parser = topology_option)]
+    pub(super) topology_manager_policy_options: Vec<TopologyOption>,
     /// Memory manager policy. Only None is supported.
     #[arg(long, value_name = "POLICY", default_value = "None", value_parser = only_none)]
     memory_manager_policy: String,
@@ -41,9 +51,40 @@ pub(super) enum PolicyOption {
     FullPhysicalCpusOnly,
     /// Reserved CPUs are not in the shared pool.
     StrictCpuReservation,
+    /// A container that needs several NUMA nodes gets an equal number of CPUs on each.
+    DistributeAcrossNuma,
+    /// A container's CPUs share as few last-level caches as possible.
+    AlignByUncoreCache,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum TopologyPolicy {
+    None,
+    BestEffort,
+    Restricted,
+    SingleNumaNode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum TopologyScope {
+    Container,
+    Pod,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TopologyOption {
+    PreferClosestNumaNodes(bool),
+    MaxAllowableNumaNodes(usize),
 }
 
 impl Flags {
+    /// Whether the topology manager has a scope or options, but no policy.
+    pub(crate) fn has_unused_topology_flags(&self) -> bool {
+        self.topology_manager_policy == TopologyPolicy::None
+            && (self.topology_manager_scope == TopologyScope::Pod
+                || !self.topology_manager_policy_options.is_empty())
+    }
+
     /// How many CPUs `--reserved-cpus` names, if any.
     pub(crate) fn reserved_cpu_count(&self) -> Option<usize> {
         self.reserved_cpus.as_ref().map(|cpus| cpus.len()).filter(|count| *count > 0)
@@ -60,14 +101,35 @@ fn policy_option(text: &str) -> Result<(PolicyOption, bool), String> {
     let option = match name.trim() {
         "full-pcpus-only" => PolicyOption::FullPhysicalCpusOnly,
         "strict-cpu-reservation" => PolicyOption::StrictCpuReservation,
-        other => {
-            return Err(format!(
-                "the option {other:?} is not supported; only full-pcpus-only and strict-cpu-reservation are"
-            ));
-        }
+        "distribute-cpus-across-numa" => PolicyOption::DistributeAcrossNuma,
+        "prefer-align-cpus-by-uncorecache" => PolicyOption::AlignByUncoreCache,
+        other => return Err(unsupported(other)),
     };
-    let on = value.trim().to_lowercase().parse().map_err(|_| format!("write {name}=true or {name}=false"))?;
-    Ok((option, on))
+    Ok((option, boolean(name, value)?))
+}
+
+fn topology_option(text: &str) -> Result<TopologyOption, String> {
+    let (name, value) = text.split_once('=').unwrap_or((text, ""));
+    match name.trim() {
+        "prefer-closest-numa-nodes" => boolean(name, value).map(TopologyOption::PreferClosestNumaNodes),
+        "max-allowable-numa-nodes" => match value.trim().parse() {
+            Ok(max @ DEFAULT_MAX_NUMA_NODES..) => Ok(TopologyOption::MaxAllowableNumaNodes(max)),
+            _ => Err(format!("{name} must be a number of at least {DEFAULT_MAX_NUMA_NODES}")),
+        },
+        other => Err(unsupported(other)),
+    }
+}
+
+fn unsupported(option: &str) -> String {
+    format!("the option {option:?} is not supported; --help lists those that are")
+}
+
+fn boolean(name: &str, value: &str) -> Result<bool, String> {
+    match value.trim().to_lowercase().as_str() {
+        "true" | "t" | "1" => Ok(true),
+        "false" | "f" | "0" => Ok(false),
+        _ => Err(format!("write {name}=true or {name}=false")),
+    }
 }
 
 fn period(text: &str) -> Result<Duration, String> {
@@ -78,9 +140,7 @@ fn only_none(text: &str) -> Result<String, String> {
     if text.eq_ignore_ascii_case("none") {
         Ok(text.to_owned())
     } else {
-        Err(format!(
-            "the policy {text:?} is not supported: this kubelet does not align resources by NUMA node"
-        ))
+        Err(format!("the policy {text:?} is not supported: this kubelet does not pin memory to NUMA nodes"))
     }
 }
 
@@ -105,7 +165,7 @@ mod tests {
             ("--cpu-manager-policy-options=align-by-socket=true", r#""align-by-socket" is not supported"#),
             ("--cpu-manager-policy-options=full-pcpus-only", "full-pcpus-only=true"),
             ("--cpu-manager-reconcile-period=0", "above 0"),
-            ("--topology-manager-policy=single-numa-node", r#""single-numa-node" is not supported"#),
+            ("--topology-manager-policy-options=closest=true", r#""closest" is not supported"#),
             ("--memory-manager-policy=Static", r#""Static" is not supported"#),
             ("--reserved-cpus=3-1", "3-1"),
         ] {

@@ -1,6 +1,7 @@
 //! The device manager: device plugins, DRA drivers and exclusive CPUs. Upstream: `devicemanager`, `dra` and
 //! `cpumanager` in `pkg/kubelet/cm`.
 
+mod alignment;
 mod authority;
 mod cdi;
 mod cpu;
@@ -13,6 +14,7 @@ mod sockets;
 mod state;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,11 +37,14 @@ use crate::plugins::Handler;
 use crate::spec::rejection::Rejection;
 use crate::spec::resources::UNLIMITED;
 use crate::spec::{self, has_terminal_phase};
+use alignment::Alignment;
 use cpu::CpuSet;
 use dra::{DraDrivers, DraManager};
 use edits::Edits;
+use flags::TopologyScope;
 use plugin::{DevicePlugins, Inventory};
 use state::{Allocation, Assignments, Checkpoint, DeviceState};
+use topology::{NumaMask, TopologyManager};
 
 pub(crate) use flags::Flags;
 
@@ -70,6 +75,8 @@ struct Inner {
     claim_locks: dra::ClaimLocks,
     /// `None` unless the policy is `static`.
     cpus: Option<cpu::Policy>,
+    /// `None` with the topology policy `none`.
+    topology: Option<TopologyManager>,
     shared_pool_changed: Notify,
     cdi_directories: Vec<PathBuf>,
     plugin_directory: PathBuf,
@@ -123,7 +130,11 @@ impl DeviceManager {
     ) -> Result<Self> {
         let milli = |amounts| api::pod::parsed(Some(amounts)).get("cpu").map_or(0, |cpu| cpu.milli());
         let reserved_milli = milli(&node.capacity) - milli(&node.allocatable);
+        // Not an error: 0.2.0 ran with any `topologyManagerPolicy`.
+        let topology = TopologyManager::new(flags, Path::new(topology::SYSFS))
+            .inspect_err(|cause| warn!("--topology-manager-policy has no effect: {cause}"));
         Self::restore(Inner {
+            topology: topology.unwrap_or_default(),
             cpus: cpu::Policy::new(flags, Path::new(cpu::SYSFS), reserved_milli)
                 .context("cannot start the CPU manager")?,
             cdi_directories: cdi::DIRECTORIES.map(PathBuf::from).into(),
@@ -217,8 +228,13 @@ impl DeviceManager {
         loop {
             match self.allocate(pod).await {
                 Ok(()) => return Ok(()),
-                Err(AllocationError::Transient(_)) if Instant::now() < deadline => {
+                Err(AllocationError::Transient(_) | AllocationError::Affinity { is_transient: true })
+                    if Instant::now() < deadline =>
+                {
                     tokio::time::sleep(ALLOCATION_POLL_INTERVAL).await
+                }
+                Err(error @ AllocationError::Affinity { .. }) => {
+                    return Err(Rejection::new("TopologyAffinityError", error.to_string()));
                 }
                 Err(AllocationError::Unaligned(message)) => {
                     return Err(Rejection::new("SMTAlignmentError", message));
@@ -258,12 +274,20 @@ impl DeviceManager {
         // A draft: nothing is stored unless every container is served.
         let mut draft = DeviceState::clone(&self.0.checkpoint.read());
         let pod_spec = spec::of(pod);
+        let align = |scope, draft: &DeviceState, container: Option<&Container>| {
+            let manager = self.0.topology.as_ref().filter(|manager| manager.scope == scope);
+            manager.map_or(Ok(None), |manager| {
+                Alignment { devices: self, manager, pod }.affinity(draft, container)
+            })
+        };
+        let pod_affinity = align(TopologyScope::Pod, &draft, None)?;
         for container in spec::init_and_main(pod_spec) {
+            let affinity = align(TopologyScope::Container, &draft, Some(container))?.or(pod_affinity);
             let own = draft.pods.get(pod.uid()).cloned().unwrap_or_default();
             let mut assignment = own.get(&container.name).cloned().unwrap_or_default();
             for (resource, count) in self.missing_devices(pod, container) {
                 let reusable = reusable(pod, container, &own, |one| ids(one, &resource));
-                let allocation = self.allocate_devices(&draft, &resource, count, reusable).await?;
+                let allocation = self.allocate_devices(&draft, &resource, count, reusable, affinity).await?;
                 assignment.devices.insert(resource, allocation);
             }
             if let Some(policy) = &self.0.cpus
@@ -271,7 +295,7 @@ impl DeviceManager {
             {
                 let reusable = CpuSet::from_iter(reusable(pod, container, &own, |one| (*one.cpus).clone()));
                 assignment.cpus =
-                    policy.allocate(&draft, &reusable, count).map_err(|denial| match denial {
+                    policy.allocate(&draft, &reusable, count, affinity).map_err(|denial| match denial {
                         AllocationError::Permanent(cause) => {
                             self.shortage(draft.holders(|one| !one.cpus.is_empty()), cause)
                         }
@@ -295,6 +319,7 @@ impl DeviceManager {
         resource: &str,
         count: usize,
         reusable: BTreeSet<String>,
+        affinity: Option<NumaMask>,
     ) -> Result<Allocation, AllocationError> {
         let (plugin, healthy) = self.0.inventory.lock().healthy_devices(resource)?;
         let taken: BTreeSet<_> = draft.assignments().flat_map(|one| ids(one, resource)).collect();
@@ -308,12 +333,21 @@ impl DeviceManager {
             );
             return Err(self.shortage(draft.holders(|one| one.devices.contains_key(resource)), cause));
         }
-        let preferred = if needed == 0 {
+        let is_aligned = |id: &&String| {
+            affinity.is_some_and(|nodes| {
+                nodes & topology::mask(self.0.inventory.lock().numa_nodes(resource, id)) != 0
+            })
+        };
+        let aligned: BTreeSet<_> = free.iter().filter(is_aligned).cloned().collect();
+        // The plugin chooses among the aligned devices; if those are too few, it chooses the rest.
+        let (required, offered) =
+            if aligned.len() > needed { (reused, aligned) } else { (&reused | &aligned, free) };
+        let preferred = if required.len() == count {
             Vec::new()
         } else {
-            plugin.preferred(&(&free | &reused), &reused, count).await?
+            plugin.preferred(&(&offered | &required), &required, count).await?
         };
-        let ids = choose(reused, &preferred, &free, count);
+        let ids = choose(required, &preferred, &offered, count);
         let _timer = crate::metrics::DEVICE_ALLOCATION_SECONDS.with_label_values(&[resource]).start_timer();
         Ok(plugin.allocate(ids, &self.0.boot_id).await?)
     }
@@ -321,17 +355,21 @@ impl DeviceManager {
     /// Classifies a shortage: transient if a holder is terminating, since the scheduler stops counting a
     /// force-deleted pod before its containers have exited.
     fn shortage(&self, holders: Vec<&str>, cause: String) -> AllocationError {
+        if self.is_any_leaving(holders) {
+            AllocationError::Transient(cause)
+        } else {
+            AllocationError::Permanent(cause)
+        }
+    }
+
+    fn is_any_leaving(&self, holders: Vec<&str>) -> bool {
         let pods = self.0.desired_pods();
         let is_leaving = |uid: &str| {
             pods.iter()
                 .find(|pod| pod.uid() == uid)
                 .is_none_or(|pod| pod.is_terminating() || has_terminal_phase(pod))
         };
-        if holders.into_iter().any(is_leaving) {
-            AllocationError::Transient(cause)
-        } else {
-            AllocationError::Permanent(cause)
-        }
+        holders.into_iter().any(is_leaving)
     }
 
     /// Adds device nodes, mounts, variables, annotations, CDI devices and the cpuset, and calls
@@ -466,6 +504,9 @@ enum AllocationError {
     Permanent(String),
     /// The request is for a part of a core under `full-pcpus-only`.
     Unaligned(String),
+    /// The topology policy rejects the pod. Transient while a terminating pod holds a resource that it requests.
+    #[error("Resources cannot be allocated with Topology locality")]
+    Affinity { is_transient: bool },
     /// The plugin or the checkpoint failed. A retry would not help.
     #[error(transparent)]
     Failed(#[from] OperationError),

@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 
 use super::flags::PolicyOption;
 use super::state::{Assignment, Checkpoint, DeviceState};
+use super::topology::{NumaMask, Supply, mask};
 use super::{AllocationError, Flags, Inner};
 use crate::cri::labels::{CONTAINER_NAME, POD_UID};
 use crate::cri::message::{
@@ -38,7 +39,16 @@ pub(super) struct Policy {
     reserved: CpuSet,
     whole_cores_only: bool,
     strict_reservation: bool,
+    placement: Placement,
     reconcile_period: Duration,
+}
+
+/// How a container's CPUs are chosen among the free ones.
+#[derive(Clone, Copy, Debug)]
+enum Placement {
+    Packed,
+    AcrossNumaNodes,
+    ByUncoreCache,
 }
 
 impl Policy {
@@ -67,11 +77,26 @@ impl Policy {
         if strict_reservation && reserved == all {
             return Err(format!("strict-cpu-reservation of {reserved} leaves no CPU for pods").into());
         }
+        let placement = match (
+            flags.has(PolicyOption::DistributeAcrossNuma),
+            flags.has(PolicyOption::AlignByUncoreCache),
+        ) {
+            (false, false) => Placement::Packed,
+            (true, false) => Placement::AcrossNumaNodes,
+            (false, true) => Placement::ByUncoreCache,
+            (true, true) => {
+                return Err(
+                    "distribute-cpus-across-numa and prefer-align-cpus-by-uncorecache exclude each other"
+                        .into(),
+                );
+            }
+        };
         Ok(is_static.then(|| Self {
             topology,
             reserved,
             whole_cores_only: flags.has(PolicyOption::FullPhysicalCpusOnly),
             strict_reservation,
+            placement,
             reconcile_period: flags.cpu_manager_reconcile_period,
         }))
     }
@@ -88,24 +113,30 @@ impl Policy {
         own.unwrap_or_else(|| pool.without(&exclusive(record)))
     }
 
-    /// Chooses exclusive CPUs, preferring those of the pod's finished init containers.
+    /// The CPUs, for the topology manager.
+    pub(super) fn supply(&self, record: &DeviceState, reusable: &CpuSet) -> Supply {
+        let (free, mut supply) =
+            (self.usable(&self.assignable().without(&exclusive(record))), Supply::default());
+        for (node, cpus) in &self.topology.numa_nodes {
+            cpus.iter().for_each(|cpu| supply.add(mask([*node]), free.contains(cpu), reusable.contains(cpu)));
+        }
+        supply
+    }
+
+    /// Chooses exclusive CPUs: those of the pod's finished init containers, then those within `affinity`, then any.
     pub(super) fn allocate(
         &self,
         record: &DeviceState,
         reusable: &CpuSet,
         count: usize,
+        affinity: Option<NumaMask>,
     ) -> Result<CpuSet, AllocationError> {
         let unassigned = self.assignable().without(&exclusive(record));
-        let mut free = unassigned.clone();
-        if self.whole_cores_only {
-            let threads = self.topology.cores().map(|core| core.len()).max().unwrap_or(1);
-            if !count.is_multiple_of(threads) {
-                return Err(AllocationError::Unaligned(format!(
-                    "SMT Alignment Error: requested {count} cpus not multiple cpus per core = {threads}"
-                )));
-            }
-            let whole = self.topology.cores().filter(|core| core.is_subset(&unassigned));
-            free = whole.flat_map(|core| core.iter().copied()).collect();
+        let (free, threads) = (self.usable(&unassigned), self.granularity());
+        if !count.is_multiple_of(threads) {
+            return Err(AllocationError::Unaligned(format!(
+                "SMT Alignment Error: requested {count} cpus not multiple cpus per core = {threads}"
+            )));
         }
         let reused = self.topology.take(reusable, count);
         let needed = count - reused.len();
@@ -117,7 +148,30 @@ impl Policy {
                 available + reused.len()
             )));
         }
-        Ok(reused.union(&self.topology.take(&free, needed)).copied().collect())
+        let nodes = self.topology.numa_nodes.iter();
+        let nodes = nodes.filter(|(node, _)| affinity.is_none_or(|affinity| affinity & mask([**node]) != 0));
+        let local = nodes.flat_map(|(_, cpus)| cpus.intersection(&free).copied()).collect();
+        let aligned = self.take(&local, needed);
+        Ok(reused.with(&aligned).with(&self.take(&free.without(&aligned), needed - aligned.len())))
+    }
+
+    /// The number of CPUs of which a request must be a multiple.
+    fn granularity(&self) -> usize {
+        self.topology.cores().map(|core| core.len()).max().filter(|_| self.whole_cores_only).unwrap_or(1)
+    }
+
+    /// The `unassigned` CPUs that a container may get.
+    fn usable(&self, unassigned: &CpuSet) -> CpuSet {
+        let cores = self.topology.cores().filter(|core| !self.whole_cores_only || core.is_subset(unassigned));
+        cores.flat_map(|core| core.intersection(unassigned).copied()).collect()
+    }
+
+    fn take(&self, free: &CpuSet, count: usize) -> CpuSet {
+        match self.placement {
+            Placement::Packed => self.topology.take(free, count),
+            Placement::AcrossNumaNodes => self.topology.take_distributed(free, count, self.granularity()),
+            Placement::ByUncoreCache => self.topology.take_by_cache(free, count),
+        }
     }
 }
 
@@ -224,10 +278,15 @@ mod tests {
             policy(&format!("{flags}={option}=true"), 0).unwrap().unwrap()
         };
         let whole = with("full-pcpus-only");
-        assert!(matches!(whole.allocate(&record, &none, 1), Err(AllocationError::Unaligned(_))));
-        assert_eq!(whole.allocate(&record, &none, 6).unwrap().to_string(), "1-3,5-7");
+        assert!(matches!(whole.allocate(&record, &none, 1, None), Err(AllocationError::Unaligned(_))));
+        assert_eq!(whole.allocate(&record, &none, 6, None).unwrap().to_string(), "1-3,5-7");
+        let spread = with("distribute-cpus-across-numa");
+        assert_eq!(spread.allocate(&record, &none, 6, None).unwrap().to_string(), "1-6");
         let strict = with("strict-cpu-reservation");
         assert_eq!(strict.cpuset(&record, "pod", "c").to_string(), "1-7");
-        assert!(strict.allocate(&record, &none, 6).is_ok() && strict.allocate(&record, &none, 7).is_err());
+        assert!(
+            strict.allocate(&record, &none, 6, None).is_ok()
+                && strict.allocate(&record, &none, 7, None).is_err()
+        );
     }
 }

@@ -15,6 +15,16 @@ const MAX_CPUS: u32 = 1 << 16;
 pub(crate) struct CpuSet(BTreeSet<u32>);
 
 impl CpuSet {
+    /// The CPUs of either set.
+    pub(super) fn with(&self, other: &Self) -> Self {
+        Self(&self.0 | &other.0)
+    }
+
+    /// The CPUs of this set that are also in `other`.
+    pub(super) fn within(&self, other: &Self) -> Self {
+        Self(&self.0 & &other.0)
+    }
+
     /// The CPUs of this set that are not in `other`.
     pub(super) fn without(&self, other: &Self) -> Self {
         Self(&self.0 - &other.0)

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::endpoint::Plugin;
 use crate::devices::AllocationError;
+use crate::devices::topology::{Supply, mask};
 
 /// How long the devices of a plugin that is gone stay in the capacity.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(300);
@@ -131,6 +132,26 @@ impl Inventory {
         let topology =
             self.0.get(name).and_then(|resource| resource.devices.as_ref()?.get(id)?.topology.as_ref());
         topology.iter().flat_map(|topology| &topology.nodes).map(|node| node.id).collect()
+    }
+
+    /// A resource's devices, for the topology manager. Fails as [`Self::healthy_devices`] does.
+    pub(in crate::devices) fn supply(
+        &self,
+        name: &str,
+        taken: &BTreeSet<String>,
+        reusable: &BTreeSet<String>,
+    ) -> Result<Supply, AllocationError> {
+        let (_, healthy) = self.healthy_devices(name)?;
+        let mut supply = Supply::default();
+        for (id, _) in self.0[name].devices.iter().flatten() {
+            let is_healthy = healthy.contains(id);
+            supply.add(
+                mask(self.numa_nodes(name, id)),
+                is_healthy && !taken.contains(id),
+                is_healthy && reusable.contains(id),
+            );
+        }
+        Ok(supply)
     }
 
     /// Writes all devices as capacity and the healthy ones as allocatable. Past its grace period a

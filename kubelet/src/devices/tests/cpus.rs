@@ -56,3 +56,42 @@ async fn exclusive_cpus_leave_the_shared_pool_until_their_pod_ends() {
     devices.admit(&pinned).await.unwrap();
     assert!(kubelet(&host, "1").await.pods().is_empty(), "its CPU is reserved now");
 }
+
+#[tokio::test]
+async fn the_pod_scope_aligns_all_containers_that_run_at_once() {
+    for (policy, scope, is_sidecar, expected) in [
+        ("single-numa-node", "container", false, Some("1,5 2,6")),
+        ("single-numa-node", "pod", false, Some("2,6 3,7")),
+        ("single-numa-node", "pod", true, None),
+        ("restricted", "pod", true, Some("2,6 3,7")),
+    ] {
+        let host = Host::new();
+        let devices = host.kubelet("1", aligning(policy, scope)).await;
+        let [mut init, a, b] = ["init", "a", "b"].map(|name| container(name, "cpu", "2"));
+        init["restartPolicy"] = json!(is_sidecar.then_some("Always"));
+        let pod = host.pod(
+            "p",
+            json!({"initContainers": [init], "containers": [a, b]}),
+            json!({"qosClass": "Guaranteed"}),
+        );
+        let cpus = |name| devices.0.checkpoint.read().container("p", name).unwrap().cpus.to_string();
+        let found = devices.admit(&pod).await.ok().map(|()| ["a", "b"].map(cpus).join(" "));
+        assert_eq!(found.as_deref(), expected, "{policy} {scope} {is_sidecar}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_topology_policy_spares_admitted_pods_and_waits_for_deleted_ones() {
+    let host = Host::new();
+    let wide = pod_requesting(&host, "wide", "6", "Guaranteed");
+    let before = cpuset(&kubelet(&host, "0").await, &wide).await;
+    let devices = host.kubelet("2", aligning("single-numa-node", "pod")).await;
+    assert_eq!(cpuset(&devices, &wide).await, before);
+
+    host.pods.lock().clear();
+    let next = pod_requesting(&host, "next", "4", "Guaranteed");
+    let mut admission = std::pin::pin!(devices.admit(&next));
+    assert!(futures_util::FutureExt::now_or_never(&mut admission).is_none());
+    devices.release("wide").await.unwrap();
+    admission.await.unwrap();
+}

@@ -21,6 +21,8 @@ struct Gpus {
     /// The unhealthy IDs; a `!` ends the watch.
     broken: watch::Sender<&'static str>,
     calls: Arc<Mutex<Vec<String>>>,
+    /// The IDs on NUMA node 0; the others are on node 1.
+    on_first_node: &'static str,
 }
 
 #[tonic::async_trait]
@@ -32,11 +34,14 @@ impl DevicePlugin for Gpus {
     }
 
     async fn list_and_watch(&self, _: Request<Empty>) -> Reply<Self::ListAndWatchStream> {
-        let lists = WatchStream::new(self.broken.subscribe()).map(|broken| {
+        let on_first_node = self.on_first_node;
+        let lists = WatchStream::new(self.broken.subscribe()).map(move |broken| {
             let device = |id: &str| Device {
                 id: id.to_owned(),
                 health: if broken.contains(id) { "Unhealthy" } else { "Healthy" }.to_owned(),
-                topology: Some(TopologyInfo { nodes: vec![NumaNode { id: 1 }] }),
+                topology: Some(TopologyInfo {
+                    nodes: vec![NumaNode { id: (!on_first_node.contains(id)).into() }],
+                }),
             };
             let list = ListAndWatchResponse { devices: ["a", "b", "c"].map(device).into() };
             if broken == "!" { Err(Status::unavailable("bye")) } else { Ok(list) }
@@ -272,4 +277,31 @@ async fn a_client_may_send_the_socket_path_as_authority() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn cpus_and_devices_come_from_one_numa_node() {
+    let (host, gpus) = (Host::new(), Gpus { on_first_node: "a", ..Gpus::default() });
+    let devices = host.kubelet("1", aligning("single-numa-node", "container")).await;
+    let _server = gpus.register(&host, &devices).await;
+    let place = async |name: &str, cpus: &str| {
+        let amounts = json!({"cpu": cpus, GPU: "1"});
+        let spec =
+            json!({"containers": [{"name": "c", "resources": {"requests": amounts, "limits": amounts}}]});
+        let pod = host.pod(name, spec, json!({"qosClass": "Guaranteed"}));
+        if let Err(rejection) = devices.admit(&pod).await {
+            return format!("{}: {}", rejection.reason, rejection.message);
+        }
+        let config = configure(&devices, &pod, "c").await.unwrap();
+        format!("{} {}", config.annotations["gpus"], config.linux.unwrap().resources.unwrap().cpuset_cpus)
+    };
+    assert_eq!(place("first", "1").await, "a 4", "although the plugin prefers c");
+    assert_eq!(place("second", "2").await, "c 2,6", "although node 0 has two CPUs left");
+    assert_eq!(place("third", "1").await, "b 3");
+    devices.release("third").await.unwrap();
+    devices.release("first").await.unwrap();
+    assert_eq!(
+        place("large", "4").await,
+        "TopologyAffinityError: Resources cannot be allocated with Topology locality"
+    );
 }

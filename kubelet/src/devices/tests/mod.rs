@@ -159,6 +159,19 @@ impl Announcement {
 
 type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
 
+/// A manager for two NUMA nodes, which have the assignable CPUs 1,4-5 and 2-3,6-7.
+fn aligning(policy: &str, scope: &str) -> Inner {
+    let flags = format!(
+        "--cpu-manager-policy=static --reserved-cpus=0 --topology-manager-policy={policy} --topology-manager-scope={scope}"
+    );
+    let (flags, sysfs) = (Flags::parse(&flags).unwrap(), cpu::test_sysfs());
+    Inner {
+        cpus: cpu::Policy::new(&flags, sysfs.path(), 0).unwrap(),
+        topology: TopologyManager::new(&flags, sysfs.path()).unwrap(),
+        ..Inner::default()
+    }
+}
+
 async fn eventually(mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !holds() {
