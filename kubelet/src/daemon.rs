@@ -24,10 +24,11 @@ use crate::managers::certificates::serving;
 use crate::managers::node_status::lease::run_lease_controller;
 use crate::managers::node_status::{NodeStatusUpdater, watch_runtime};
 use crate::managers::{allocatable, certificates, eviction, housekeeping, shutdown, static_pods};
-use crate::node::cgroups::CgroupManager;
+use crate::node::cgroups::{CgroupManager, CgroupOptions};
 use crate::node::{NodeState, address, machine};
 use crate::pods::{AllocationManager, PodWorkers, Shared, pleg};
-use crate::settings::{OPS_ADDRESS, Settings};
+use crate::settings::{OPS_ADDRESS, Settings, SwapBehavior};
+use crate::spec::swap::LimitedSwap;
 use crate::volumes::watches::ObjectWatches;
 use crate::volumes::{self, VolumeManager};
 use crate::{metrics, plugins, server};
@@ -95,7 +96,7 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     let runtime_health = watch_runtime(runtime.clone(), node.clone(), interval, cni_config, changed);
     drain.spawn_until_drain("runtime health", runtime_health);
     drain.spawn_until_drain("lease", run_lease_controller(client.clone(), node.name.clone()));
-    if !settings.shutdown_grace_period.is_zero() {
+    if !settings.shutdown_delay().is_zero() {
         drain.spawn_until_drain("shutdown", shutdown::ShutdownManager { pods: pods.clone() }.run());
     }
     let reporter = NodeStatusUpdater { client: client.clone(), shared: pods.shared().clone() };
@@ -120,7 +121,7 @@ async fn shared(
     drain: &Drain,
 ) -> anyhow::Result<Arc<Shared>> {
     metrics::NODE_NAME.with_label_values(&[&node.name]).set(1);
-    let (cgroups, driver) = cgroups(&settings, &*runtime).await?;
+    let (cgroups, driver) = cgroups(&settings, &*runtime, node.memory).await?;
     settings.configz["cgroupDriver"] = format!("{driver:?}").to_lowercase().into();
     let cluster: Arc<dyn Cluster> = Arc::new(client.clone());
     let root = &settings.root_dir;
@@ -174,7 +175,11 @@ fn start_plugins(pods: &PodWorkers, client: &Client, drain: &Drain) -> anyhow::R
 }
 
 /// Creates the QoS cgroups with the runtime's driver, or with `--cgroup-driver` if it reports none.
-async fn cgroups(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<(CgroupManager, Driver)> {
+async fn cgroups(
+    settings: &Settings,
+    runtime: &dyn Runtime,
+    memory: i64,
+) -> anyhow::Result<(CgroupManager, Driver)> {
     let of_runtime = match cri::config::cgroup_driver(runtime).await {
         // A guess made while the runtime restarts could stay wrong until the kubelet exits.
         Err(error) if matches!(error.code, Code::Unavailable | Code::DeadlineExceeded) => {
@@ -191,9 +196,21 @@ async fn cgroups(settings: &Settings, runtime: &dyn Runtime) -> anyhow::Result<(
         warn!(?driver, "--cgroup-driver (cgroupDriver) is ignored: the runtime uses another driver");
     }
     info!(?driver, from_runtime = of_runtime.is_some(), "selected the cgroup driver");
-    let cgroups = CgroupManager::detect(&settings.cgroup_root, driver);
+    let wants_swap = settings.swap_behavior == SwapBehavior::LimitedSwap;
+    let options = CgroupOptions {
+        cpu_period: settings.cpu_cfs_quota_period.as_micros().try_into().expect("it is at most a second"),
+        single_process_oom_kill: settings.single_process_oom_kill == Some(true),
+        swap: wants_swap.then(|| LimitedSwap { memory, swap: machine::swap_capacity() }),
+    };
+    let cgroups = CgroupManager::detect(&settings.cgroup_root, driver, options);
     let started = cgroups.start().await;
     started.with_context(|| format!("cannot create the pod cgroups with the {driver:?} driver"))?;
+    if wants_swap && cgroups.limited_swap().is_none_or(|node| node.swap == 0) {
+        warn!("LimitedSwap has no effect: it needs cgroup v2, and swap that is on when the kubelet starts");
+    }
+    if settings.single_process_oom_kill == Some(false) && !cgroups.has_group_oom_kill() {
+        warn!("--single-process-oom-kill=false (singleProcessOOMKill) has no effect on cgroup v1");
+    }
     Ok((cgroups, driver))
 }
 

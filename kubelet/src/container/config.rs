@@ -59,12 +59,12 @@ pub(crate) async fn config(
     let score = resources::oom_score_adj(spec::of(pod), spec::qos(pod), container, context.node_memory);
     let linux = LinuxContainerConfig {
         resources: Some(LinuxContainerResources {
-            unified: context.cgroups.container_unified_settings(),
+            unified: context.cgroups.container_unified_settings(pod, container),
             hugepage_limits: context
                 .cgroups
                 .huge_pages(&resources::container_limits(spec::of(pod), container)),
             oom_score_adj: context.settings.allowed_oom_score(score),
-            ..resources::Size::of_container(spec::of(pod), container).linux()
+            ..resources::Size::of_container(spec::of(pod), container).linux(context.cgroups.cpu_period(pod))
         }),
         security_context: Some(security::linux_context(
             pod,

@@ -17,13 +17,16 @@ struct Entry {
     since: Timestamp,
 }
 
-/// Delays by key: 10 s after the second failure in a row, then doubling to 5 min.
+/// Delays by key: 10 s after the second failure in a row, then doubling, by default to 5 min.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyedBackoff<K>(HashMap<K, Entry>);
+pub(crate) struct KeyedBackoff<K> {
+    entries: HashMap<K, Entry>,
+    delays: Backoff,
+}
 
 impl<K> Default for KeyedBackoff<K> {
     fn default() -> Self {
-        Self(HashMap::new())
+        Self { entries: HashMap::new(), delays: DELAYS }
     }
 }
 
@@ -36,29 +39,36 @@ pub(crate) struct ActiveDelay {
 }
 
 impl<K: Eq + Hash> KeyedBackoff<K> {
+    /// A back-off in which no delay, not even the first, exceeds `max`.
+    pub(crate) fn with_max(max: Duration) -> Self {
+        Self { entries: HashMap::new(), delays: Backoff::new(DELAYS.initial.min(max), max) }
+    }
+
     /// The delay that a failure at `failed_at` incurs, unless it has expired.
     pub(crate) fn waiting(&self, key: &K, failed_at: Timestamp, now: Timestamp) -> Option<ActiveDelay> {
-        let entry = self.0.get(key).filter(|entry| failed_at.duration_since(entry.since) <= RESET_AFTER)?;
+        let entry =
+            self.entries.get(key).filter(|entry| failed_at.duration_since(entry.since) <= RESET_AFTER)?;
         let until = failed_at + entry.delay;
         (now < until).then_some(ActiveDelay { delay: entry.delay, until })
     }
 
     /// The delay counted from the last recorded attempt, unless it has expired.
     pub(crate) fn waiting_since_attempt(&self, key: &K, now: Timestamp) -> Option<ActiveDelay> {
-        let entry = self.0.get(key)?;
+        let entry = self.entries.get(key)?;
         self.waiting(key, entry.since, now)
     }
 
     /// Records an attempt after the failure at `failed_at`, which doubles the next delay.
     pub(crate) fn attempt(&mut self, key: K, failed_at: Timestamp, now: Timestamp) {
-        let recent = self.0.get(&key).filter(|entry| failed_at.duration_since(entry.since) <= RESET_AFTER);
-        let delay = DELAYS.next_or_initial(recent.map(|entry| entry.delay));
-        self.0.insert(key, Entry { delay, since: now });
+        let recent =
+            self.entries.get(&key).filter(|entry| failed_at.duration_since(entry.since) <= RESET_AFTER);
+        let delay = self.delays.next_or_initial(recent.map(|entry| entry.delay));
+        self.entries.insert(key, Entry { delay, since: now });
     }
 
     /// Drops the entries whose key matches.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(&K) -> bool) {
-        self.0.retain(|key, _| !is_gone(key));
+        self.entries.retain(|key, _| !is_gone(key));
     }
 }
 
@@ -92,5 +102,16 @@ mod tests {
         assert_eq!(back_off.waiting(&"c", at(reset), at(reset)), None);
         back_off.attempt("c", at(reset), at(reset));
         assert_eq!(back_off.waiting(&"c", at(reset), at(reset)).unwrap().delay.as_secs(), 10);
+    }
+
+    #[test]
+    fn a_maximum_caps_every_delay() {
+        for (max, expected) in [(2, [2, 2, 2]), (25, [10, 20, 25])] {
+            let mut back_off = KeyedBackoff::with_max(Duration::from_secs(max));
+            for seconds in expected {
+                back_off.attempt("c", at(0), at(0));
+                assert_eq!(back_off.waiting(&"c", at(0), at(0)).unwrap().delay.as_secs(), seconds);
+            }
+        }
     }
 }

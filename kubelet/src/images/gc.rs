@@ -1,10 +1,12 @@
-//! Image garbage collection: removes unused images when their filesystem fills up. Upstream: `ImageGCManager`.
+//! Image garbage collection: removes unused images when their filesystem fills up or they expire.
+//! Upstream: `ImageGCManager`.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::statvfs::statvfs;
 use tracing::{info, warn};
@@ -16,14 +18,16 @@ use crate::host::files::optional;
 use crate::node::usage::image_filesystem;
 use crate::spec::{self, has_terminal_phase};
 
-/// An image is kept at least this long: the pod it was pulled for may be about to start.
-const MIN_IMAGE_AGE: SignedDuration = SignedDuration::from_mins(2);
-
-/// Percent of the disk in use: above `high`, images are removed until `low` is reached.
+/// When unused images are removed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GcThresholds {
+    /// Percent of the disk in use: above `high`, images are removed until `low` is reached.
     pub(crate) high: u8,
     pub(crate) low: u8,
+    /// An image is kept at least this long: the pod it was pulled for may be about to start.
+    pub(crate) min_age: Duration,
+    /// An image that is unused for longer is removed whatever the disk usage.
+    pub(crate) max_age: Option<Duration>,
 }
 
 /// The image garbage collector, which tracks when each image was last used.
@@ -74,7 +78,7 @@ impl ImageGc {
         Ok(ids)
     }
 
-    /// Removes the least recently used images if the filesystem is above the high threshold.
+    /// Removes expired images, then the least recently used ones if the filesystem is above the high threshold.
     pub(crate) async fn run(
         &mut self,
         runtime: &dyn Runtime,
@@ -83,13 +87,20 @@ impl ImageGc {
     ) -> CriResult<()> {
         let now = Timestamp::now();
         let mut unused = self.unused(runtime, now).await?;
+        let age =
+            |image: &Image| Duration::try_from(now.duration_since(self.used[&image.id])).unwrap_or_default();
+        unused.retain(|image| age(image) > thresholds.min_age);
+        let (expired, unused): (Vec<_>, Vec<_>) =
+            unused.into_iter().partition(|image| thresholds.max_age.is_some_and(|max| age(image) > max));
+        if !expired.is_empty() {
+            self.remove(runtime, pods, expired, u64::MAX).await?;
+        }
         let directory = image_filesystem(runtime).await?;
         let Some(disk) = directory.and_then(|(path, _)| statvfs(&path).ok()) else { return Ok(()) };
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
         let Some(excess) = excess(bytes(disk.blocks()), bytes(disk.blocks_available()), thresholds) else {
             return Ok(());
         };
-        unused.retain(|image| self.used[&image.id] + MIN_IMAGE_AGE < now);
         let freed = self.remove(runtime, pods, unused, excess).await?;
         if freed < excess {
             warn!(bytes = excess - freed, "image garbage collection could not free enough space");
@@ -162,6 +173,8 @@ mod tests {
     use crate::cri::CriFuture;
     use crate::cri::message::*;
 
+    const FULL: GcThresholds =
+        GcThresholds { high: 0, low: 0, min_age: Duration::from_secs(120), max_age: None };
     const IMAGES: [&str; 5] = ["pause", "pinned", "named", "unused:1", "model:latest"];
 
     /// A containerd without containers that pins only the image `pinned`, and records removals.
@@ -213,7 +226,7 @@ mod tests {
     async fn sandbox_images_outlast_a_full_disk() {
         let (runtime, mut collector) = (Idle::default(), ImageGc::new(Some("named".to_owned()), None));
         collector.used.extend(IMAGES.map(|id| (id.to_owned(), Timestamp::UNIX_EPOCH)));
-        collector.run(&runtime, &[], GcThresholds { high: 0, low: 0 }).await.unwrap();
+        collector.run(&runtime, &[], FULL).await.unwrap();
         assert_eq!(*runtime.0.lock(), ["unused:1", "model:latest"]);
     }
 
@@ -226,7 +239,7 @@ mod tests {
             Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
         };
         let pods = [pod("Running", "model"), pod("Failed", "unused:1")];
-        collector.run(&runtime, &pods, GcThresholds { high: 0, low: 0 }).await.unwrap();
+        collector.run(&runtime, &pods, FULL).await.unwrap();
         assert!(runtime.0.lock().is_empty(), "all are young");
         collector.remove_unused(&runtime, &pods).await.unwrap();
         assert_eq!(*runtime.0.lock(), ["unused:1"]);
@@ -237,7 +250,11 @@ mod tests {
         for (free, high, expected) in
             [(0, 100, None), (0, 99, Some(250)), (200, 85, None), (150, 85, Some(100))]
         {
-            assert_eq!(excess(1050, free, GcThresholds { high, low: 80 }), expected, "{free} free, {high}%");
+            assert_eq!(
+                excess(1050, free, GcThresholds { high, low: 80, ..FULL }),
+                expected,
+                "{free} free, {high}%"
+            );
         }
     }
 
@@ -255,5 +272,18 @@ mod tests {
         assert_eq!(pass().await, (true, "unused:1".to_owned()));
         std::fs::write(&file, b"\xff").unwrap();
         assert_eq!(pass().await, (false, String::new()));
+    }
+
+    #[tokio::test]
+    async fn an_expired_image_is_removed_whatever_the_disk_usage() {
+        let (runtime, mut collector, hour) = (Idle::default(), ImageGc::default(), Duration::from_secs(3600));
+        collector
+            .used
+            .extend(["pause", "pinned", "unused:1"].map(|id| (id.to_owned(), Timestamp::UNIX_EPOCH)));
+        collector.used.insert("named".to_owned(), Timestamp::now() - hour);
+        for (max_age, expected) in [(None, ""), (Some(24 * hour), "unused:1")] {
+            collector.run(&runtime, &[], GcThresholds { high: 100, max_age, ..FULL }).await.unwrap();
+            assert_eq!(runtime.0.lock().concat(), expected);
+        }
     }
 }

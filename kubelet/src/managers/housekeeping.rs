@@ -49,8 +49,12 @@ pub(crate) async fn run(pods: PodWorkers) {
         process::trim_heap();
         round += 1;
         if round.is_multiple_of(IMAGE_GC_ROUNDS) {
-            let thresholds =
-                GcThresholds { high: settings.image_gc_high_threshold, low: settings.image_gc_low_threshold };
+            let thresholds = GcThresholds {
+                high: settings.image_gc_high_threshold,
+                low: settings.image_gc_low_threshold,
+                min_age: settings.minimum_image_ttl_duration,
+                max_age: Some(settings.image_maximum_gc_age).filter(|age| !age.is_zero()),
+            };
             if let Err(error) = images.run(&*pods.shared().runtime, &pods.list(), thresholds).await {
                 warn!(%error, "image garbage collection failed");
             }

@@ -38,7 +38,12 @@ pub(crate) fn available_memory() -> Option<(u64, u64)> {
 
 /// Whether the host has any swap.
 pub(crate) fn has_swap() -> bool {
-    swap(&read("/proc/meminfo")).is_some()
+    swap_capacity() > 0
+}
+
+/// The host's swap in bytes.
+pub(crate) fn swap_capacity() -> i64 {
+    swap(&read("/proc/meminfo")).and_then(|swap| swap.capacity).unwrap_or_default()
 }
 
 /// Whether the kubelet's own cgroup, which is charged for the files that it writes, may use swap.

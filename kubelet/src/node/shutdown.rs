@@ -4,30 +4,37 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::spec::{self, CRITICAL_PRIORITY};
+use crate::spec;
 
-/// When pods that still run are killed.
+/// A stage of a shutdown that has begun.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Deadlines {
-    pub(crate) regular: Instant,
-    /// `None` until the regular pods have terminated.
-    pub(crate) critical: Option<Instant>,
+pub(crate) struct Stage {
+    /// The lowest priority of the next stage; `None` for the last stage.
+    pub(crate) next_priority: Option<i32>,
+    /// When the stage's pods that still run are killed.
+    pub(crate) deadline: Instant,
+}
+
+impl Stage {
+    /// Whether the pod terminates in this stage or an earlier one.
+    pub(crate) fn covers(&self, pod: &Pod) -> bool {
+        self.next_priority.is_none_or(|next| spec::of(pod).priority.unwrap_or_default() < next)
+    }
 }
 
 /// The progress of a graceful node shutdown. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shutdown(pub(crate) watch::Sender<Option<Deadlines>>);
+pub(crate) struct Shutdown(pub(crate) watch::Sender<Vec<Stage>>);
 
 impl Shutdown {
     /// Whether the node is shutting down.
     pub(crate) fn is_in_progress(&self) -> bool {
-        self.0.borrow().is_some()
+        !self.0.borrow().is_empty()
     }
 
     /// When the pod must be gone; `None` while it may run on.
     pub(crate) fn deadline(&self, pod: &Pod) -> Option<Instant> {
-        let deadlines = (*self.0.borrow())?;
-        if is_critical(pod) { deadlines.critical } else { Some(deadlines.regular) }
+        self.0.borrow().iter().find(|stage| stage.covers(pod)).map(|stage| stage.deadline)
     }
 
     /// Completes once the pod has a [`Self::deadline`], with it. Cancel-safe.
@@ -46,8 +53,4 @@ impl Shutdown {
         let mut changes = self.0.subscribe();
         async move { _ = changes.changed().await }
     }
-}
-
-pub(crate) fn is_critical(pod: &Pod) -> bool {
-    spec::of(pod).priority >= Some(CRITICAL_PRIORITY)
 }

@@ -111,9 +111,12 @@ impl ResizeActuator<'_> {
         for update in updates {
             let linux = kernel_settings(shared, pod, update.from, update.to);
             if linux != kernel_settings(shared, pod, update.from, update.from) {
+                // A container gains or loses its swap when its memory limit leaves or meets its request.
+                let container = spec::find_container(spec::of(pod), &update.name);
+                let swap = container.and_then(|(_, container)| shared.cgroups.swap_setting(pod, &container));
                 let request = UpdateContainerResourcesRequest {
                     container_id: update.id.clone(),
-                    linux: Some(linux),
+                    linux: Some(LinuxContainerResources { unified: swap.into_iter().collect(), ..linux }),
                     ..UpdateContainerResourcesRequest::default()
                 };
                 let updated = shared.runtime.update_container_resources(request).await;
@@ -144,8 +147,8 @@ impl ResizeActuator<'_> {
         if let Some(sandbox) = observed.sandboxes.first().filter(|sandbox| sandbox.ready) {
             let request = UpdatePodSandboxResourcesRequest {
                 pod_sandbox_id: sandbox.id.clone(),
-                overhead: resources::overhead(spec::of(pod)),
-                resources: Some(resources::without_overhead(spec::of(pod))),
+                overhead: resources::overhead(spec::of(pod), linux.cpu_period),
+                resources: Some(resources::without_overhead(spec::of(pod), linux.cpu_period)),
             };
             // containerd 2.2 lacks the call too, but says so only in its message.
             if let Err(error) = shared.runtime.update_pod_sandbox_resources(request).await
@@ -177,7 +180,7 @@ pub(super) fn pod_settings(shared: &Shared, pod: &Pod, unactuated: &Unactuated) 
 
 /// The cgroup settings for a change of size. A pod with exclusive CPUs gets no CPU quota.
 fn kernel_settings(shared: &Shared, pod: &Pod, from: Size, to: Size) -> LinuxContainerResources {
-    let linux = to.replacing(from);
+    let linux = to.replacing(from, shared.cgroups.cpu_period(pod));
     let cpu_quota = if shared.devices.has_exclusive_cpus(pod) { 0 } else { linux.cpu_quota };
     LinuxContainerResources { cpu_quota, ..linux }
 }

@@ -88,12 +88,13 @@ fn linux(shared: &Shared, pod: &Pod, userns_options: Option<UserNamespace>) -> L
     let sysctls = context.and_then(|context| context.sysctls.clone()).unwrap_or_default();
     let sysctls: HashMap<_, _> =
         sysctls.into_iter().map(|sysctl| (normalize(&sysctl.name), sysctl.value)).collect();
+    let period = shared.cgroups.cpu_period(pod);
     LinuxPodSandboxConfig {
         cgroup_parent: shared.cgroups.parent(pod),
         security_context: Some(security),
         sysctls,
-        overhead: resources::overhead(pod_spec),
-        resources: Some(resources::without_overhead(pod_spec)),
+        overhead: resources::overhead(pod_spec, period),
+        resources: Some(resources::without_overhead(pod_spec, period)),
     }
 }
 

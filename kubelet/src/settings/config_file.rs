@@ -20,8 +20,8 @@ pub(super) struct Flag {
     pub(super) field: String,
     /// The flag's name, such as `client-ca-file`.
     pub(super) name: &'static str,
-    /// The flag's value.
-    pub(super) value: String,
+    /// The flag's value, or why the field's cannot be written as one.
+    pub(super) value: Result<String, String>,
 }
 
 /// The flags and warnings that a file translates to.
@@ -33,8 +33,8 @@ pub(super) struct Translation {
     pub(super) warnings: Vec<String>,
 }
 
-/// Translates the YAML or JSON text of a file in `directory`. An error names the field.
-pub(super) fn translate(text: &str, directory: &Path) -> Result<Translation, String> {
+/// Parses the YAML or JSON text of a file in `directory` into an object of fields, with absolute paths.
+pub(super) fn parse(text: &str, directory: &Path) -> Result<Value, String> {
     let documents = api::yaml::documents(text).map_err(|error| error.to_string())?;
     let Ok([Value::Object(mut config)]) = <[Value; 1]>::try_from(documents) else {
         return Err("it must hold exactly one document, a KubeletConfiguration".to_owned());
@@ -49,10 +49,29 @@ pub(super) fn translate(text: &str, directory: &Path) -> Result<Translation, Str
             return Err(format!("{field} is {found}, and must be {expected}"));
         }
     }
+    let mut config = Value::Object(config);
+    for (field, ..) in fields::SUPPORTED.iter().filter(|(.., form)| *form == Form::Path) {
+        if let Some(value) = config.pointer_mut(&format!("/{}", field.replace('.', "/")))
+            && let Some(path) = scalar(value).ok().filter(|path| !path.is_empty())
+        {
+            *value = directory.join(path).to_string_lossy().into();
+        }
+    }
+    Ok(config)
+}
+
+/// The signals and amounts of the default `evictionHard`.
+pub(super) fn default_thresholds() -> impl Iterator<Item = (&'static str, &'static str)> {
+    DEFAULT_HARD.split(',').filter_map(|part| part.split_once('<'))
+}
+
+/// Translates parsed fields. An error names the field.
+pub(super) fn translate(config: &Value) -> Result<Translation, String> {
+    let mut config = config.as_object().cloned().unwrap_or_default();
     let mut translation = Translation::default();
     translation.healthz(&mut config)?;
     merge_default_thresholds(&mut config);
-    translation.section("", &config, directory)?;
+    translation.section("", &config)?;
     Ok(translation)
 }
 
@@ -60,47 +79,44 @@ pub(super) fn translate(text: &str, directory: &Path) -> Result<Translation, Str
 fn merge_default_thresholds(config: &mut Map<String, Value>) {
     let is_wanted = config.get("mergeDefaultEvictionSettings").is_some_and(|merge| merge == true);
     if is_wanted && let Some(Value::Object(hard)) = config.get_mut("evictionHard") {
-        for (signal, minimum) in DEFAULT_HARD.split(',').filter_map(|part| part.split_once('<')) {
+        for (signal, minimum) in default_thresholds() {
             hard.entry(signal).or_insert(minimum.into());
         }
     }
 }
 
 impl Translation {
-    fn section(
-        &mut self,
-        prefix: &str,
-        section: &Map<String, Value>,
-        directory: &Path,
-    ) -> Result<(), String> {
+    fn section(&mut self, prefix: &str, section: &Map<String, Value>) -> Result<(), String> {
         for (key, value) in section {
             let field = format!("{prefix}{key}");
             let inner = format!("{field}.");
             if !fields::names().any(|name| name.starts_with(&inner)) {
-                self.field(&field, value, directory).map_err(|error| format!("{field}: {error}"))?;
+                self.field(&field, value).map_err(|error| format!("{field}: {error}"))?;
             } else if !value.is_null() {
                 let section = value.as_object().ok_or_else(|| format!("{field}: {value} is not a map"))?;
-                self.section(&inner, section, directory)?;
+                self.section(&inner, section)?;
             }
         }
         Ok(())
     }
 
-    fn field(&mut self, field: &str, value: &Value, directory: &Path) -> Result<(), String> {
+    fn field(&mut self, field: &str, value: &Value) -> Result<(), String> {
         let harmless = |table: &[(&str, &'static [&'static str])]| {
             table.iter().find(|(name, _)| *name == field).map(|(_, values)| *values)
         };
         if let Some(&(_, name, form)) = fields::SUPPORTED.iter().find(|(known, ..)| *known == field) {
             let value = match (field, form) {
-                _ if value.is_null() => None,
+                _ if value.is_null() => Ok(None),
                 // Unlike other empty strings this is not the default: pods inherit nothing.
-                ("resolvConf", _) if value == "" => Some(NO_RESOLV_CONF.to_owned()),
-                (_, Form::Thresholds) => Some(self.signals(field, value, "<")?),
-                (_, Form::Signals) => Some(self.signals(field, value, "=")?).filter(|text| !text.is_empty()),
-                (_, Form::Enforcement) => Some(self.enforcement(value)?),
-                _ => flag_value(value, form, directory)?,
+                ("resolvConf", _) if value == "" => Ok(Some(NO_RESOLV_CONF.to_owned())),
+                (_, Form::Thresholds) => self.signals(field, value, "<").map(Some),
+                (_, Form::Signals) => {
+                    self.signals(field, value, "=").map(|text| (!text.is_empty()).then_some(text))
+                }
+                (_, Form::Enforcement) => self.enforcement(value).map(Some),
+                _ => flag_value(value, form),
             };
-            self.flags.extend(value.map(|value| Flag { field: field.to_owned(), name, value }));
+            self.flags.extend(value.transpose().map(|value| Flag { field: field.to_owned(), name, value }));
         } else if let Some(values) = harmless(fields::RESTRICTING) {
             if !is_among(value, values) {
                 let remedy = values.last().map(|value| format!(" or set it to {value}")).unwrap_or_default();
@@ -136,7 +152,7 @@ impl Translation {
                 .warnings
                 .push("healthzPort: 0 is not supported; /healthz is served on loopback".to_owned()),
             port => {
-                let value = SocketAddr::new(address, port).to_string();
+                let value = Ok(SocketAddr::new(address, port).to_string());
                 self.flags.push(Flag { field: "healthzPort".to_owned(), name: "ops-bind-address", value });
             }
         }
@@ -172,11 +188,15 @@ fn joined(pairs: Vec<(&String, String)>, operator: &str) -> String {
 }
 
 /// Formats a field's value for its flag; `None` if the value stands for the default.
-fn flag_value(value: &Value, form: Form, directory: &Path) -> Result<Option<String>, String> {
+fn flag_value(value: &Value, form: Form) -> Result<Option<String>, String> {
     let text = match form {
-        Form::List | Form::Taints => {
+        Form::List | Form::Taints | Form::Priorities => {
             let items = value.as_array().ok_or_else(|| format!("{value} is not a list"))?;
-            let item = if form == Form::Taints { taint } else { scalar };
+            let item = match form {
+                Form::Taints => taint,
+                Form::Priorities => priority_period,
+                _ => scalar,
+            };
             items.iter().map(item).collect::<Result<Vec<_>, _>>()?.join(",")
         }
         Form::Map => joined(pairs(value)?, "="),
@@ -186,7 +206,6 @@ fn flag_value(value: &Value, form: Form, directory: &Path) -> Result<Option<Stri
         _ if text.is_empty() => None,
         Form::Number if text == "0" => None,
         Form::Duration if duration(&text).is_ok_and(|time| time.is_zero()) => None,
-        Form::Path => Some(directory.join(text).to_string_lossy().into_owned()),
         _ => Some(text),
     })
 }
@@ -207,6 +226,13 @@ fn taint(taint: &Value) -> Result<String, String> {
         (Some(key), Some(effect)) if is_taint => Ok(format!("{key}={value}:{effect}")),
         _ => Err(format!("{taint} is not a taint with key, effect and optional value")),
     }
+}
+
+fn priority_period(entry: &Value) -> Result<String, String> {
+    const KEYS: [&str; 2] = ["priority", "shutdownGracePeriodSeconds"];
+    let fields = entry.as_object().filter(|fields| fields.keys().all(|key| KEYS.contains(&key.as_str())));
+    let fields = fields.ok_or_else(|| format!("{entry} is not a map of {}", KEYS.join(" and ")))?;
+    Ok(KEYS.map(|key| fields.get(key).map_or_else(|| "0".to_owned(), Value::to_string)).join("="))
 }
 
 fn is_empty(value: &Value) -> bool {

@@ -37,6 +37,7 @@ fn value(text: &str, form: Form) -> Value {
         Form::Duration => format!("{}s", duration(text).unwrap_or_default().as_secs_f64()).into(),
         Form::List | Form::Enforcement => parts.collect(),
         Form::Taints => json!(parts.filter_map(|taint| super::taint(taint).ok()).collect::<Vec<_>>()),
+        Form::Priorities => parts.filter_map(|part| super::priority_period(part).ok()).map(|(priority, period)| json!({"priority": priority, "shutdownGracePeriodSeconds": period.as_secs()})).collect(),
         Form::Thresholds => parts.filter_map(|part| part.split_once('<')).collect(),
         Form::Map | Form::Signals => parts.filter_map(|part| part.split_once('=')).collect(),
     }

@@ -1,6 +1,8 @@
 //! The fields of KubeletConfiguration v1beta1, and what becomes of each.
 
-use Form::{Duration, Enforcement, List, Literal, Map, Number, Path, Scalar, Signals, Taints, Thresholds};
+use Form::{
+    Duration, Enforcement, List, Literal, Map, Number, Path, Priorities, Scalar, Signals, Taints, Thresholds,
+};
 
 /// How a field's value is written as a flag's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub(super) enum Form {
     List,
     /// Taint objects.
     Taints,
+    /// Objects with `priority` and `shutdownGracePeriodSeconds`.
+    Priorities,
     /// A map from eviction signal to threshold.
     Thresholds,
     /// Any other map from eviction signals.
@@ -41,9 +45,11 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("containerLogMaxFiles", "container-log-max-files", Literal),
     ("containerLogMaxSize", "container-log-max-size", Scalar),
     ("containerRuntimeEndpoint", "container-runtime-endpoint", Scalar),
+    ("cpuCFSQuotaPeriod", "cpu-cfs-quota-period", Duration),
     ("cpuManagerPolicy", "cpu-manager-policy", Scalar),
     ("cpuManagerPolicyOptions", "cpu-manager-policy-options", Map),
     ("cpuManagerReconcilePeriod", "cpu-manager-reconcile-period", Duration),
+    ("crashLoopBackOff.maxContainerRestartPeriod", "max-container-restart-period", Duration),
     ("enableSystemLogHandler", "enable-system-log-handler", Literal),
     ("enableSystemLogQuery", "enable-system-log-query", Literal),
     ("enforceNodeAllocatable", "enforce-node-allocatable", Enforcement),
@@ -58,6 +64,8 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("failSwapOn", "fail-swap-on", Literal),
     ("imageGCHighThresholdPercent", "image-gc-high-threshold", Literal),
     ("imageGCLowThresholdPercent", "image-gc-low-threshold", Literal),
+    ("imageMaximumGCAge", "image-maximum-gc-age", Duration),
+    ("imageMinimumGCAge", "minimum-image-ttl-duration", Duration),
     ("kubeReserved", "kube-reserved", Map),
     ("localStorageCapacityIsolation", "local-storage-capacity-isolation", Literal),
     ("logging.format", "logging-format", Scalar),
@@ -65,6 +73,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("makeIPTablesUtilChains", "make-iptables-util-chains", Literal),
     ("maxParallelImagePulls", "max-parallel-image-pulls", Literal),
     ("maxPods", "max-pods", Number),
+    ("memorySwap.swapBehavior", "swap-behavior", Scalar),
     ("nodeStatusUpdateFrequency", "node-status-update-frequency", Duration),
     ("podLogsDir", "pod-logs-dir", Path),
     ("podPidsLimit", "pod-max-pids", Literal),
@@ -79,7 +88,9 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("serializeImagePulls", "serialize-image-pulls", Literal),
     ("serverTLSBootstrap", "rotate-server-certificates", Literal),
     ("shutdownGracePeriod", "shutdown-grace-period", Duration),
+    ("shutdownGracePeriodByPodPriority", "shutdown-grace-period-by-pod-priority", Priorities),
     ("shutdownGracePeriodCriticalPods", "shutdown-grace-period-critical-pods", Duration),
+    ("singleProcessOOMKill", "single-process-oom-kill", Literal),
     ("staticPodPath", "pod-manifest-path", Path),
     ("streamingConnectionIdleTimeout", "streaming-connection-idle-timeout", Duration),
     ("systemReserved", "system-reserved", Map),
@@ -87,6 +98,27 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("tlsCipherSuites", "tls-cipher-suites", List),
     ("tlsMinVersion", "tls-min-version", Scalar),
     ("tlsPrivateKeyFile", "tls-private-key-file", Path),
+    ("topologyManagerPolicy", "topology-manager-policy", Scalar),
+    ("topologyManagerPolicyOptions", "topology-manager-policy-options", Map),
+    ("topologyManagerScope", "topology-manager-scope", Scalar),
+];
+
+/// Supported fields that 0.2.0 ignored. A bad value is only a warning, so that an upgrade does not stop the kubelet.
+pub(super) const FORMERLY_IGNORED: &[&str] = &[
+    "cpuCFSQuotaPeriod",
+    "crashLoopBackOff.maxContainerRestartPeriod",
+    "eventBurst",
+    "eventRecordQPS",
+    "imageMaximumGCAge",
+    "imageMinimumGCAge",
+    "maxParallelImagePulls",
+    "memorySwap.swapBehavior",
+    "shutdownGracePeriodByPodPriority",
+    "singleProcessOOMKill",
+    "streamingConnectionIdleTimeout",
+    "topologyManagerPolicy",
+    "topologyManagerPolicyOptions",
+    "topologyManagerScope",
 ];
 
 /// Unsupported fields that restrict something, with the values that the kubelet honours. Any other is an error.
@@ -112,8 +144,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("containerLogMonitorInterval", &["10s"]),
     ("contentType", &["application/vnd.kubernetes.protobuf", "application/json"]),
     ("cpuCFSQuota", &["true"]),
-    ("cpuCFSQuotaPeriod", &["100ms"]),
-    ("crashLoopBackOff.maxContainerRestartPeriod", &["5m"]),
     ("enableContentionProfiling", &["false"]),
     ("enableControllerAttachDetach", &["true"]),
     ("enableDebugFlagsHandler", &["false"]),
@@ -123,8 +153,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("fileCheckFrequency", &["0s", "20s"]),
     ("hairpinMode", &["promiscuous-bridge"]),
     ("httpCheckFrequency", &["0s", "20s"]),
-    ("imageMaximumGCAge", &["0s"]),
-    ("imageMinimumGCAge", &["0s", "2m"]),
     ("imageServiceEndpoint", &[]),
     ("iptablesDropBit", &["15"]),
     ("iptablesMasqueradeBit", &["14"]),
@@ -141,7 +169,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("logging.vmodule", &[]),
     ("maxOpenFiles", &["0"]),
     ("memoryManagerPolicy", &["None"]),
-    ("memorySwap.swapBehavior", &["NoSwap"]),
     ("memoryThrottlingFactor", &["0.9"]),
     ("mergeDefaultEvictionSettings", &["true", "false"]),
     ("nodeLeaseDurationSeconds", &["0", "40"]),
@@ -160,15 +187,10 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("runOnce", &["false"]),
     ("runtimeRequestTimeout", &["0s", "2m"]),
     ("showHiddenMetricsForVersion", &[]),
-    ("shutdownGracePeriodByPodPriority", &[]),
-    ("singleProcessOOMKill", &["false"]),
     ("staticPodURL", &[]),
     ("syncFrequency", &["0s", "1m"]),
     ("systemCgroups", &[]),
     ("systemReservedCgroup", &[]),
-    ("topologyManagerPolicy", &["none"]),
-    ("topologyManagerPolicyOptions", &[]),
-    ("topologyManagerScope", &["container"]),
     ("tracing", &[]),
     ("userNamespaces.idsPerPod", &["65536"]),
     ("volumePluginDir", &[]),

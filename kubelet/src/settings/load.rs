@@ -1,7 +1,7 @@
-//! Merges the command line with the file that `--config` names.
+//! Merges the command line with the files of `--config` and `--config-dir`.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::PathBuf;
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
@@ -9,23 +9,16 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use client::kubeconfig::ProtocolArg;
 
-use super::Settings;
-use super::config_file::{self, Flag, Translation};
+use super::config_file::{self, Flag};
+use super::{Settings, fields, sources};
 
 impl Settings {
     /// The settings for these arguments, the first of which is the binary's name.
     pub(crate) fn load(mut args: Vec<OsString>) -> Result<Self, clap::Error> {
         let invalid = |message: String| clap::Error::raw(ErrorKind::ValueValidation, format!("{message}\n"));
         let given = partial().try_get_matches_from(&args)?;
-        let mut warnings = Vec::new();
-        if let Some(path) = given.get_one::<std::path::PathBuf>("config") {
-            let named = |message: String| format!("--config {}: {message}", path.display());
-            let translation = read(path).map_err(|error| invalid(named(error)))?;
-            for flag in translation.flags.iter().filter(|flag| !is_given(&given, flag.name)) {
-                args.insert(1, argument(flag).map_err(|error| invalid(named(error)))?.into());
-            }
-            warnings.extend(translation.warnings.into_iter().map(named));
-        }
+        let (from_files, warnings) = file_arguments(&given).map_err(invalid)?;
+        args.splice(1..1, from_files);
         let matches = Self::command().try_get_matches_from(args)?;
         let mut settings = Self { config_warnings: warnings, ..Self::from_arg_matches(&matches)? };
         settings.configz = super::configz::build(&matches, &settings);
@@ -37,16 +30,6 @@ impl Settings {
                  --shutdown-grace-period (shutdownGracePeriod) and must not be longer"
                     .to_owned(),
             ));
-        }
-        if settings.serialize_image_pulls && settings.max_parallel_image_pulls > Some(1) {
-            return Err(invalid(
-                "--max-parallel-image-pulls (maxParallelImagePulls) above 1 contradicts \
-                 --serialize-image-pulls (serializeImagePulls)"
-                    .to_owned(),
-            ));
-        }
-        if settings.enable_system_log_query && !settings.enable_system_log_handler {
-            return Err(invalid("enableSystemLogHandler is required for enableSystemLogQuery".to_owned()));
         }
         // kubeadm's unit does not set the flag, and its API server does not speak gRPC.
         if settings.bootstrap_kubeconfig.is_some() && !is_given(&given, "api-protocol") {
@@ -68,16 +51,38 @@ fn is_given(matches: &ArgMatches, flag: &str) -> bool {
     matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
 }
 
-fn read(path: &Path) -> Result<Translation, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| "it is not UTF-8; save it in that encoding")?;
-    let path = std::path::absolute(path).map_err(|error| error.to_string())?;
-    config_file::translate(text.trim_start_matches('\u{feff}'), path.parent().unwrap_or(&path))
+/// The arguments that the configuration files add to the `given` ones, and their warnings.
+fn file_arguments(given: &ArgMatches) -> Result<(Vec<OsString>, Vec<String>), String> {
+    let [file, directory] =
+        ["config", "config_dir"].map(|id| given.get_one::<PathBuf>(id).map(PathBuf::as_path));
+    let origins = [("--config", file), ("--config-dir", directory)].into_iter();
+    let origins: Vec<_> =
+        origins.filter_map(|(flag, path)| Some(format!("{flag} {}", path?.display()))).collect();
+    if origins.is_empty() {
+        return Ok(Default::default());
+    }
+    let named = |message: String| format!("{}: {message}", origins.join(" with "));
+    let (config, mut warnings) = sources::read(file, directory)?;
+    let translation = config_file::translate(&config).map_err(named)?;
+    warnings.extend(translation.warnings.into_iter().map(named));
+    let mut arguments = Vec::new();
+    for flag in translation.flags.iter().filter(|flag| !is_given(given, flag.name)) {
+        match argument(flag) {
+            Ok(argument) => arguments.push(argument.into()),
+            // 0.2.0 has no --config-dir.
+            Err(error) if directory.is_none() && fields::FORMERLY_IGNORED.contains(&flag.field.as_str()) => {
+                warnings.push(named(format!("{error}; the field has no effect")));
+            }
+            Err(error) => return Err(named(error)),
+        }
+    }
+    Ok((arguments, warnings))
 }
 
 /// The flag as an argument. It is parsed alone first, so that an error can name the field.
 fn argument(flag: &Flag) -> Result<String, String> {
-    let argument = format!("--{}={}", flag.name, flag.value);
+    let value = flag.value.as_ref().map_err(|error| format!("{}: {error}", flag.field))?;
+    let argument = format!("--{}={value}", flag.name);
     let Err(error) = partial().try_get_matches_from(["kubelet", &argument]) else { return Ok(argument) };
     let text = error.to_string();
     let cause: Vec<_> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
@@ -86,13 +91,13 @@ fn argument(flag: &Flag) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
     use std::time::Duration;
 
     use serde_json::json;
 
     use super::*;
     use crate::cri::config::Driver;
-    use crate::settings::fields;
 
     const HEADER: &str = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
 
@@ -216,8 +221,6 @@ mod tests {
             ("authentication: {webhook: {enabled: false}}", "authentication.webhook.enabled: false"),
             ("tlsCipherSuites: [A]", "tls-cipher-suites"),
             ("authentication: yes", "authentication: true is not a map"),
-            ("maxParallelImagePulls: 0", "maxParallelImagePulls: invalid value '0'"),
-            ("maxParallelImagePulls: 2\nserializeImagePulls: true", "contradicts"),
             ("maxPods: -1", "maxPods: invalid value '-1'"),
             ("cgroupDriver: sysd", "possible values: cgroupfs, systemd"),
             ("shutdownGracePeriod: 30", "shutdownGracePeriod: invalid value '30'"),
@@ -286,5 +289,64 @@ mod tests {
         ] {
             assert_eq!(load(fields, "").unwrap().max_image_pulls(), expected, "{fields}");
         }
+    }
+
+    #[test]
+    fn a_file_that_an_earlier_release_accepted_loads_with_a_warning() {
+        for (fields, expected) in [
+            ("cpuCFSQuotaPeriod: 2s", "between 1ms and 1s"),
+            ("crashLoopBackOff: {maxContainerRestartPeriod: 10m}", "between 1s and 300s"),
+            ("memorySwap: {swapBehavior: UnlimitedSwap}", "NoSwap, LimitedSwap"),
+            ("imageMaximumGCAge: 1m", "imageMinimumGCAge"),
+            ("topologyManagerPolicyOptions: {max-allowable-numa-nodes: '4'}", "at least 8"),
+            ("topologyManagerScope: pod", "--topology-manager-policy"),
+            ("shutdownGracePeriodByPodPriority: [{seconds: 1}]", "is not a map of priority"),
+            ("shutdownGracePeriodByPodPriority: [{priority: 1}]\nshutdownGracePeriod: 9s", "is overridden"),
+            ("maxParallelImagePulls: 0", "invalid value '0'"),
+            ("maxParallelImagePulls: 2\nserializeImagePulls: true", "is overridden"),
+        ] {
+            let settings = load(fields, "--resolv-conf=/dev/null").unwrap();
+            let warnings = settings.config_warnings.concat() + &settings.ineffective().concat();
+            assert!(warnings.contains(expected), "{fields}: {warnings}");
+        }
+        assert!(load("", "--cpu-cfs-quota-period=2s").is_err());
+    }
+
+    #[test]
+    fn drop_ins_are_merge_patches_in_lexical_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, fields: &str| {
+            std::fs::write(directory.path().join(name), format!("{HEADER}{fields}")).unwrap();
+        };
+        std::fs::create_dir(directory.path().join("20")).unwrap();
+        write("10.conf", "maxPods: 2\nkubeReserved: {memory: 1Gi}\nclusterDomain: null\nport: 2");
+        write("20/a.conf", "maxPods: 3\nstaticPodPath: pods\nevictionHard: {memory.available: 1Gi}");
+        write(
+            "9.conf",
+            "maxPods: 4\nshutdownGracePeriodByPodPriority: [{priority: -5, shutdownGracePeriodSeconds: 7}]",
+        );
+        write("99.yaml", "maxPods: 5");
+        let flags = format!("--port=3 --config-dir={}", directory.path().display());
+        let base =
+            "maxPods: 1\nkubeReserved: {cpu: 1}\nclusterDomain: a\nshutdownGracePeriodByPodPriority: [{}]";
+        let settings = load(base, &flags).unwrap();
+        for (pointer, expected) in [
+            ("/maxPods", json!(4)),
+            ("/port", json!(3)),
+            ("/kubeReserved", json!({"cpu": "1", "memory": "1Gi"})),
+            ("/clusterDomain", json!("cluster.local")),
+            ("/staticPodPath", json!(directory.path().join("20/pods"))),
+            ("/evictionHard/imagefs.available", json!("15%")),
+            ("/shutdownGracePeriodByPodPriority", json!([{"priority": -5, "shutdownGracePeriodSeconds": 7}])),
+        ] {
+            assert_eq!(settings.configz.pointer(pointer), Some(&expected), "{pointer}");
+        }
+        assert!(matches!(&settings.config_warnings[..], [one] if one.contains("99.yaml: skipped")));
+        for (fields, expected) in [("[", "z.conf: "), ("cpuCFSQuotaPeriod: 2s", "cpuCFSQuotaPeriod: invalid")]
+        {
+            write("z.conf", fields);
+            assert!(load("", &flags).unwrap_err().contains(expected), "{fields}");
+        }
+        assert!(load("", &format!("{flags}/missing")).unwrap_err().contains("No such file"));
     }
 }

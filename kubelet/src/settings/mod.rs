@@ -8,6 +8,7 @@ mod configz;
 mod fields;
 mod hardening;
 mod load;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,7 +23,7 @@ use process::flags::duration;
 use process::logging::LogArgs;
 
 use crate::cri::config::Driver;
-use crate::spec::sysctls;
+use crate::spec::{CRITICAL_PRIORITY, sysctls};
 use crate::{devices, images, volumes};
 
 /// The default of `--ops-bind-address`.
@@ -41,6 +42,9 @@ pub(crate) struct Settings {
     /// Path of a KubeletConfiguration (kubelet.config.k8s.io/v1beta1). Flags override its fields.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// Directory of KubeletConfiguration drop-ins. Its *.conf files are merged into --config in lexical order.
+    #[arg(long, value_name = "DIR")]
+    config_dir: Option<PathBuf>,
     /// Credentials with which to request a client certificate while --kubeconfig has no valid one.
     /// It makes rest the default of --api-protocol.
     #[arg(long, value_name = "FILE")]
@@ -105,12 +109,27 @@ pub(crate) struct Settings {
     /// Cgroup driver to use if the runtime does not report its own. Defaults to cgroupfs.
     #[arg(long, value_name = "DRIVER")]
     pub(crate) cgroup_driver: Option<Driver>,
+    /// Period over which CPU limits are enforced, from 1ms to 1s. Running pods keep theirs.
+    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = |text: &str| duration_between(text, "1ms", "1s"))]
+    pub(crate) cpu_cfs_quota_period: Duration,
+    /// Let an out-of-memory kill end one process instead of the whole container. Always so on cgroup v1.
+    #[arg(long, boolean())]
+    pub(crate) single_process_oom_kill: Option<bool>,
+    /// With LimitedSwap, on cgroup v2, Burstable pods get swap in proportion to their memory requests.
+    #[arg(long, value_name = "BEHAVIOR", default_value = "NoSwap")]
+    pub(crate) swap_behavior: SwapBehavior,
+    /// Maximum delay of CrashLoopBackOff, from 1s to 300s.
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = |text: &str| duration_between(text, "1s", "300s"))]
+    pub(crate) max_container_restart_period: Duration,
     /// How long a shutdown of the host is delayed for pods to terminate; 0 disables graceful node shutdown.
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
     pub(crate) shutdown_grace_period: Duration,
     /// The last part of --shutdown-grace-period, which is reserved for critical pods.
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
     pub(crate) shutdown_grace_period_critical_pods: Duration,
+    /// Grace periods of a node shutdown for pods from each priority up, lowest first. Overrides --shutdown-grace-period.
+    #[arg(long, value_name = "PRIORITY=SECONDS,...", value_delimiter = ',', value_parser = priority_period)]
+    shutdown_grace_period_by_pod_priority: Vec<(i32, Duration)>,
     /// Sandbox image that garbage collection never removes. The runtime decides which one pods use.
     #[arg(long, value_name = "IMAGE")]
     pub(crate) pod_infra_container_image: Option<String>,
@@ -141,6 +160,12 @@ pub(crate) struct Settings {
     /// Image filesystem usage, in percent, down to which image garbage collection frees space.
     #[arg(long, value_name = "PERCENT", default_value_t = 80)]
     pub(crate) image_gc_low_threshold: u8,
+    /// How long an unused image is kept at least, except under disk pressure.
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = duration)]
+    pub(crate) minimum_image_ttl_duration: Duration,
+    /// How long an image may be unused before it is garbage collected, whatever the disk usage; 0 for no limit.
+    #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
+    pub(crate) image_maximum_gc_age: Duration,
     /// File with one image name on each line. Garbage collection reads it each time, and never removes those images.
     #[arg(long, value_name = "FILE")]
     pub(crate) pinned_images_file: Option<PathBuf>,
@@ -194,6 +219,14 @@ pub(crate) struct Settings {
     pub(crate) configz: serde_json::Value,
 }
 
+/// `memorySwap.swapBehavior`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub(crate) enum SwapBehavior {
+    NoSwap,
+    LimitedSwap,
+}
+
 impl Settings {
     /// The node's name: lower case, as upstream.
     pub(crate) fn node_name(&self) -> String {
@@ -215,6 +248,21 @@ impl Settings {
     /// How many images may be pulled at once; `None` for no limit.
     pub(crate) fn max_image_pulls(&self) -> Option<u32> {
         if self.serialize_image_pulls { Some(1) } else { self.max_parallel_image_pulls }
+    }
+
+    /// The grace period of each stage of a node shutdown, by the lowest priority of its pods.
+    pub(crate) fn shutdown_stages(&self) -> BTreeMap<i32, Duration> {
+        let critical = self.shutdown_grace_period_critical_pods;
+        match &self.shutdown_grace_period_by_pod_priority[..] {
+            [] => [(0, self.shutdown_grace_period.saturating_sub(critical)), (CRITICAL_PRIORITY, critical)]
+                .into(),
+            stages => stages.iter().copied().collect(),
+        }
+    }
+
+    /// How long a node shutdown is delayed at most; zero if graceful node shutdown is off.
+    pub(crate) fn shutdown_delay(&self) -> Duration {
+        self.shutdown_stages().values().sum()
     }
 
     /// Enforces `--fail-swap-on`.
@@ -252,6 +300,28 @@ impl Settings {
                 self.image_gc_low_threshold > self.image_gc_high_threshold,
                 "--image-gc-low-threshold is above --image-gc-high-threshold, which then has no effect",
             ),
+            (
+                !self.image_maximum_gc_age.is_zero()
+                    && self.image_maximum_gc_age < self.minimum_image_ttl_duration,
+                "--image-maximum-gc-age is below --minimum-image-ttl-duration (imageMinimumGCAge), which applies instead",
+            ),
+            (
+                self.serialize_image_pulls && self.max_parallel_image_pulls > Some(1),
+                "--max-parallel-image-pulls is overridden by --serialize-image-pulls",
+            ),
+            (
+                !self.shutdown_grace_period.is_zero()
+                    && !self.shutdown_grace_period_by_pod_priority.is_empty(),
+                "--shutdown-grace-period is overridden by --shutdown-grace-period-by-pod-priority",
+            ),
+            (
+                self.shutdown_stages().len() < self.shutdown_grace_period_by_pod_priority.len(),
+                "--shutdown-grace-period-by-pod-priority names a priority twice: the last entry applies",
+            ),
+            (
+                self.devices.has_unused_topology_flags(),
+                "--topology-manager-scope and --topology-manager-policy-options are unused without --topology-manager-policy",
+            ),
         ];
         checks.into_iter().filter_map(|(applies, message)| applies.then_some(message)).collect()
     }
@@ -277,6 +347,22 @@ impl BooleanFlag for clap::Arg {
 fn bytes(text: &str) -> Result<u64, String> {
     let quantity = api::quantity::Quantity::parse(text).map_err(|error| error.to_string())?;
     u64::try_from(quantity.value()).map_err(|_| "it must not be negative".to_owned())
+}
+
+fn duration_between(text: &str, min: &str, max: &str) -> Result<Duration, String> {
+    let time = duration(text)?;
+    (duration(min)?..=duration(max)?)
+        .contains(&time)
+        .then_some(time)
+        .ok_or_else(|| format!("it must be between {min} and {max}"))
+}
+
+fn priority_period(text: &str) -> Result<(i32, Duration), String> {
+    let numbers = text
+        .split_once('=')
+        .and_then(|(priority, seconds)| priority.parse().ok().zip(seconds.parse::<u32>().ok()));
+    let (priority, seconds) = numbers.ok_or_else(|| format!("{text:?} is not PRIORITY=SECONDS"))?;
+    Ok((priority, Duration::from_secs(seconds.into())))
 }
 
 fn label(text: &str) -> Result<(String, String), String> {

@@ -6,6 +6,7 @@ pub(crate) mod downward;
 pub(crate) mod mirror;
 pub(crate) mod rejection;
 pub(crate) mod resources;
+pub(crate) mod swap;
 pub(crate) mod sysctls;
 
 use std::borrow::Cow;

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec;
 
-/// Microseconds over which a CPU quota counts.
-pub(crate) const PERIOD: i64 = 100_000;
+/// The kernel's default for the microseconds over which a CPU quota counts.
+pub(crate) const DEFAULT_PERIOD: i64 = 100_000;
 const MIN_QUOTA: i64 = 1_000;
 pub(crate) const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
@@ -21,9 +21,9 @@ pub(crate) fn shares(milli: i64) -> i64 {
     (milli.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
 }
 
-/// CPU time per [`PERIOD`] of a limit in millicores; 0 for none.
-pub(crate) fn quota(milli: i64) -> i64 {
-    if milli == 0 { 0 } else { (milli.saturating_mul(PERIOD) / 1000).max(MIN_QUOTA) }
+/// CPU time per `period` of a limit in millicores; 0 for none.
+pub(crate) fn quota(milli: i64, period: i64) -> i64 {
+    if milli == 0 { 0 } else { (milli.saturating_mul(period) / 1000).max(MIN_QUOTA) }
 }
 
 fn amount(amounts: &Amounts, name: &str) -> Option<Quantity> {
@@ -75,16 +75,16 @@ impl Size {
     }
 
     /// The kernel's settings for a new cgroup.
-    pub(crate) fn linux(self) -> LinuxContainerResources {
-        self.replacing(self)
+    pub(crate) fn linux(self, period: i64) -> LinuxContainerResources {
+        self.replacing(self, period)
     }
 
     /// The kernel's settings for a cgroup that has the size `before`: a limit that goes is lifted.
-    pub(crate) fn replacing(self, before: Self) -> LinuxContainerResources {
+    pub(crate) fn replacing(self, before: Self, period: i64) -> LinuxContainerResources {
         let or_lifted = |limit: i64, before: i64| if limit == 0 && before != 0 { UNLIMITED } else { limit };
         LinuxContainerResources {
-            cpu_period: PERIOD,
-            cpu_quota: or_lifted(quota(self.cpu_limit), before.cpu_limit),
+            cpu_period: period,
+            cpu_quota: or_lifted(quota(self.cpu_limit, period), before.cpu_limit),
             cpu_shares: shares(self.cpu_request),
             memory_limit_in_bytes: or_lifted(self.memory_limit, before.memory_limit),
             ..LinuxContainerResources::default()
@@ -100,14 +100,14 @@ pub(crate) fn container_limits(pod_spec: &PodSpec, container: &Container) -> Amo
 }
 
 /// The overhead of the pod's RuntimeClass, for CRI.
-pub(crate) fn overhead(pod_spec: &PodSpec) -> Option<LinuxContainerResources> {
+pub(crate) fn overhead(pod_spec: &PodSpec, period: i64) -> Option<LinuxContainerResources> {
     let overhead = api::pod::parsed(Some(pod_spec.overhead.as_ref()?));
-    Some(Size::new(&overhead, &overhead).linux())
+    Some(Size::new(&overhead, &overhead).linux(period))
 }
 
 /// The pod's resources without its [`overhead`], for CRI.
-pub(crate) fn without_overhead(pod_spec: &PodSpec) -> LinuxContainerResources {
-    Size::of_pod(&PodSpec { overhead: None, ..pod_spec.clone() }).linux()
+pub(crate) fn without_overhead(pod_spec: &PodSpec, period: i64) -> LinuxContainerResources {
+    Size::of_pod(&PodSpec { overhead: None, ..pod_spec.clone() }).linux(period)
 }
 
 /// The pod's limits: a resource has one only if the pod or each of its containers declares it.
@@ -210,6 +210,8 @@ mod tests {
     #[test]
     fn millicores_become_weights_and_quotas_as_upstream() {
         assert_eq!([shares(0), shares(1), shares(100), shares(1000)], [2, 2, 102, 1024]);
+        assert_eq!([quota(250, 10_000), quota(50, 10_000)], [2500, 1000]);
+        let quota = |milli| quota(milli, DEFAULT_PERIOD);
         assert_eq!([quota(0), quota(5), quota(250), quota(2000)], [0, 1000, 25_000, 200_000]);
         assert!(shares(i64::MAX) == MAX_SHARES && quota(i64::MAX) > 0, "any quantity is valid in a limit");
     }

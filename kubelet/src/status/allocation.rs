@@ -113,7 +113,10 @@ pub(crate) fn corrected(mut own: ResourceRequirements, size: Size, actual: Cgrou
         set(&mut own.requests, "cpu", Quantity::from_milli((actual.shares * 1000 + 1023) / 1024));
     }
     // A container with CPUs of its own has a limit but no quota.
-    if actual.period > 0 && actual.quota > 0 && actual.quota != resources::quota(size.cpu_limit) {
+    if actual.period > 0
+        && actual.quota > 0
+        && actual.quota != resources::quota(size.cpu_limit, actual.period)
+    {
         set(&mut own.limits, "cpu", Quantity::from_milli(actual.quota.saturating_mul(1000) / actual.period));
     } else if actual.period > 0
         && actual.quota <= 0

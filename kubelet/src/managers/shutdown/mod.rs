@@ -1,5 +1,5 @@
-//! Graceful node shutdown (KEP-2000): delays the host's shutdown until the pods have terminated, regular pods first
-//! and critical pods after them. Upstream: `nodeshutdown`.
+//! Graceful node shutdown (KEP-2000): delays the host's shutdown until the pods have terminated, in stages of
+//! rising priority (KEP-2712). Upstream: `nodeshutdown`.
 
 mod logind;
 
@@ -13,7 +13,7 @@ use process::Backoff;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
-use crate::node::shutdown::{Deadlines, Shutdown, is_critical};
+use crate::node::shutdown::{Shutdown, Stage};
 use crate::pods::PodWorkers;
 use crate::spec::{has_terminal_phase, mirror};
 
@@ -49,11 +49,11 @@ impl ShutdownManager {
     }
 
     async fn watch_logind(&self) -> io::Result<Infallible> {
-        let wanted = self.pods.shared().settings.shutdown_grace_period;
+        let wanted = self.pods.shared().settings.shutdown_delay();
         let allowed = logind::max_delay().await?;
         if allowed < wanted {
             warn!(
-                "logind delays a shutdown by {allowed:?} only, less than --shutdown-grace-period: set \
+                "logind delays a shutdown by {allowed:?} only, less than the shutdown grace period: set \
                  InhibitDelayMaxSec={} in a file in /etc/systemd/logind.conf.d",
                 wanted.as_secs()
             );
@@ -78,22 +78,25 @@ impl ShutdownManager {
     /// Ends all pods in order. Returns when that is done and reported, or the time is up.
     pub(crate) async fn shut_down(&self) {
         let settings = &self.pods.shared().settings;
-        let for_critical = settings.shutdown_grace_period_critical_pods;
-        let regular = Instant::now() + settings.shutdown_grace_period.saturating_sub(for_critical);
         self.record_event("Shutdown manager detected shutdown event");
-        self.set(Some(Deadlines { regular, critical: None }));
-        let running = || self.pods.unfinished();
-        let only_critical = || running().iter().all(|pod| pod.as_deref().is_some_and(is_critical));
-        if timeout_at(regular, until(only_critical)).await.is_err() {
-            warn!("regular pods used up their part of --shutdown-grace-period");
-        }
-        let critical = Instant::now() + for_critical;
-        self.set(Some(Deadlines { regular, critical: Some(critical) }));
-        if timeout_at(critical, until(|| running().is_empty())).await.is_err() {
-            warn!("pods still run at the end of --shutdown-grace-period");
+        let (mut stages, mut begun) = (settings.shutdown_stages().into_iter().peekable(), Vec::new());
+        while let Some((priority, period)) = stages.next() {
+            let stage = Stage {
+                next_priority: stages.peek().map(|(next, _)| *next),
+                deadline: Instant::now() + period,
+            };
+            begun.push(stage);
+            self.set(begun.clone());
+            let is_later = |pod: &Option<Arc<Pod>>| pod.as_ref().is_some_and(|pod| !stage.covers(pod));
+            if timeout_at(stage.deadline, until(|| self.pods.unfinished().iter().all(is_later)))
+                .await
+                .is_err()
+            {
+                warn!(priority, "pods still run at the end of their shutdown grace period");
+            }
         }
         // A long grace period suggests a slow host. logind bounds the total.
-        let status_wait = STATUS_WAIT.max(settings.shutdown_grace_period / 10);
+        let status_wait = STATUS_WAIT.max(settings.shutdown_delay() / 10);
         if timeout(status_wait, self.wait_until_reported()).await.is_err() {
             warn!("timed out waiting for the API server to store the final statuses");
         }
@@ -104,7 +107,7 @@ impl ShutdownManager {
     pub(crate) fn cancel(&self) {
         if self.state().is_in_progress() {
             self.record_event("Shutdown manager detected shutdown cancellation");
-            self.set(None);
+            self.set(Vec::new());
         }
     }
 
@@ -126,8 +129,8 @@ impl ShutdownManager {
         &self.pods.shared().node.shutdown
     }
 
-    fn set(&self, deadlines: Option<Deadlines>) {
-        self.state().0.send_replace(deadlines);
+    fn set(&self, stages: Vec<Stage>) {
+        self.state().0.send_replace(stages);
         self.pods.shared().node.status_changed.notify_one();
         self.pods.wake_all();
     }

@@ -3,19 +3,23 @@
 use api::pod::Amounts;
 use api::quantity::Quantity;
 
-use super::weight;
+use super::{SWAP_MAX, weight};
 use crate::cri::message::HugepageLimit;
-use crate::spec::resources::{PERIOD, UNLIMITED};
+use crate::spec::resources::UNLIMITED;
 
 /// The limits to set in a cgroup. A field that is 0 is left unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Limits {
     pub(super) shares: i64,
-    /// Microseconds per [`PERIOD`].
+    /// Microseconds per `period`.
     pub(super) quota: i64,
+    /// Microseconds; set only along with `quota`.
+    pub(super) period: i64,
     /// Bytes.
     pub(super) memory: i64,
     pub(super) pids: i64,
+    /// Bytes, on cgroup v2. Here 0 is a limit, and `None` leaves it unchanged.
+    pub(super) swap: Option<i64>,
 }
 
 impl Limits {
@@ -25,19 +29,20 @@ impl Limits {
         let files = if unified {
             vec![
                 (self.shares, "cpu.weight", weight(self.shares).to_string()),
-                (self.quota, "cpu.max", format!("{} {PERIOD}", or_max(self.quota))),
+                (self.quota, "cpu.max", format!("{} {}", or_max(self.quota), self.period)),
                 (self.memory, "memory.max", or_max(self.memory)),
             ]
         } else {
             vec![
                 (self.shares, "cpu.shares", self.shares.to_string()),
-                (self.quota, "cpu.cfs_period_us", PERIOD.to_string()),
+                (self.quota, "cpu.cfs_period_us", self.period.to_string()),
                 (self.quota, "cpu.cfs_quota_us", self.quota.to_string()),
                 (self.memory, "memory.limit_in_bytes", self.memory.to_string()),
             ]
         };
         let files = files.into_iter().chain([(self.pids, "pids.max", or_max(self.pids))]);
-        files.filter(|(value, ..)| *value != 0).map(|(_, file, text)| (file, text)).collect()
+        let swap = self.swap.map(|swap| (SWAP_MAX, or_max(swap)));
+        files.filter(|(value, ..)| *value != 0).map(|(_, file, text)| (file, text)).chain(swap).collect()
     }
 }
 
@@ -66,12 +71,12 @@ mod tests {
         let texts = |limits: &Limits, unified| -> Vec<_> {
             limits.files(unified).into_iter().map(|(file, text)| format!("{file}={text}")).collect()
         };
-        let set = Limits { shares: 1024, quota: 50_000, memory: 4096, pids: 9 };
+        let set = Limits { shares: 1024, quota: 50_000, memory: 4096, pids: 9, period: 100_000, swap: None };
         assert_eq!(
             texts(&set, true),
             ["cpu.weight=39", "cpu.max=50000 100000", "memory.max=4096", "pids.max=9"]
         );
-        let lifted = Limits { quota: UNLIMITED, memory: UNLIMITED, pids: UNLIMITED, ..Limits::default() };
+        let lifted = Limits { quota: UNLIMITED, memory: UNLIMITED, pids: UNLIMITED, shares: 0, ..set };
         assert_eq!(texts(&lifted, true), ["cpu.max=max 100000", "memory.max=max", "pids.max=max"]);
         assert_eq!(
             texts(&lifted, false),

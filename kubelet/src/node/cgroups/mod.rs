@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::pod::{Amounts, Side, parsed, total};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::machine;
@@ -25,13 +25,31 @@ use crate::cri::message::{HugepageLimit, LinuxContainerResources};
 use crate::host::files::{entries, ignoring, optional, subdirectories};
 use crate::metrics;
 use crate::spec;
-use crate::spec::resources::{self, MIN_SHARES, UNLIMITED};
+use crate::spec::resources::{self, DEFAULT_PERIOD, MIN_SHARES, UNLIMITED};
+use crate::spec::swap::LimitedSwap;
 use limits::Limits;
 use systemd::Systemd;
 
 pub(crate) use stats::Group;
 
 const MOUNT: &str = "/sys/fs/cgroup";
+const SWAP_MAX: &str = "memory.swap.max";
+
+/// The kubelet's settings for the cgroups of pods and containers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CgroupOptions {
+    /// The CFS period in microseconds.
+    pub(crate) cpu_period: i64,
+    pub(crate) single_process_oom_kill: bool,
+    /// `None` for `NoSwap`.
+    pub(crate) swap: Option<LimitedSwap>,
+}
+
+impl Default for CgroupOptions {
+    fn default() -> Self {
+        Self { cpu_period: DEFAULT_PERIOD, single_process_oom_kill: false, swap: None }
+    }
+}
 
 /// Creates, limits and removes the cgroups of pods and QoS classes.
 #[derive(Clone, Debug)]
@@ -45,11 +63,12 @@ pub(crate) struct CgroupManager {
     systemd: Option<Systemd>,
     /// The machine's huge page sizes; none without the hugetlb controller.
     page_sizes: Vec<i64>,
+    options: CgroupOptions,
 }
 
 impl CgroupManager {
     /// Detects the cgroup version. `root` is the parent of `kubepods`.
-    pub(crate) fn detect(root: &str, driver: Driver) -> Self {
+    pub(crate) fn detect(root: &str, driver: Driver, options: CgroupOptions) -> Self {
         let unified = Path::new(MOUNT).join("cgroup.controllers").exists();
         let trees = if unified { vec![PathBuf::from(MOUNT)] } else { controllers(Path::new(MOUNT)) };
         let systemd = (driver == Driver::Systemd).then(Systemd::system);
@@ -57,20 +76,34 @@ impl CgroupManager {
         let has_hugetlb = of_v2.contains("hugetlb") || trees.iter().any(|tree| tree.ends_with("hugetlb"));
         let page_sizes =
             if has_hugetlb { machine::page_sizes(Path::new(machine::HUGE_PAGES)) } else { Vec::new() };
-        Self { trees, unified, base: format!("{}/kubepods", root.trim_end_matches('/')), systemd, page_sizes }
+        Self {
+            trees,
+            unified,
+            base: format!("{}/kubepods", root.trim_end_matches('/')),
+            systemd,
+            page_sizes,
+            options,
+        }
     }
 
     /// A manager without any hierarchy.
     #[cfg(test)]
     pub(crate) fn none() -> Self {
-        Self { trees: Vec::new(), unified: false, base: String::new(), systemd: None, page_sizes: Vec::new() }
+        Self {
+            trees: Vec::new(),
+            unified: false,
+            base: String::new(),
+            systemd: None,
+            page_sizes: Vec::new(),
+            options: CgroupOptions::default(),
+        }
     }
 
     /// Cgroup v2 in a plain directory, where only the control files that a test has made exist.
     #[cfg(test)]
     pub(crate) fn in_directory(tree: &Path) -> Self {
         let (trees, base) = (vec![tree.to_owned()], "/kubepods".to_owned());
-        Self { trees, unified: true, base, systemd: None, page_sizes: vec![2 << 20] }
+        Self { trees, unified: true, base, page_sizes: vec![2 << 20], ..Self::none() }
     }
 
     /// Creates the cgroups of the QoS classes.
@@ -79,13 +112,12 @@ impl CgroupManager {
         for group in [&all, &burstable] {
             self.apply(group, &Limits::default()).await?;
         }
-        // Without swap, a memory limit cannot be evaded.
-        match &self.systemd {
-            Some(systemd) if self.unified => {
-                systemd.apply(&all, false, vec!["MemorySwapMax=0".to_owned()]).await?
-            }
-            Some(_) => {}
-            None => self.write(&all, "memory.swap.max", "0")?,
+        if self.limited_swap().is_some() {
+            self.keep_pods_out_of_swap().await?;
+        }
+        if self.unified {
+            let swap = Some(if self.options.swap.is_some() { UNLIMITED } else { 0 });
+            self.apply(&all, &Limits { swap, ..Limits::default() }).await?;
         }
         self.apply(&best_effort, &Limits { shares: MIN_SHARES, ..Limits::default() }).await
     }
@@ -97,9 +129,9 @@ impl CgroupManager {
         let limit = |name: &str| amounts.get(name).map(|amount| amount.value()).filter(|value| *value > 0);
         let limits = Limits {
             shares: amounts.get("cpu").map_or(0, |cpu| resources::shares(cpu.milli())),
-            quota: 0,
             memory: limit("memory").unwrap_or(UNLIMITED),
             pids: limit("pid").unwrap_or(UNLIMITED),
+            ..Limits::default()
         };
         self.apply(&self.base, &limits).await?;
         // Pages that are added to the pool later must not be denied.
@@ -122,11 +154,42 @@ impl CgroupManager {
         self.find(&pod.map_or_else(|| self.base.clone(), |pod| self.group(pod)), name)
     }
 
-    /// The cgroup v2 settings of every container: an OOM kill takes all its processes, because with one missing it
-    /// would only seem to run.
-    pub(crate) fn container_unified_settings(&self) -> HashMap<String, String> {
-        let whole = ("memory.oom.group".to_owned(), "1".to_owned());
-        self.unified.then_some(whole).into_iter().collect()
+    /// The cgroup v2 settings of a new container.
+    pub(crate) fn container_unified_settings(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> HashMap<String, String> {
+        let group = self.has_group_oom_kill().then(|| ("memory.oom.group".to_owned(), "1".to_owned()));
+        group.into_iter().chain(self.swap_setting(pod, container)).collect()
+    }
+
+    /// Whether an OOM kill ends all processes of a container.
+    pub(crate) fn has_group_oom_kill(&self) -> bool {
+        self.unified && !self.options.single_process_oom_kill
+    }
+
+    /// `Some` if `LimitedSwap` is set and the kernel can enforce it.
+    pub(crate) fn limited_swap(&self) -> Option<LimitedSwap> {
+        self.options.swap.filter(|_| self.file(None, SWAP_MAX).is_some())
+    }
+
+    /// The control file and value of a container's swap limit, under `LimitedSwap`.
+    pub(crate) fn swap_setting(&self, pod: &Pod, container: &Container) -> Option<(String, String)> {
+        Some((SWAP_MAX.to_owned(), self.limited_swap()?.of_container(pod, container).to_string()))
+    }
+
+    /// The CFS period of a pod and its containers. A cgroup with a quota keeps its period: on cgroup v1 the two are
+    /// written separately, and the kernel rejects a step that leaves a pod less than one of its containers.
+    pub(crate) fn cpu_period(&self, pod: &Pod) -> i64 {
+        let current = self.stats(Some(pod)).and_then(|group| {
+            if self.unified {
+                group.word("cpu.max", 0).and_then(|_| group.word("cpu.max", 1))
+            } else {
+                group.number("cpu.cfs_quota_us").and_then(|_| group.number("cpu.cfs_period_us"))
+            }
+        });
+        current.and_then(|period| period.try_into().ok()).unwrap_or(self.options.cpu_period)
     }
 
     /// The pod's cgroup, as CRI's `cgroup_parent`.
@@ -144,8 +207,16 @@ impl CgroupManager {
         let operation = if self.exists(&self.group(pod)) { "update" } else { "create" };
         let _timer = metrics::CGROUP_SECONDS.with_label_values(&[operation]).start_timer();
         // Applied to an existing cgroup too: the kubelet may have stopped before it set the limits.
-        let (shares, quota, memory) = (linux.cpu_shares, linux.cpu_quota, linux.memory_limit_in_bytes);
-        self.apply(&self.group(pod), &Limits { shares, quota, memory, pids: max_pids.max(0) }).await?;
+        let limits = Limits {
+            shares: linux.cpu_shares,
+            quota: linux.cpu_quota,
+            period: linux.cpu_period,
+            memory: linux.memory_limit_in_bytes,
+            pids: max_pids.max(0),
+            // Containers that were started under `NoSwap` have no limit of their own.
+            swap: self.limited_swap().map(|swap| swap.of_pod(pod)),
+        };
+        self.apply(&self.group(pod), &limits).await?;
         if max_pids > 0 && self.file(Some(pod), "pids.max").is_none() {
             return Err(io::Error::other(
                 "--pod-max-pids needs the pids cgroup controller, which is missing",
@@ -198,6 +269,19 @@ impl CgroupManager {
             return self.limit(&group, &limits);
         }
         self.apply(&group, &limits).await
+    }
+
+    /// Denies swap to the pods that were started under `NoSwap`, which have no limit but that of `kubepods`.
+    async fn keep_pods_out_of_swap(&self) -> io::Result<()> {
+        for uid in self.pods() {
+            for group in self.classes().map(|class| format!("{class}/pod{uid}")) {
+                let limit = self.find(&group, SWAP_MAX).and_then(|file| std::fs::read_to_string(file).ok());
+                if limit.is_some_and(|limit| limit.trim() == "max") {
+                    self.apply(&group, &Limits { swap: Some(0), ..Limits::default() }).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The groups that hold guaranteed, burstable and best-effort pods.

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::{Limits, weight};
 use crate::host::command;
-use crate::spec::resources::{PERIOD, UNLIMITED};
+use crate::spec::resources::{DEFAULT_PERIOD, UNLIMITED};
 
 /// Where `systemctl set-property --runtime` keeps properties until the next boot.
 const DROP_INS: &str = "/run/systemd/system.control";
@@ -114,8 +114,11 @@ pub(super) fn properties(wanted: &Limits, unified: bool) -> Vec<String> {
         properties.push("CPUQuota=".to_owned());
     } else if wanted.quota > 0 {
         // systemd saves whole percents. Rounding down would put the pod below its containers, which v1 rejects.
-        let percent = wanted.quota.unsigned_abs().div_ceil(PERIOD.unsigned_abs() / 100);
+        let percent = wanted.quota.unsigned_abs().saturating_mul(100).div_ceil(wanted.period.unsigned_abs());
         properties.push(format!("CPUQuota={percent}%"));
+        if wanted.period != DEFAULT_PERIOD {
+            properties.push(format!("CPUQuotaPeriodSec={}us", wanted.period));
+        }
     }
     for (name, limit) in
         [(if unified { "MemoryMax" } else { "MemoryLimit" }, wanted.memory), ("TasksMax", wanted.pids)]
@@ -125,6 +128,11 @@ pub(super) fn properties(wanted: &Limits, unified: bool) -> Vec<String> {
             UNLIMITED => properties.push(format!("{name}=infinity")),
             limit => properties.push(format!("{name}={limit}")),
         }
+    }
+    match wanted.swap {
+        None => {}
+        Some(UNLIMITED) => properties.push("MemorySwapMax=infinity".to_owned()),
+        Some(limit) => properties.push(format!("MemorySwapMax={limit}")),
     }
     properties
 }

@@ -7,7 +7,8 @@ use super::*;
 const POD: &str = "kubepods-burstable-pod12_ab.slice";
 
 fn pod(qos: &str) -> Pod {
-    let resources = json!({"requests": {"cpu": "100m"}, "limits": {"cpu": "255m", "memory": "64Mi"}});
+    let resources =
+        json!({"requests": {"cpu": "100m", "memory": "32Mi"}, "limits": {"cpu": "255m", "memory": "64Mi"}});
     let spec = json!({"containers": [{"name": "c", "resources": resources}]});
     serde_json::from_value(json!({"metadata": {"uid": "12-ab"}, "spec": spec, "status": {"qosClass": qos}}))
         .unwrap()
@@ -25,7 +26,10 @@ fn cgroups(directory: &Path, unified: bool, base: &str) -> CgroupManager {
 }
 
 async fn ensure(cgroups: &CgroupManager, pod: &Pod) {
-    cgroups.ensure(pod, &resources::Size::of_pod(spec::of(pod)).linux(), 0).await.unwrap();
+    cgroups
+        .ensure(pod, &resources::Size::of_pod(spec::of(pod)).linux(cgroups.cpu_period(pod)), 0)
+        .await
+        .unwrap();
 }
 
 /// Takes the recorded calls, without the properties that every slice gets.
@@ -172,4 +176,46 @@ async fn a_pod_gets_its_pid_and_huge_page_limits() {
 #[test]
 fn weights_span_the_whole_range() {
     assert_eq!([weight(2), weight(1024), weight(262_144)], [1, 39, 10_000]);
+}
+
+const OPTIONS: CgroupOptions = CgroupOptions {
+    cpu_period: 20_000,
+    single_process_oom_kill: true,
+    swap: Some(LimitedSwap { memory: 1 << 30, swap: 1 << 20 }),
+};
+
+#[tokio::test]
+async fn options_reach_slices_and_containers() {
+    let (tree, pod) = (tempfile::tempdir().unwrap(), pod("Burstable"));
+    let settings = |cgroups: &CgroupManager| {
+        json!(cgroups.container_unified_settings(&pod, &spec::of(&pod).containers[0]))
+    };
+    let plain = cgroups(tree.path(), true, "/kubepods");
+    assert_eq!(settings(&plain), json!({"memory.oom.group": "1"}));
+    let cgroups = CgroupManager { options: OPTIONS, ..plain };
+    assert_eq!(settings(&cgroups), json!({}), "the kernel does not account for swap");
+    let _ = control_files(tree.path().join("kubepods.slice"), [SWAP_MAX]);
+    assert_eq!(settings(&cgroups), json!({"memory.swap.max": "32768"}));
+    ensure(&cgroups, &pod).await;
+    assert!(
+        calls(tree.path())[1]
+            .ends_with("CPUQuota=26% CPUQuotaPeriodSec=20000us MemoryMax=67108864 MemorySwapMax=32768")
+    );
+    cgroups.start().await.unwrap();
+    assert!(calls(tree.path()).iter().any(|call| call.ends_with("kubepods.slice MemorySwapMax=infinity")));
+}
+
+#[tokio::test]
+async fn a_pod_from_before_the_options_keeps_its_period_and_gains_no_swap() {
+    let (tree, pod) = (tempfile::tempdir().unwrap(), pod("Guaranteed"));
+    let plain = CgroupManager::in_directory(tree.path());
+    let _ = control_files(tree.path().join("kubepods"), [SWAP_MAX]);
+    let read = control_files(tree.path().join("kubepods/pod12-ab"), ["cpu.max", SWAP_MAX]);
+    ensure(&plain, &pod).await;
+    std::fs::write(plain.file(Some(&pod), SWAP_MAX).unwrap(), "max\n").unwrap();
+    let upgraded = CgroupManager { options: OPTIONS, ..plain };
+    upgraded.start().await.unwrap();
+    assert_eq!(read()[1], "0");
+    ensure(&upgraded, &pod).await;
+    assert_eq!(read(), ["25500 100000", "0"]);
 }

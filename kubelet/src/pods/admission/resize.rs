@@ -124,9 +124,16 @@ impl Admission {
         };
         let is_exclusive =
             shared.devices.has_exclusive_cpus(allocated) || shared.devices.has_exclusive_cpus(pod);
-        if is_exclusive && cpu(allocated) != cpu(pod) {
+        let infeasible =
+            if shared.cgroups.limited_swap().is_some_and(|swap| swap.forbids_resize(allocated, pod)) {
+                Some("In-place resize of containers with swap is not supported.")
+            } else {
+                (is_exclusive && cpu(allocated) != cpu(pod)).then_some(
+                    "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"",
+                )
+            };
+        if let Some(message) = infeasible {
             shared.allocations.cancel_deferred(pod.uid());
-            let message = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
             return Err(ResizePending::Infeasible(message.to_owned()));
         }
         if !mirror::is_static(pod) {

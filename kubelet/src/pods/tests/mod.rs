@@ -96,6 +96,8 @@ struct Node {
     server: Arc<Server>,
     events: Arc<Mutex<Vec<String>>>,
     directory: tempfile::TempDir,
+    /// Added to the flags of each kubelet.
+    flags: &'static [&'static str],
 }
 
 impl Node {
@@ -105,6 +107,7 @@ impl Node {
             server: Arc::default(),
             events: Arc::default(),
             directory: tempfile::tempdir().unwrap(),
+            flags: &[],
         }
     }
 
@@ -123,7 +126,7 @@ impl Node {
         let allocatable = serde_json::from_value(json!({"cpu": "2", "memory": "1Gi"})).unwrap();
         std::fs::create_dir_all(self.directory.path().join("cgroups")).unwrap();
         let shared = Shared {
-            settings: Settings::try_parse_from(flags.into_iter().chain(periods)).unwrap(),
+            settings: Settings::try_parse_from(flags.iter().chain(&periods).chain(self.flags)).unwrap(),
             runtime: self.runtime.clone(),
             cluster: cluster.clone(),
             events: Events::to(move |object, _, reason, _| {

@@ -112,3 +112,24 @@ async fn a_finished_pod_is_left_as_it_is() {
     assert_eq!((node.status("/phase"), node.status("/reason")), (json!("Succeeded"), Value::Null));
     assert_eq!(disruption(&node), Value::Null);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_gets_the_period_of_the_highest_priority_that_it_reaches() {
+    let mut node = Node::new();
+    node.flags = &["--shutdown-grace-period-by-pod-priority=1000=5,0=40,500=99,100=15"];
+    let pods = node.kubelet();
+    for (name, priority) in [("high", 1000), ("middle", 499), ("low", -1)] {
+        let containers = [container(name, json!({}))];
+        let mut pod = pod(
+            json!({"containers": containers, "priority": priority, "terminationGracePeriodSeconds": 600}),
+        );
+        pod.metadata.uid = Some(name.to_owned());
+        pods.update_pod(name, DesiredState::Run(Arc::new(pod)));
+    }
+    settle().await;
+    shut_down(&pods);
+    pass(3).await;
+    let mut stops = node.calls_of("stop");
+    stops.retain(|call| call != "sandbox");
+    assert_eq!(stops, ["low within 40 s", "middle within 15 s", "high within 5 s"]);
+}

@@ -113,7 +113,7 @@ impl PodWorker {
             admission: Admission::default(),
             status: None,
             failures: HashMap::new(),
-            crashes: KeyedBackoff::default(),
+            crashes: KeyedBackoff::with_max(shared.settings.max_container_restart_period),
             storage: PodVolumes::new(wake.clone()),
             ended: false,
             released: false,
