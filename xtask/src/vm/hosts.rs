@@ -12,6 +12,8 @@ pub(super) struct Host {
     /// Packages beyond a small systemd host and the dependencies of the .deb.
     pub packages: &'static [&'static str],
     pub kernel_arguments: &'static [&'static str],
+    /// With more than one, each has two CPUs; otherwise the guest has a single CPU.
+    pub numa_nodes: u32,
 }
 
 /// Debian 12 with networkd, AppArmor, Docker and an NFS server.
@@ -28,6 +30,7 @@ pub(super) const DOCKER: Host = Host {
         "e2fsprogs",
     ],
     kernel_arguments: &[],
+    numa_nodes: 1,
 };
 
 /// Debian 13 with NetworkManager and firewalld.
@@ -37,6 +40,7 @@ pub(super) const FIREWALLD: Host = Host {
     architecture: Architecture::Amd64,
     packages: &["login", "network-manager", "firewalld", "openssh-server", "wireguard-tools"],
     kernel_arguments: &[],
+    numa_nodes: 1,
 };
 
 /// Debian 13 with its SELinux policy, enforcing.
@@ -51,6 +55,7 @@ pub(super) const SELINUX: Host = Host {
         "systemd.mask=getty@tty1.service",
         "systemd.mask=getty-static.service",
     ],
+    numa_nodes: 1,
 };
 
 /// Debian 12 with nothing else: 0.2.0 works beside neither Docker nor firewalld.
@@ -60,7 +65,11 @@ pub(super) const PLAIN: Host = Host {
     architecture: Architecture::Amd64,
     packages: &["systemd-resolved"],
     kernel_arguments: &[],
+    numa_nodes: 1,
 };
+
+/// The disk of [`PLAIN`] in a machine with two NUMA nodes.
+pub(super) const NUMA: Host = Host { numa_nodes: 2, ..PLAIN };
 
 /// [`PLAIN`] on arm64.
 pub(super) const ARM64: Host = Host { name: "debian12-arm64", architecture: Architecture::Arm64, ..PLAIN };

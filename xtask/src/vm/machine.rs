@@ -18,6 +18,7 @@ use crate::dist::Architecture;
 /// The tar archive in the work directory that the guests see as /dev/vdb.
 pub(super) const FILES: &str = "files.tar";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+const MEMORY_MEBIBYTES: u32 = 3072;
 const SWAP_BYTES: u64 = 256 << 20;
 
 /// Powered off on drop, and when this process exits.
@@ -116,7 +117,7 @@ impl Machine {
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL", &format!("qemu-system-{}", architecture.machine())])
-            .args(["-nodefaults", "-display", "none", "-m", "3072", "-machine", board])
+            .args(["-nodefaults", "-display", "none", "-m", &MEMORY_MEBIBYTES.to_string(), "-machine", board])
             .args(["-accel", accelerator, "-cpu", cpu, "-device", "virtio-rng-pci"])
             .arg("-kernel")
             .arg(self.image.join("vmlinuz"))
@@ -137,6 +138,15 @@ impl Machine {
             .args(agent_port)
             .current_dir(&self.work)
             .stdin(Stdio::null());
+        if let nodes @ 2.. = self.host.numa_nodes {
+            command.args(["-smp", &format!("{},sockets={nodes},cores=2,threads=1", 2 * nodes)]);
+            for node in 0..nodes {
+                let (size, cpu) = (MEMORY_MEBIBYTES / nodes, 2 * node);
+                command.args(["-object", &format!("memory-backend-ram,id=ram{node},size={size}M")]);
+                command
+                    .args(["-numa", &format!("node,nodeid={node},cpus={cpu}-{},memdev=ram{node}", cpu + 1)]);
+            }
+        }
         command
     }
 }

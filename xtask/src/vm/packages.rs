@@ -12,8 +12,17 @@ use crate::dist::{self, Architecture};
 
 /// The commit of the release that the upgrade starts from.
 const PREVIOUS_RELEASE: &str = "7966728";
-const MANIFESTS: [&str; 6] =
-    ["addon.yaml", "cluster.yaml", "previous-cluster.yaml", "clients.yaml", "selinux.yaml", "workloads.yaml"];
+const MANIFESTS: [&str; 9] = [
+    "addon.yaml",
+    "cluster.yaml",
+    "previous-cluster.yaml",
+    "clients.yaml",
+    "numa.yaml",
+    "numa-cluster.yaml",
+    "numa-kubelet.conf",
+    "selinux.yaml",
+    "workloads.yaml",
+];
 
 /// The architecture of a .deb of Windlass.
 pub(super) fn architecture(deb: &Path) -> Result<Architecture> {

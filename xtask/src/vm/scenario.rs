@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use super::guest::Guest;
 use super::hosts::{self, Host};
 use super::steps::{
-    cluster, cluster_file, example, host_software, power, recovery, selinux, upgrade, workloads,
+    cluster, cluster_file, example, host_software, numa, power, recovery, selinux, upgrade, workloads,
 };
 
 type Step = (&'static str, fn(&[Guest]) -> Result<()>);
@@ -24,6 +24,8 @@ pub(super) enum Scenario {
     Recovery,
     /// Debian 12 with Docker: NFS, resize and eviction.
     Workloads,
+    /// Debian 12 with two NUMA nodes: the topology manager, limited swap, PSI and the node log query.
+    Numa,
     /// Debian 13 with enforcing SELinux: the example, a confined pod, a power cut and reset.
     Selinux,
     /// Two Debian 12 hosts: an upgrade from the previous release.
@@ -53,6 +55,7 @@ impl Scenario {
         match self {
             Self::Hosts | Self::Recovery => &[&hosts::DOCKER, &hosts::FIREWALLD],
             Self::Workloads => &[&hosts::DOCKER],
+            Self::Numa => &[&hosts::NUMA],
             Self::Selinux => &[&hosts::SELINUX],
             Self::Upgrade => &[&hosts::PLAIN, &hosts::PLAIN],
             Self::Arm64 => &[&hosts::ARM64],
@@ -115,6 +118,16 @@ impl Scenario {
                 ("restore onto a fresh host", recovery::restore_onto_fresh_host),
             ],
             Self::Workloads => &[BOOT, INSTALL, CREATE, LOAD, ("NFS, resize and eviction", workloads::run)],
+            Self::Numa => &[
+                BOOT,
+                INSTALL,
+                ("create the cluster with a kubelet drop-in", numa::create),
+                LOAD,
+                ("align one pod and reject another", numa::align),
+                ("limit swap", numa::swap),
+                ("read PSI and swap usage", numa::summary),
+                ("query the journal", numa::query_journal),
+            ],
             Self::Selinux => &[
                 BOOT,
                 INSTALL,

@@ -82,6 +82,6 @@ fn field(path: &str) -> String {
     format!("wlctl get pod limited -o 'jsonpath={{{path}}}'")
 }
 
-fn wait_until_ready(guest: &Guest, pod: &str) -> Result<()> {
+pub(super) fn wait_until_ready(guest: &Guest, pod: &str) -> Result<()> {
     guest.run(&format!("wlctl wait pod/{pod} --for=condition=Ready --timeout=500s")).map(drop)
 }
