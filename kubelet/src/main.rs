@@ -37,6 +37,9 @@ async fn main() -> anyhow::Result<()> {
     let settings = Settings::load(process_name::rename()).unwrap_or_else(|error| error.exit());
     process::logging::init(&settings.log);
     process::quarantine_stalls();
+    settings.features.apply();
+    let trace = |config| telemetry::init(config, "kubelet", ("host.name", settings.node_name()));
+    let _tracing = settings.tracing.config().map(trace).transpose()?;
     let drain = Drain::new();
     daemon::start(settings, &drain).await?;
     drain.until_signal(DRAIN_TIMEOUT).await?;

@@ -52,7 +52,13 @@ macro_rules! runtime {
                     let limit: fn(&cri::$request) -> Duration = $limit;
                     let call = move |request: cri::$request| {
                         let mut service = self.$service.clone();
-                        async move { call_with_timeout(stringify!($call), limit(&request), service.$call(request)).await }
+                        async move {
+                            let span = span(stringify!($service), stringify!($request));
+                            let (limit, mut request) = (limit(&request), tonic::Request::new(request));
+                            span.inject(request.metadata_mut().as_mut());
+                            let result = call_with_timeout(stringify!($call), limit, service.$call(request)).await;
+                            result.inspect_err(|error| span.fail(error))
+                        }
                     };
                     $(let call = move |request: cri::$request| self.$lister.list(request, call);)?
                     Box::pin(call(request))
@@ -150,6 +156,15 @@ impl RemoteRuntime {
             images: ImageServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES),
         }
     }
+}
+
+/// The span of a call, named as its gRPC method.
+fn span(client: &str, request_type: &str) -> telemetry::Span {
+    let service = if client == "images" { "Image" } else { "Runtime" };
+    telemetry::Span::client(format_args!(
+        "runtime.v1.{service}Service/{}",
+        request_type.trim_end_matches("Request")
+    ))
 }
 
 async fn call_with_timeout<T>(

@@ -196,7 +196,9 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
         return Err(failures.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
     }
     let mut pod: Pod = serde_json::from_value(object).map_err(|error| error.to_string())?;
-    if let Some(kind) = pod.spec.as_ref().and_then(api_references::first_referenced_kind) {
+    if process::features::Feature::PreventStaticPodAPIReferences.is_enabled()
+        && let Some(kind) = pod.spec.as_ref().and_then(api_references::first_referenced_kind)
+    {
         return Err(format!("static pods may not reference {kind}"));
     }
     let seen = Timestamp::now().to_string();

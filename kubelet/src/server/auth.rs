@@ -79,6 +79,8 @@ fn subresources(path: &str) -> &'static [&'static str] {
         "pods" | "runningpods" => &["pods", "proxy"],
         "healthz" | "livez" | "readyz" => &["healthz", "proxy"],
         "configz" => &["configz", "proxy"],
+        "flagz" => &["configz"],
+        "statusz" => &["statusz"],
         "stats" => &["stats"],
         "metrics" => &["metrics"],
         "logs" => &["log"],

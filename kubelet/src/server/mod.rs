@@ -18,6 +18,7 @@ mod running_pods;
 mod stats;
 mod streaming;
 mod tls;
+mod traces;
 mod translate;
 mod volume_metrics;
 
@@ -136,11 +137,14 @@ pub(crate) async fn serve(
 }
 
 fn router(context: ServerState, health: Health) -> Router {
-    let own = Router::new()
+    let mut own = Router::new();
+    if process::features::Feature::ContainerCheckpoint.is_enabled() {
+        own = own.route("/checkpoint/{namespace}/{pod}/{container}", post(checkpoint::create));
+    }
+    let own = own
         .route("/pods", get(list))
         .route("/runningpods", get(running_pods::get))
         .route("/runningpods/", get(running_pods::get))
-        .route("/checkpoint/{namespace}/{pod}/{container}", post(checkpoint::create))
         .route("/configz", get(configz))
         .route("/logs", get(node_logs::get))
         .route("/logs/", get(node_logs::get))
@@ -161,7 +165,10 @@ fn router(context: ServerState, health: Health) -> Router {
         .with_state(context.clone());
     let volumes = middleware::from_fn_with_state(context.clone(), volume_metrics::append);
     let ops = process::ops_routes(health).route_layer(volumes);
-    own.merge(ops).layer(middleware::from_fn_with_state(context, auth::check))
+    own.merge(ops)
+        .merge(process::zpages::routes())
+        .layer(middleware::from_fn(traces::record))
+        .layer(middleware::from_fn_with_state(context, auth::check))
 }
 
 async fn configz(State(context): State<ServerState>) -> Response {

@@ -71,6 +71,10 @@ pub(super) fn translate(config: &Value) -> Result<Translation, String> {
     let mut translation = Translation::default();
     translation.healthz(&mut config)?;
     merge_default_thresholds(&mut config);
+    // An empty section turns tracing on too.
+    if let Some(Value::Object(tracing)) = config.get_mut("tracing") {
+        tracing.entry("samplingRatePerMillion").or_insert(0.into());
+    }
     translation.section("", &config)?;
     Ok(translation)
 }
@@ -113,6 +117,16 @@ impl Translation {
                 (_, Form::Signals) => {
                     self.signals(field, value, "=").map(|text| (!text.is_empty()).then_some(text))
                 }
+                // One flag for each gate, so that one that is not honoured leaves the others in effect.
+                (_, Form::Gates) => pairs(value).map(|gates| {
+                    let flag = |(gate, value)| Flag {
+                        field: field.to_owned(),
+                        name,
+                        value: Ok(format!("{gate}={value}")),
+                    };
+                    self.flags.extend(gates.into_iter().map(flag));
+                    None
+                }),
                 (_, Form::Enforcement) => self.enforcement(value).map(Some),
                 _ => flag_value(value, form),
             };

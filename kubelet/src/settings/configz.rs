@@ -39,6 +39,10 @@ fn value(text: &str, form: Form) -> Value {
         Form::Taints => json!(parts.filter_map(|taint| super::taint(taint).ok()).collect::<Vec<_>>()),
         Form::Priorities => parts.filter_map(|part| super::priority_period(part).ok()).map(|(priority, period)| json!({"priority": priority, "shutdownGracePeriodSeconds": period.as_secs()})).collect(),
         Form::Thresholds => parts.filter_map(|part| part.split_once('<')).collect(),
+        Form::Gates => {
+            let gates = parts.filter_map(|part| part.split_once('='));
+            gates.map(|(name, value)| (name.trim(), value.trim().starts_with(['1', 't', 'T']))).collect()
+        }
         Form::Map | Form::Signals => parts.filter_map(|part| part.split_once('=')).collect(),
     }
 }

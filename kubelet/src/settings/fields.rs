@@ -1,7 +1,8 @@
 //! The fields of KubeletConfiguration v1beta1, and what becomes of each.
 
 use Form::{
-    Duration, Enforcement, List, Literal, Map, Number, Path, Priorities, Scalar, Signals, Taints, Thresholds,
+    Duration, Enforcement, Gates, List, Literal, Map, Number, Path, Priorities, Scalar, Signals, Taints,
+    Thresholds,
 };
 
 /// How a field's value is written as a flag's.
@@ -27,6 +28,8 @@ pub(super) enum Form {
     Thresholds,
     /// Any other map from eviction signals.
     Signals,
+    /// A map from feature gate to boolean. The flag overrides it gate by gate.
+    Gates,
     /// A map of strings.
     Map,
     /// What allocatable is enforced on; an empty list means nothing.
@@ -62,6 +65,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("evictionSoft", "eviction-soft", Thresholds),
     ("evictionSoftGracePeriod", "eviction-soft-grace-period", Signals),
     ("failSwapOn", "fail-swap-on", Literal),
+    ("featureGates", "feature-gates", Gates),
     ("imageGCHighThresholdPercent", "image-gc-high-threshold", Literal),
     ("imageGCLowThresholdPercent", "image-gc-low-threshold", Literal),
     ("imageMaximumGCAge", "image-maximum-gc-age", Duration),
@@ -101,6 +105,8 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("topologyManagerPolicy", "topology-manager-policy", Scalar),
     ("topologyManagerPolicyOptions", "topology-manager-policy-options", Map),
     ("topologyManagerScope", "topology-manager-scope", Scalar),
+    ("tracing.endpoint", "tracing-endpoint", Scalar),
+    ("tracing.samplingRatePerMillion", "tracing-sampling-rate-per-million", Literal),
 ];
 
 /// Supported fields that 0.2.0 ignored. A bad value is only a warning, so that an upgrade does not stop the kubelet.
@@ -109,6 +115,7 @@ pub(super) const FORMERLY_IGNORED: &[&str] = &[
     "crashLoopBackOff.maxContainerRestartPeriod",
     "eventBurst",
     "eventRecordQPS",
+    "featureGates",
     "imageMaximumGCAge",
     "imageMinimumGCAge",
     "maxParallelImagePulls",
@@ -119,6 +126,8 @@ pub(super) const FORMERLY_IGNORED: &[&str] = &[
     "topologyManagerPolicy",
     "topologyManagerPolicyOptions",
     "topologyManagerScope",
+    "tracing.endpoint",
+    "tracing.samplingRatePerMillion",
 ];
 
 /// Unsupported fields that restrict something, with the values that the kubelet honours. Any other is an error.
@@ -149,7 +158,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("enableDebugFlagsHandler", &["false"]),
     ("enableProfilingHandler", &["false"]),
     ("failCgroupV1", &["false"]),
-    ("featureGates", &[r#"{"RotateKubeletServerCertificate":true}"#]),
     ("fileCheckFrequency", &["0s", "20s"]),
     ("hairpinMode", &["promiscuous-bridge"]),
     ("httpCheckFrequency", &["0s", "20s"]),
@@ -191,7 +199,6 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("syncFrequency", &["0s", "1m"]),
     ("systemCgroups", &[]),
     ("systemReservedCgroup", &[]),
-    ("tracing", &[]),
     ("userNamespaces.idsPerPod", &["65536"]),
     ("volumePluginDir", &[]),
     ("volumeStatsAggPeriod", &["0s", "1m"]),

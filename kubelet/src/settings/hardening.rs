@@ -47,7 +47,4 @@ pub(crate) struct Flags {
     /// Authorization mode of the kubelet API. Only Webhook, which uses SubjectAccessReview, is supported.
     #[arg(long, value_name = "MODE", value_parser = ["Webhook"])]
     authorization_mode: Option<String>,
-    /// Feature gates. Only RotateKubeletServerCertificate=true, which is always on, is accepted.
-    #[arg(long, value_name = "GATE=BOOL", value_parser = ["RotateKubeletServerCertificate=true"])]
-    feature_gates: Option<String>,
 }

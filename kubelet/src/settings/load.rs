@@ -22,6 +22,7 @@ impl Settings {
         let matches = Self::command().try_get_matches_from(args)?;
         let mut settings = Self { config_warnings: warnings, ..Self::from_arg_matches(&matches)? };
         settings.configz = super::configz::build(&matches, &settings);
+        process::zpages::init("kubelet", &["/configz", "/pods", "/stats"], &Self::command(), &matches);
         settings.eviction.validate().map_err(invalid)?;
         settings.tls.validate().map_err(invalid)?;
         if settings.shutdown_grace_period_critical_pods > settings.shutdown_grace_period {
@@ -30,6 +31,11 @@ impl Settings {
                  --shutdown-grace-period (shutdownGracePeriod) and must not be longer"
                     .to_owned(),
             ));
+        }
+        if settings.enable_system_log_query && !settings.enable_system_log_handler {
+            settings
+                .config_warnings
+                .push("enableSystemLogQuery has no effect without enableSystemLogHandler".to_owned());
         }
         // kubeadm's unit does not set the flag, and its API server does not speak gRPC.
         if settings.bootstrap_kubeconfig.is_some() && !is_given(&given, "api-protocol") {
@@ -66,7 +72,9 @@ fn file_arguments(given: &ArgMatches) -> Result<(Vec<OsString>, Vec<String>), St
     let translation = config_file::translate(&config).map_err(named)?;
     warnings.extend(translation.warnings.into_iter().map(named));
     let mut arguments = Vec::new();
-    for flag in translation.flags.iter().filter(|flag| !is_given(given, flag.name)) {
+    for flag in
+        translation.flags.iter().filter(|flag| flag.name == "feature-gates" || !is_given(given, flag.name))
+    {
         match argument(flag) {
             Ok(argument) => arguments.push(argument.into()),
             // 0.2.0 has no --config-dir.
@@ -191,6 +199,18 @@ mod tests {
     }
 
     #[test]
+    fn gates_are_merged_and_an_empty_tracing_section_counts() {
+        let fields =
+            "featureGates: {ComponentFlagz: false, MemoryQoS: true, ComponentStatusz: false}\ntracing: {}";
+        let settings = load(fields, "--feature-gates=ComponentStatusz=true").unwrap();
+        let gates = serde_json::json!({"ComponentFlagz": false, "ComponentStatusz": true});
+        assert_eq!(settings.configz["featureGates"], gates);
+        assert!(matches!(&settings.config_warnings[..], [warning] if warning.contains("MemoryQoS")));
+        assert!(settings.tracing.config().is_some());
+        assert!(load("", "--feature-gates=MemoryQoS=true").is_err());
+    }
+
+    #[test]
     fn what_has_no_effect_is_named() {
         let defaults =
             "syncFrequency: 1m0s\noomScoreAdj: -999\nfeatureGates: {}\nenforceNodeAllocatable: [pods]";
@@ -201,7 +221,7 @@ mod tests {
             ("kubeAPIQPS: 50", "kubeAPIQPS: 50 is not supported"),
             ("enableProfilingHandler: true", "enableProfilingHandler: true is not supported"),
             ("oomScoreAdj: 0", "oomScoreAdj: 0 is not supported"),
-            ("featureGates: {A: false}", r#"featureGates: {"A":false} is not supported"#),
+            ("featureGates: {A: false}", "unrecognized feature gate: A"),
             ("authentication: {anonymous: {enabled: true}}", "authentication.anonymous.enabled: true"),
             ("staticPodURLHeader: {Authorization: [x]}", "staticPodURLHeader is not supported"),
             ("evictionHard: {containerfs.available: 1%}", "the signal containerfs.available"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod reservations;
 pub(crate) mod thresholds;
+mod traces;
 
 mod config_file;
 mod configz;
@@ -206,6 +207,10 @@ pub(crate) struct Settings {
     pub(crate) images: images::Flags,
     #[command(flatten)]
     pub(crate) ops: OpsArgs,
+    #[command(flatten)]
+    pub(crate) features: process::features::FeatureArgs,
+    #[command(flatten)]
+    pub(crate) tracing: traces::TracingArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
     /// Whether the kubelet may set an `oom_score_adj` below 0; see [`crate::host::oom`].

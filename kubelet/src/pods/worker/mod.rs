@@ -146,14 +146,20 @@ impl PodWorker {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             let (start_time, kind) = (Instant::now(), if self.status.is_none() { "create" } else { "sync" });
+            let span = self.span(&desired);
             // `contained` boxes, so that a waiting worker does not keep the 40 KiB that a sync needs.
             let (next, kind) = match &desired {
-                DesiredState::Run(pod) => {
-                    (process::contained_object(("sync", &pod.metadata.uid), self.sync_pod(pod)).await, kind)
-                }
-                DesiredState::Remove(pod) => (
-                    process::contained_object(("removal", self.uid.clone()), self.remove(pod.as_deref()))
+                DesiredState::Run(pod) => (
+                    span.scope(process::contained_object(("sync", &pod.metadata.uid), self.sync_pod(pod)))
                         .await,
+                    kind,
+                ),
+                DesiredState::Remove(pod) => (
+                    span.scope(process::contained_object(
+                        ("removal", self.uid.clone()),
+                        self.remove(pod.as_deref()),
+                    ))
+                    .await,
                     "kill",
                 ),
             };
@@ -174,17 +180,34 @@ impl PodWorker {
                 }
                 Err(error) => {
                     warn!(uid = self.uid, error = error_chain(&error), "cannot sync the pod");
+                    span.fail(&error);
                     let until = Timestamp::now() + delay;
                     delay = SYNC_RETRY.next(delay);
                     Next::Wait(Some(until))
                 }
             };
+            drop(span);
             match next {
                 Next::Now => {}
                 Next::Wait(until) => self.wait(until).await,
                 Next::Done => return self.shared.evictions.disconnect(&self.uid),
             }
         }
+    }
+
+    /// Starts the OpenTelemetry span of one sync.
+    fn span(&self, desired: &DesiredState) -> telemetry::Span {
+        let (name, pod) = match desired {
+            DesiredState::Run(pod) => ("syncPod", Some(pod)),
+            DesiredState::Remove(pod) => ("syncTerminatedPod", pod.as_ref()),
+        };
+        let span = telemetry::Span::internal(name);
+        span.set("k8s.pod.uid", &self.uid);
+        if let Some(pod) = pod {
+            span.set("k8s.pod.name", pod.name());
+            span.set("k8s.namespace.name", pod.namespace());
+        }
+        span
     }
 
     async fn wait(&mut self, until: Option<Timestamp>) {
