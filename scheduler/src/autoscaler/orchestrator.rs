@@ -96,9 +96,7 @@ impl Autoscaler {
         let mut model = history.model.clone();
         if model.as_ref().is_none_or(|model| readiness.nodes.iter().all(|node| !Arc::ptr_eq(node, model))) {
             match self.provider.template(id).await {
-                Ok(template) => {
-                    model = template.map(|node| Arc::new(NodeInfo::new(Arc::new(node)))).or(model)
-                }
+                Ok(template) => model = template.map(template_info).or(model),
                 Err(error) => warn!(group = id, %error, "cannot get the group's template"),
             }
         }
@@ -235,4 +233,11 @@ impl Autoscaler {
         }
         Ok(())
     }
+}
+
+/// A provider's template as the filters see it. Providers rarely declare features, so those of a default kubelet apply.
+pub(super) fn template_info(mut node: k8s_openapi::api::core::v1::Node) -> Arc<NodeInfo> {
+    let features = &mut node.status.get_or_insert_default().declared_features;
+    features.get_or_insert_with(|| vec!["RestartAllContainersOnContainerExits".to_owned()]);
+    Arc::new(NodeInfo::new(Arc::new(node)))
 }

@@ -115,7 +115,7 @@ impl Autoscaler {
         let history = self.histories.entry(group.id.clone()).or_default();
         if history.model.is_none() && history.template.is_none() && !members.is_empty() {
             match self.provider.template(&group.id).await {
-                Ok(node) => history.template = node.map(|node| Arc::new(NodeInfo::new(Arc::new(node)))),
+                Ok(node) => history.template = node.map(super::orchestrator::template_info),
                 Err(error) => warn!(group = group.id, %error, "cannot get the group's template"),
             }
         }

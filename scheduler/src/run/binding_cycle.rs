@@ -223,8 +223,13 @@ impl Scheduler {
             Some(Some(actual)) => BindOutcome::Bound(actual.into()),
             Some(None) if may_be_stored => {
                 if by_extender.is_err() {
-                    failure::report_delay(self, pod, format!("Binding to {node} is unconfirmed: {error}"))
-                        .await;
+                    failure::report_delay(
+                        self,
+                        pod,
+                        node,
+                        format!("Binding to {node} is unconfirmed: {error}"),
+                    )
+                    .await;
                 }
                 BindOutcome::Unknown(error, retry_delay)
             }

@@ -171,9 +171,12 @@ pub(super) async fn handle(scheduler: &Scheduler, pod: &PodInfo, mut failure: Sc
 }
 
 /// Reports what delays the binding of a pod that stays assumed.
-pub(super) async fn report_delay(scheduler: &Scheduler, pod: &PodInfo, message: String) {
+pub(super) async fn report_delay(scheduler: &Scheduler, pod: &PodInfo, node: &str, message: String) {
     scheduler.recorder(pod).event(pod.reference(), EventType::Warning, "FailedScheduling", message.as_str());
-    if let Err(error) = update_condition(scheduler, pod, &SchedulingFailure::of_binding(message)).await {
+    // The binding may still land, so the next leader must reserve the capacity.
+    let failure =
+        SchedulingFailure { nominated: Some(node.into()), ..SchedulingFailure::of_binding(message) };
+    if let Err(error) = update_condition(scheduler, pod, &failure).await {
         debug!(pod = %pod.key, %error, "cannot update the pod's condition");
     }
 }
