@@ -34,6 +34,8 @@ pub(crate) struct GcThresholds {
 #[derive(Default)]
 pub(crate) struct ImageGc {
     used: HashMap<String, Timestamp>,
+    /// When each image was first listed.
+    detected: HashMap<String, Timestamp>,
     sandbox_image: Option<String>,
     /// Names the pinned images of a runtime that does not report pins, as containerd before 1.6.22.
     pinned_file: Option<PathBuf>,
@@ -87,11 +89,11 @@ impl ImageGc {
     ) -> CriResult<()> {
         let now = Timestamp::now();
         let mut unused = self.unused(runtime, now).await?;
-        let age =
-            |image: &Image| Duration::try_from(now.duration_since(self.used[&image.id])).unwrap_or_default();
-        unused.retain(|image| age(image) > thresholds.min_age);
-        let (expired, unused): (Vec<_>, Vec<_>) =
-            unused.into_iter().partition(|image| thresholds.max_age.is_some_and(|max| age(image) > max));
+        let since = |time: Timestamp| Duration::try_from(now.duration_since(time)).unwrap_or_default();
+        unused.retain(|image| since(self.detected[&image.id]) > thresholds.min_age);
+        let (expired, unused): (Vec<_>, Vec<_>) = unused
+            .into_iter()
+            .partition(|image| thresholds.max_age.is_some_and(|max| since(self.used[&image.id]) > max));
         if !expired.is_empty() {
             self.remove(runtime, pods, expired, u64::MAX).await?;
         }
@@ -121,8 +123,10 @@ impl ImageGc {
         let in_use: HashSet<_> =
             containers.into_iter().flat_map(|one| [one.image_ref, one.image_id]).collect();
         self.used.retain(|id, _| images.iter().any(|image| image.id == *id));
+        self.detected.retain(|id, _| self.used.contains_key(id));
         images.retain(|image| {
             let seen = self.used.entry(image.id.clone()).or_insert(now);
+            self.detected.entry(image.id.clone()).or_insert(*seen);
             let is_used =
                 in_use.contains(&image.id) || image.repo_digests.iter().any(|digest| in_use.contains(digest));
             if is_used {

@@ -132,7 +132,8 @@ impl ResizeActuator<'_> {
                 let usage = working_set(&shared.cgroups, Some(pod)).unwrap_or_default();
                 check_memory("pod", to.memory_limit, usage)?;
             }
-            if from != to {
+            // The pod's swap limit follows its containers, even where their sum stays.
+            if from != to || shared.cgroups.limited_swap().is_some() {
                 self.resize_pod(from, to).await?;
             }
             self.admission.unactuated.pod = None;

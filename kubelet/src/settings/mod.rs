@@ -161,7 +161,7 @@ pub(crate) struct Settings {
     /// Image filesystem usage, in percent, down to which image garbage collection frees space.
     #[arg(long, value_name = "PERCENT", default_value_t = 80)]
     pub(crate) image_gc_low_threshold: u8,
-    /// How long an unused image is kept at least, except under disk pressure.
+    /// How long an image is kept at least after it is first seen, except under disk pressure.
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = duration)]
     pub(crate) minimum_image_ttl_duration: Duration,
     /// How long an image may be unused before it is garbage collected, whatever the disk usage; 0 for no limit.
