@@ -81,6 +81,10 @@ spec:
                 type: array
                 description: The hub's namespaces that have objects in it, kept so that they are removed after a namespace is deleted.
                 items: {type: string}
+              collections:
+                type: array
+                description: Where it has copies of kinds that the hub watches only on demand, as namespace/Kind.
+                items: {type: string}
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -126,11 +130,22 @@ spec:
                   type: object
                   required: [kind]
                   properties:
+                    group: &group
+                      type: string
+                      description: The kind's API group. Needed only if several groups have a kind of that name.
+                      maxLength: 253
+                      pattern: '^([a-z0-9]([-a-z0-9.]*[a-z0-9])?)?$'
                     kind: &kind
                       type: string
-                      enum: [Deployment, StatefulSet, DaemonSet, Job, CronJob, Service, ConfigMap, Secret, ServiceAccount,
-                        PersistentVolumeClaim, Ingress, NetworkPolicy, PodDisruptionBudget, ServiceExport]
-                    name: &name {type: string, minLength: 1, maxLength: 253, pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'}
+                      description: A namespaced kind, such as Deployment, or "*" for all.
+                      maxLength: 63
+                      pattern: '^([*]|[A-Z][-A-Za-z0-9]*)$'
+                      x-kubernetes-validations:
+                      - rule: "!(self in ['ClusterRole', 'ClusterRoleBinding', 'CustomResourceDefinition', 'PersistentVolume', 'StorageClass'])"
+                        message: only namespaced kinds can be placed
+                      - rule: self != 'HorizontalPodAutoscaler'
+                        message: an autoscaler needs no policy, since it stays on the hub and scales its target in all members
+                    name: &name {type: string, minLength: 1, maxLength: 253, pattern: '^[^\s/%*]+$'}
                     labelSelector: &selector
                       type: object
                       properties:
@@ -173,7 +188,7 @@ spec:
                   labelSelector: *selector
               replicas:
                 type: object
-                description: How the replicas of Deployments and StatefulSets are spread. Other kinds are always duplicated.
+                description: How the replicas of Deployments, StatefulSets, ReplicaSets and ReplicationControllers are spread. Other kinds are always duplicated.
                 default: {}
                 x-kubernetes-validations:
                 - rule: "!has(self.weights) || self.strategy == 'Weighted'"
@@ -202,8 +217,13 @@ spec:
                 items:
                   type: object
                   required: [clusters, patch]
+                  x-kubernetes-validations:
+                  - rule: "!has(self.group) || has(self.kind)"
+                    fieldPath: .group
+                    message: a group needs a kind
                   properties:
                     clusters: *clusters
+                    group: *group
                     kind: *kind
                     name: *name
                     patch:
@@ -263,7 +283,7 @@ spec:
               templates: {type: integer, description: How many templates it places.}
               conditions:
                 type: array
-                description: Accepted, and Overruled while an older policy selects some of its templates.
+                description: Accepted; Overruled while an older policy selects some of its templates; UnknownKind while it names a kind that the hub lacks.
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:

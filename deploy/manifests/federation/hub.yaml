@@ -5,6 +5,34 @@ kind: Namespace
 metadata:
   name: windlass-federation
 ---
+# Confines the controller's permission to write the status of any kind.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: status.federation.windlass.dev
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+      - {key: federation.windlass.dev/templates, operator: NotIn, values: ["true"]}
+    resourceRules:
+    - {apiGroups: ["*"], apiVersions: ["*"], operations: [UPDATE], resources: ["*/status"]}
+  matchConditions:
+  - name: controller
+    expression: request.userInfo.username == 'system:serviceaccount:kube-system:federation-controller'
+  validations:
+  - expression: request.resource.group == 'federation.windlass.dev'
+    reason: Forbidden
+    message: the federation controller may write the status of templates only
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: status.federation.windlass.dev
+spec:
+  policyName: status.federation.windlass.dev
+  validationActions: [Deny]
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -37,8 +65,8 @@ rules:
 - apiGroups: [multicluster.x-k8s.io]
   resources: [serviceexports]
   verbs: [get]
-- apiGroups: ["", apps, batch]
-  resources: [services/status, deployments/status, statefulsets/status, daemonsets/status, jobs/status]
+- apiGroups: ["*"]
+  resources: ["*/status"]
   verbs: [patch]
 ---
 # The user is for a controller manager that runs without --use-service-account-credentials.
@@ -146,13 +174,38 @@ spec:
     resourceRules:
     - apiGroups: [""]
       apiVersions: [v1]
-      operations: [CREATE]
+      operations: [CREATE, UPDATE]
       resources: [pods]
   validations:
-  - expression: "false"
-    message: >-
-      this namespace holds templates for member clusters and runs no pods: create a Deployment or a Job, and a PlacementPolicy
-      that selects it
+  - expression: object.spec.?schedulingGates.orValue([]).exists(gate, gate.name == 'federation.windlass.dev/template')
+    message: a Pod in this namespace is a template for member clusters, and keeps the scheduling gate federation.windlass.dev/template
+  - expression: "!object.metadata.?ownerReferences.orValue([]).exists(owner, owner.?controller.orValue(false))"
+    message: this namespace holds templates for member clusters, so no controller on the hub may create pods in it
+---
+# A gated Pod is left alone by every scheduler and node autoscaler, and cannot name a node.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicy
+metadata:
+  name: pods.federation.windlass.dev
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {federation.windlass.dev/templates: "true"}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
+  reinvocationPolicy: Never
+  mutations:
+  - patchType: ApplyConfiguration
+    applyConfiguration:
+      expression: >-
+        Object{spec: Object.spec{schedulingGates: [Object.spec.schedulingGates{name: 'federation.windlass.dev/template'}]}}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  name: pods.federation.windlass.dev
+spec:
+  policyName: pods.federation.windlass.dev
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

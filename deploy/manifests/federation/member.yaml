@@ -1,5 +1,6 @@
 # What a member of a federation grants its hub. `wladm federation join` applies it, with the UID of the hub's namespace
-# kube-system in place of the placeholder. The admission policy comes before the permissions that it confines.
+# kube-system in place of the first placeholder, and whether RoleBindings are granted in place of the second.
+# The admission policy comes before the permissions that it confines.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -25,6 +26,7 @@ spec:
       apiVersions: ["*"]
       operations: [CREATE, UPDATE, DELETE]
       resources: ["*", serviceexports/status, serviceimports/status]
+    - {apiGroups: ["*"], apiVersions: ["*"], operations: [CREATE, UPDATE, DELETE], resources: ["*"], scope: Namespaced}
   matchConditions:
   - name: hub
     expression: request.userInfo.username == 'system:serviceaccount:windlass-federation:hub'
@@ -46,10 +48,15 @@ spec:
     reason: Forbidden
     message: the hub may write only objects with the label federation.windlass.dev/hub=HUB_ID
   - expression: >-
-      request.resource.resource != 'rolebindings' || object.roleRef.name == 'windlass:federation:namespace' &&
-      object.subjects.all(s, s.kind == 'ServiceAccount' && s.name == 'hub' && dyn(s)['namespace'] == 'windlass-federation')
+      request.resource.resource != 'rolebindings' || object == null ||
+      (object.roleRef.name == 'windlass:federation:namespace' ?
+      object.subjects.all(s, s.kind == 'ServiceAccount' && s.name == 'hub' && dyn(s)['namespace'] == 'windlass-federation') :
+      MAY_BIND && (!has(object.subjects) || object.subjects.all(s, s.kind == 'ServiceAccount' &&
+      dyn(s)[?'namespace'].orValue('') in ['', string(variables.space.metadata.name)])))
     reason: Forbidden
-    message: the hub may bind only its own role, and only to itself
+    message: >-
+      the hub may bind its own role only to itself, and others only if RoleBindings are granted and only to ServiceAccounts of
+      the same namespace
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -59,7 +66,7 @@ spec:
   policyName: hub.federation.windlass.dev
   validationActions: [Deny]
 ---
-# The hub binds this role to itself in each namespace that has its label.
+# The hub binds this role to itself in each namespace that has its label. `join --grant` adds rules.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -74,6 +81,15 @@ rules:
 - apiGroups: [apps]
   resources: [deployments, statefulsets, daemonsets]
   verbs: [get, create, patch, delete]
+- apiGroups: [""]
+  resources: [pods, replicationcontrollers]
+  verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [apps]
+  resources: [replicasets]
+  verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [metrics.k8s.io, custom.metrics.k8s.io, external.metrics.k8s.io]
+  resources: ["*"]
+  verbs: [get, list]
 - apiGroups: [batch]
   resources: [jobs, cronjobs]
   verbs: [get, create, patch, delete]

@@ -13,7 +13,10 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::{Map, Value, json};
 
-use super::cluster::{Cluster, GROUP, VERSION, account, collection, credentials, read_kubeconfig, text};
+use super::cluster::{
+    Cluster, GROUP, VERSION, account, collection, credentials, items, read_kubeconfig, text,
+};
+use super::grants::Grants;
 use super::{manifests, status};
 use crate::progress::{Progress, Timeout};
 
@@ -41,6 +44,12 @@ pub(super) struct JoinArgs {
     /// A label that policies can select; may be repeated. Earlier labels stay.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
+    /// Further resources that the hub may write in its namespaces, such as roles,rolebindings. Earlier grants stay.
+    #[arg(long, value_name = "RESOURCE[.GROUP]", value_delimiter = ',')]
+    grant: Vec<String>,
+    /// Granted resources that the hub may no longer write. Their copies stay in the member.
+    #[arg(long, value_name = "RESOURCE[.GROUP]", value_delimiter = ',')]
+    revoke: Vec<String>,
     #[command(flatten)]
     timeout: Timeout,
 }
@@ -73,14 +82,18 @@ pub(super) async fn run(hub: &Cluster, args: &JoinArgs) -> Result<()> {
     if members.is_empty() {
         ensure_templates_have_no_pods(hub).await?;
     }
+    let grants = Grants::resolve(&member, &args.grant, &args.revoke).await?;
 
     let mut progress = Progress::new(args.timeout);
     manifests::install_hub(hub, &mut progress).await?;
-    manifests::install_member(&member, &hub.id, &mut progress).await?;
+    manifests::install_member(&member, &hub.id, &grants, &mut progress).await?;
     register(hub, &member, args, server, known.is_some()).await?;
     until_ready(hub, args, server, &mut progress).await?;
     drop(progress);
     println!("{name} ({server}) is a member, and Ready.");
+    if !grants.list().is_empty() {
+        println!("It grants the hub {}.", grants.list());
+    }
     Ok(())
 }
 
@@ -117,10 +130,12 @@ fn check(candidate: &Candidate<'_>, hub_id: &str, members: &[Value]) -> Result<(
 /// cannot be removed.
 async fn ensure_templates_have_no_pods(hub: &Cluster) -> Result<()> {
     let label = format!("{GROUP}/templates");
+    let gate = json!({"name": format!("{GROUP}/template")});
+    let is_template = |pod: &Value| items(&pod["spec"]["schedulingGates"]).contains(&gate);
     for namespace in hub.list(&Target::of::<Namespace>(), &format!("{label}=true")).await? {
         let name = text(&namespace, "/metadata/name");
         ensure!(
-            hub.list(&Target::of::<Pod>().in_namespace(name), "").await?.is_empty(),
+            hub.list(&Target::of::<Pod>().in_namespace(name), "").await?.iter().all(is_template),
             "the hub's namespace {name} is labelled as one of templates, but has pods, which no controller looks \
              after. Run `wlctl label namespace {name} {label}-`, and create another namespace for templates"
         );

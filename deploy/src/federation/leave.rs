@@ -9,11 +9,10 @@ use client::discovery::Discovery;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use serde_json::Value;
 
-use super::cluster::{Cluster, HUB_KEY, account, collection, credentials, items, read_kubeconfig, text};
+use super::cluster::{Cluster, HUB_KEY, account, collection, credentials, read_kubeconfig, text};
+use super::grants::{Grants, NAMESPACE_ROLE};
 use super::manifests;
 
-/// The ClusterRole that the hub has in each federated namespace. It names every kind that the hub sends.
-const NAMESPACE_ROLE: &str = "windlass:federation:namespace";
 /// An annotation by which each copy names its template.
 const TEMPLATE: &str = "federation.windlass.dev/template";
 /// A label of what the hub derives from ServiceExports.
@@ -62,7 +61,7 @@ pub(super) async fn run(hub: &Cluster, args: &LeaveArgs) -> Result<()> {
     if let Some(other) = member.hub_id().await?.filter(|other| *other != hub.id) {
         bail!("that cluster is a member of another hub ({other}), so nothing in it was changed");
     }
-    let installed = manifests::of_member(&hub.id)?;
+    let installed = manifests::of_member(&hub.id, &Grants::default())?;
     // First, so that the hub cannot send again what is deleted next.
     let had_account = revoke(&member, &installed).await?;
     println!(
@@ -70,7 +69,7 @@ pub(super) async fn run(hub: &Cluster, args: &LeaveArgs) -> Result<()> {
         if had_account { "The hub's access is revoked." } else { "The hub had no account there." }
     );
     if args.delete_workloads {
-        let count = delete_workloads(&member, &hub.id, &installed).await?;
+        let count = delete_workloads(&member, &hub.id).await?;
         println!(
             "Deleted {count} of the hub's objects. Namespaces and PersistentVolumeClaims were not among them."
         );
@@ -114,21 +113,18 @@ async fn revoke(member: &Cluster, installed: &[Value]) -> Result<bool> {
     Ok(had_account)
 }
 
-async fn delete_workloads(member: &Cluster, hub_id: &str, installed: &[Value]) -> Result<usize> {
-    let role = installed.iter().find(|object| object["metadata"]["name"] == NAMESPACE_ROLE);
-    let rules = items(&role.context("the member's manifest has no role for namespaces")?["rules"]);
+async fn delete_workloads(member: &Cluster, hub_id: &str) -> Result<usize> {
     let mut count = 0;
     for resource in Discovery::read(&member.client).await?.resources {
         let target = resource.target();
-        let has = |list: &Value, word: &str| items(list).iter().any(|one| one == word);
-        let is_sent = rules
-            .iter()
-            .any(|rule| has(&rule["apiGroups"], &target.group) && has(&rule["resources"], &target.resource));
-        if !is_sent || target.resource == "persistentvolumeclaims" {
+        let can = |verb: &str| resource.verbs.iter().any(|one| one == verb);
+        if !(resource.namespaced && can("list") && can("delete"))
+            || target.resource == "persistentvolumeclaims"
+        {
             continue;
         }
         for object in member.list(&target, &format!("{HUB_KEY}={hub_id}")).await? {
-            if is_created_by_hub(&resource.api.kind, &object) {
+            if is_created_by_hub(&resource.api.kind, &target.group, &object) {
                 count += usize::from(delete_listed(member, &target, &object).await?);
             }
         }
@@ -138,11 +134,15 @@ async fn delete_workloads(member: &Cluster, hub_id: &str, installed: &[Value]) -
 
 /// Whether the hub created an object that has its label, which controllers and people also copy to objects of their
 /// own.
-fn is_created_by_hub(kind: &str, object: &Value) -> bool {
+fn is_created_by_hub(kind: &str, group: &str, object: &Value) -> bool {
     let metadata = &object["metadata"];
-    let template = format!("{kind}/{}/{}", text(metadata, "/namespace"), text(metadata, "/name"));
+    let key = format!("{}/{}", text(metadata, "/namespace"), text(metadata, "/name"));
     let is_derived = ["Service", "EndpointSlice"].contains(&kind) && metadata["labels"][IMPORTED].is_string();
-    metadata["annotations"][TEMPLATE] == template || is_derived || kind == "ServiceImport"
+    let template = &metadata["annotations"][TEMPLATE];
+    *template == format!("{kind}/{key}")
+        || *template == format!("{kind}.{group}/{key}")
+        || is_derived
+        || kind == "ServiceImport"
 }
 
 async fn delete_listed(member: &Cluster, collection: &Target, object: &Value) -> Result<bool> {

@@ -5,6 +5,7 @@ use client::{PatchKind, Target};
 use serde_json::Value;
 
 use super::cluster::{Cluster, condition, crd, text};
+use super::grants::{Grants, NAMESPACE_ROLE};
 use crate::progress::Progress;
 
 const CRDS: &str = include_str!("../../manifests/federation/crds.yaml");
@@ -20,15 +21,26 @@ pub(super) async fn install_hub(hub: &Cluster, progress: &mut Progress) -> Resul
     install(hub, &objects, "Preparing the hub", progress).await
 }
 
-pub(super) async fn install_member(member: &Cluster, hub_id: &str, progress: &mut Progress) -> Result<()> {
+pub(super) async fn install_member(
+    member: &Cluster,
+    hub_id: &str,
+    grants: &Grants,
+    progress: &mut Progress,
+) -> Result<()> {
     let mut objects = missing_crds(member).await?;
-    objects.extend(of_member(hub_id)?);
+    objects.extend(of_member(hub_id, grants)?);
     install(member, &objects, "Preparing the member", progress).await
 }
 
 /// The hub's account in a member, its permissions and their limits, in the order of their creation.
-pub(super) fn of_member(hub_id: &str) -> Result<Vec<Value>> {
-    Ok(api::yaml::documents(&MEMBER.replace("HUB_ID", hub_id))?)
+pub(super) fn of_member(hub_id: &str, grants: &Grants) -> Result<Vec<Value>> {
+    let text = MEMBER.replace("HUB_ID", hub_id).replace("MAY_BIND", &grants.has_role_bindings().to_string());
+    let mut objects = api::yaml::documents(&text)?;
+    objects
+        .iter_mut()
+        .filter(|one| one["metadata"]["name"] == NAMESPACE_ROLE)
+        .for_each(|role| grants.add_to(role));
+    Ok(objects)
 }
 
 /// Where an object of these manifests is kept.
@@ -76,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_members_account_names_its_hub() {
-        let objects = of_member("1234").unwrap();
+        let objects = of_member("1234", &Grants::default()).unwrap();
         let found = objects.iter().find(|object| target(object) == account()).unwrap();
         assert_eq!(found["metadata"]["annotations"][HUB_KEY], "1234");
     }

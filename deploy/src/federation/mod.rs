@@ -1,6 +1,7 @@
 //! `wladm federation`: registers clusters with a hub. See docs/federation.md.
 
 mod cluster;
+mod grants;
 mod join;
 mod leave;
 mod manifests;
