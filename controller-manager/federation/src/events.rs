@@ -7,15 +7,18 @@ use crate::kinds::Id;
 
 /// Records the event on a template. Without `uid`, the event refers to it by name alone.
 pub(crate) fn report(recorder: &Recorder, id: &Id, uid: Option<String>, failure: ReconcileFailure) {
-    let object = ObjectReference {
+    warn(recorder, reference(id, uid), failure);
+}
+
+pub(crate) fn reference(id: &Id, uid: Option<String>) -> ObjectReference {
+    ObjectReference {
         api_version: Some(id.kind().api_version()),
         kind: Some(id.kind().name.to_owned()),
         namespace: Some(id.namespace.clone()),
         name: Some(id.name.clone()),
         uid,
         ..Default::default()
-    };
-    warn(recorder, object, failure);
+    }
 }
 
 pub(crate) fn warn(recorder: &Recorder, object: ObjectReference, failure: ReconcileFailure) {

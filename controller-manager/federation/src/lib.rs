@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 pub use kinds::{KINDS, Kind};
 pub use member::Connect;
 pub use names::{HUB_LABEL, TEMPLATES_LABEL, holds_templates};
+pub use placer::{Locations, Locator};
 
 #[cfg(test)]
 #[global_allocator]
@@ -32,13 +33,18 @@ static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 /// `hub` makes the live reads and the writes on the hub. `shared` may list and watch everything there; if it is a
 /// leader's client, members too are written only while the lease is held.
 pub fn start(hub: Client, shared: Client, connect: Connect, drain: &Drain) {
+    start_with_locator(hub, shared, connect, Locator::default(), drain);
+}
+
+/// Runs the controller as [`start`] does, and lets `locator` look up its placements.
+pub fn start_with_locator(hub: Client, shared: Client, connect: Connect, locator: Locator, drain: &Drain) {
     let running = drain.clone();
     drain.spawn_until_drain("federation", async move {
         wait_for_crd(&shared).await;
         let fleet = member::start(&hub, &shared, connect, &running).await;
         let recorder = Recorder::new(&shared, "federation-controller", "", &running);
         services::start(&fleet, recorder.clone(), &running);
-        placer::start(hub, shared, fleet, recorder, &running).await;
+        placer::start(hub, shared, fleet, recorder, locator, &running).await;
     });
 }
 

@@ -11,6 +11,12 @@ pub const HUB_LABEL: &str = "federation.windlass.dev/hub";
 pub(crate) const TEMPLATE_ANNOTATION: &str = "federation.windlass.dev/template";
 /// On a copy, the UID of its template.
 pub(crate) const TEMPLATE_UID_ANNOTATION: &str = "federation.windlass.dev/template-uid";
+/// With the value `true`, marks an object in a template namespace that is meant for the hub and is no template.
+pub(crate) const HUB_ONLY_ANNOTATION: &str = "federation.windlass.dev/hub-only";
+/// The scheduling gate that the hub's admission adds to a Pod that is a template.
+pub(crate) const TEMPLATE_GATE: &str = "federation.windlass.dev/template";
+/// The condition by which the hub's service proxies know that a Service is a template.
+pub(crate) const TEMPLATE_CONDITION: &str = "federation.windlass.dev/Template";
 /// The namespace of the members' credentials on the hub, and of the hub's ServiceAccount in a member.
 pub(crate) const SYSTEM_NAMESPACE: &str = "windlass-federation";
 /// The hub's service account in a member.

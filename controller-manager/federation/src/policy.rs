@@ -48,7 +48,10 @@ impl Policy {
 
     pub(crate) fn selects(&self, id: &Id, labels: &BTreeMap<String, String>) -> bool {
         self.object.spec.resources.iter().zip(&self.resources).any(|(one, selector)| {
-            one.kind == id.kind().name && allows(&one.name, &id.name) && selector.matches(labels)
+            id.kind().matches(&one.kind, one.group.as_deref())
+                && (one.kind != "*" || !is_helm_release(id))
+                && allows(&one.name, &id.name)
+                && selector.matches(labels)
         })
     }
 
@@ -66,7 +69,7 @@ impl Policy {
     pub(crate) fn patches(&self, id: &Id, member: &Member, is_dependency: bool) -> Vec<(usize, &str)> {
         let overrides = self.object.spec.overrides.iter().zip(&self.overrides).enumerate();
         let applying = overrides.filter(|(_, (one, (selector, _)))| {
-            one.kind.as_ref().map_or(!is_dependency, |kind| kind == id.kind().name)
+            one.kind.as_ref().map_or(!is_dependency, |kind| id.kind().matches(kind, one.group.as_deref()))
                 && allows(&one.name, &id.name)
                 && has(&one.clusters, selector, member)
         });
@@ -91,6 +94,11 @@ pub(crate) fn winner<'a>(
     let selecting =
         policies.iter().filter(|policy| !policy.object.is_terminating() && policy.selects(id, labels));
     selecting.min_by_key(|policy| (&policy.object.metadata.creation_timestamp, policy.object.name()))
+}
+
+/// Whether Helm keeps a release's record in the object, which is of no use in a member.
+pub(crate) fn is_helm_release(id: &Id) -> bool {
+    id.kind().is_confidential() && id.name.starts_with("sh.helm.release.v1.")
 }
 
 fn allows(wanted: &Option<String>, actual: &str) -> bool {

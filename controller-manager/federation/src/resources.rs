@@ -85,6 +85,7 @@ parts! {
         free: Option<BTreeMap<String, String>>,
         credentials_expire: Option<Time>,
         namespaces: BTreeSet<String>,
+        collections: BTreeSet<String>,
     }
     PolicySpec {
         resources: Vec<Selection>,
@@ -93,11 +94,17 @@ parts! {
         overrides: Vec<Override>,
         failover: Failover,
     }
-    Selection { kind: String, name: Option<String>, label_selector: Option<LabelSelector> }
+    Selection { group: Option<String>, kind: String, name: Option<String>, label_selector: Option<LabelSelector> }
     Clusters { names: Option<Vec<String>>, label_selector: Option<LabelSelector> }
     Replicas { strategy: Strategy, weights: Option<Vec<Weight>> }
     Weight { cluster: String, weight: u32 }
-    Override { clusters: Clusters, kind: Option<String>, name: Option<String>, patch: Value }
+    Override {
+        clusters: Clusters,
+        group: Option<String>,
+        kind: Option<String>,
+        name: Option<String>,
+        patch: Value,
+    }
     Failover { toleration_seconds: Option<u32>, stabilization_seconds: Option<u32>, move_claims: bool }
     PolicyStatus { observed_generation: Option<i64>, templates: usize, conditions: Vec<Condition> }
     PlacementStatus {

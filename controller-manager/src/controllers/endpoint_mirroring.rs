@@ -35,7 +35,7 @@ pub(super) fn register(setup: &mut Setup) {
     super::enqueue_changes(&mut setup.informers.services, &queue);
     backend::watch_slices(setup, &queue, MANAGER);
     let ctx = setup.context(NAME);
-    setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<Endpoints>, ctx, sync);
+    setup.workers(NAME, WORKERS, &queue).skip_templates().sync_keys(caches::subject::<Endpoints>, ctx, sync);
 }
 
 async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {

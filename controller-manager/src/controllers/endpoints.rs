@@ -29,7 +29,11 @@ pub(super) fn register(setup: &mut Setup) {
     backend::watch(setup, &queue);
     super::enqueue_changes(&mut setup.informers.endpoints, &queue);
     let controller = Controller { ctx: setup.context(NAME), trigger_times: TriggerTimeTracker::default() };
-    setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<Service>, controller, Controller::sync);
+    setup.workers(NAME, WORKERS, &queue).skip_templates().sync_keys(
+        caches::subject::<Service>,
+        controller,
+        Controller::sync,
+    );
 }
 
 struct Controller {

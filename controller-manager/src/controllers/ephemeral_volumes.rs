@@ -64,7 +64,7 @@ pub(super) fn register(setup: &mut Setup) {
         }
     });
     let ctx = setup.context(COMPONENT);
-    setup.workers(NAME, 2, &queue).sync_objects(ctx, sync);
+    setup.workers(NAME, 2, &queue).skip_templates().sync_objects(ctx, sync);
 }
 
 async fn sync(ctx: Arc<Context>, pod: Arc<Pod>) -> Result<Next, Error> {

@@ -35,6 +35,7 @@ mod service_cidrs;
 mod stale_disruptions;
 mod statefulset;
 mod taint_eviction;
+mod template_history;
 #[cfg(test)]
 mod tests;
 mod token_cleaner;
@@ -106,7 +107,7 @@ const ALL: &[Controller] = &[
     controller("ephemeral-volume-controller", "ephemeral-volume-controller", ephemeral_volumes::register),
     controller("federation-controller", "federation-controller", |setup| {
         let (hub, shared) = (setup.client.clone(), setup.shared_client.clone());
-        federation::start(hub, shared, setup.connect.clone(), &setup.drain);
+        federation::start_with_locator(hub, shared, setup.connect.clone(), setup.locator.clone(), &setup.drain);
     }),
     controller("garbage-collector-controller", "generic-garbage-collector", garbage_collector::register),
     controller("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", horizontal_autoscaler::register)
@@ -129,7 +130,10 @@ const ALL: &[Controller] = &[
     controller("persistentvolume-protection-controller", "pv-protection-controller", volumes::register_volume_protection),
     controller("persistentvolumeclaim-protection-controller", "pvc-protection-controller", volumes::register_claim_protection),
     controller("pod-garbage-collector-controller", "pod-garbage-collector", pod_gc::register),
-    controller("replicaset-controller", "replicaset-controller", replicaset::register)
+    controller("replicaset-controller", "replicaset-controller", |setup| {
+        replicaset::register(setup);
+        deployment::template::register_status(setup);
+    })
         .requires(|caches| vec![&caches.replica_sets]),
     controller("replicationcontroller-controller", "replication-controller", replicaset::register_replication_controllers),
     controller("resourceclaim-controller", "resource-claim-controller", resource_claims::register)

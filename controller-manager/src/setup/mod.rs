@@ -14,6 +14,7 @@ use process::{Drain, Reloading};
 use tracing::warn;
 
 use self::workers::Workers;
+pub(crate) use self::workers::holds_templates;
 use crate::caches::{Caches, Informers, Shared};
 use crate::context::Context;
 use crate::flags::Flags;
@@ -37,6 +38,8 @@ pub(crate) struct Setup {
     pub(crate) cloud: cloud::Provider,
     /// Makes clients for the members of a federation.
     pub(crate) connect: federation::Connect,
+    /// Finds the members in which a federation's templates run.
+    pub(crate) locator: federation::Locator,
     pub(crate) drain: Drain,
     pub(crate) informers: Informers,
     pub(crate) caches: Arc<Caches>,
@@ -60,6 +63,7 @@ impl Setup {
             flags,
             cloud,
             connect,
+            locator: federation::Locator::default(),
             drain,
             informers,
             caches,

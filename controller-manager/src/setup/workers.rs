@@ -28,14 +28,24 @@ pub(crate) struct Workers<'a, K> {
     name: &'static str,
     count: usize,
     queue: WorkQueue<K>,
-    /// Gives a key's namespace, if those of federation templates are skipped.
+    /// Gives a key's namespace, if it matters whether that holds federation templates.
     namespace_of: Option<fn(&K) -> &str>,
+    /// Whether the other namespaces are skipped, instead of those of templates.
+    wants_templates: bool,
     skips_undecodable: bool,
 }
 
 impl<'a, K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'a, K> {
     pub(super) fn new(setup: &'a mut Setup, name: &'static str, count: usize, queue: WorkQueue<K>) -> Self {
-        Self { setup, name, count, queue, namespace_of: None, skips_undecodable: true }
+        Self {
+            setup,
+            name,
+            count,
+            queue,
+            namespace_of: None,
+            wants_templates: false,
+            skips_undecodable: true,
+        }
     }
 
     /// By default a key is skipped while its object, or a dependent, cannot be decoded: the caches would show an old
@@ -58,7 +68,7 @@ impl<'a, K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'
     }
 
     fn start(self, subject: Subject<K>, reconcile: Reconcile<K>) {
-        let Self { setup, name, count, queue, namespace_of, skips_undecodable } = self;
+        let Self { setup, name, count, queue, namespace_of, wants_templates, skips_undecodable } = self;
         let (caches, recorder, object) =
             (setup.caches.clone(), setup.failure_recorder.clone(), subject.clone());
         queue.supervise(move |key, failure| {
@@ -80,7 +90,9 @@ impl<'a, K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'
                     return Ok(Next::After(UNDECODABLE_RETRY_DELAY));
                 }
                 match namespace_of {
-                    Some(of) if holds_templates(caches, client, of(&key)).await? => Ok(Next::Wait),
+                    Some(of) if holds_templates(caches, client, of(&key)).await? != wants_templates => {
+                        Ok(Next::Wait)
+                    }
                     _ => reconcile(key).await,
                 }
             }
@@ -94,6 +106,11 @@ impl Workers<'_, Key> {
     /// Skips the namespaces of a federation's templates, which run in member clusters and not here.
     pub(crate) fn skip_templates(self) -> Self {
         Self { namespace_of: Some(|key| &key.namespace), ..self }
+    }
+
+    /// Skips all namespaces but those of a federation's templates.
+    pub(crate) fn only_templates(self) -> Self {
+        Self { wants_templates: true, ..self.skip_templates() }
     }
 
     /// Calls `sync` with the cached object of each key, if there is one.
@@ -113,7 +130,11 @@ impl Workers<'_, Key> {
 }
 
 /// The label is immutable, so the cache is trusted unless the namespace is terminating and may have been recreated.
-async fn holds_templates(caches: &Caches, client: &Client, namespace: &str) -> Result<bool, Error> {
+pub(crate) async fn holds_templates(
+    caches: &Caches,
+    client: &Client,
+    namespace: &str,
+) -> Result<bool, Error> {
     let key = Key::new("", namespace);
     Ok(match caches.namespaces.get(&key) {
         Some(cached) if !cached.is_terminating() => federation::holds_templates(&cached),

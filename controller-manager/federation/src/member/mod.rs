@@ -34,6 +34,8 @@ pub(crate) struct Member {
     pub(crate) capacity: Arc<Capacity>,
     /// The hub's namespaces that have copies in it. Its status keeps them across restarts.
     pub(crate) namespaces: Arc<RwLock<BTreeSet<String>>>,
+    /// Where it has copies of on-demand kinds, as `namespace/Kind`. Its status keeps them across restarts.
+    pub(crate) collections: Arc<RwLock<BTreeSet<String>>>,
 }
 
 /// All members.

@@ -298,6 +298,7 @@ impl Prober {
         status.version = self.version.clone().map(|(text, _)| text).or(status.version);
         status.credentials_expire = self.validity().map(|(_, expires)| Time(expires));
         status.namespaces = member.namespaces.read().clone();
+        status.collections = member.collections.read().clone();
         if status != object.status {
             let changed = MemberObject { status, ..MemberObject::clone(&object) };
             members.observe_owned(hub.api().update_status(&changed).await?);

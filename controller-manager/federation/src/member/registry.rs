@@ -75,7 +75,8 @@ fn sync_probers(context: &Arc<Context>, probers: &mut BTreeMap<String, (String, 
             continue;
         }
         let namespaces = Arc::new(RwLock::new(object.status.namespaces.clone()));
-        let member = Member { name: name.clone(), labels, namespaces, ..Member::default() };
+        let collections = Arc::new(RwLock::new(object.status.collections.clone()));
+        let member = Member { name: name.clone(), labels, namespaces, collections, ..Member::default() };
         fleet.members.write().insert(name.clone(), Arc::new(member));
         fleet.changed.send_replace(());
         let own = drain.child();

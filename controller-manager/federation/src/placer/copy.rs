@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::kinds::{DAEMON_SET, Id, JOB, Kind, SERVICE};
+use crate::kinds::{DAEMON_SET, Id, JOB, Kind, POD};
 use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::replicas::Running;
 use crate::store::Item;
@@ -24,11 +24,10 @@ pub(super) struct MemberCopy {
     pub(super) running: Running,
     /// Whether pods of an earlier template may be left.
     pub(super) is_rolling: bool,
-    /// The values of its kind's counters.
-    pub(super) counts: Box<[u32]>,
-    /// A Service's `status.loadBalancer.ingress`.
-    pub(super) addresses: Box<[Value]>,
-    /// Whether a Job that has ended is complete.
+    pub(super) generation: Option<i64>,
+    /// The status as JSON, which takes a fraction of the memory of a [`Value`]. Empty if there is none.
+    pub(super) status: Box<str>,
+    /// Whether a Job or a Pod that has ended was successful.
     pub(super) succeeded: Option<bool>,
 }
 
@@ -56,7 +55,7 @@ impl Item for MemberCopy {
             return None;
         }
         metadata.annotations.retain(|key, _| !is_bookkeeping(key));
-        let status = parts.remove("status").and_then(|status| serde_json::from_str(status.get()).ok());
+        let status = parts.remove("status").map_or("", RawValue::get);
         let spec = parts.get("spec").and_then(|spec| serde_json::from_str::<Spec>(spec.get()).ok());
         let texts: Vec<_> = parts.iter().map(|(key, part)| (key, part.get())).collect();
         let replicas = spec.and_then(|spec| spec.replicas).unwrap_or(0);
@@ -66,7 +65,13 @@ impl Item for MemberCopy {
             revision: metadata.resource_version.parse().unwrap_or(0),
             is_terminating: metadata.deletion_timestamp.is_some(),
             uid: metadata.uid,
-            ..Self::of_status(id.kind(), &status.unwrap_or_default(), replicas, metadata.generation)
+            status: status.into(),
+            ..Self::of_status(
+                id.kind(),
+                &serde_json::from_str(status).unwrap_or_default(),
+                replicas,
+                metadata.generation,
+            )
         })
     }
 }
@@ -85,13 +90,16 @@ impl MemberCopy {
             let mut conditions = status["conditions"].as_array().into_iter().flatten();
             conditions.any(|one| one["type"] == name && one["status"] == "True")
         };
-        let addresses = status["loadBalancer"]["ingress"].as_array().filter(|_| kind == SERVICE);
+        let (is_complete, has_failed) = if kind == POD {
+            (status["phase"] == "Succeeded", status["phase"] == "Failed")
+        } else {
+            (kind == JOB && has("Complete"), kind == JOB && has("Failed"))
+        };
         Self {
             running: Running { wanted, ready, is_current },
-            is_rolling: present > 0 && (updated < present || !is_current),
-            counts: kind.counters.iter().map(|field| count(field)).collect(),
-            addresses: addresses.cloned().unwrap_or_default().into(),
-            succeeded: (kind == JOB && (has("Complete") || has("Failed"))).then(|| has("Complete")),
+            is_rolling: !kind.is_on_demand() && present > 0 && (updated < present || !is_current),
+            generation,
+            succeeded: (is_complete || has_failed).then_some(is_complete),
             ..Self::default()
         }
     }

@@ -225,7 +225,11 @@ pub(super) mod tests {
     use crate::store::Item;
 
     /// The decision for a template with 4 replicas. `a` runs them all, `b` inherits `inherited`, and `c` has nothing.
-    pub(in crate::placer) fn decided(kind: &Kind, own: Option<Value>, inherited: Option<Value>) -> Decision {
+    pub(in crate::placer) fn decided(
+        kind: &'static Kind,
+        own: Option<Value>,
+        inherited: Option<Value>,
+    ) -> Decision {
         let (id, now) = (Id::new(kind, "n", "x"), Instant::now());
         let claims = if kind == STATEFUL_SET { json!([{}]) } else { json!([]) };
         let spec = json!({"replicas": 4, "volumeClaimTemplates": claims});

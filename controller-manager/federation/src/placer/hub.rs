@@ -1,5 +1,6 @@
 //! What the hub has: caches of namespaces, templates, policies and Placements, and the live reads before a deletion.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use process::Drain;
 use tokio::sync::watch;
 
+use super::catalog::{Catalog, Kinds};
+use super::syncer::Notifier;
 use crate::kinds::{Id, KINDS, Kind};
 use crate::member::Member;
 use crate::names::holds_templates;
@@ -20,8 +23,12 @@ use crate::template::{Template, hash};
 /// Namespaces that are created within this time share one list of each kind.
 const RELIST_DELAY: Duration = Duration::from_millis(100);
 
+#[derive(Clone)]
 pub(super) struct Hub {
     pub(super) client: Client,
+    /// May list and watch everything.
+    pub(super) shared: Client,
+    pub(super) catalog: Arc<Catalog>,
     pub(super) namespaces: Cache<Namespace>,
     pub(super) policies: Cache<Policy>,
     pub(super) placements: Cache<Placement>,
@@ -36,7 +43,7 @@ impl Hub {
 
     /// Whether the caches have listed the template's kind and the kinds of its dependencies.
     pub(super) fn is_synced(&self, id: &Id) -> bool {
-        let mut kinds = KINDS.iter().filter(|kind| kind.is_dependency() || **kind == id.kind());
+        let mut kinds = KINDS.iter().copied().filter(|kind| kind.is_dependency()).chain([id.kind()]);
         self.namespace(&id.namespace).is_none()
             || kinds.all(|kind| self.templates.is_synced(kind, &id.namespace))
     }
@@ -54,9 +61,17 @@ impl Hub {
     }
 
     pub(super) async fn live_template(&self, id: &Id) -> Result<Option<Template>, Error> {
-        let template = match self.client.get(&id.target()).await {
+        let found = if id.kind().is_on_demand() {
+            // The permission to get every resource would include pods/exec and nodes/proxy.
+            let name = id.name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+            let options = ListOptions { fields: format!("metadata.name={name}"), ..ListOptions::default() };
+            self.shared.list(&id.target().named(""), &options).await.map(|page| page.items.into_iter().next())
+        } else {
+            self.client.get(&id.target()).await.map(Some)
+        };
+        let template = match found {
             Err(error) if error.is_not_found() => return Ok(None),
-            json => Template::read(id, &json?),
+            json => json?.and_then(|json| Template::read(id, &json)),
         };
         let namespace = self.client.api::<Namespace>().get(&Key::new("", &id.namespace)).await?;
         Ok(template.filter(|_| namespace.as_ref().is_some_and(is_active)))
@@ -80,18 +95,52 @@ impl Hub {
         Ok(labels.is_some_and(|labels| Some(inputs_hash(&template, policies.iter(), &labels)) == cached))
     }
 
+    /// The template that a Placement is about.
+    pub(super) fn subject(catalog: &Catalog, placement: &Placement) -> Option<Id> {
+        let resource = &placement.status.resource;
+        Some(Id::new(catalog.get(&resource.kind)?, placement.namespace(), &resource.name))
+    }
+
+    /// Keeps the templates of all kinds up to date, in the namespaces `names`, as CRDs come and go.
+    pub(super) fn watch_templates(
+        &self,
+        names: watch::Receiver<BTreeSet<String>>,
+        notify: Notifier,
+        drain: &Drain,
+    ) {
+        KINDS.iter().for_each(|kind| self.watch(kind, names.clone(), drain, notify.clone()));
+        let (hub, parent, mut watches) =
+            (self.clone(), drain.clone(), BTreeMap::<&'static Kind, Drain>::new());
+        drain.spawn_until_drain("federation-discovery", async move {
+            let on_change = |kinds: &Kinds| {
+                for (kind, drain) in
+                    watches.extract_if(.., |kind, _| kinds.get(&kind.to_string()) != Some(kind))
+                {
+                    drain.begin();
+                    hub.templates.forget_kind(kind);
+                }
+                for &kind in kinds.values() {
+                    if let Entry::Vacant(entry) = watches.entry(kind) {
+                        hub.watch(kind, names.clone(), entry.insert(parent.child()), notify.clone());
+                    }
+                }
+                notify(StoreEvent::Reset);
+            };
+            hub.catalog.watch(&hub.shared, on_change).await;
+        });
+    }
+
     /// Keeps the templates of one kind up to date. One watch covers all namespaces, since a connection has a limited
     /// number of streams. It relists when `names` changes: events for a namespace's objects may have arrived before
     /// the namespace did.
-    pub(super) fn watch(
+    fn watch(
         &self,
-        shared: &Client,
         kind: &'static Kind,
         mut names: watch::Receiver<BTreeSet<String>>,
         drain: &Drain,
-        notify: impl Fn(StoreEvent) + Send + Sync + 'static,
+        notify: Notifier,
     ) {
-        let (templates, shared) = (self.templates.clone(), shared.clone());
+        let (templates, shared) = (self.templates.clone(), self.shared.clone());
         drain.spawn_until_drain("federation-templates", async move {
             let mut now = BTreeSet::new();
             loop {
@@ -109,7 +158,7 @@ impl Hub {
                 tokio::select! {
                     biased;
                     () = outdated => {}
-                    () = templates.watch(&shared, scope, &notify), if !now.is_empty() => {}
+                    () = templates.watch(&shared, scope, &*notify), if !now.is_empty() => {}
                 }
             }
         });

@@ -1,33 +1,40 @@
 //! Places templates in members. Every event, of the hub or of a member, enqueues a template's ID. [`Placer::plan`]
 //! decides and assigns tasks to each member's `syncer`, whose workers execute them; `report` writes the results.
 
+mod aggregate;
+mod catalog;
 mod copy;
 mod decision;
 mod hub;
 mod index;
+mod locator;
 mod report;
 mod status;
 mod sync;
 mod syncer;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Informer, Next, Object, Recorder, WorkQueue, reference};
+use client::{Client, EventType, Informer, Next, Object, Recorder, WorkQueue, reference};
 use k8s_openapi::api::core::v1::Namespace;
 use parking_lot::{Mutex, RwLock};
 use process::Drain;
 use tokio::sync::{Notify, watch};
 
+use self::catalog::Catalog;
 use self::decision::{Decision, Inputs, MemberState, Progress, Slot, decide};
 use self::hub::{Hub, inputs_hash};
 use self::index::{DecisionIndex, progress};
-use self::syncer::{Notifier, Syncer, Task};
+pub use self::locator::{Locations, Locator};
+use self::syncer::{Collection, Notifier, Syncer, Task};
+use self::warnings::Warnings;
 use crate::events;
-use crate::kinds::{CLAIM, Id, JOB, KINDS, Kind};
+use crate::kinds::{CLAIM, Id};
 use crate::member::{Access, Fleet, Health, Member};
 use crate::names::{HUB_LABEL, TEMPLATES_LABEL};
 use crate::policy::{self, Policy};
@@ -60,6 +67,8 @@ struct Placer {
     /// Namespaces whose policies need their status.
     policy_statuses: WorkQueue<String>,
     recorder: Recorder,
+    warnings: Warnings,
+    notify: Notifier,
 }
 
 /// Runs until it is dropped.
@@ -68,6 +77,7 @@ pub(crate) async fn start(
     shared: Client,
     fleet: Arc<Fleet>,
     recorder: Recorder,
+    locator: Locator,
     drain: &Drain,
 ) {
     let (plans, policy_statuses, resync) = (Id::queue(), WorkQueue::new(), Arc::new(Notify::new()));
@@ -79,11 +89,23 @@ pub(crate) async fn start(
     let hub = watch_hub(client, &shared, &notify, drain);
     tokio::join!(hub.namespaces.synced(), hub.policies.synced(), hub.placements.synced());
     let (syncers, index, reports) = (RwLock::default(), Mutex::default(), Id::queue());
-    let placer = Arc::new(Placer { hub, fleet, syncers, index, plans, reports, policy_statuses, recorder });
+    let placer = Arc::new(Placer {
+        hub,
+        fleet,
+        syncers,
+        index,
+        plans,
+        reports,
+        policy_statuses,
+        recorder,
+        warnings: Warnings::default(),
+        notify,
+    });
+    locator.0.get_or_init(|| Arc::downgrade(&placer));
     placer.run(drain);
     let mut members = placer.fleet.subscribe();
     loop {
-        placer.start_syncers(&notify);
+        placer.start_syncers();
         placer.resync();
         tokio::select! {
             biased;
@@ -114,26 +136,24 @@ fn watch_hub(client: Client, shared: &Client, notify: &Notifier, drain: &Drain) 
             of_policies(StoreEvent::Reset);
         }
     });
+    let catalog = Arc::new(Catalog::default());
+    let kinds = catalog.clone();
     let placements = Informer::<Placement>::new(shared).without_managed_fields().on_change(move |change| {
-        subject(change.object()).into_iter().for_each(|id| of_placements(StoreEvent::Changed(id)));
+        Hub::subject(&kinds, change.object())
+            .into_iter()
+            .for_each(|id| of_placements(StoreEvent::Changed(id)));
     });
     let hub = Hub {
         client,
+        shared: shared.clone(),
+        catalog,
         namespaces: namespaces.start(drain),
         policies: policies.start(drain),
         placements: placements.start(drain),
         templates: Arc::new(Store::new()),
     };
-    for kind in KINDS {
-        let notify = notify.clone();
-        hub.watch(shared, kind, seen.clone(), drain, move |event| notify(event));
-    }
+    hub.watch_templates(seen, notify.clone(), drain);
     hub
-}
-
-fn subject(placement: &Placement) -> Option<Id> {
-    let resource = &placement.status.resource;
-    Some(Id::new(Kind::named(&resource.kind)?, placement.namespace(), &resource.name))
 }
 
 impl Placer {
@@ -167,23 +187,24 @@ impl Placer {
             let placer = reporter.clone();
             async move {
                 let decision = placer.index.lock().decisions.get(&id).cloned();
-                report::report(&placer.hub, &id, decision.as_deref()).await
+                let next = placer.warnings.record(&placer.recorder, &id, decision.as_deref());
+                report::report(&placer.hub, &id, decision.as_deref()).await.map(|()| next)
             }
         });
         self.policy_statuses.run("federation-policies", 1, drain, move |namespace: String| {
             let placer = policy_reporter.clone();
-            async move { report::report_policies(&placer.hub, &namespace).await }
+            async move { report::report_policies(&placer.hub, &placer.recorder, &namespace).await }
         });
     }
 
     /// Starts a syncer, with its own workers, for each session that has none.
-    fn start_syncers(self: &Arc<Self>, notify: &Notifier) {
+    fn start_syncers(self: &Arc<Self>) {
         let (before, mut syncers) = (self.syncers.read().clone(), BTreeMap::new());
         for member in self.fleet.members() {
             let Some(session) = &member.session else { continue };
             let known = before.get(&member.name).filter(|syncer| Arc::ptr_eq(&syncer.session, session));
             let syncer = known.cloned().unwrap_or_else(|| {
-                let syncer = Syncer::start(&member.name, session.clone(), notify.clone());
+                let syncer = Syncer::start(&member.name, session.clone(), self.notify.clone());
                 let (placer, served) = (self.clone(), syncer.clone());
                 self.supervise(&syncer.queue);
                 syncer.queue.run("federation-members", WORKERS, &session.drain, move |id| {
@@ -194,21 +215,50 @@ impl Placer {
                 });
                 syncer
             });
-            syncer.watch_namespaces();
-            member
-                .namespaces
-                .write()
-                .retain(|name| self.hub.namespace(name).is_some() || syncer.may_have(name));
+            syncer.watch_namespaces(self.prune_collections(&member, &syncer));
+            let collections = member.collections.read().clone();
+            let on_demand: BTreeSet<_> =
+                collections.iter().filter_map(|entry| entry.split('/').next()).collect();
+            member.namespaces.write().retain(|name| {
+                self.hub.namespace(name).is_some()
+                    || on_demand.contains(name.as_str())
+                    || syncer.may_have(name)
+            });
             syncers.insert(member.name.clone(), syncer);
         }
         *self.syncers.write() = Arc::new(syncers);
+    }
+
+    /// Forgets the member's on-demand collections that have nothing left to place or remove, and returns the others.
+    fn prune_collections(&self, member: &Member, syncer: &Syncer) -> BTreeSet<Collection> {
+        let mut wanted = BTreeSet::new();
+        member.collections.write().retain(|entry| {
+            let Some((namespace, kind)) = entry.split_once('/') else { return false };
+            let is_deleted = self.hub.namespace(namespace).is_none();
+            if is_deleted && syncer.session.access(namespace) == Access::Missing {
+                return false;
+            }
+            let Some(kind) = self.hub.catalog.get(kind) else { return true };
+            let is_done = match syncer.denial(kind, namespace) {
+                Some(_) => is_deleted || self.hub.templates.lacks(kind, namespace),
+                None => is_deleted && syncer.copies.lacks(kind, namespace),
+            };
+            !is_done && wanted.insert((namespace.to_owned(), kind))
+        });
+        wanted
     }
 
     /// Enqueues all templates and policies.
     fn resync(&self) {
         let mut ids: BTreeSet<_> = self.index.lock().decisions.keys().cloned().collect();
         ids.extend(self.hub.templates.ids());
-        ids.extend(self.hub.placements.list().iter().filter_map(|placement| subject(placement)));
+        ids.extend(
+            self.hub
+                .placements
+                .list()
+                .iter()
+                .filter_map(|placement| Hub::subject(&self.hub.catalog, placement)),
+        );
         self.syncers.read().values().for_each(|syncer| ids.extend(syncer.copies.ids()));
         ids.into_iter().for_each(|id| self.plans.add(id));
         for policy in self.hub.policies.list() {
@@ -218,6 +268,11 @@ impl Placer {
 
     /// Decides about one template from the caches and assigns the members their tasks. Never waits for a member.
     fn plan(&self, id: &Id) -> Next {
+        if self.hub.catalog.is_retired(id.kind()) {
+            self.index.lock().put(id, None);
+            self.syncers.read().values().for_each(|syncer| syncer.forget(id));
+            return self.warnings.record(&self.recorder, id, None);
+        }
         if !self.hub.is_synced(id) {
             return Next::Wait;
         }
@@ -268,10 +323,22 @@ impl Placer {
                 None => {}
             }
         }
+        before.iter().for_each(|before| self.report_retained(id, before, decision.as_ref()));
         self.schedule_reports(id, before.as_deref(), decision.as_ref());
         let is_provisional = decision.as_ref().is_some_and(|decision| decision.is_provisional);
         index.put(id, decision.map(Arc::new)).into_iter().for_each(|other| self.plans.add(other));
         if is_provisional { Next::After(RECHECK_DELAY) } else { Next::Wait }
+    }
+
+    /// Records an event for each member that keeps a claim which is no longer placed there.
+    fn report_retained(&self, id: &Id, before: &Decision, now: Option<&Decision>) {
+        for (name, _) in before.slots.iter().filter(|(_, slot)| id.kind() == CLAIM && slot.copy.is_some()) {
+            if now.is_none_or(|now| !now.slots.contains_key(name)) {
+                let claim = events::reference(id, Some(before.template.uid.clone()));
+                let message = format!("the claim and its data stay in {name} until it is deleted there");
+                self.recorder.event(claim, EventType::Warning, "ClaimRetained", message);
+            }
+        }
     }
 
     /// The shares that an earlier process left in the Placement.
@@ -301,6 +368,11 @@ impl Placer {
     ) -> Option<Task> {
         let is_lost = matches!(member.health, Health::Lost { .. });
         slot.is_known = is_lost || *is_synced;
+        if id.kind().is_on_demand()
+            && member.collections.write().insert(format!("{}/{}", id.namespace, id.kind()))
+        {
+            (self.notify)(StoreEvent::Reset);
+        }
         let due = match (&slot.desired, syncer) {
             _ if is_lost => Err((State::Lost, None)),
             (Err(hold), syncer) => {
@@ -315,6 +387,7 @@ impl Placer {
         let (desired, syncer) = match due {
             Ok(due) => due,
             Err(progress) => {
+                slot.is_known |= syncer.is_some() && id.kind().is_on_demand() && progress.0 != State::Pending;
                 slot.progress = progress;
                 return None;
             }
@@ -327,10 +400,10 @@ impl Placer {
             .filter(|dependency| self.hub.templates.get(dependency).is_some());
         let settled = if copy.is_some_and(|copy| copy.is_terminating) {
             Some(pending("an earlier copy is being deleted"))
-        } else if id.kind() == JOB && template.has_ended() {
+        } else if id.kind().runs_once() && template.has_ended() {
             Some((
                 State::Applied,
-                copy.is_none().then(|| "the Job has ended, and is not run again".to_owned()),
+                copy.is_none().then(|| format!("the {} has ended, and is not run again", id.kind())),
             ))
         } else if record.is_applied(desired, copy) {
             Some((if slot.is_surplus { State::Surplus } else { State::Applied }, None))
@@ -353,7 +426,10 @@ impl Placer {
         let name = &id.namespace;
         match syncer.session.access(name) {
             Access::Open if is_synced => Ok(()),
-            Access::Open => Err(pending(&format!("the member has not listed its {}", id.kind().resource))),
+            Access::Open => Err(match syncer.denial(id.kind(), name) {
+                Some(why) => (State::Failed, Some(why)),
+                None => pending(&format!("the member has not listed its {}", id.kind().resource)),
+            }),
             Access::Foreign => {
                 let label = format!("{HUB_LABEL}={}", self.fleet.hub_id);
                 Err((

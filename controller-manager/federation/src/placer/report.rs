@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use client::{Error, Next, Object, PatchKind, WriteOptions};
+use client::{Error, EventType, Next, Object, PatchKind, Recorder, WriteOptions, reference};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::catalog::is_absent;
 use super::decision::Decision;
 use super::hub::Hub;
-use super::status;
-use crate::kinds::{Id, Kind};
+use super::{aggregate, status};
+use crate::kinds::Id;
 use crate::names::MANAGER;
 use crate::policy::{self, Policy};
 use crate::resources::{Condition, Placement, PlacementPolicy, PlacementStatus, PolicyStatus, Selection};
 
 /// Writes a template's Placement and status. `decision` is `None` if the template is gone.
-pub(super) async fn report(hub: &Hub, id: &Id, decision: Option<&Decision>) -> Result<Next, Error> {
+pub(super) async fn report(hub: &Hub, id: &Id, decision: Option<&Decision>) -> Result<(), Error> {
     let placed = decision.and_then(|decision| Some((decision, status::placement(id, decision)?)));
     match (placed, hub.placements.get(&id.placement())) {
         (Some((decision, status)), old) => {
@@ -24,18 +25,30 @@ pub(super) async fn report(hub: &Hub, id: &Id, decision: Option<&Decision>) -> R
         }
         // A Placement may be the only record of the shares.
         (None, Some(old)) if decision.is_some() || hub.live_template(id).await?.is_none() => {
+            // Only the Placement shows that this status came from a member, and not from an operator on the hub.
+            if let Some(decision) =
+                decision.filter(|it| aggregate::is_mirrored(id.kind()) && !it.template.status.is_null())
+            {
+                write_status(hub, id, decision, Value::Null).await?;
+            }
             hub.client.api().delete_cached(&hub.placements, &*old).await?;
         }
         (None, _) => {}
     }
-    let Some(decision) = decision else { return Ok(Next::Wait) };
-    let changes = status::changes(id.kind(), decision, Timestamp::now());
-    if !changes.is_empty() {
-        let patch = json!({"metadata": {"uid": decision.template.uid}, "status": changes}).to_string();
-        let options = WriteOptions { field_manager: MANAGER, ..WriteOptions::default() };
-        hub.client.patch(&id.target().sub("status"), PatchKind::Merge, patch.into(), &options).await?;
+    match decision.and_then(|it| Some((it, aggregate::patch(id.kind(), it, Timestamp::now())?))) {
+        Some((decision, status)) => write_status(hub, id, decision, status).await,
+        None => Ok(()),
     }
-    Ok(Next::Wait)
+}
+
+async fn write_status(hub: &Hub, id: &Id, decision: &Decision, status: Value) -> Result<(), Error> {
+    let patch = json!({"metadata": {"uid": decision.template.uid}, "status": status}).to_string();
+    let options = WriteOptions { field_manager: MANAGER, ..WriteOptions::default() };
+    match hub.client.patch(&id.target().sub("status"), PatchKind::Merge, patch.into(), &options).await {
+        // The template is gone, or its kind has no status subresource.
+        Err(error) if is_absent(&error) => Ok(()),
+        written => written.map(drop),
+    }
 }
 
 async fn write_placement(
@@ -69,10 +82,12 @@ async fn write_placement(
 }
 
 /// Writes the status of a namespace's policies: how many templates each places, and whether an older one overrules it.
-pub(super) async fn report_policies(hub: &Hub, namespace: &str) -> Result<Next, Error> {
+pub(super) async fn report_policies(hub: &Hub, recorder: &Recorder, namespace: &str) -> Result<Next, Error> {
     let policies = hub.policies.in_namespace(namespace);
+    let kinds = |one: &Selection| hub.catalog.matching(&one.kind, one.group.as_deref());
     let is_listed = |one: &Selection| {
-        Kind::named(&one.kind).is_none_or(|kind| hub.is_synced(&Id::new(kind, namespace, "")))
+        kinds(one)
+            .is_some_and(|kinds| kinds.into_iter().all(|kind| hub.is_synced(&Id::new(kind, namespace, ""))))
     };
     let mut counts = BTreeMap::<&str, (usize, Option<String>)>::new();
     hub.templates.find(namespace, |id, template| {
@@ -89,8 +104,21 @@ pub(super) async fn report_policies(hub: &Hub, namespace: &str) -> Result<Next, 
     });
     for policy in policies.iter().filter(|policy| policy.object.spec.resources.iter().all(is_listed)) {
         let (templates, overruled) = counts.remove(policy.object.name()).unwrap_or_default();
-        let status = policy_status(policy, hub.namespace(namespace).is_some(), templates, overruled);
+        let unknown = policy.object.spec.resources.iter().enumerate().find_map(|(at, one)| {
+            let why = || {
+                format!(
+                    "spec.resources[{at}]: the hub has no namespaced kind {} that can be placed",
+                    one.kind
+                )
+            };
+            kinds(one)?.is_empty().then(why)
+        });
+        let status =
+            policy_status(policy, hub.namespace(namespace).is_some(), templates, overruled, unknown.clone());
         if status != policy.object.status {
+            if let Some(message) = unknown {
+                recorder.event(reference(&policy.object), EventType::Warning, "UnknownKind", message);
+            }
             let changed = PlacementPolicy { status, ..policy.object.clone() };
             hub.policies.observe_owned(Policy::new(hub.client.api().update_status(&changed).await?));
         }
@@ -103,6 +131,7 @@ fn policy_status(
     has_namespace: bool,
     templates: usize,
     overruled: Option<String>,
+    unknown: Option<String>,
 ) -> PolicyStatus {
     let (reason, message) = match &policy.error {
         Some(error) => ("Invalid", error.as_str()),
@@ -111,8 +140,12 @@ fn policy_status(
     };
     let accepted = Condition::new("Accepted", Some(reason == "Accepted"), reason, message);
     let overruled = overruled.map(|message| Condition::new("Overruled", Some(true), "OlderPolicy", message));
+    let unknown = unknown.map(|message| Condition::new("UnknownKind", Some(true), "NotServed", message));
     let (before, generation) = (&policy.object.status.conditions, policy.object.metadata.generation);
-    let conditions =
-        [accepted].into_iter().chain(overruled).map(|one| one.after(before, generation, Timestamp::now()));
+    let conditions = [accepted]
+        .into_iter()
+        .chain(overruled)
+        .chain(unknown)
+        .map(|one| one.after(before, generation, Timestamp::now()));
     PolicyStatus { observed_generation: generation, templates, conditions: conditions.collect() }
 }

@@ -1,12 +1,9 @@
-//! What the hub says of a template: its Placement, and its own status summed over the members. Pure functions.
+//! The status of a template's Placement. Pure functions.
 
 use client::Object;
-use jiff::Timestamp;
-use serde_json::{Map, Value, json};
 
-use super::copy::MemberCopy;
 use super::decision::{Decision, Slot};
-use crate::kinds::{DEPLOYMENT, Id, JOB, Kind, SERVICE};
+use crate::kinds::{Id, Kind};
 use crate::resources::{ClusterStatus, Condition, PlacementStatus, State, Subject};
 
 /// The Placement's status, without a transition time. `None` for an unplaced object that is no workload.
@@ -40,7 +37,7 @@ pub(super) fn placement(id: &Id, decision: &Decision) -> Option<PlacementStatus>
     };
     Some(PlacementStatus {
         resource: Subject {
-            kind: kind.name.to_owned(),
+            kind: kind.to_string(),
             name: id.name.clone(),
             generation: decision.template.generation,
         },
@@ -56,7 +53,7 @@ pub(super) fn placement(id: &Id, decision: &Decision) -> Option<PlacementStatus>
 fn cluster(kind: &Kind, name: &str, slot: &Slot) -> ClusterStatus {
     let running = slot.copy.as_ref().filter(|_| kind.has_rollout()).map(|copy| copy.running);
     let (state, message) = match slot.copy.as_ref().and_then(|copy| copy.succeeded) {
-        Some(false) if is_sent(slot) => (State::Failed, Some("the Job has failed".to_owned())),
+        Some(false) if is_sent(slot) => (State::Failed, Some(format!("the {kind} has failed"))),
         _ => slot.progress.clone(),
     };
     let replicas = if kind.is_divisible() { slot.share } else { running.map(|running| running.wanted) };
@@ -100,84 +97,22 @@ fn ready_reason(decision: &Decision, clusters: &[ClusterStatus]) -> (&'static st
     }
 }
 
-fn is_sent(slot: &Slot) -> bool {
+pub(super) fn is_sent(slot: &Slot) -> bool {
     matches!(slot.progress.0, State::Applied | State::Surplus)
-}
-
-/// The fields of the template's status that are to change.
-pub(super) fn changes(kind: &Kind, decision: &Decision, now: Timestamp) -> Map<String, Value> {
-    let (template, slots) = (&decision.template, || decision.slots.values());
-    let old = &template.status;
-    let mut status = Map::new();
-    if kind == JOB && template.has_ended() || !slots().all(|slot| slot.is_known) {
-        return status;
-    }
-    let copies: Vec<&MemberCopy> = slots().filter_map(|slot| slot.copy.as_deref()).collect();
-    for (at, field) in kind.counters.iter().enumerate() {
-        let sum: u64 =
-            copies.iter().filter_map(|copy| copy.counts.get(at)).map(|count| u64::from(*count)).sum();
-        let before = old[field].as_u64().unwrap_or(0);
-        // The API server lets a Job's finished pods only grow.
-        if sum > before || sum < before && (kind != JOB || *field == "active") {
-            status.insert((*field).to_owned(), sum.min(i32::MAX as u64).into());
-        }
-    }
-    let mut reachable = slots().filter(|slot| slot.progress.0 != State::Lost);
-    let is_observed =
-        |slot: &Slot| is_sent(slot) && slot.copy.as_ref().is_some_and(|copy| copy.running.is_current);
-    if kind.has_rollout() && !copies.is_empty() && reachable.all(is_observed) {
-        status.insert("observedGeneration".to_owned(), template.generation.into());
-    }
-    let condition = |name: &str, holds: bool, reason: &str| {
-        let status = if holds { "True" } else { "False" };
-        json!({"type": name, "status": status, "reason": reason, "lastTransitionTime": now.strftime("%FT%TZ").to_string()})
-    };
-    if kind == DEPLOYMENT {
-        let ready: u64 = copies.iter().map(|copy| u64::from(copy.running.ready)).sum();
-        let is_available = !copies.is_empty() && ready >= template.content.replicas.unwrap_or(0).into();
-        if template.holds("Available").unwrap_or(false) != is_available {
-            let reason = if is_available { "MinimumReplicasAvailable" } else { "MinimumReplicasUnavailable" };
-            status.insert("conditions".to_owned(), json!([condition("Available", is_available, reason)]));
-        }
-    } else if kind == SERVICE {
-        let ingress: Vec<_> = copies.iter().flat_map(|copy| &copy.addresses).map(address).collect();
-        if old["loadBalancer"]["ingress"].as_array().map_or(&[][..], Vec::as_slice) != ingress {
-            status.insert("loadBalancer".to_owned(), json!({"ingress": ingress}));
-        }
-    } else if let Some(succeeded) = job_result(decision) {
-        let names = if succeeded { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] };
-        let conditions = names.map(|name| condition(name, true, "FinishedInMembers"));
-        status.insert("startTime".to_owned(), template.created.clone());
-        status.extend(
-            succeeded.then(|| ("completionTime".to_owned(), conditions[0]["lastTransitionTime"].clone())),
-        );
-        status.insert("conditions".to_owned(), json!(conditions));
-    }
-    status.retain(|field, value| old[field] != *value);
-    status
-}
-
-/// A load balancer address with `ipMode: Proxy`, so that the hub's nodes neither announce nor capture it.
-fn address(ingress: &Value) -> Value {
-    match ingress.get("ip") {
-        Some(ip) => json!({"ip": ip, "ipMode": "Proxy"}),
-        None => json!({"hostname": ingress["hostname"]}),
-    }
-}
-
-/// Once a Job has ended in every member, whether it is complete in all.
-fn job_result(decision: &Decision) -> Option<bool> {
-    let results = decision.slots.values().map(|slot| slot.copy.as_ref().filter(|_| is_sent(slot))?.succeeded);
-    results.collect::<Option<Vec<_>>>()?.into_iter().min()
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use jiff::Timestamp;
+    use serde_json::json;
+
+    use super::super::aggregate;
+    use super::super::copy::MemberCopy;
     use super::super::decision::tests::decided;
     use super::*;
-    use crate::kinds::CONFIG_MAP;
+    use crate::kinds::{CONFIG_MAP, DEPLOYMENT};
     use crate::replicas::Running;
 
     /// 4 replicas over `a` and `b`, each given as state, share and ready replicas.
@@ -186,7 +121,11 @@ mod tests {
         let mut decision = decided(DEPLOYMENT, Some(policy), None);
         for (slot, (state, share, ready)) in decision.slots.values_mut().zip(members) {
             let running = Running { wanted: share, ready, is_current: true };
-            let copy = MemberCopy { running, counts: [share, share, ready].into(), ..MemberCopy::default() };
+            let copy = MemberCopy {
+                running,
+                status: json!({"readyReplicas": ready}).to_string().into(),
+                ..MemberCopy::default()
+            };
             slot.copy = (state != State::Lost).then(|| Arc::new(copy));
             (slot.progress.0, slot.share, slot.is_surplus, slot.is_known) = (state, Some(share), false, true);
         }
@@ -209,7 +148,7 @@ mod tests {
                 format!("{} {} {}", status.summary, status.ready, status.conditions[0].reason),
                 expected
             );
-            let changes = changes(DEPLOYMENT, &decision, Timestamp::UNIX_EPOCH);
+            let changes = aggregate::patch(DEPLOYMENT, &decision, Timestamp::UNIX_EPOCH).unwrap();
             assert_eq!(changes["readyReplicas"], members[0].2 + members[1].2, "{expected}");
             assert_eq!(changes.get("observedGeneration"), observed.then_some(&json!(7)), "{expected}");
         }

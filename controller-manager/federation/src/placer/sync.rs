@@ -9,7 +9,7 @@ use super::copy::MemberCopy;
 use super::decision::DesiredCopy;
 use super::hub::Hub;
 use super::syncer::{Applied, Record, Syncer, Task};
-use crate::kinds::{CLAIM, DEPLOYMENT, Id, JOB, STATEFUL_SET};
+use crate::kinds::{CLAIM, DEPLOYMENT, Id, STATEFUL_SET};
 use crate::member::Fleet;
 use crate::resources::State;
 use crate::store::Item;
@@ -74,9 +74,9 @@ async fn send(
     (desired, template_uid): (&DesiredCopy, &str),
     copy: Option<&MemberCopy>,
 ) -> Result<Next, Error> {
-    // A template that was deleted and created again may differ in what cannot change, and a Job is to run again.
+    // A template that was deleted and created again may differ in what cannot change, and a Job or Pod is to run again.
     let predecessor = copy.filter(|copy| copy.template_uid != template_uid && id.kind() != CLAIM);
-    if let Some(copy) = predecessor.filter(|_| id.kind() == JOB) {
+    if let Some(copy) = predecessor.filter(|_| id.kind().runs_once()) {
         return replace(hub, syncer, id, template_uid, copy).await;
     }
     let (target, object) = (id.target(), || desired.content.render(id, template_uid, desired.replicas));

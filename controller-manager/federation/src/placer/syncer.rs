@@ -1,25 +1,31 @@
 //! The copies in one member during one session: their cache, what was last applied, and the pending tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use client::{Client, WorkQueue};
+use client::{Client, ListOptions, WorkQueue};
 use parking_lot::Mutex;
-use process::Drain;
+use process::{Backoff, Drain};
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::catalog::is_absent;
 use super::copy::MemberCopy;
 use super::decision::{DesiredCopy, Progress};
-use crate::kinds::{CLAIM, Id, KINDS, Kind};
+use crate::kinds::{CLAIM, Id, KINDS, Kind, ON_DEMAND};
 use crate::member::{Access, Session};
 use crate::resources::State;
 use crate::store::{Scope, Store, StoreEvent};
 use crate::template::Content;
 
-/// Each namespace takes two watches, and kube-apiserver allows 100 streams per connection.
-const NAMESPACES_PER_CONNECTION: usize = 40;
+/// kube-apiserver allows 100 streams per connection.
+const WATCHES_PER_CONNECTION: usize = 80;
+/// The delay between attempts to list a kind that the member does not grant or serve.
+const LIST_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
+/// The objects of one kind in one namespace.
+pub(super) type Collection = (String, &'static Kind);
 pub(super) type Notifier = Arc<dyn Fn(StoreEvent) + Send + Sync>;
 
 pub(super) struct Syncer {
@@ -35,8 +41,10 @@ pub(super) struct Syncer {
 /// The watches of the kinds that can be read only namespace by namespace.
 #[derive(Default)]
 struct Watches {
-    by_namespace: BTreeMap<String, Drain>,
-    /// The newest connection, and for how many namespaces it was used.
+    running: BTreeMap<Collection, Drain>,
+    /// Why the member rejects the list of a collection.
+    denials: BTreeMap<Collection, String>,
+    /// The newest connection, and for how many watches it was used.
     connection: Option<(Client, usize)>,
 }
 
@@ -111,27 +119,29 @@ impl Syncer {
         syncer
     }
 
-    /// Watches the confidential kinds in the namespaces that are open now, and in no others.
-    pub(super) fn watch_namespaces(self: &Arc<Self>) {
-        let (open, mut watches) = (self.session.open_namespaces(), self.watches.lock());
-        let kinds = || KINDS.iter().filter(|kind| kind.is_confidential());
-        for (name, drain) in watches.by_namespace.extract_if(.., |name, _| !open.contains(name)) {
-            drain.begin();
-            kinds().for_each(|kind| self.copies.forget(kind, &name));
+    /// Watches the confidential kinds and the `wanted` collections in the namespaces that are open now, and no others.
+    pub(super) fn watch_namespaces(self: &Arc<Self>, mut wanted: BTreeSet<Collection>) {
+        let (open, watches) = (self.session.open_namespaces(), &mut *self.watches.lock());
+        wanted.retain(|(name, _)| open.contains(name));
+        for kind in KINDS.iter().filter(|kind| kind.is_confidential()) {
+            wanted.extend(open.iter().map(|name| (name.clone(), *kind)));
         }
-        for name in open {
-            if watches.by_namespace.contains_key(&name) {
-                continue;
-            }
-            let used = watches.connection.take().filter(|(_, uses)| *uses < NAMESPACES_PER_CONNECTION);
+        for (collection, drain) in watches.running.extract_if(.., |collection, _| !wanted.remove(collection))
+        {
+            drain.begin();
+            self.copies.forget(collection.1, &collection.0);
+            watches.denials.remove(&collection);
+        }
+        for (name, kind) in wanted {
+            let used = watches.connection.take().filter(|(_, uses)| *uses < WATCHES_PER_CONNECTION);
             let (client, uses) = used.unwrap_or_else(|| {
                 let own = self.session.connect().inspect_err(|error| warn!(%error, "cannot open another connection to a federation member; reusing the main one"));
                 (own.unwrap_or_else(|_| self.session.client.clone()), 0)
             });
             let drain = self.session.drain.child();
-            kinds().for_each(|kind| self.watch(&client, kind, Some(&name), &drain));
+            self.watch(&client, kind, Some(&name), &drain);
             watches.connection = Some((client, uses + 1));
-            watches.by_namespace.insert(name, drain);
+            watches.running.insert((name, kind), drain);
         }
     }
 
@@ -139,9 +149,57 @@ impl Syncer {
         let namespaces = namespace.map(|name| [name.to_owned()].into());
         let (syncer, client, scope) =
             (self.clone(), client.clone(), Scope { kind, namespaces, labels: self.session.selector() });
+        let on_demand = namespace.filter(|_| kind.is_on_demand()).map(|name| (name.to_owned(), kind));
         drain.spawn_until_drain("federation-copies", async move {
+            if let Some(collection) = on_demand {
+                syncer.until_listable(&client, collection).await;
+            }
             syncer.copies.watch(&client, scope, |event| (syncer.notify)(event)).await;
         });
+    }
+
+    /// Waits until the member lets the hub list a collection, and records why not meanwhile.
+    async fn until_listable(&self, client: &Client, collection: Collection) {
+        let (kind, target) = (collection.1, collection.1.collection().in_namespace(&collection.0));
+        let options = ListOptions { labels: self.session.selector(), limit: 1, ..ListOptions::default() };
+        let resource = [kind.resource, kind.group].join(".");
+        for failures in 1.. {
+            let denial = match client.list(&target, &options).await {
+                Ok(_) => break,
+                // The hub's RoleBinding in a new namespace takes a moment to come into force.
+                Err(error) if error.code() == Some(403) && failures > 1 => Some(format!(
+                    "the member does not grant this kind: run `wladm federation join {} --grant {}`",
+                    self.name,
+                    resource.trim_end_matches('.')
+                )),
+                Err(error) if is_absent(&error) => Some(format!(
+                    "the member does not serve {} {}: install its CRD there",
+                    kind.api_version(),
+                    kind.name
+                )),
+                Err(_) => None,
+            };
+            if let Some(why) = denial
+                && self.watches.lock().denials.insert(collection.clone(), why.clone()) != Some(why)
+            {
+                (self.notify)(StoreEvent::Reset);
+            }
+            tokio::time::sleep(LIST_BACKOFF.delay(failures)).await;
+        }
+        self.watches.lock().denials.remove(&collection);
+    }
+
+    /// Why the member does not let the hub list a kind in a namespace, if so.
+    pub(super) fn denial(&self, kind: &'static Kind, namespace: &str) -> Option<String> {
+        self.watches.lock().denials.get(&(namespace.to_owned(), kind)).cloned()
+    }
+
+    /// Whether the first list of a kind in a namespace is still to come.
+    fn awaits(&self, kind: &'static Kind, namespace: &str) -> bool {
+        let (watches, collection) = (self.watches.lock(), (namespace.to_owned(), kind));
+        let is_watched =
+            watches.running.contains_key(&collection) && !watches.denials.contains_key(&collection);
+        (is_watched || !kind.is_on_demand()) && !self.copies.is_synced(kind, namespace)
     }
 
     pub(super) fn record(&self, id: &Id) -> Record {
@@ -205,7 +263,8 @@ impl Syncer {
         };
         KINDS
             .iter()
-            .any(|kind| kind.has_dependencies() && !self.copies.is_synced(kind, &dependency.namespace))
+            .chain(ON_DEMAND)
+            .any(|kind| kind.has_dependencies() && self.awaits(kind, &dependency.namespace))
             || self
                 .copies
                 .find(&dependency.namespace, |id, copy| uses(id, copy).filter(|()| id != dependency))

@@ -14,7 +14,7 @@ pub(super) fn of(id: &Id, object: &Value) -> Vec<Id> {
         None => Some(object).filter(|_| id.kind() == SERVICE_ACCOUNT),
     };
     let mut dependencies = BTreeSet::new();
-    let mut add = |kind: &Kind, name: &Value| {
+    let mut add = |kind: &'static Kind, name: &Value| {
         dependencies.extend(
             name.as_str().filter(|name| !name.is_empty()).map(|name| Id::new(kind, &id.namespace, name)),
         );
@@ -38,7 +38,7 @@ pub(super) fn has_claims(object: &Value) -> bool {
 }
 
 /// A pod spec uses the same few field names for references wherever they are.
-fn walk(value: &Value, add: &mut impl FnMut(&Kind, &Value)) {
+fn walk(value: &Value, add: &mut impl FnMut(&'static Kind, &Value)) {
     value.items().iter().for_each(|item| walk(item, add));
     for (key, inner) in value.members() {
         match key.as_str() {

@@ -87,9 +87,11 @@ impl Template {
         )
     }
 
-    /// Whether a Job has run in all its members.
+    /// Whether a Job or a Pod has run in all its members.
     pub(crate) fn has_ended(&self) -> bool {
-        self.holds("Complete") == Some(true) || self.holds("Failed") == Some(true)
+        self.holds("Complete") == Some(true)
+            || self.holds("Failed") == Some(true)
+            || matches!(self.status["phase"].as_str(), Some("Succeeded" | "Failed"))
     }
 }
 

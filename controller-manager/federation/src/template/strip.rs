@@ -2,20 +2,27 @@
 
 use std::collections::BTreeSet;
 
+use api::json::{JsonExt, items_mut};
 use serde_json::{Value, json};
 
-use crate::kinds::{CLAIM, CONFIG_MAP, Id, JOB, SECRET, SERVICE, SERVICE_ACCOUNT};
+use crate::kinds::{CLAIM, CONFIG_MAP, Id, JOB, POD, SECRET, SERVICE, SERVICE_ACCOUNT};
+use crate::names::{HUB_ONLY_ANNOTATION, TEMPLATE_GATE};
 
 /// The API server adds them to a Job that has no selector of its own.
 const JOB_LABELS: [&str; 4] =
     ["controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"];
 
-/// Whether each cluster makes its own such object.
+/// Whether an object is no template: each cluster makes its own, or it is meant for the hub.
 pub(super) fn is_local(id: &Id, object: &Value) -> bool {
     let (kind, name) = (id.kind(), id.name.as_str());
+    let is_controlled =
+        object["metadata"]["ownerReferences"].items().iter().any(|owner| owner["controller"] == true);
     kind == CONFIG_MAP && ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&name)
         || kind == SERVICE_ACCOUNT && name == "default"
         || kind == SECRET && object["type"] == "kubernetes.io/service-account-token"
+        || kind.is_on_demand() && is_controlled
+        || kind.matches("Endpoints", Some("")) && object["subsets"].items().is_empty()
+        || object["metadata"]["annotations"][HUB_ONLY_ANNOTATION] == "true"
 }
 
 /// Whether an annotation is one that a cluster or a client keeps for itself.
@@ -40,6 +47,8 @@ pub(super) fn strip(id: &Id, object: &mut Value, metadata: &Value) {
         remove_unless_written(object, metadata, &["storageClassName", "volumeName"]);
     } else if kind == SERVICE_ACCOUNT {
         remove(object, "", &["secrets"]);
+    } else if kind == POD {
+        strip_pod(object, metadata);
     } else if kind == JOB {
         // A copy that its member deleted would be created, and run, again.
         remove(object, "/spec", &["ttlSecondsAfterFinished"]);
@@ -48,6 +57,27 @@ pub(super) fn strip(id: &Id, object: &mut Value, metadata: &Value) {
             remove(object, "/metadata/labels", &JOB_LABELS);
             remove(object, "/spec/template/metadata/labels", &JOB_LABELS);
         }
+    }
+}
+
+/// Undoes the hub's admission, which the member's repeats with its own ServiceAccounts and classes.
+fn strip_pod(object: &mut Value, metadata: &Value) {
+    let admitted =
+        ["priority", "priorityClassName", "preemptionPolicy", "overhead", "tolerations", "imagePullSecrets"];
+    remove_unless_written(object, metadata, &admitted);
+    let drop_named = |parent: &mut Value, list: &str, prefix: &str| {
+        if let Some(items) = parent.get_mut(list).and_then(Value::as_array_mut) {
+            items.retain(|item| !item["name"].str().starts_with(prefix));
+            if items.is_empty() {
+                remove(parent, "", &[list]);
+            }
+        }
+    };
+    let (spec, token) = (&mut object["spec"], "kube-api-access-");
+    drop_named(spec, "schedulingGates", TEMPLATE_GATE);
+    drop_named(spec, "volumes", token);
+    for list in ["initContainers", "containers"] {
+        items_mut(spec, list).for_each(|container| drop_named(container, "volumeMounts", token));
     }
 }
 

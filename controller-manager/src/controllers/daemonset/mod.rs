@@ -65,6 +65,7 @@ pub(super) fn register(setup: &mut Setup) {
     history::watch::<DaemonSet>(setup, &queue);
     let controller = Controller { ctx: setup.context(NAME), failures: Mutex::default() };
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(controller, Controller::sync);
+    super::template_history::register_daemon_sets(setup, NAME, HASH_LABEL);
 }
 
 struct Controller {

@@ -9,6 +9,7 @@ mod plan;
 mod proportion;
 mod revision;
 mod status;
+pub(super) mod template;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +59,7 @@ pub(super) fn register(setup: &mut Setup) {
     });
     let ctx = setup.context(NAME);
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(ctx, sync);
+    template::register(setup);
 }
 
 fn recreates(deployment: &Deployment) -> bool {
@@ -95,11 +97,7 @@ async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Er
         ctx.warn(&*deployment, "SelectingAll", message);
         return Ok(Next::Wait);
     };
-    let namespace = deployment.namespace();
-    let mut candidates = selection::owned(&ctx.caches.replica_sets_by_owner, namespace, deployment.uid());
-    candidates.extend(selection::select(&ctx.caches.orphan_replica_sets, namespace, &selector));
-    let claims = controller_ref::plan(&*deployment, &selector, candidates);
-    let sets = controller_ref::execute(&ctx, &*deployment, claims).await?;
+    let sets = claim(&ctx, &deployment, &selector).await?;
     let running =
         sets.iter().filter(|_| recreates(&deployment)).map(|set| (set.uid().to_owned(), running(&ctx, set)));
     let running: HashMap<_, _> = running.collect();
@@ -114,6 +112,19 @@ async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Er
         }
     }
     Ok(plan.next)
+}
+
+/// The Deployment's ReplicaSets, after adopting and releasing by its selector.
+async fn claim(
+    ctx: &Context,
+    deployment: &Deployment,
+    selector: &Labels,
+) -> Result<Vec<Arc<ReplicaSet>>, Error> {
+    let namespace = deployment.namespace();
+    let mut candidates = selection::owned(&ctx.caches.replica_sets_by_owner, namespace, deployment.uid());
+    candidates.extend(selection::select(&ctx.caches.orphan_replica_sets, namespace, selector));
+    let claims = controller_ref::plan(deployment, selector, candidates);
+    controller_ref::execute(ctx, deployment, claims).await
 }
 
 /// Pods of a ReplicaSet that have not ended, those that are being deleted among them.

@@ -37,7 +37,7 @@ pub(super) fn register(setup: &mut Setup) {
         reported: Mutex::default(),
         trigger_times: TriggerTimeTracker::default(),
     };
-    setup.workers("endpointslice-controller", WORKERS, &queue).sync_keys(
+    setup.workers("endpointslice-controller", WORKERS, &queue).skip_templates().sync_keys(
         caches::subject::<Service>,
         controller,
         Controller::sync,

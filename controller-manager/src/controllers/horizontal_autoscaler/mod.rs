@@ -1,9 +1,11 @@
 //! HorizontalPodAutoscalers: scales a workload by its metrics. Upstream: `HorizontalController`
 //! (`reconcileAutoscaler`).
 //!
-//! Reads the autoscaler, the scale and the pods of its target, and the three metrics APIs.
+//! Reads the autoscaler, the scale and the pods of its target, and the three metrics APIs. The pods and metrics of a
+//! federation's template are read in its members.
 
 mod behavior;
+mod members;
 mod metric;
 mod metrics_api;
 mod plan;
@@ -20,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::selector::Labels;
-use client::{Change, Error, Key, Next, Object, WorkQueue, reference};
+use client::{Change, Client, Error, Key, Next, Object, WorkQueue, reference};
 use jiff::Timestamp;
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
@@ -36,7 +38,7 @@ use self::selector::{Neighbor, SelectionError};
 use crate::context::Context;
 use crate::flags::HorizontalAutoscalerArgs;
 use crate::pods::Pod;
-use crate::setup::Setup;
+use crate::setup::{Setup, holds_templates};
 use crate::{caches, live};
 
 const NAME: &str = "horizontalpodautoscaler";
@@ -55,9 +57,11 @@ pub(super) fn register(setup: &mut Setup) {
         mapper: RestMapper::new(setup.client.clone()),
         flags: setup.flags.horizontal_autoscaler.clone(),
         states: Mutex::default(),
+        shared_client: setup.shared_client.clone(),
+        locator: setup.locator.clone(),
     };
     let count = controller.flags.concurrent_syncs.into();
-    setup.workers(NAME, count, &queue).skip_templates().sync_keys(
+    setup.workers(NAME, count, &queue).sync_keys(
         caches::subject::<HorizontalPodAutoscaler>,
         controller,
         Controller::sync,
@@ -70,6 +74,8 @@ struct Controller {
     flags: HorizontalAutoscalerArgs,
     /// The in-memory state of each autoscaler whose target has been read.
     states: Mutex<HashMap<Key, AutoscalerState>>,
+    shared_client: Client,
+    locator: federation::Locator,
 }
 
 #[derive(Clone)]
@@ -93,6 +99,11 @@ fn target(autoscaler: &HorizontalPodAutoscaler) -> (&str, &str, &str) {
     (group_version(target).0, &target.kind, &target.name)
 }
 
+fn metrics(autoscaler: &HorizontalPodAutoscaler) -> Result<&[MetricSpec], SelectionError> {
+    let metrics = autoscaler.spec.metrics.as_deref().unwrap_or_default();
+    if metrics.len() > selector::MAX_METRICS { Err(SelectionError::TooManyMetrics) } else { Ok(metrics) }
+}
+
 impl Controller {
     /// Reconciles an autoscaler. Failures are reported in the status and events, and retried in the next period.
     async fn sync(self: Arc<Self>, key: Key) -> Result<Next, Error> {
@@ -101,10 +112,11 @@ impl Controller {
             stats::desired(&key, None);
             return Ok(Next::Wait);
         };
+        let is_template = holds_templates(&self.ctx.caches, &self.shared_client, &key.namespace).await?;
         let (start, target) = (Instant::now(), &autoscaler.spec.scale_target_ref);
         let (report, change) = match Scale::get(&self.ctx.client, &self.mapper, &key.namespace, target).await
         {
-            Ok(scale) => self.autoscale(&autoscaler, &scale).await,
+            Ok(scale) => self.autoscale(&autoscaler, &scale, is_template).await,
             Err(error) => {
                 // A target that is gone has no pods to claim.
                 if let Some(state) = self.states.lock().get_mut(&key).filter(|_| error.is_not_found()) {
@@ -122,14 +134,22 @@ impl Controller {
     }
 
     /// Returns the report and the number of replicas added.
-    async fn autoscale(&self, autoscaler: &Arc<HorizontalPodAutoscaler>, scale: &Scale) -> (Report, i32) {
+    async fn autoscale(
+        &self,
+        autoscaler: &Arc<HorizontalPodAutoscaler>,
+        scale: &Scale,
+        is_template: bool,
+    ) -> (Report, i32) {
         let (key, current) = (autoscaler.key(), scale.spec_replicas());
         let history = self.load_history(autoscaler, scale);
         let (mut pods, mut durations) = (Vec::new(), Vec::new());
-        let readings = if plan::needs_metrics(&autoscaler.spec, current) {
-            self.measure(autoscaler, scale, &mut pods, &mut durations).await
-        } else {
+        let mut gap = None;
+        let readings = if !plan::needs_metrics(&autoscaler.spec, current) {
             Ok(Vec::new())
+        } else if is_template {
+            self.measure_members(autoscaler, scale, &mut pods, &mut gap).await
+        } else {
+            self.measure(autoscaler, scale, &mut pods, &mut durations).await
         };
         let observed = Observed {
             autoscaler,
@@ -141,9 +161,15 @@ impl Controller {
         };
         let (mut plan, mut confirmed) = (plan::plan(&observed, &history, &self.flags), Ok(()));
         if plan.rescale.as_ref().is_some_and(|rescale| rescale.replicas < current) {
-            confirmed = self.live_pods(autoscaler, scale).await.map(|pods| {
-                plan = plan::plan(&Observed { pods: &pods, ..observed }, &history, &self.flags);
-            });
+            confirmed = match gap {
+                Some(why) => {
+                    Err(Error::Config(format!("not scaling down while some load is unknown: {why}")))
+                }
+                None if is_template => self.confirm(autoscaler).await,
+                None => self.live_pods(autoscaler, scale).await.map(|pods| {
+                    plan = plan::plan(&Observed { pods: &pods, ..observed }, &history, &self.flags);
+                }),
+            };
         }
         let Plan { rescale, mut report, mut history, proposals } = plan;
         for ((spec, proposal), took) in autoscaler.spec.metrics.iter().flatten().zip(proposals).zip(durations)
@@ -199,20 +225,60 @@ impl Controller {
         durations: &mut Vec<Duration>,
     ) -> Result<Readings, SelectionError> {
         let (namespace, selector) = (autoscaler.namespace(), scale.selector());
-        if autoscaler.spec.metrics.as_ref().is_some_and(|metrics| metrics.len() > selector::MAX_METRICS) {
-            return Err(SelectionError::TooManyMetrics);
-        }
+        let metrics = metrics(autoscaler)?;
         let labels = selector::parse(selector)?;
         *pods = crate::selection::select(&self.ctx.caches.pods_by_label, namespace, &labels);
         selector::check_exclusive(selector, pods, &self.neighbors(autoscaler))?;
         let api = MetricsApi { client: &self.ctx.client, mapper: &self.mapper, namespace, selector };
         let mut readings = Vec::new();
-        for spec in autoscaler.spec.metrics.as_deref().unwrap_or_default() {
+        for spec in metrics {
             let start = Instant::now();
             readings.push(api.read(spec).await);
             durations.push(start.elapsed());
         }
         Ok(readings)
+    }
+
+    /// Reads a template's metrics; of duplicated replicas, those of the member that needs the most. Also gives the
+    /// pods, and why a member's load is unknown.
+    async fn measure_members(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        scale: &Scale,
+        pods: &mut Vec<Arc<Pod>>,
+        gap: &mut Option<String>,
+    ) -> Result<Readings, SelectionError> {
+        let (namespace, selector) = (autoscaler.namespace(), scale.selector());
+        let ((group, kind, name), metrics) = (target(autoscaler), metrics(autoscaler)?);
+        selector::parse(selector)?;
+        let unmeasured = |why: &str| SelectionError::NoMembers(why.to_owned());
+        let locations = self.locator.locate(group, kind, namespace, name);
+        let locations = locations.ok_or_else(|| unmeasured("the federation controller has not placed it"))?;
+        let api = MetricsApi { client: &self.ctx.client, mapper: &self.mapper, namespace, selector };
+        let pools;
+        (pools, *gap) = members::measure(&api, &locations, metrics).await;
+        let (spec_replicas, status_replicas, now) =
+            (scale.spec_replicas(), scale.status_replicas(), Timestamp::now());
+        let mut proposals = Vec::new();
+        for pool in pools {
+            let readings = Ok(pool.readings);
+            let observed = Observed {
+                autoscaler,
+                spec_replicas,
+                status_replicas,
+                pods: &pool.pods,
+                readings: &readings,
+                now,
+            };
+            let highest = plan::plan(&observed, &History::default(), &self.flags).proposals.into_iter().max();
+            proposals.push((highest, pool.pods, readings));
+        }
+        let busiest = proposals.into_iter().max_by_key(|(highest, ..)| *highest);
+        let readings;
+        (_, *pods, readings) =
+            busiest.ok_or_else(|| unmeasured(gap.as_deref().unwrap_or("it has pods in no member")))?;
+        selector::check_exclusive(selector, pods, &self.neighbors(autoscaler))?;
+        readings
     }
 
     fn neighbors(&self, autoscaler: &HorizontalPodAutoscaler) -> Vec<Neighbor> {
@@ -238,10 +304,15 @@ impl Controller {
             let options = client::ListOptions { labels: scale.selector().to_owned(), ..Default::default() };
             pods = live::list(&self.ctx.client, autoscaler.namespace(), options, |_| true).await?;
         }
+        self.confirm(autoscaler).await.map(|()| pods)
+    }
+
+    /// Fails if the autoscaler has changed since it was cached.
+    async fn confirm(&self, autoscaler: &HorizontalPodAutoscaler) -> Result<(), Error> {
         // Autoscalers have no generation.
         let live = self.ctx.api::<HorizontalPodAutoscaler>().get(&autoscaler.key()).await?;
         let is_same = live.is_some_and(|live| live.uid() == autoscaler.uid() && live.spec == autoscaler.spec);
-        if is_same { Ok(pods) } else { Err(live::changed(autoscaler)) }
+        if is_same { Ok(()) } else { Err(live::changed(autoscaler)) }
     }
 
     async fn publish(&self, autoscaler: &HorizontalPodAutoscaler, report: Report) {

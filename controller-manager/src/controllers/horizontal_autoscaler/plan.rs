@@ -176,6 +176,7 @@ fn evaluate(
 fn report_selector(error: &SelectionError, report: &mut Report) -> String {
     let (reason, message) = match error {
         SelectionError::TooManyMetrics => ("TooManyMetrics", error.to_string()),
+        SelectionError::NoMembers(_) => ("FailedGetMemberPods", error.to_string()),
         SelectionError::Missing => ("SelectorRequired", error.to_string()),
         SelectionError::Invalid(source) => ("InvalidSelector", format!("{error}: {source}")),
         SelectionError::Ambiguous { .. } => ("AmbiguousSelector", error.to_string()),

@@ -16,6 +16,8 @@ pub(super) const MAX_METRICS: usize = 100;
 pub(super) enum SelectionError {
     #[error("spec.metrics has more than {MAX_METRICS} entries")]
     TooManyMetrics,
+    #[error("the target is a federation template that cannot be measured: {0}")]
+    NoMembers(String),
     #[error("selector is required")]
     Missing,
     #[error("couldn't convert selector into a corresponding internal selector object")]

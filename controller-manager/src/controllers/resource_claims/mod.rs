@@ -54,7 +54,7 @@ pub(super) fn register(setup: &mut Setup) {
         users.get(&change.object().key().to_string()).iter().for_each(|pod| pods.add(pod.key()));
     });
     let ctx = Arc::new(setup.context("resource_claim"));
-    setup.workers("resourceclaim-controller-pods", WORKERS, &pod_queue).sync_keys(
+    setup.workers("resourceclaim-controller-pods", WORKERS, &pod_queue).skip_templates().sync_keys(
         caches::subject::<Pod>,
         ctx.clone(),
         sync_pod,

@@ -39,6 +39,7 @@ pub(super) fn register(setup: &mut Setup) {
     history::watch::<StatefulSet>(setup, &queue);
     let ctx = setup.context(NAME);
     setup.workers(NAME, WORKERS, &queue).skip_templates().sync_objects(ctx, sync);
+    super::template_history::register_stateful_sets(setup, NAME, HASH_LABEL);
 }
 
 fn by_ordinal(set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i32, Arc<Pod>> {

@@ -13,10 +13,11 @@ async fn a_template_starts_nothing() {
     for kind in ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job"] {
         let (controller, owner) = (kind.to_lowercase(), workload(kind, json!({"replicas": 1})));
         for (namespace, runs) in [(&ordinary, true), (&templates, false)] {
-            let live = [owner.clone(), namespace.clone()];
-            for cached in [&live[..], &live[..1]] {
+            let live = [owner.clone(), object("Node", "n", json!({})), namespace.clone()];
+            for cached in [&live[..], &live[..2]] {
                 let written = writes(&controller, cached, &live).await;
-                assert_eq!(!written.is_empty(), runs, "{kind}: {written}");
+                let starts = written.contains("CREATE pods") || written.contains("ScalingReplicaSet");
+                assert_eq!(starts, runs, "{kind}: {written}");
             }
         }
     }

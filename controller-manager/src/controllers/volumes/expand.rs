@@ -52,7 +52,7 @@ pub(in crate::controllers) fn register(setup: &mut Setup) {
         }
     });
     let ctx = setup.context("volume_expand");
-    setup.workers("persistentvolume-expander-controller", 2, &queue).sync_objects(ctx, sync);
+    setup.workers("persistentvolume-expander-controller", 2, &queue).skip_templates().sync_objects(ctx, sync);
 }
 
 async fn sync(ctx: Arc<Context>, claim: Arc<PersistentVolumeClaim>) -> Result<Next, Error> {

@@ -94,7 +94,8 @@ impl Federation<'_> {
 /// No controller of the hub runs a template.
 pub(super) fn templates(store: &Store, change: &Change) -> CheckResult {
     let object = &change.new.value;
-    let runs = matches!(object.kind(), "Pod" | "ReplicaSet" | "ControllerRevision");
+    let runs = matches!(object.kind(), "Pod" | "EndpointSlice")
+        || object.kind() == "ReplicaSet" && *object.spec("replicas") != 0;
     require!(!runs || !is_template(store, object), "{} is among the templates", object.title());
     Ok(())
 }

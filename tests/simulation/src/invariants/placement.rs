@@ -85,10 +85,14 @@ fn divided(federation: &Federation<'_>, template: &Value) -> CheckResult {
     Ok(())
 }
 
+/// Duplicated replicas are reported per member, and in the end all members agree.
 fn summed(federation: &Federation<'_>, template: &Value) -> CheckResult {
+    let is_duplicated =
+        policy(federation.hub, template).is_some_and(|it| it.spec("replicas")["strategy"] == "Duplicate");
     for count in ["replicas", "updatedReplicas", "readyReplicas", "availableReplicas"] {
         let copies = federation.reachable().filter_map(|member| counterpart(member.store, template));
-        let sum: usize = copies.map(|copy| copy.status(count).number()).sum();
+        let counts = copies.map(|copy| copy.status(count).number());
+        let sum = if is_duplicated { counts.min().unwrap_or(0) } else { counts.sum() };
         require!(
             template.status(count).number() == sum,
             "reports {count} {}, not {sum}",

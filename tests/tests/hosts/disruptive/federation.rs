@@ -63,7 +63,7 @@ fn an_application_survives_the_loss_of_a_cluster() -> Result<()> {
         })
     };
     until_placed(&[(east, 3), (west, 3)])?;
-    assert_eq!(hub.wlctl("-n shop get pods,replicasets -o name")?, "");
+    assert_eq!(hub.wlctl("-n shop get pods,endpointslices -o name")?, "");
     until_response(east, west)?;
 
     west.wladm("node cut cp1")?;

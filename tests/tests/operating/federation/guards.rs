@@ -56,9 +56,10 @@ fn the_hub_rejects_bad_policies_and_keeps_templates_apart() -> Result<()> {
 
     let label = "federation.windlass.dev/templates";
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c, image: i}]}}";
+    eventually("a Pod to be a template", || hub.admin.apply(pod))?;
     for (verb, manifest) in [
         ("create -n default", policy("astray", all).as_str()),
-        ("create", pod),
+        (r#"patch pod p -p {"spec":{"schedulingGates":null}}"#, ""),
         ("create", &TEMPLATES.replace("shop", "kube-shop")),
         (&format!("label namespace default {label}=true"), ""),
         (&format!("label namespace shop {label}-"), ""),
@@ -66,11 +67,23 @@ fn the_hub_rejects_bad_policies_and_keeps_templates_apart() -> Result<()> {
         until_rejected(&hub.admin, verb, manifest, "ValidatingAdmissionPolicy")?;
     }
 
+    let controller = "-HImpersonate-User: system:serviceaccount:kube-system:federation-controller";
+    let patch = [
+        "-XPATCH",
+        "--oauth2-bearer",
+        "admin-token",
+        controller,
+        "-HContent-Type: application/merge-patch+json",
+        "-d{}",
+    ];
+    let (_, response) = hub.cluster.server.curl("/api/v1/namespaces/default/status", &patch)?;
+    assert!(response.to_string().contains("the status of templates only"), "{response}");
+
     // The controller takes Deployments in order, so it has passed the template when it has served the other.
     hub.admin.apply(&deployment("web", 1, ""))?;
     hub.admin.wlctl("-n default create deployment ordinary --image=i")?;
     hub.admin.until("-n default pods", ".items[*].metadata.labels.app", "ordinary")?;
-    assert_eq!(hub.admin.wlctl("get replicasets -o name")?, "");
+    assert_eq!(hub.admin.field("pods", ".items[*].metadata.name")?, "p");
     rejected(
         hub.admin.call(
             "wlctl",
@@ -102,7 +115,7 @@ fn the_hubs_token_reaches_only_the_hubs_own_objects() -> Result<()> {
         "create deployment d --image=i -n default",
         "create token other -n windlass-federation",
         "create clusterrolebinding b --clusterrole=cluster-admin --user=u",
-        "run p --image=i",
+        "run p --image=i -n default",
         "delete namespace shop",
         &format!("label namespace default {HUB_LABEL}={id}"),
         "delete node n",
@@ -124,6 +137,7 @@ fn the_hubs_token_reaches_only_the_hubs_own_objects() -> Result<()> {
         (&format!("label deployment local {HUB_LABEL}={id}"), ""),
         ("create", &format!("{{apiVersion: v1, {}}}", labelled("Namespace", "kube-more"))),
         ("create -n default", &binding("{kind: ServiceAccount, namespace: windlass-federation, name: hub}")),
+        ("create", &binding("{kind: ServiceAccount, namespace: shop, name: app}")),
         ("create", &binding("{kind: User, name: alice}")),
     ] {
         until_rejected(&token, verb, manifest, "ValidatingAdmissionPolicy")?;

@@ -1,8 +1,10 @@
 //! A hub with its controller manager, and members that are API servers alone, driven by wladm and wlctl.
 
 mod guards;
+mod kinds;
 mod membership;
 mod placement;
+mod tools;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -57,6 +59,22 @@ impl User {
         eventually(&format!("{path} of {object}"), || expect(&self.field(object, path)?, expected))
     }
 
+    fn until_contains(&self, object: &str, path: &str, part: &str) -> Result<()> {
+        eventually(&format!("{part:?} in {path} of {object}"), || {
+            let found = self.field(object, path)?;
+            anyhow::ensure!(found.contains(part), "{found}");
+            Ok(())
+        })
+    }
+
+    fn until_event(&self, name: &str, part: &str) -> Result<()> {
+        self.until_contains(
+            &format!("events --field-selector=involvedObject.name={name}"),
+            ".items[*].message",
+            part,
+        )
+    }
+
     fn until_gone(&self, object: &str) -> Result<()> {
         eventually(&format!("{object} to be deleted"), || {
             expect(&self.field(&format!("{object} --ignore-not-found"), ".kind")?, "")
@@ -71,7 +89,10 @@ struct Hub {
 
 impl Hub {
     fn start() -> Result<Self> {
-        let cluster = Cluster::start_with("--leader-elect=true", |_| Ok(()))?;
+        let cluster =
+            Cluster::start_with("--leader-elect=true --horizontal-pod-autoscaler-sync-period=500ms", |_| {
+                Ok(())
+            })?;
         Ok(Self { admin: User::new(&cluster.server, "admin", "admin-token")?, cluster })
     }
 
@@ -144,6 +165,17 @@ impl Member {
 fn policy(name: &str, spec: &str) -> String {
     format!(
         "{{apiVersion: federation.windlass.dev/v1alpha1, kind: PlacementPolicy, metadata: {{name: {name}}}, spec: {{{spec}}}}}"
+    )
+}
+
+/// A namespaced CRD of version `v1beta1` that takes any fields.
+fn crd(kind: &str, plural: &str, group: &str) -> String {
+    format!(
+        "{{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition,
+          metadata: {{name: {plural}.{group}, annotations: {{api-approved.kubernetes.io: unapproved}}}},
+          spec: {{group: {group}, scope: Namespaced, names: {{kind: {kind}, plural: {plural}}},
+            versions: [{{name: v1beta1, served: true, storage: true, subresources: {{status: {{}}}},
+              schema: {{openAPIV3Schema: {{type: object, x-kubernetes-preserve-unknown-fields: true}}}}}}]}}}}"
     )
 }
 

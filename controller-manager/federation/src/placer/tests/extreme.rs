@@ -11,7 +11,7 @@ use crate::kinds::{Id, KINDS, Kind};
 use crate::member::{Health, Member};
 use crate::placer::copy::MemberCopy;
 use crate::placer::decision::{Inputs, MemberState, decide};
-use crate::placer::status;
+use crate::placer::{aggregate, status};
 use crate::policy::{self, Policy};
 use crate::store::Item;
 use crate::template::Template;
@@ -44,7 +44,7 @@ fn place(object: &Value, policy: &Value) {
             member_state.copy = MemberCopy::read(&id, &copy.to_string().into()).map(Arc::new);
         }
         status::placement(&id, &decision);
-        status::changes(kind, &decision, Timestamp::UNIX_EPOCH);
+        aggregate::patch(kind, &decision, Timestamp::UNIX_EPOCH);
     }
 }
 

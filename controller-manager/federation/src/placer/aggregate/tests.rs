@@ -1,0 +1,94 @@
+//! Two members' statuses in, the template's out. What counts as done is from kstatus and `kubectl rollout status`.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::kinds::{DEPLOYMENT, Id};
+use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
+use crate::placer::decision::tests::decided;
+use crate::store::Item;
+
+/// A duplicated template of generation 7 with 4 replicas. Each copy has generation 2, its replicas and its status.
+fn duplicated(kind: &'static Kind, template_uid: &str, copies: [(u32, Value); 2]) -> Decision {
+    let id = Id::new(kind, "n", "x");
+    let mut decision = decided(kind, Some(json!({"clusters": {"names": ["a", "b"]}})), None);
+    for (slot, (replicas, status)) in decision.slots.values_mut().zip(copies) {
+        let annotations = json!({TEMPLATE_ANNOTATION: id.to_string(), TEMPLATE_UID_ANNOTATION: template_uid});
+        let metadata =
+            json!({"uid": "c", "resourceVersion": "2", "generation": 2, "annotations": annotations});
+        let copy = json!({"metadata": metadata, "spec": {"replicas": replicas}, "status": status});
+        slot.copy = MemberCopy::read(&id, &copy.to_string().into()).map(Arc::new);
+        (slot.progress.0, slot.is_known) = (State::Applied, true);
+    }
+    decision
+}
+
+/// The template's status. Checks that writing it leaves nothing more to write.
+fn status(kind: &'static Kind, copies: [(u32, Value); 2]) -> Value {
+    let mut decision = duplicated(kind, "u", copies);
+    let status = api::patch::merge(&json!({}), &patch(kind, &decision, Timestamp::UNIX_EPOCH).unwrap());
+    Arc::get_mut(&mut decision.template).unwrap().status = status.clone();
+    assert_eq!(patch(kind, &decision, Timestamp::MAX), None);
+    status
+}
+
+fn with(name: &str, holds: &str, reason: &str) -> Value {
+    json!({"observedGeneration": 2, "conditions": [{"type": name, "status": holds, "reason": reason, "message": "why"}]})
+}
+
+#[test]
+fn duplicated_replicas_are_done_only_when_every_member_is() {
+    let pods = |[all, updated, available]: [u32; 3]| json!({"observedGeneration": 2, "replicas": all, "updatedReplicas": updated, "availableReplicas": available});
+    for (other, expected, reason) in [
+        ((4, pods([4, 4, 4])), [4, 4, 4], "NewReplicaSetAvailable"),
+        ((4, pods([5, 1, 4])), [5, 1, 4], "ReplicaSetUpdated"),
+        ((1, pods([1, 1, 1])), [4, 4, 4], "NewReplicaSetAvailable"),
+        ((9, pods([9, 9, 8])), [4, 4, 3], "ReplicaSetUpdated"),
+        ((0, pods([0, 0, 0])), [4, 4, 4], "NewReplicaSetAvailable"),
+        (
+            (4, with("Progressing", "False", "ProgressDeadlineExceeded")),
+            [4, 0, 0],
+            "ProgressDeadlineExceeded",
+        ),
+    ] {
+        let status = status(DEPLOYMENT, [(4, pods([4, 4, 4])), other]);
+        assert_eq!(
+            ["replicas", "updatedReplicas", "availableReplicas"].map(|it| count(&status, it)),
+            expected
+        );
+        assert_eq!(condition(&status, "Progressing")["reason"], reason);
+    }
+}
+
+#[test]
+fn one_members_success_hides_nothing_of_the_other() {
+    let phase = |phase: &str| json!({"phase": phase});
+    let (complete, ready) = (with("Complete", "True", ""), with("Ready", "True", ""));
+    let last = |time: &str| json!({"lastSuccessfulTime": time});
+    let address = |ip: &str| json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+    for (kind, a, b, pointer, expected) in [
+        (JOB, complete.clone(), json!({"active": 1}), "/conditions", json!([])),
+        (JOB, json!({"succeeded": 1}), json!({"active": 1}), "/succeeded", json!(0)),
+        (JOB, complete.clone(), with("Failed", "True", ""), "/conditions/1/message", json!("b: why")),
+        (JOB, complete.clone(), complete, "/conditions/1/type", json!("Complete")),
+        (POD, phase("Failed"), phase("Running"), "/phase", json!("Running")),
+        (POD, phase("Succeeded"), phase("Failed"), "/phase", json!("Failed")),
+        (CRON_JOB, last("2002"), last("2001"), "/lastSuccessfulTime", json!("2001")),
+        (CLAIM, phase("Pending"), phase("Bound"), "/phase", json!("Bound")),
+        (CLAIM, phase("Bound"), phase("Lost"), "/phase", json!("Lost")),
+        (BUDGET, json!({"expectedPods": 1}), json!({"expectedPods": 2}), "/expectedPods", json!(3)),
+        (INGRESS, address("::1"), address("::2"), "/loadBalancer/ingress/1", json!({"ip": "::2"})),
+        (SERVICE, address("::1"), json!({}), "/loadBalancer/ingress/0/ipMode", json!("Proxy")),
+        (SERVICE_EXPORT, ready.clone(), with("Ready", "False", ""), "/conditions/0/status", json!("False")),
+        (SERVICE_EXPORT, ready.clone(), json!({"observedGeneration": 1}), "/observedGeneration", json!(6)),
+        (SERVICE_EXPORT, ready.clone(), ready, "/observedGeneration", json!(7)),
+    ] {
+        assert_eq!(status(kind, [(0, a), (0, b)]).pointer(pointer), Some(&expected), "{kind} {pointer}");
+    }
+}
+
+#[test]
+fn a_hook_does_not_inherit_its_predecessors_result() {
+    let decision = duplicated(JOB, "earlier", [0, 0].map(|none| (none, with("Complete", "True", ""))));
+    assert_eq!(patch(JOB, &decision, Timestamp::UNIX_EPOCH), None);
+}

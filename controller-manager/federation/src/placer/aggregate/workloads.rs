@@ -1,0 +1,122 @@
+//! The status of Deployments, StatefulSets, ReplicaSets, ReplicationControllers and DaemonSets.
+
+use serde_json::Value;
+
+use super::{MAX_COUNT, Members, Report, condition, count};
+use crate::kinds::{DEPLOYMENT, Kind, STATEFUL_SET};
+use crate::placer::warnings::rejection;
+use crate::resources::State;
+
+pub(super) fn daemon_set(members: &Members<'_>) -> Value {
+    members.sums(&[
+        "desiredNumberScheduled",
+        "currentNumberScheduled",
+        "updatedNumberScheduled",
+        "numberReady",
+        "numberAvailable",
+        "numberUnavailable",
+        "numberMisscheduled",
+    ])
+}
+
+/// The status of a kind with `spec.replicas`. A StatefulSet's revisions are left to its controller.
+pub(super) fn replicated(kind: &Kind, members: &Members<'_>) -> Value {
+    let own: &[&str] = match kind {
+        DEPLOYMENT => &["updatedReplicas", "unavailableReplicas", "terminatingReplicas"],
+        STATEFUL_SET => &["updatedReplicas", "currentReplicas"],
+        _ => &["fullyLabeledReplicas"],
+    };
+    let fields = [&["replicas", "readyReplicas", "availableReplicas"], own].concat();
+    let desired = members.decision.template.content.replicas.unwrap_or(0).into();
+    let mut status = if members.decision.is_divided {
+        members.sums(&fields)
+    } else {
+        fields.iter().map(|field| (*field, worst(members, field, desired))).collect()
+    };
+    let mut conditions = Vec::from_iter(replica_failure(members));
+    if kind == DEPLOYMENT {
+        // The share of a lost member is unavailable too.
+        let short = desired.saturating_sub(count(&status, "availableReplicas"));
+        status["unavailableReplicas"] = short.max(count(&status, "unavailableReplicas")).into();
+        conditions.splice(..0, [available(members, short), progressing(members, &status, desired)]);
+        for one in &mut conditions {
+            let old = condition(members.old(), one["type"].as_str().unwrap_or_default());
+            let is_same = ["status", "reason", "message"].iter().all(|field| old[field] == one[field]);
+            one["lastUpdateTime"] =
+                old["lastUpdateTime"].as_str().filter(|_| is_same).unwrap_or(&members.now).into();
+        }
+    }
+    status["conditions"] = conditions.into();
+    status
+}
+
+/// A count of duplicated replicas in the member that is furthest from done. Clients compare it with `spec.replicas`,
+/// which a sum would reach too early and then exceed. It is scaled where an override changes the replicas.
+fn worst(members: &Members<'_>, field: &str, desired: u64) -> u64 {
+    let is_excess = ["replicas", "unavailableReplicas", "terminatingReplicas"].contains(&field);
+    let counts = members.reports.iter().filter_map(|report| {
+        let wanted =
+            report.copy.filter(|_| report.is_sent).map_or(desired, |copy| copy.running.wanted.into());
+        match report.count(field) {
+            count if desired == 0 => Some(count),
+            _ if wanted == 0 => None,
+            count if is_excess => Some((count * desired).div_ceil(wanted)),
+            count => Some(count * desired / wanted),
+        }
+    });
+    if is_excess { counts.max() } else { counts.min() }.unwrap_or(0).min(MAX_COUNT)
+}
+
+fn replica_failure(members: &Members<'_>) -> Option<Value> {
+    const NAME: &str = "ReplicaFailure";
+    match rejection(members.decision) {
+        Some(why) => Some(members.condition(NAME, "True", "FailedPlacement", &why)),
+        None => Some(members.quote(members.reports.iter().find(|report| report.holds(NAME))?, NAME)),
+    }
+}
+
+fn available(members: &Members<'_>, short: u64) -> Value {
+    let mut shares = members.decision.slots.values().filter(|_| members.decision.is_divided);
+    let has_lost_share = shares.any(|slot| slot.progress.0 == State::Lost && slot.share != Some(0));
+    if members.all(|report| short == 0 || !has_lost_share && report.holds("Available")) {
+        members.condition(
+            "Available",
+            "True",
+            "MinimumReplicasAvailable",
+            "Deployment has minimum availability.",
+        )
+    } else {
+        let message = "Deployment does not have minimum availability.";
+        members.condition("Available", "False", "MinimumReplicasUnavailable", message)
+    }
+}
+
+fn progressing(members: &Members<'_>, status: &Value, desired: u64) -> Value {
+    const NAME: &str = "Progressing";
+    const COMPLETE: &str = "NewReplicaSetAvailable";
+    // False is an exceeded deadline, and Unknown a pause.
+    for halted in ["False", "Unknown"] {
+        let is_halted =
+            |report: &&Report<'_>| report.has_observed() && report.condition(NAME)["status"] == halted;
+        if let Some(report) = members.reports.iter().find(is_halted) {
+            return members.quote(report, NAME);
+        }
+    }
+    let is_full = ["replicas", "updatedReplicas", "availableReplicas"]
+        .iter()
+        .all(|field| count(status, field) == desired);
+    if members.reports.is_empty() {
+        members.condition(NAME, "False", "NotPlaced", "Deployment is placed in no ready member.")
+    } else if members
+        .all(|report| report.has_observed() && (is_full || report.condition(NAME)["reason"] == COMPLETE))
+    {
+        members.condition(
+            NAME,
+            "True",
+            COMPLETE,
+            "Deployment has successfully progressed in all ready members.",
+        )
+    } else {
+        members.condition(NAME, "True", "ReplicaSetUpdated", "Deployment is progressing in its members.")
+    }
+}
