@@ -231,7 +231,6 @@ cases:
 - {name: a template after a change, is: Progressing Waiting, objects: [{id: Deployment.apps/d, metadata: {generation: 2}, status: {observedGeneration: 1}}, *templates, *policy, *placed]}
 - {name: a template that no policy selects, is: Broken NoPolicy, objects: [{id: Job.batch/j}, *templates, *policy]}
 - {name: a ConfigMap needs no policy, is: Healthy, objects: [{id: ConfigMap/m}, *templates, *policy]}
-- {name: a kind that is not federated, is: Broken NotFederated, objects: [*set, *templates, *policy]}
 - {name: a user who may not read the namespace, is: Healthy, forbidden: [Namespace], objects: [{id: ConfigMap/m}]}
 - name: a template in trouble in each member
   is: Broken MemberConflict MemberFailed MemberLost Waiting

@@ -13,7 +13,10 @@ const POLICY: &str = "PlacementPolicy.federation.windlass.dev";
 /// Placement names longer than this may have been truncated.
 const PLAIN_NAME_LENGTH: usize = 63;
 /// Kinds that do nothing on a hub, and that are not propagated as a workload's dependencies.
-const NEEDS_POLICY: [&str; 8] = [
+const NEEDS_POLICY: [&str; 11] = [
+    "Pod",
+    "ReplicaSet.apps",
+    "ReplicationController",
     "Deployment.apps",
     "StatefulSet.apps",
     "DaemonSet.apps",
@@ -23,23 +26,20 @@ const NEEDS_POLICY: [&str; 8] = [
     "Ingress.networking.k8s.io",
     "PersistentVolumeClaim",
 ];
-/// Kinds that do nothing on a hub, and that no policy can select.
-const NOT_FEDERATED: [&str; 3] =
-    ["ReplicaSet.apps", "ReplicationController", "HorizontalPodAutoscaler.autoscaling"];
 
 /// Diagnoses a template. Returns `None` if the object is not one, and the ordinary rules apply.
 pub(super) fn examine(facts: &Facts, object: &Value) -> Option<Finding> {
     let kind = object.group_kind();
     let namespace = facts.get_if_allowed("Namespace", "", object.namespace())?;
     if namespace["metadata"]["labels"][TEMPLATES_LABEL] != "true"
+        || kind == "HorizontalPodAutoscaler.autoscaling"
+        || object["metadata"]["annotations"]["federation.windlass.dev/hub-only"] == "true"
         || kind.ends_with(".federation.windlass.dev")
     {
         return None;
     }
-    if NOT_FEDERATED.contains(&kind.as_str()) {
-        let cause = Cause::new(object, "NotFederated", "this kind is not sent to members")
-            .remedy("Create it in the members themselves.");
-        return Some(Finding::new("it does nothing in a namespace of templates", vec![cause]));
+    if kind == "ReplicaSet.apps" && !object.items("metadata.ownerReferences").is_empty() {
+        return Some(Finding::new("it records a revision of a template", Vec::new()));
     }
     let waiting = |message| Some(Finding::new("it is a template", vec![Cause::waiting(object, message)]));
     let Some(policies) = facts.list(POLICY, object.namespace(), "") else {
@@ -134,7 +134,10 @@ fn in_member(placement: &Value, cluster: &Value) -> Option<Cause> {
 
 fn selects(policy: &Value, object: &Value) -> bool {
     policy.items("spec.resources").iter().any(|item| {
-        item["kind"] == object["kind"]
+        (item["kind"] == object["kind"] || item["kind"] == "*")
+            && item["group"]
+                .as_str()
+                .is_none_or(|group| object.text("apiVersion").rsplit_once('/').unwrap_or_default().0 == group)
             && ["", object.name()].contains(&item.text("name"))
             && Labels::parse(&selector(&item["labelSelector"]))
                 .is_ok_and(|labels| labels.matches_object(object))
@@ -146,11 +149,10 @@ fn placement_of<'a>(facts: &'a Facts, object: &Value) -> Option<&'a Value> {
     let is_owned = |placement: &&Value| {
         placement.item("metadata.ownerReferences", "uid", object.text("metadata.uid")).is_object()
     };
-    if name.len() > PLAIN_NAME_LENGTH {
-        return facts.list(PLACEMENT, object.namespace(), "")?.iter().find(is_owned);
-    }
-    match facts.get(PLACEMENT, object.namespace(), &name) {
-        Fetched::Found(placement) => Some(placement).filter(is_owned),
-        Fetched::Missing | Fetched::Unread => None,
+    match (name.len() <= PLAIN_NAME_LENGTH).then(|| facts.get(PLACEMENT, object.namespace(), &name)) {
+        Some(Fetched::Found(placement)) if is_owned(&placement) => Some(placement),
+        Some(Fetched::Unread) => None,
+        // The name is truncated, or has the kind's group.
+        _ => facts.list(PLACEMENT, object.namespace(), "")?.iter().find(is_owned),
     }
 }

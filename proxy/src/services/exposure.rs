@@ -10,6 +10,8 @@ use crate::problems::Problem;
 
 /// Services with this label belong to another proxy.
 const SERVICE_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+/// Services with this condition are a federation's templates, which only member clusters serve.
+const TEMPLATE: &str = "federation.windlass.dev/Template";
 /// Ports of one Service that are served.
 const MAX_PORTS: usize = 10_240;
 /// Ports times external and load-balancer addresses, in each family.
@@ -104,6 +106,7 @@ pub fn is_proxied(service: &Service) -> bool {
         spec.type_.as_deref() != Some("ExternalName")
             && !matches!(spec.cluster_ip.as_deref(), None | Some("" | "None"))
     }) && !labels.is_some_and(|labels| labels.contains_key(SERVICE_PROXY_NAME))
+        && !service.status.iter().flat_map(|it| it.conditions.iter().flatten()).any(|it| it.type_ == TEMPLATE)
 }
 
 /// The load-balancer addresses that nodes translate: all but those with `ipMode: Proxy`.

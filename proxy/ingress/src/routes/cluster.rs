@@ -194,6 +194,12 @@ impl Cluster {
         self.node_list.iter().map(|(_, list)| &list.body.data).find(|choice| choice.names().next().is_some())
     }
 
+    /// Whether an object is a federation's template, which only member clusters serve.
+    pub(crate) fn is_template(&self, key: &Key) -> bool {
+        let labels = self.namespaces.get(&Key::new("", &*key.namespace)).map(|it| &it.body.metadata.labels);
+        labels.and_then(|all| all.get("federation.windlass.dev/templates")).is_some_and(|it| it == "true")
+    }
+
     /// Whether a list of nodes leaves this one out.
     pub(crate) fn excludes(&self, node: &str) -> bool {
         self.node_choice().is_some_and(|choice| choice.names().all(|name| name != node))

@@ -170,10 +170,11 @@ fn needed_kinds(cluster: &Cluster, is_exclusive: bool) -> Vec<Kind> {
         cluster.gateway_classes.iter().any(|(_, object)| &*object.body.spec.controller_name == CONTROLLER)
             || super::publish::gateway_services::all(cluster).next().is_some();
     if has_gateways {
-        kinds.extend(GatewayApiKind::ALL.map(Kind::GatewayApi).into_iter().chain([Kind::Namespace]));
+        kinds.extend(GatewayApiKind::ALL.map(Kind::GatewayApi));
     }
     if has_gateways || cluster.ingresses.iter().any(|(_, object)| classes.select(&object.body).is_some()) {
         kinds.extend([Kind::Service, Kind::EndpointSlice, Kind::Node, Kind::NodeList, Kind::Challenges]);
+        kinds.push(Kind::Namespace);
         kinds.extend((cluster.role != Role::Proxy).then_some(Kind::Secret));
         kinds.extend(is_exclusive.then_some(Kind::HostRecord));
     }

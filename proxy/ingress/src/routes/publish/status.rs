@@ -79,7 +79,9 @@ pub(crate) fn gateway_api(
 
 fn patch(cluster: &Cluster, kind: Kind, key: &Key, version: &str, status: &Value) -> Option<Write> {
     let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
-    Write::new(cluster, kind, key, PatchKind::Merge, &patch).map(Write::on_status)
+    Write::new(cluster, kind, key, PatchKind::Merge, &patch)
+        .filter(|_| !cluster.is_template(key))
+        .map(Write::on_status)
 }
 
 struct Writer<'a> {

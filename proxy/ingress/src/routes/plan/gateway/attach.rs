@@ -43,7 +43,8 @@ impl<'a> Gateways<'a> {
     pub(super) fn bind_routes(&mut self) {
         let (mut routes, mut allowed) = (Vec::new(), AllowedNamespaces::new());
         for (kind, store) in self.cluster.routes() {
-            routes.extend(store.iter().filter_map(|(key, route)| self.bind(kind, key, route, &mut allowed)));
+            let local = store.iter().filter(|(key, _)| !self.cluster.is_template(key));
+            routes.extend(local.filter_map(|(key, route)| self.bind(kind, key, route, &mut allowed)));
         }
         routes.sort_by_key(|route| (&*route.object.created, route.key));
         for route in &routes {

@@ -126,7 +126,9 @@ impl<'a> Gateways<'a> {
         }
         let mut target_ports = ports.dedicated.clone().map(|range| TargetPorts::new(cluster, range));
         all.report.is_dedicated = target_ports.is_some();
-        for (key, object) in cluster.gateways.by_age() {
+        for (key, object) in
+            cluster.gateways.by_age().into_iter().filter(|(key, _)| !cluster.is_template(key))
+        {
             let gateway = &object.body.spec;
             let Some((_, class)) = all.report.classes.get(&Key::new("", &*gateway.gateway_class_name)) else {
                 continue;

@@ -64,8 +64,10 @@ struct PathRoute<'a> {
 /// The hosts that the served Ingresses name in their rules, as aliases and for TLS.
 pub(super) fn claims(cluster: &Cluster) -> Vec<Claim<'_>> {
     let (classes, mut claims) = (Classes::of(cluster), Vec::new());
-    for (key, object) in
-        cluster.ingresses.iter().filter(|(_, ingress)| classes.select(&ingress.body).is_some())
+    for (key, object) in cluster
+        .ingresses
+        .iter()
+        .filter(|(key, it)| classes.select(&it.body).is_some() && !cluster.is_template(key))
     {
         let Ingress { metadata, spec } = &object.body;
         let hosts =
@@ -85,7 +87,7 @@ pub(super) fn translate<'a>(
 ) -> Ingresses<'a> {
     let mut all = Ingresses { tls: IngressTls::new(listeners), hosts, warnings, ..Ingresses::default() };
     let (classes, mut served) = (Classes::of(cluster), Vec::new());
-    for (key, object) in cluster.ingresses.by_age() {
+    for (key, object) in cluster.ingresses.by_age().into_iter().filter(|(key, _)| !cluster.is_template(key)) {
         let Some(class) = classes.select(&object.body) else {
             if let Some(message) =
                 classes::unserved(cluster, &object.body).filter(|_| object.status.addresses.is_empty())
