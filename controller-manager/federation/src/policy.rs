@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::kinds::Id;
 use crate::member::Member;
+use crate::names::ALLOW_OVERRIDES_ANNOTATION;
 use crate::resources::{Clusters, PlacementPolicy};
 
 const DEFAULT_SECONDS: u32 = 60;
@@ -65,15 +66,35 @@ impl Policy {
     }
 
     /// The patches for a template in a member, each with the index of its override. A template that is placed only
-    /// as a dependency gets just those that name its kind.
+    /// as a dependency, or is of an on-demand kind, gets just those that name its kind.
     pub(crate) fn patches(&self, id: &Id, member: &Member, is_dependency: bool) -> Vec<(usize, &str)> {
         let overrides = self.object.spec.overrides.iter().zip(&self.overrides).enumerate();
         let applying = overrides.filter(|(_, (one, (selector, _)))| {
             one.kind.as_ref().map_or(!is_dependency, |kind| id.kind().matches(kind, one.group.as_deref()))
+                && (!id.kind().is_on_demand() || one.kind.as_deref() == Some(id.kind().name))
                 && allows(&one.name, &id.name)
                 && has(&one.clusters, selector, member)
         });
         applying.map(|(at, (_, (_, patch)))| (at, patch.as_str())).collect()
+    }
+
+    /// Why the overrides of a template are rejected in a member, if so. The role `edit` may write policies and
+    /// workloads, but not Roles, quotas or most custom resources, so the author of such a template has to opt in.
+    pub(crate) fn override_error(&self, id: &Id, member: &Member, allows_overrides: bool) -> Option<String> {
+        let kind = Some(id.kind()).filter(|kind| kind.is_on_demand() && kind.pod_spec.is_none())?;
+        self.patches(id, member, false).into_iter().find_map(|(at, _)| {
+            if self.object.spec.overrides[at].group.as_deref().unwrap_or_default() != kind.group {
+                return Some(format!(
+                    "spec.overrides[{at}].group: must be {} to patch a {}",
+                    kind.group, kind.name
+                ));
+            }
+            (!allows_overrides).then(|| {
+                format!(
+                    "spec.overrides[{at}]: the {kind} lacks the annotation {ALLOW_OVERRIDES_ANNOTATION}=true"
+                )
+            })
+        })
     }
 
     pub(crate) fn toleration(&self) -> Duration {
@@ -129,7 +150,7 @@ pub(crate) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::kinds::{DEPLOYMENT, SECRET};
+    use crate::kinds::{DEPLOYMENT, Kind, SECRET};
 
     pub(crate) fn policy(name: &str, year: u32, spec: &Value) -> Arc<Policy> {
         let metadata = json!({"name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
@@ -153,6 +174,23 @@ pub(crate) mod tests {
             let labels = [("tier".to_owned(), tier.to_owned())].into();
             let found = winner(&policies, &Id::new(kind, "n", name), &labels);
             assert_eq!(found.map(|policy| policy.object.name()), expected);
+        }
+    }
+
+    #[test]
+    fn a_role_is_patched_only_if_it_is_named_and_opts_in() {
+        let (id, member) = (Id::new(Kind::named("Role").unwrap(), "n", "x"), Member::default());
+        let group = id.kind().group;
+        for (one, allows_overrides, expected) in [
+            (json!({}), true, Some(0)),
+            (json!({"kind": "*", "group": group}), false, Some(0)),
+            (json!({"kind": "Role"}), true, None),
+            (json!({"kind": "Role", "group": group}), false, None),
+            (json!({"kind": "Role", "group": group}), true, Some(1)),
+        ] {
+            let policy = policy("p", 2000, &json!({"overrides": [one]}));
+            let is_accepted = policy.override_error(&id, &member, allows_overrides).is_none();
+            assert_eq!(is_accepted.then(|| policy.patches(&id, &member, false).len()), expected, "{one}");
         }
     }
 

@@ -212,7 +212,9 @@ spec:
                 type: array
                 description: >-
                   Changes to what some members get, applied in order. One without a kind applies to all that the policy selects,
-                  and not to the ConfigMaps, Secrets and ServiceAccounts that follow.
+                  and not to the ConfigMaps, Secrets and ServiceAccounts that follow, nor to Pods, ReplicaSets, ReplicationControllers
+                  and granted kinds. A granted kind needs its group, and the template needs the annotation
+                  federation.windlass.dev/allow-overrides=true.
                 maxItems: 64
                 items:
                   type: object

@@ -1,11 +1,12 @@
 //! `wladm federation leave`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::Target;
-use client::discovery::Discovery;
+use client::discovery::{Discovery, Resource};
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use serde_json::Value;
 
@@ -69,10 +70,7 @@ pub(super) async fn run(hub: &Cluster, args: &LeaveArgs) -> Result<()> {
         if had_account { "The hub's access is revoked." } else { "The hub had no account there." }
     );
     if args.delete_workloads {
-        let count = delete_workloads(&member, &hub.id).await?;
-        println!(
-            "Deleted {count} of the hub's objects. Namespaces and PersistentVolumeClaims were not among them."
-        );
+        delete_workloads(&member, &hub.id).await?;
     } else {
         println!("Its workloads keep running.");
     }
@@ -113,23 +111,52 @@ async fn revoke(member: &Cluster, installed: &[Value]) -> Result<bool> {
     Ok(had_account)
 }
 
-async fn delete_workloads(member: &Cluster, hub_id: &str) -> Result<usize> {
-    let mut count = 0;
-    for resource in Discovery::read(&member.client).await?.resources {
+/// Continues past an API that fails, and reports all failures at the end.
+async fn delete_workloads(member: &Cluster, hub_id: &str) -> Result<()> {
+    let discovery = Discovery::read(&member.client).await?;
+    let (mut count, mut failures) = (0, BTreeMap::new());
+    for resource in deletable(&discovery.resources) {
         let target = resource.target();
-        let can = |verb: &str| resource.verbs.iter().any(|one| one == verb);
-        if !(resource.namespaced && can("list") && can("delete"))
-            || target.resource == "persistentvolumeclaims"
-        {
-            continue;
-        }
-        for object in member.list(&target, &format!("{HUB_KEY}={hub_id}")).await? {
+        let mut fail = |error: anyhow::Error| {
+            let name = format!("{}.{}", target.resource, target.group).trim_end_matches('.').to_owned();
+            failures.entry(name).or_insert(error);
+        };
+        let listed = member.list(&target, &format!("{HUB_KEY}={hub_id}")).await;
+        for object in listed.map_err(&mut fail).unwrap_or_default() {
             if is_created_by_hub(&resource.api.kind, &target.group, &object) {
-                count += usize::from(delete_listed(member, &target, &object).await?);
+                match delete_listed(member, &target, &object).await {
+                    Ok(existed) => count += usize::from(existed),
+                    Err(error) => fail(error),
+                }
             }
         }
     }
-    Ok(count)
+    println!(
+        "Deleted {count} of the hub's objects. Namespaces and PersistentVolumeClaims were not among them."
+    );
+    if !discovery.stale.is_empty() {
+        println!("These APIs are down, so any copies in them stay: {}.", discovery.stale.join(", "));
+    }
+    let failures = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error:#}")));
+    ensure!(
+        failures.is_empty(),
+        "copies of these resources may be left; repeat the command once they work:\n{}",
+        failures.join("\n")
+    );
+    Ok(())
+}
+
+/// The resources that may have copies to delete, each in its preferred version.
+fn deletable(resources: &[Resource]) -> Vec<&Resource> {
+    let mut seen = BTreeSet::new();
+    Vec::from_iter(resources.iter().filter(|resource| {
+        let can = |verb: &str| resource.verbs.iter().any(|one| one == verb);
+        resource.namespaced
+            && can("list")
+            && can("delete")
+            && resource.api.plural != "persistentvolumeclaims"
+            && seen.insert((&resource.api.group, &resource.api.plural))
+    }))
 }
 
 /// Whether the hub created an object that has its label, which controllers and people also copy to objects of their
@@ -148,4 +175,21 @@ fn is_created_by_hub(kind: &str, group: &str, object: &Value) -> bool {
 async fn delete_listed(member: &Cluster, collection: &Target, object: &Value) -> Result<bool> {
     let target = collection.clone().in_namespace(text(object, "/metadata/namespace"));
     member.delete(&target.named(text(object, "/metadata/name")), Some(text(object, "/metadata/uid"))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_resource_is_listed_in_its_preferred_version_only() {
+        let widgets = json!({"resource": "widgets", "scope": "Namespaced", "verbs": ["list", "delete"]});
+        let versions = ["v2", "v1"].map(|version| json!({"version": version, "resources": [widgets]}));
+        let groups = ["a", "b"].map(|name| json!({"metadata": {"name": name}, "versions": versions}));
+        let discovery = Discovery::parse(&[json!({"items": groups}).to_string().as_bytes()]).unwrap();
+        let found = deletable(&discovery.resources);
+        assert_eq!(Vec::from_iter(found.iter().map(|one| &one.api.version)), ["v2", "v2"]);
+    }
 }

@@ -155,6 +155,11 @@ impl Session {
         }
     }
 
+    /// Queues a check that the hub's role is still bound in a namespace.
+    pub(crate) fn rebind(&self, namespace: &str) {
+        self.namespaces.queue.add(namespace.to_owned());
+    }
+
     fn has_label(&self, namespace: &Namespace) -> bool {
         namespace.metadata.labels.as_ref().and_then(|labels| labels.get(HUB_LABEL)) == Some(&self.hub_id)
     }

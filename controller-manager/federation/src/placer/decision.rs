@@ -132,7 +132,9 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
         };
         let replicas = kept.filter(|_| is_divided || is_surplus);
         let patched = patched(inputs, policy, &member_state.member, &slots);
-        let content = policy.error.clone().map_or_else(|| patched.result.clone(), Err);
+        let rejection =
+            policy.override_error(inputs.id, &member_state.member, inputs.template.allows_overrides);
+        let content = policy.error.clone().or(rejection).map_or_else(|| patched.result.clone(), Err);
         let desired = content
             .map(|content| DesiredCopy { content, replicas })
             .map_err(|why| (State::Failed, Some(why)));
@@ -261,7 +263,10 @@ pub(super) mod tests {
         by_kind[0]["kind"] = json!("ConfigMap");
         let (weighted, only) = (json!({"strategy": "Weighted"}), |names: &[&str]| json!({"names": names}));
         let bad = json!({"labelSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}, "names": ["c"]});
+        let (role, mut of_role) = (Kind::named("Role").unwrap(), by_kind.clone());
+        (of_role[0]["kind"], of_role[0]["group"]) = (role.name.into(), role.group.into());
         for (kind, own, inherited, expected) in [
+            (role, Some(json!({"overrides": of_role})), None, "a=4 b=Failed c=4"),
             (DEPLOYMENT, None, None, ""),
             (DEPLOYMENT, Some(json!({"overrides": patch("/spec/replicas")})), None, "a=4 b=1 c=4"),
             (DEPLOYMENT, Some(json!({"overrides": patch("/no/such")})), None, "a=4 b=Failed c=4"),

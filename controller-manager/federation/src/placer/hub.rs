@@ -48,6 +48,12 @@ impl Hub {
             || kinds.all(|kind| self.templates.is_synced(kind, &id.namespace))
     }
 
+    /// Whether discovery has been read, and every kind that can have dependencies has been listed in a namespace.
+    pub(super) fn has_listed_referrers(&self, namespace: &str) -> bool {
+        let is_listed = |kind: &Kind| !kind.has_dependencies() || self.templates.is_synced(kind, namespace);
+        self.catalog.matching("*", None).is_some_and(|kinds| kinds.into_iter().all(is_listed))
+    }
+
     pub(super) fn template(&self, id: &Id) -> Option<Arc<Template>> {
         self.templates.get(id).filter(|_| self.namespace(&id.namespace).is_some())
     }

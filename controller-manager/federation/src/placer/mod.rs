@@ -239,10 +239,9 @@ impl Placer {
                 return false;
             }
             let Some(kind) = self.hub.catalog.get(kind) else { return true };
-            let is_done = match syncer.denial(kind, namespace) {
-                Some(_) => is_deleted || self.hub.templates.lacks(kind, namespace),
-                None => is_deleted && syncer.copies.lacks(kind, namespace),
-            };
+            // A denied collection may have copies from an earlier grant, which the next grant lets the hub remove.
+            let is_done = is_deleted
+                && (syncer.denial(kind, namespace).is_some() || syncer.copies.lacks(kind, namespace));
             !is_done && wanted.insert((namespace.to_owned(), kind))
         });
         wanted
@@ -330,14 +329,23 @@ impl Placer {
         if is_provisional { Next::After(RECHECK_DELAY) } else { Next::Wait }
     }
 
-    /// Records an event for each member that keeps a claim which is no longer placed there.
+    /// Records an event for each member that keeps what is no longer placed there: a claim, or a copy of a denied kind.
     fn report_retained(&self, id: &Id, before: &Decision, now: Option<&Decision>) {
-        for (name, _) in before.slots.iter().filter(|(_, slot)| id.kind() == CLAIM && slot.copy.is_some()) {
-            if now.is_none_or(|now| !now.slots.contains_key(name)) {
-                let claim = events::reference(id, Some(before.template.uid.clone()));
-                let message = format!("the claim and its data stay in {name} until it is deleted there");
-                self.recorder.event(claim, EventType::Warning, "ClaimRetained", message);
-            }
+        let syncers = self.syncers.read().clone();
+        for (name, slot) in
+            before.slots.iter().filter(|(name, _)| now.is_none_or(|now| !now.slots.contains_key(*name)))
+        {
+            let (reason, message) = match syncers.get(name).and_then(|it| it.denial(id.kind(), &id.namespace))
+            {
+                Some(why) => ("CopyRetained", format!("if {name} has a copy, it stays: {why}")),
+                None if id.kind() == CLAIM && slot.copy.is_some() => (
+                    "ClaimRetained",
+                    format!("the claim and its data stay in {name} until it is deleted there"),
+                ),
+                None => continue,
+            };
+            let template = events::reference(id, Some(before.template.uid.clone()));
+            self.recorder.event(template, EventType::Warning, reason, message);
         }
     }
 

@@ -11,8 +11,10 @@ use super::hub::Hub;
 use super::syncer::{Applied, Record, Syncer, Task};
 use crate::kinds::{CLAIM, DEPLOYMENT, Id, STATEFUL_SET};
 use crate::member::Fleet;
+use crate::policy;
 use crate::resources::State;
 use crate::store::Item;
+use crate::template::Template;
 
 /// The retry delay after a name conflict. Objects that the hub does not own are not watched.
 const CONFLICT_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -35,7 +37,8 @@ pub(super) async fn sync(hub: &Hub, fleet: &Fleet, syncer: &Syncer, id: &Id) -> 
         }
         (Task::Remove { inputs_hash }, Some(copy)) => {
             let is_in_use = inputs_hash.is_some()
-                && (id.kind().is_dependency() && syncer.may_use(id)
+                && (id.kind().is_dependency()
+                    && (has_unread_referrers(hub, fleet, syncer, id) || syncer.may_use(id))
                     || serves_surplus(hub, fleet, syncer, id));
             if is_in_use || !hub.confirms_removal(id, &syncer.name, *inputs_hash).await? {
                 return Ok(Next::After(REMOVAL_RETRY_DELAY));
@@ -52,6 +55,27 @@ pub(super) async fn sync(hub: &Hub, fleet: &Fleet, syncer: &Syncer, id: &Id) -> 
     let is_done = next == Next::Wait;
     syncer.update_record(id, |now| drop(now.task.take_if(|now| is_done && now == task)));
     Ok(next)
+}
+
+/// Whether workloads that may need a dependency are still to be listed, on the hub or in the member. After a restart,
+/// on-demand kinds come later than their dependencies.
+fn has_unread_referrers(hub: &Hub, fleet: &Fleet, syncer: &Syncer, dependency: &Id) -> bool {
+    let Some(member) = fleet.member(&syncer.name) else { return true };
+    let namespace = &dependency.namespace;
+    let policies = hub.policies.in_namespace(namespace);
+    let is_unread = |id: &Id, template: &Template| {
+        template.content.dependencies.contains(dependency)
+            && !syncer.copies.is_synced(id.kind(), namespace)
+            && policy::winner(&policies, id, &template.labels).is_some_and(|policy| policy.targets(&member))
+    };
+    // Collected first: other code takes the locks of the two stores in the opposite order.
+    let mut referrers = Vec::new();
+    let is_listed = hub.has_listed_referrers(namespace);
+    hub.templates.find(namespace, |id, _| {
+        referrers.extend((id.kind().is_on_demand() && id.kind().has_dependencies()).then(|| id.clone()));
+        None::<()>
+    });
+    !is_listed || referrers.iter().any(|id| hub.template(id).is_some_and(|template| is_unread(id, &template)))
 }
 
 /// A member that is no longer selected keeps its Services, NetworkPolicies and the like as long as it keeps replicas.

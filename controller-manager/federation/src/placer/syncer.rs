@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ListOptions, WorkQueue};
+use client::{Client, Error, ListOptions, WorkQueue};
 use parking_lot::Mutex;
 use process::{Backoff, Drain};
 use tokio::time::Instant;
@@ -23,6 +23,8 @@ use crate::template::Content;
 const WATCHES_PER_CONNECTION: usize = 80;
 /// The delay between attempts to list a kind that the member does not grant or serve.
 const LIST_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// How often a granted collection is checked. A watch outlives its grant, and then retries without an event.
+const GRANT_CHECK_PERIOD: Duration = Duration::from_secs(30);
 
 /// The objects of one kind in one namespace.
 pub(super) type Collection = (String, &'static Kind);
@@ -146,26 +148,52 @@ impl Syncer {
     }
 
     fn watch(self: &Arc<Self>, client: &Client, kind: &'static Kind, namespace: Option<&str>, drain: &Drain) {
-        let namespaces = namespace.map(|name| [name.to_owned()].into());
-        let (syncer, client, scope) =
-            (self.clone(), client.clone(), Scope { kind, namespaces, labels: self.session.selector() });
+        let namespaces = namespace.map(|name| BTreeSet::from([name.to_owned()]));
+        let (syncer, client) = (self.clone(), client.clone());
         let on_demand = namespace.filter(|_| kind.is_on_demand()).map(|name| (name.to_owned(), kind));
         drain.spawn_until_drain("federation-copies", async move {
-            if let Some(collection) = on_demand {
-                syncer.until_listable(&client, collection).await;
+            let watch = || {
+                let scope = Scope { kind, namespaces: namespaces.clone(), labels: syncer.session.selector() };
+                syncer.copies.watch(&client, scope, &*syncer.notify)
+            };
+            let Some(collection) = on_demand else { return watch().await };
+            loop {
+                syncer.until_listable(&client, &collection).await;
+                tokio::select! {
+                    biased;
+                    () = syncer.until_denied(&client, &collection) => {}
+                    () = watch() => {}
+                }
+                syncer.copies.forget(kind, &collection.0);
+                syncer.session.rebind(&collection.0);
+                (syncer.notify)(StoreEvent::Reset);
             }
-            syncer.copies.watch(&client, scope, |event| (syncer.notify)(event)).await;
         });
     }
 
-    /// Waits until the member lets the hub list a collection, and records why not meanwhile.
-    async fn until_listable(&self, client: &Client, collection: Collection) {
-        let (kind, target) = (collection.1, collection.1.collection().in_namespace(&collection.0));
+    async fn try_list(&self, client: &Client, (namespace, kind): &Collection) -> Result<(), Error> {
         let options = ListOptions { labels: self.session.selector(), limit: 1, ..ListOptions::default() };
+        client.list(&kind.collection().in_namespace(namespace), &options).await.map(drop)
+    }
+
+    /// Waits until the member no longer grants or serves a collection.
+    async fn until_denied(&self, client: &Client, collection: &Collection) {
+        loop {
+            tokio::time::sleep(GRANT_CHECK_PERIOD).await;
+            let listed = self.try_list(client, collection).await;
+            if listed.is_err_and(|error| error.code() == Some(403) || is_absent(&error)) {
+                return;
+            }
+        }
+    }
+
+    /// Waits until the member lets the hub list a collection, and records why not meanwhile.
+    async fn until_listable(&self, client: &Client, collection: &Collection) {
+        let kind = collection.1;
         let resource = [kind.resource, kind.group].join(".");
         for failures in 1.. {
-            let denial = match client.list(&target, &options).await {
-                Ok(_) => break,
+            let denial = match self.try_list(client, collection).await {
+                Ok(()) => break,
                 // The hub's RoleBinding in a new namespace takes a moment to come into force.
                 Err(error) if error.code() == Some(403) && failures > 1 => Some(format!(
                     "the member does not grant this kind: run `wladm federation join {} --grant {}`",
@@ -186,7 +214,7 @@ impl Syncer {
             }
             tokio::time::sleep(LIST_BACKOFF.delay(failures)).await;
         }
-        self.watches.lock().denials.remove(&collection);
+        self.watches.lock().denials.remove(collection);
     }
 
     /// Why the member does not let the hub list a kind in a namespace, if so.

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::kinds::Id;
 use crate::member::Resources;
-use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
+use crate::names::{ALLOW_OVERRIDES_ANNOTATION, TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::store::Item;
 
 pub(crate) use self::strip::is_bookkeeping;
@@ -29,6 +29,7 @@ pub(crate) struct Template {
     pub(crate) generation: Option<i64>,
     pub(crate) created: Value,
     pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) allows_overrides: bool,
     pub(crate) content: Arc<Content>,
     /// What one of its pods requests.
     pub(crate) pod: Resources,
@@ -43,6 +44,8 @@ pub(crate) struct Content {
     pub(crate) hash: u64,
     /// `spec.replicas` of a kind that can be divided.
     pub(crate) replicas: Option<u32>,
+    /// The ordinal below which a StatefulSet keeps its old pods.
+    pub(crate) partition: u64,
     /// The ConfigMaps, Secrets and ServiceAccounts that it names, sorted.
     pub(crate) dependencies: Vec<Id>,
     pub(crate) has_claims: bool,
@@ -71,6 +74,7 @@ impl Item for Template {
             generation: metadata["generation"].as_i64(),
             created: metadata["creationTimestamp"].clone(),
             labels: BTreeMap::deserialize(&metadata["labels"]).unwrap_or_default(),
+            allows_overrides: metadata["annotations"][ALLOW_OVERRIDES_ANNOTATION] == "true",
             content: Arc::new(Content::new(id, &object, hash(&(&uid, &object)))),
             pod: pod.as_ref().map(Resources::of_pod).unwrap_or_default(),
             status,
@@ -102,6 +106,7 @@ impl Content {
             json: object.to_string().into_bytes().into(),
             hash,
             replicas: id.kind().is_divisible().then(|| replicas.unwrap_or(1)),
+            partition: object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0),
             dependencies: dependencies::of(id, object),
             has_claims: dependencies::has_claims(object),
         }

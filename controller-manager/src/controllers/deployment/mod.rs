@@ -33,6 +33,13 @@ const NAME: &str = "deployment-controller";
 /// A sync mostly waits for the API server, which commits concurrent writes together.
 const WORKERS: usize = 16;
 
+/// Whether a Deployment runs in this cluster, or is a federation's template.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Local,
+    Template,
+}
+
 pub(super) fn register(setup: &mut Setup) {
     let queue = super::queue_of(&mut setup.informers.deployments);
     let by_selector = setup.caches.deployments.index_many(|deployment| {
@@ -97,7 +104,7 @@ async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Er
         ctx.warn(&*deployment, "SelectingAll", message);
         return Ok(Next::Wait);
     };
-    let sets = claim(&ctx, &deployment, &selector).await?;
+    let sets = claim(&ctx, &deployment, &selector, Mode::Local).await?;
     let running =
         sets.iter().filter(|_| recreates(&deployment)).map(|set| (set.uid().to_owned(), running(&ctx, set)));
     let running: HashMap<_, _> = running.collect();
@@ -108,7 +115,7 @@ async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Er
     while let Some(action) = actions.next() {
         // Each status includes the previous one's changes, so only the last of a run is written.
         if !matches!((&action, actions.peek()), (Action::Status(_), Some(Action::Status(_)))) {
-            execute(&ctx, &mut current, action).await?;
+            execute(&ctx, &mut current, action, Mode::Local).await?;
         }
     }
     Ok(plan.next)
@@ -119,10 +126,13 @@ async fn claim(
     ctx: &Context,
     deployment: &Deployment,
     selector: &Labels,
+    mode: Mode,
 ) -> Result<Vec<Arc<ReplicaSet>>, Error> {
     let namespace = deployment.namespace();
     let mut candidates = selection::owned(&ctx.caches.replica_sets_by_owner, namespace, deployment.uid());
     candidates.extend(selection::select(&ctx.caches.orphan_replica_sets, namespace, selector));
+    // Beside a template, an orphan with replicas is a template too, and adoption would delete its copies.
+    candidates.retain(|set| mode == Mode::Local || set.controller().is_some() || plan::replicas(set) == 0);
     let claims = controller_ref::plan(deployment, selector, candidates);
     controller_ref::execute(ctx, deployment, claims).await
 }
@@ -133,12 +143,12 @@ fn running(ctx: &Context, set: &ReplicaSet) -> usize {
 }
 
 /// Performs one write. `current` tracks the Deployment's resourceVersion across our own writes.
-async fn execute(ctx: &Context, current: &mut Deployment, action: Action) -> Result<(), Error> {
+async fn execute(ctx: &Context, current: &mut Deployment, action: Action, mode: Mode) -> Result<(), Error> {
     match action {
         Action::Create(set) => {
             let created = match ctx.create(&set).await {
                 Ok(created) => created,
-                Err(error) => return Err(handle_create_error(ctx, current, &set, error).await),
+                Err(error) => return Err(handle_create_error(ctx, current, &set, error, mode).await),
             };
             record_scaling(ctx, current, &created, 0);
         }
@@ -158,8 +168,14 @@ async fn execute(ctx: &Context, current: &mut Deployment, action: Action) -> Res
 }
 
 /// Handles a failed ReplicaSet creation: a name collision increments `collisionCount`, and any other rejection
-/// goes into the Progressing condition.
-async fn handle_create_error(ctx: &Context, current: &Deployment, set: &ReplicaSet, error: Error) -> Error {
+/// goes into the Progressing condition. A template gets only the event, since the federation writes its conditions.
+async fn handle_create_error(
+    ctx: &Context,
+    current: &Deployment,
+    set: &ReplicaSet,
+    error: Error,
+    mode: Mode,
+) -> Error {
     let failed = if error.is_already_exists() {
         match ctx.api::<ReplicaSet>().get(&set.key()).await {
             Ok(Some(existing)) if revision::is_same_revision(current, &existing) => {
@@ -174,6 +190,9 @@ async fn handle_create_error(ctx: &Context, current: &Deployment, set: &ReplicaS
     } else {
         let message = format!("Failed to create new replica set \"{}\": {error}", set.name());
         ctx.warn(current, "ReplicaSetCreateError", &*message);
+        if mode == Mode::Template {
+            return error;
+        }
         status::with_create_error(current, message, Timestamp::now())
     };
     if let Err(error) = ctx.update_status(&failed).await {

@@ -7,7 +7,7 @@ use client::{Error, Next, Object};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetStatus};
 
 use super::plan::{Action, replicas};
-use super::revision;
+use super::{Mode, revision};
 use crate::context::Context;
 use crate::controllers::template_history::queue;
 use crate::selection;
@@ -29,8 +29,8 @@ pub(in crate::controllers) fn register_status(setup: &mut Setup) {
 async fn sync(ctx: Arc<Context>, deployment: Arc<Deployment>) -> Result<Next, Error> {
     if let Some(selector) = super::selector(&deployment).filter(|_| !deployment.is_terminating()) {
         let mut current = Deployment::clone(&deployment);
-        for action in plan(&deployment, super::claim(&ctx, &deployment, &selector).await?) {
-            super::execute(&ctx, &mut current, action).await?;
+        for action in plan(&deployment, super::claim(&ctx, &deployment, &selector, Mode::Template).await?) {
+            super::execute(&ctx, &mut current, action, Mode::Template).await?;
         }
     }
     Ok(Next::Wait)

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use windlass_tests::lab::{eventually, rejected};
 
-use super::{Hub, User, crd, policy};
+use super::{Hub, User, crd, deployment, policy};
 
 #[test]
 fn any_kind_is_placed_within_the_members_grants() -> Result<()> {
@@ -28,15 +28,22 @@ fn any_kind_is_placed_within_the_members_grants() -> Result<()> {
     ] {
         hub.admin.wlctl(&format!("create {words}"))?;
     }
+    hub.admin.apply(&deployment("web", 1, "").replace("Deployment", "ReplicaSet"))?;
     let widget = |name: &str| {
         format!("{{apiVersion: example.com/v1beta1, kind: Widget, metadata: {{name: {name}}}, size: 1}}")
     };
-    eventually("the CRD", || hub.admin.apply(&[widget("a"), widget("b")].join("\n---\n")))?;
+    eventually("the CRD", || hub.admin.apply(&[widget("a"), widget("b"), widget("c")].join("\n---\n")))?;
     hub.admin.wlctl(r#"patch widget/a --type=merge -p {"size":2}"#)?;
     until_reported("--grant widgets.example.com")?;
     hub.admin.until_event("forgotten", "no PlacementPolicy selects it")?;
+    hub.admin.until_event("c", "--grant widgets.example.com")?;
+    hub.admin.wlctl("delete widget/c")?;
+    hub.admin.until_event("c", "if east has a copy, it stays")?;
 
     rejected(join("--grant=nodes"), &["no namespaced resource"])?;
+    hub.admin.apply(&deployment("web", 1, ""))?;
+    hub.admin.until("deployment/web", r".metadata.annotations.deployment\.kubernetes\.io/revision", "1")?;
+    assert_eq!(hub.admin.field("replicaset/web", ".metadata.ownerReferences")?, "");
     join("--grant=widgets")?;
     join("--grant=roles,rolebindings")?;
     let app = "--as=system:serviceaccount:shop:app";

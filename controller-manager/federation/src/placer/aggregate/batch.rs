@@ -7,7 +7,7 @@ use super::{Members, Report, count};
 
 /// The counts are those of the member that is furthest behind, since `completions` and `backoffLimit` are per member.
 pub(super) fn job(members: &Members<'_>) -> Value {
-    let least = |field| members.counts(field).min().unwrap_or(0);
+    let least = |field| members.counts(field).min().filter(|_| !members.any_lost()).unwrap_or(0);
     let most = |field| members.counts(field).max().unwrap_or(0);
     let (old, has_ended) = (members.old(), has_ended(members));
     let running = |count: u64| if has_ended { 0 } else { count };
@@ -87,6 +87,5 @@ pub(super) fn pod(members: &Members<'_>) -> Option<Value> {
 
 /// Whether the template has run to its end in every member. A lost member is waited for.
 fn has_ended(members: &Members<'_>) -> bool {
-    members.reports.len() == members.decision.slots.len()
-        && members.all(|report| report.copy.is_some_and(|copy| copy.succeeded.is_some()))
+    !members.any_lost() && members.all(|report| report.copy.is_some_and(|copy| copy.succeeded.is_some()))
 }

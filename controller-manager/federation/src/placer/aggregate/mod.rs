@@ -110,6 +110,10 @@ impl<'a> Members<'a> {
         !self.reports.is_empty() && self.reports.iter().all(test)
     }
 
+    fn any_lost(&self) -> bool {
+        self.reports.len() < self.decision.slots.len()
+    }
+
     fn have_observed(&self) -> bool {
         self.all(Report::has_observed)
     }

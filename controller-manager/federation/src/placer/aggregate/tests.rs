@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::kinds::{DEPLOYMENT, Id};
+use crate::kinds::{DEPLOYMENT, Id, STATEFUL_SET};
 use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::placer::decision::tests::decided;
 use crate::store::Item;
@@ -66,7 +66,9 @@ fn one_members_success_hides_nothing_of_the_other() {
     let (complete, ready) = (with("Complete", "True", ""), with("Ready", "True", ""));
     let last = |time: &str| json!({"lastSuccessfulTime": time});
     let address = |ip: &str| json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+    let route = |holds| json!({"parents": [with("Accepted", holds, "")]});
     for (kind, a, b, pointer, expected) in [
+        (SERVICE_EXPORT, route("True"), route("False"), "/parents/0/conditions/0/status", json!("False")),
         (JOB, complete.clone(), json!({"active": 1}), "/conditions", json!([])),
         (JOB, json!({"succeeded": 1}), json!({"active": 1}), "/succeeded", json!(0)),
         (JOB, complete.clone(), with("Failed", "True", ""), "/conditions/1/message", json!("b: why")),
@@ -91,4 +93,46 @@ fn one_members_success_hides_nothing_of_the_other() {
 fn a_hook_does_not_inherit_its_predecessors_result() {
     let decision = duplicated(JOB, "earlier", [0, 0].map(|none| (none, with("Complete", "True", ""))));
     assert_eq!(patch(JOB, &decision, Timestamp::UNIX_EPOCH), None);
+}
+
+#[test]
+fn lost_members_do_not_count_as_done() {
+    for (kind, lost, field, expected) in
+        [(JOB, 1, "succeeded", 1), (DAEMON_SET, 2, "desiredNumberScheduled", 3)]
+    {
+        let mut decision =
+            duplicated(kind, "u", [0, 0].map(|none| (none, json!({"succeeded": 2, "active": 1}))));
+        Arc::get_mut(&mut decision.template).unwrap().status = json!({field: expected});
+        decision.slots.values_mut().take(lost).for_each(|slot| slot.progress.0 = State::Lost);
+        assert_eq!(patch(kind, &decision, Timestamp::UNIX_EPOCH).unwrap()[field], expected, "{kind}");
+    }
+}
+
+#[test]
+fn a_rejected_update_ends_readiness_and_a_pending_one_changes_nothing() {
+    let mut decision = duplicated(SERVICE_EXPORT, "u", [0, 0].map(|none| (none, with("Ready", "True", ""))));
+    let unready =
+        json!({"type": "Ready", "status": "False", "reason": "FailedPlacement", "message": "b: no"});
+    let rejected = json!({"observedGeneration": 6, "conditions": [unready]});
+    for (state, expected) in [(State::Pending, None), (State::Failed, Some(rejected))] {
+        decision.slots.get_mut("b").unwrap().progress = (state, Some("no".into()));
+        assert_eq!(patch(SERVICE_EXPORT, &decision, Timestamp::UNIX_EPOCH), expected);
+    }
+}
+
+#[test]
+fn a_divided_rollout_is_done_when_each_member_has_reached_its_partition() {
+    let pods =
+        |updated: u32| (2, json!({"observedGeneration": 2, "replicas": 2, "updatedReplicas": updated}));
+    let add =
+        r#"[{"op": "add", "path": "/spec/updateStrategy", "value": {"rollingUpdate": {"partition": 1}}}]"#;
+    for (updated, expected) in [([1, 0], 1), ([1, 1], 3), ([2, 2], 4)] {
+        let mut decision = duplicated(STATEFUL_SET, "u", updated.map(pods));
+        let content = &mut Arc::get_mut(&mut decision.template).unwrap().content;
+        *content = content.patched(&Id::new(STATEFUL_SET, "n", "x"), &[(0, add)], None).result.unwrap();
+        decision.slots.values_mut().for_each(|slot| slot.desired.as_mut().unwrap().content = content.clone());
+        decision.is_divided = true;
+        let status = patch(STATEFUL_SET, &decision, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(status["updatedReplicas"], expected);
+    }
 }
