@@ -1,8 +1,11 @@
 //! Tasks for developers: `cargo xtask --help`.
 
+mod binaries;
 mod command;
+mod conda;
 mod cycles;
 mod dist;
+mod ecosystem;
 mod extremes;
 mod fuzz;
 #[cfg(feature = "proto")]
@@ -58,6 +61,8 @@ enum Task {
     VmTest(vm::VmTestArgs),
     /// Run the commands of docs/tutorial.md on a lab. Needs root, Helm and kubectl.
     Tutorial(tutorial::TutorialArgs),
+    /// Install Spark, Dask, JupyterHub, Argo CD, OpenTofu and the JavaScript client, and run each on a lab. Needs root and micromamba.
+    Ecosystem(ecosystem::EcosystemArgs),
 }
 
 fn main() -> Result<()> {
@@ -77,6 +82,7 @@ fn main() -> Result<()> {
         Task::Dist(args) => dist::run(root, &args),
         Task::VmTest(args) => vm::run(root, &args),
         Task::Tutorial(args) => tutorial::run(root, &args),
+        Task::Ecosystem(args) => ecosystem::run(root, &args),
         Task::Fuzz(args) => fuzz::run(root, &args),
         Task::Extremes(args) => extremes::run(root, &args),
         Task::Tenants { seconds } => extremes::tenants(root, seconds),

@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
+use crate::binaries::BinariesArgs;
 use crate::command::{missing_packages, output};
 
 const PAGE: &str = "docs/tutorial.md";
@@ -27,8 +28,6 @@ const TOOLS: [(&str, &str); 2] = [
     ("helm", "see https://helm.sh/docs/intro/install/, or install conda-forge's kubernetes-helm"),
     ("kubectl", "see https://kubernetes.io/docs/tasks/tools/, or install conda-forge's kubernetes-client"),
 ];
-const BUILD: &str = "build --release --locked -p wladm -p windlass-store -p windlass-apiserver \
-    -p windlass-scheduler -p windlass-controller-manager -p windlass-kubelet -p windlass-proxy -p windlass-ingress";
 /// The script's prelude: after a failure it shows the cluster's state, and it always runs the page's last block.
 const ON_EXIT: &str = r#"
 finish() {
@@ -51,9 +50,8 @@ set -euo pipefail
 /// Flags of `cargo xtask tutorial`.
 #[derive(Args, Debug)]
 pub(crate) struct TutorialArgs {
-    /// The directory of the binaries to test [default: build them with the release profile].
-    #[arg(long, value_name = "DIRECTORY")]
-    binaries: Option<PathBuf>,
+    #[command(flatten)]
+    binaries: BinariesArgs,
     /// The lab's subnet [default: the one in docs/tutorial.md].
     #[arg(long, value_name = "A.B.C.0/24", value_parser = network)]
     subnet: Option<String>,
@@ -73,14 +71,7 @@ pub(crate) fn run(root: &Path, args: &TutorialArgs) -> Result<()> {
     }
     let script =
         script(&fs::read_to_string(root.join(PAGE)).with_context(|| format!("cannot read {PAGE}"))?)?;
-    let binaries = match &args.binaries {
-        Some(directory) => std::path::absolute(directory)?,
-        None => {
-            crate::cargo(root, BUILD)?;
-            crate::target_directory(root).join("release")
-        }
-    };
-    ensure!(binaries.join("wladm").is_file(), "{} has no wladm", binaries.display());
+    let binaries = args.binaries.resolve(root)?;
 
     // Not removed recursively: a lab that could not be taken down may still have mounts.
     let labs = tempfile::tempdir()?.keep();

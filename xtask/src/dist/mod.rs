@@ -1,7 +1,6 @@
 //! `cargo xtask dist`: builds a .deb, an .rpm and a tarball for each architecture, and their checksums.
 
 mod architecture;
-mod conda;
 mod deb;
 mod elf;
 mod licenses;
@@ -23,6 +22,7 @@ use self::elf::{Elf, MIN_GLIBC};
 use self::package::{Format, Package};
 use self::toolchain::Toolchain;
 use crate::command::{missing_packages, output};
+use crate::conda;
 
 /// The binaries of a release. Each has the name of its cargo package.
 const BINARIES: [&str; 9] = [

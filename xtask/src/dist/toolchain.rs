@@ -7,10 +7,10 @@ use std::{env, fs};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::conda::Environment;
 use super::elf::MIN_GLIBC;
 use super::{Architecture, BINARIES};
 use crate::command::output;
+use crate::conda::Environment;
 
 const GCC_VERSION: &str = "14";
 /// The oldest Rust that compiles the binaries. It is below `rust-version` because a

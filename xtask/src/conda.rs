@@ -9,24 +9,24 @@ use anyhow::{Context, Result, ensure};
 use crate::command::output;
 
 /// How to get micromamba, for error messages.
-pub(super) const INSTALL_HINT: &str = "put micromamba in PATH; see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html";
+pub(crate) const INSTALL_HINT: &str = "put micromamba in PATH; see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html";
 /// Written last, so that an interrupted installation is repeated.
 const MARKER: &str = ".installed";
 
 /// A conda environment.
-pub(super) struct Environment {
+pub(crate) struct Environment {
     pub prefix: PathBuf,
     pub packages: Vec<String>,
 }
 
 impl Environment {
     /// Whether [`Self::install`] has what it needs.
-    pub(super) fn is_available(&self) -> bool {
+    pub(crate) fn is_available(&self) -> bool {
         self.is_installed() || output(Command::new("micromamba").arg("--version")).is_ok()
     }
 
     /// Creates the environment unless it is complete.
-    pub(super) fn install(&self) -> Result<()> {
+    pub(crate) fn install(&self) -> Result<()> {
         if self.is_installed() {
             return Ok(());
         }
@@ -54,7 +54,8 @@ impl Environment {
                 .arg(&self.prefix)
                 .args(&self.packages),
         )?;
-        super::tree::write(&self.prefix.join(MARKER), self.description())
+        let marker = self.prefix.join(MARKER);
+        fs::write(&marker, self.description()).with_context(|| format!("cannot write {}", marker.display()))
     }
 
     fn is_installed(&self) -> bool {

@@ -1,0 +1,2 @@
+// Lets tsc run without the package installed.
+declare module '@kubernetes/client-node';

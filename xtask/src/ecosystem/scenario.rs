@@ -1,0 +1,108 @@
+//! The scenarios. Each is a directory with pinned packages and a `run` script.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+
+use super::cleanup::Cleanup;
+use super::lab::Lab;
+use super::packages;
+
+const DIRECTORY: &str = "xtask/ecosystem";
+/// Bounds a scenario whose client hangs. Its steps have shorter timeouts.
+const RUN_TIMEOUT: &str = "20m";
+const DIAGNOSE_TIMEOUT: &str = "3m";
+
+/// A use of third-party software; see docs/ecosystem.md.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(super) enum Scenario {
+    /// The JavaScript client's requests, informer and streams.
+    Javascript,
+    /// An OpenTofu apply, change and destroy, with no drift.
+    Opentofu,
+    /// An Argo CD sync from Git, with self-healing and pruning.
+    Argocd,
+    /// A computation on a cluster of the Dask operator.
+    Dask,
+    /// A JupyterHub session whose files survive a respawn.
+    Jupyterhub,
+    /// The commands of docs/data-science.md.
+    Guide,
+    /// A Spark job in cluster mode.
+    Spark,
+}
+
+impl Scenario {
+    /// The name on the command line, and of the directory.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Javascript => "javascript",
+            Self::Opentofu => "opentofu",
+            Self::Argocd => "argocd",
+            Self::Dask => "dask",
+            Self::Jupyterhub => "jupyterhub",
+            Self::Guide => "guide",
+            Self::Spark => "spark",
+        }
+    }
+
+    /// Installs the scenario's packages below `cache`, and returns their prefix.
+    pub(super) fn install(self, root: &Path, cache: &Path) -> Result<PathBuf> {
+        // JupyterHub's packages include all that the guide needs.
+        let owner = if self == Self::Guide { Self::Jupyterhub } else { self };
+        let prefix = cache.join(owner.name());
+        packages::install(&owner.directory(root), &prefix)
+            .with_context(|| format!("cannot install the packages of {}", self.name()))?;
+        Ok(prefix)
+    }
+
+    /// Runs the `run` script, and kills the processes that it leaves behind.
+    pub(super) fn run(self, root: &Path, lab: &Lab, prefix: &Path) -> Result<()> {
+        let mut command = lab.command("timeout", prefix)?;
+        command.args(["--verbose", "--kill-after=10s", RUN_TIMEOUT]).arg(self.directory(root).join("run"));
+        let mut script = command.process_group(0).spawn().context("cannot run timeout")?;
+        let group = format!("-{}", script.id());
+        let _kill = Cleanup::defer(r#"kill -KILL -- "$1" 2>/dev/null"#, &[group.as_ref()])?;
+        let status = script.wait()?;
+        ensure!(status.success(), "{status}");
+        Ok(())
+    }
+
+    /// Prints the cluster's state and the ends of its logs, and saves the whole logs in `logs`.
+    pub(super) fn diagnose(self, root: &Path, lab: &Lab, prefix: &Path, logs: &Path) -> Result<()> {
+        let mut command = lab.command("timeout", prefix)?;
+        command.arg(DIAGNOSE_TIMEOUT).arg(root.join(DIRECTORY).join("diagnose")).arg(logs);
+        command.status().with_context(|| format!("cannot collect the logs of {}", self.name())).map(drop)
+    }
+
+    fn directory(self, root: &Path) -> PathBuf {
+        root.join(DIRECTORY).join(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn the_page_lists_the_pinned_versions() {
+        let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("..");
+        let page = fs::read_to_string(root.join("docs/ecosystem.md")).unwrap();
+        for scenario in Scenario::value_variants() {
+            let start = format!("| `{}` |", scenario.name());
+            let row = page.lines().find(|line| line.starts_with(&start)).expect(&start);
+            let read = |file| fs::read_to_string(scenario.directory(&root).join(file)).unwrap_or_default();
+            let pins = read("conda.txt") + &read("requirements.in");
+            let pinned = pins.lines().filter_map(|pin| Some(pin.rsplit_once('=')?.1));
+            let npm: serde_json::Value = serde_json::from_str(&read("package.json")).unwrap_or_default();
+            let npm = npm["dependencies"].as_object().into_iter().flatten();
+            for version in pinned.chain(npm.filter_map(|(_, version)| version.as_str())) {
+                assert!(row.contains(version), "{version} is missing in {row}");
+            }
+        }
+    }
+}
