@@ -44,8 +44,6 @@ pub(crate) struct Content {
     pub(crate) hash: u64,
     /// `spec.replicas` of a kind that can be divided.
     pub(crate) replicas: Option<u32>,
-    /// The ordinal below which a StatefulSet keeps its old pods.
-    pub(crate) partition: u64,
     /// The ConfigMaps, Secrets and ServiceAccounts that it names, sorted.
     pub(crate) dependencies: Vec<Id>,
     pub(crate) has_claims: bool,
@@ -106,7 +104,6 @@ impl Content {
             json: object.to_string().into_bytes().into(),
             hash,
             replicas: id.kind().is_divisible().then(|| replicas.unwrap_or(1)),
-            partition: object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0),
             dependencies: dependencies::of(id, object),
             has_claims: dependencies::has_claims(object),
         }

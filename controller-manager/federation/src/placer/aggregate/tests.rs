@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::kinds::{DEPLOYMENT, Id, STATEFUL_SET};
+use crate::kinds::{DEPLOYMENT, Id};
 use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::placer::decision::tests::decided;
 use crate::store::Item;
@@ -117,22 +117,5 @@ fn a_rejected_update_ends_readiness_and_a_pending_one_changes_nothing() {
     for (state, expected) in [(State::Pending, None), (State::Failed, Some(rejected))] {
         decision.slots.get_mut("b").unwrap().progress = (state, Some("no".into()));
         assert_eq!(patch(SERVICE_EXPORT, &decision, Timestamp::UNIX_EPOCH), expected);
-    }
-}
-
-#[test]
-fn a_divided_rollout_is_done_when_each_member_has_reached_its_partition() {
-    let pods =
-        |updated: u32| (2, json!({"observedGeneration": 2, "replicas": 2, "updatedReplicas": updated}));
-    let add =
-        r#"[{"op": "add", "path": "/spec/updateStrategy", "value": {"rollingUpdate": {"partition": 1}}}]"#;
-    for (updated, expected) in [([1, 0], 1), ([1, 1], 3), ([2, 2], 4)] {
-        let mut decision = duplicated(STATEFUL_SET, "u", updated.map(pods));
-        let content = &mut Arc::get_mut(&mut decision.template).unwrap().content;
-        *content = content.patched(&Id::new(STATEFUL_SET, "n", "x"), &[(0, add)], None).result.unwrap();
-        decision.slots.values_mut().for_each(|slot| slot.desired.as_mut().unwrap().content = content.clone());
-        decision.is_divided = true;
-        let status = patch(STATEFUL_SET, &decision, Timestamp::UNIX_EPOCH).unwrap();
-        assert_eq!(status["updatedReplicas"], expected);
     }
 }

@@ -39,16 +39,6 @@ pub(super) fn replicated(kind: &Kind, members: &Members<'_>) -> Value {
     } else {
         fields.iter().map(|field| (*field, worst(members, field, desired))).collect()
     };
-    let partition = members.decision.template.content.partition;
-    if members.decision.is_divided
-        && partition > 0
-        && count(&status, "replicas") == desired
-        && have_reached_partitions(members)
-    {
-        // Each member holds back its own partition, but clients wait for all replicas beyond a single one.
-        status["updatedReplicas"] =
-            desired.saturating_sub(partition).max(count(&status, "updatedReplicas")).into();
-    }
     let mut conditions = Vec::from_iter(replica_failure(members));
     if kind == DEPLOYMENT {
         // The share of a lost member is unavailable too.
@@ -64,16 +54,6 @@ pub(super) fn replicated(kind: &Kind, members: &Members<'_>) -> Value {
     }
     status["conditions"] = conditions.into();
     status
-}
-
-/// Whether every member has updated all the pods that its StatefulSet's partition does not hold back.
-fn have_reached_partitions(members: &Members<'_>) -> bool {
-    members.all(|report| {
-        let desired = members.decision.slots[report.member].desired.as_ref();
-        let held_back = desired.map_or(0, |desired| desired.content.partition);
-        report.has_observed()
-            && report.count("updatedReplicas") >= report.count("replicas").saturating_sub(held_back)
-    })
 }
 
 /// A count of duplicated replicas in the member that is furthest from done. Clients compare it with `spec.replicas`,
