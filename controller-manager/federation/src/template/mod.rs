@@ -47,6 +47,8 @@ pub(crate) struct Content {
     /// The ConfigMaps, Secrets and ServiceAccounts that it names, sorted.
     pub(crate) dependencies: Vec<Id>,
     pub(crate) has_claims: bool,
+    /// Whether it is a Service of a type whose status may have no load balancer.
+    pub(crate) is_plain_service: bool,
 }
 
 /// The result of applying overrides, cached so that they are applied once.
@@ -105,6 +107,10 @@ impl Content {
             hash,
             replicas: id.kind().is_divisible().then(|| replicas.unwrap_or(1)),
             dependencies: dependencies::of(id, object),
+            is_plain_service: matches!(
+                object["spec"]["type"].as_str(),
+                Some("ClusterIP" | "NodePort" | "ExternalName")
+            ),
             has_claims: dependencies::has_claims(object),
         }
     }

@@ -82,6 +82,12 @@ pub(super) fn pod(members: &Members<'_>) -> Option<Value> {
     if report.copy?.succeeded.is_some() && !has_ended(members) {
         status["phase"] = "Running".into();
     }
+    if let Some(failed) = members.reports.iter().find(|other| other.status["phase"] == "Failed")
+        && report.holds("Ready")
+    {
+        let message = format!("the pod has failed in {}", failed.member);
+        status["conditions"] = json!([members.condition("Ready", "False", "PodFailed", &message)]);
+    }
     Some(status)
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{Members, Report, count};
 use crate::names::TEMPLATE_CONDITION;
+use crate::placer::warnings::rejection;
 
 /// Addresses get `ipMode: Proxy`, so that the hub's nodes neither announce nor capture them.
 pub(super) fn service(members: &Members<'_>) -> Value {
@@ -29,12 +30,25 @@ pub(super) fn ingress(members: &Members<'_>) -> Value {
     json!({"loadBalancer": {"ingress": Vec::from_iter(addresses(members))}})
 }
 
+/// Clients take the first address for success, so it waits while a member rejects the template.
 fn addresses<'a>(members: &'a Members<'_>) -> impl Iterator<Item = &'a Value> {
-    members.reports.iter().flat_map(|report| report.status["loadBalancer"]["ingress"].items())
+    let is_withheld = members.decision.template.content.is_plain_service
+        || members.old()["loadBalancer"]["ingress"].items().is_empty()
+            && rejection(members.decision).is_some();
+    members
+        .reports
+        .iter()
+        .filter(move |_| !is_withheld)
+        .flat_map(|report| report.status["loadBalancer"]["ingress"].items())
 }
 
 /// One bound copy makes the claim Bound: in a member without replicas it may wait for its first consumer for good.
 pub(super) fn claim(members: &Members<'_>) -> Option<Value> {
+    if members.reports.is_empty() && members.any_lost()
+        || members.old()["phase"] == "Pending" && rejection(members.decision).is_some()
+    {
+        return Some(json!({"phase": "Pending"}));
+    }
     let precedence = |report: &&Report<'_>| {
         let size = Quantity::parse(report.status["capacity"]["storage"].str()).ok().map(Quantity::value);
         (report.status["phase"] != "Lost", report.status["phase"] != "Bound", size)

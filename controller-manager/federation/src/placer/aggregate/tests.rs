@@ -66,6 +66,7 @@ fn one_members_success_hides_nothing_of_the_other() {
     let (complete, ready) = (with("Complete", "True", ""), with("Ready", "True", ""));
     let last = |time: &str| json!({"lastSuccessfulTime": time});
     let address = |ip: &str| json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+    let running = json!({"phase": "Running", "conditions": ready["conditions"]});
     let route = |holds| json!({"parents": [with("Accepted", holds, "")]});
     for (kind, a, b, pointer, expected) in [
         (SERVICE_EXPORT, route("True"), route("False"), "/parents/0/conditions/0/status", json!("False")),
@@ -74,6 +75,7 @@ fn one_members_success_hides_nothing_of_the_other() {
         (JOB, complete.clone(), with("Failed", "True", ""), "/conditions/1/message", json!("b: why")),
         (JOB, complete.clone(), complete, "/conditions/1/type", json!("Complete")),
         (POD, phase("Failed"), phase("Running"), "/phase", json!("Running")),
+        (POD, phase("Failed"), running, "/conditions/0/status", json!("False")),
         (POD, phase("Succeeded"), phase("Failed"), "/phase", json!("Failed")),
         (CRON_JOB, last("2002"), last("2001"), "/lastSuccessfulTime", json!("2001")),
         (CLAIM, phase("Pending"), phase("Bound"), "/phase", json!("Bound")),
@@ -117,5 +119,20 @@ fn a_rejected_update_ends_readiness_and_a_pending_one_changes_nothing() {
     for (state, expected) in [(State::Pending, None), (State::Failed, Some(rejected))] {
         decision.slots.get_mut("b").unwrap().progress = (state, Some("no".into()));
         assert_eq!(patch(SERVICE_EXPORT, &decision, Timestamp::UNIX_EPOCH), expected);
+    }
+}
+
+#[test]
+fn a_rejection_withholds_the_first_address_and_the_binding() {
+    let address = json!({"loadBalancer": {"ingress": [{"ip": "::1"}]}});
+    for (kind, old, reported) in [
+        (INGRESS, json!({"loadBalancer": {"ingress": []}}), address),
+        (CLAIM, json!({"phase": "Pending"}), json!({"phase": "Bound"})),
+    ] {
+        let mut decision = duplicated(kind, "u", [(0, reported), (0, json!({}))]);
+        Arc::get_mut(&mut decision.template).unwrap().status = old;
+        assert!(patch(kind, &decision, Timestamp::UNIX_EPOCH).is_some());
+        decision.slots.get_mut("b").unwrap().progress = (State::Failed, Some("no".into()));
+        assert_eq!(patch(kind, &decision, Timestamp::UNIX_EPOCH), None, "{kind}");
     }
 }
