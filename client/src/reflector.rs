@@ -11,6 +11,7 @@ use tracing::{debug, warn};
 
 use crate::projection::PartialMetadata;
 use crate::retry::jitter;
+use crate::transport::EventStream;
 use crate::{Client, Error, ListOptions, Raw, RawEvent, RawKind, Target, View};
 
 /// Objects in each page of a list.
@@ -18,6 +19,12 @@ const PAGE_SIZE: i64 = 500;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// A longer `Retry-After` is cut to this: the cache is stale meanwhile.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// A watch is resumed after an outage up to this long. A longer one may have been a restore without a revision bump,
+/// after which other writes reach our resourceVersion again.
+const MAX_RESUMABLE_OUTAGE: Duration = Duration::from_secs(120);
+/// The longest back-off while an unreachable server's watch can still be resumed, which costs it little.
+const MAX_RESUME_DELAY: Duration = Duration::from_secs(2);
 
 /// Opening a watch has no deadline. One that takes longer than this releases the reconnect lock to the next.
 const MAX_RECONNECT_LOCK_TIME: Duration = Duration::from_secs(60);
@@ -111,11 +118,14 @@ pub(crate) async fn list_and_watch_with_fallback(
         let _ = process::contain(|| on_event(delta));
     };
     let (mut state, mut target) = (State::NeedsList, fallback);
-    let mut failures = 0;
+    let (mut failures, mut last_success) = (0, Instant::now());
     let (is_single, mut reconnect_guard) = (options.fields.starts_with("metadata.name="), None);
     loop {
         if is_single && failures > 0 && reconnect_guard.is_none() {
             reconnect_guard = Some(client.reconnect_lock.lock().await);
+        }
+        if failures > 0 && last_success.elapsed() > MAX_RESUMABLE_OUTAGE {
+            state = State::NeedsList;
         }
         let result = match state.clone() {
             State::NeedsList => {
@@ -127,13 +137,22 @@ pub(crate) async fn list_and_watch_with_fallback(
                 }
                 listed.map(|version| {
                     on_event(Delta::ListEnds(version.clone()));
-                    state = State::Watching(version);
+                    (state, last_success) = (State::Watching(version), Instant::now());
                 })
             }
             State::Watching(version) => {
                 let started = Instant::now();
-                let (reached, result) =
-                    watch(client, target, options, view, version, &mut reconnect_guard, &mut on_event).await;
+                let options = ListOptions { resource_version: version.clone(), ..options.clone() };
+                let (reached, result) = match open(client, target, &options, view, &mut reconnect_guard).await
+                {
+                    Ok(events) => {
+                        let ended = watch(events, version, &mut on_event).await;
+                        last_success = Instant::now();
+                        ended
+                    }
+                    Err(error) if is_outage(&error) => (state.clone(), Err(error)),
+                    Err(error) => (State::NeedsList, Err(error)),
+                };
                 // A list alone is no recovery: else a watch that always fails would cause a flood of lists.
                 if reached != State::NeedsList && (reached != state || started.elapsed() > BACKOFF.max) {
                     failures = 0;
@@ -148,7 +167,7 @@ pub(crate) async fn list_and_watch_with_fallback(
         if let Err(error) = result {
             failures += 1;
             // The next in line would fare no better with a server that is down or overloaded.
-            if !matches!(error, Error::Unreachable(_)) && error.code() != Some(429) {
+            if !is_outage(&error) {
                 reconnect_guard = None;
             }
             if error.is_gone() {
@@ -159,9 +178,16 @@ pub(crate) async fn list_and_watch_with_fallback(
                 warn!(resource = target.resource, %error, failures, "watch failed; retrying");
             }
             let retry_after = error.retry_after().unwrap_or_default().min(MAX_RETRY_AFTER);
-            tokio::time::sleep(jitter(BACKOFF.delay(failures).max(retry_after))).await;
+            let resumes = state != State::NeedsList && matches!(error, Error::Unreachable(_));
+            let delay = BACKOFF.delay(failures).min(if resumes { MAX_RESUME_DELAY } else { BACKOFF.max });
+            tokio::time::sleep(jitter(delay.max(retry_after))).await;
         }
     }
+}
+
+/// Whether the server is down, starting or overloaded, which says nothing about the request.
+fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(_)) || error.code() == Some(429) || error.retry_after().is_some()
 }
 
 /// Delivers the objects of a list, and returns its resourceVersion.
@@ -193,18 +219,15 @@ async fn list(
     }
 }
 
-/// Watches until the stream ends; returns the state reached and why it ended. Releases `reconnect_guard` once the watch is open.
-async fn watch(
+/// Opens a watch, and releases `reconnect_guard` once it is open.
+async fn open(
     client: &Client,
     target: &Target,
     options: &ListOptions,
     view: View,
-    version: String,
     reconnect_guard: &mut Option<MutexGuard<'_, ()>>,
-    on_event: &mut impl FnMut(Delta),
-) -> (State, Result<(), Error>) {
-    let options = ListOptions { resource_version: version.clone(), ..options.clone() };
-    let mut opening = Box::pin(client.watch_as(target, &options, view));
+) -> Result<EventStream, Error> {
+    let mut opening = Box::pin(client.watch_as(target, options, view));
     let in_time = tokio::time::timeout(MAX_RECONNECT_LOCK_TIME, &mut opening).await;
     let opened = match in_time {
         Ok(opened) => opened,
@@ -213,14 +236,15 @@ async fn watch(
             opening.as_mut().await
         }
     };
-    drop(opening);
-    let mut events = match opened {
-        Ok(events) => events,
-        Err(error) if error.code() == Some(429) => return (State::Watching(version), Err(error)),
-        // While we are disconnected, the store may be restored and reach our resourceVersion again by other writes.
-        Err(error) => return (State::NeedsList, Err(error)),
-    };
-    *reconnect_guard = None;
+    opened.inspect(|_| *reconnect_guard = None)
+}
+
+/// Delivers events until the stream ends; returns the state reached and why it ended.
+async fn watch(
+    mut events: EventStream,
+    version: String,
+    on_event: &mut impl FnMut(Delta),
+) -> (State, Result<(), Error>) {
     // Only the last event's version counts, so the others are not parsed here.
     let mut last = None;
     let result = loop {
