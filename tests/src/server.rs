@@ -83,7 +83,8 @@ impl ApiServer {
             .ready()
     }
 
-    fn store_alone(store: Store, flags: &[&str]) -> Result<Self> {
+    /// Starts a store without an API server; [`ApiServer::start_replica`] adds one.
+    pub fn store_alone(store: Store, flags: &[&str]) -> Result<Self> {
         let [client, peer, metrics] = [free_port()?, free_port()?, free_port()?];
         let at = |port: u16| format!("http://127.0.0.1:{port}");
         let mut server = Self::new(at(client))?;
