@@ -178,8 +178,11 @@ impl Drop for LabGuard {
     }
 }
 
-/// The path of a binary that was built with these tests.
+/// The path of a binary that was built with these tests, or of the one in `WINDLASS_TEST_BINARIES`.
 pub fn binary(name: &str) -> PathBuf {
+    if let Some(directory) = std::env::var_os("WINDLASS_TEST_BINARIES") {
+        return Path::new(&directory).join(name);
+    }
     let test = std::env::current_exe().unwrap_or_default();
     // target/PROFILE/deps/test-HASH
     let directory = test.ancestors().nth(2).unwrap_or(Path::new("."));

@@ -1,6 +1,7 @@
 //! What the cross-component tests share: the lab they run on, and the recordings they compare with.
 
 pub mod behaviour;
+pub mod crd;
 pub mod golden;
 pub mod lab;
 pub mod namespace;
@@ -8,6 +9,7 @@ pub mod network;
 pub mod running;
 pub mod script;
 pub mod server;
+pub mod soak;
 pub mod tables;
 pub mod timing;
 pub mod wire;

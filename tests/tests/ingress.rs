@@ -200,19 +200,8 @@ mod disruptive {
         [("GatewayClass", "gatewayclasses"), ("Gateway", "gateways"), ("HTTPRoute", "httproutes")];
 
     fn crd((kind, plural): (&str, &str)) -> Value {
-        let schema =
-            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-        let annotations = json!({"api-approved.kubernetes.io": "unapproved, for a test"});
-        json!({
-            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": format!("{plural}.gateway.networking.k8s.io"), "annotations": annotations},
-            "spec": {
-                "group": "gateway.networking.k8s.io",
-                "names": {"kind": kind, "plural": plural},
-                "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
-                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}}],
-            },
-        })
+        let scope = if kind == "GatewayClass" { "Cluster" } else { "Namespaced" };
+        windlass_tests::crd::schemaless_crd("gateway.networking.k8s.io", kind, plural, scope)
     }
 
     #[test]

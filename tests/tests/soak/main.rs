@@ -1,0 +1,128 @@
+//! The driver of `cargo xtask soak`, which creates the lab and sets the environment: see docs/testing.md.
+
+mod api;
+mod churn;
+mod cluster;
+mod faults;
+mod http;
+mod run;
+mod sampler;
+mod site;
+mod writer;
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Once;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use windlass_tests::lab::eventually;
+use windlass_tests::soak::{growth, leftovers};
+
+use crate::cluster::Cluster;
+use crate::run::Run;
+use crate::site::Site;
+
+struct Options {
+    seed: u64,
+    duration: Duration,
+    is_light: bool,
+    output: PathBuf,
+}
+
+fn main() -> Result<()> {
+    let options = Options {
+        seed: variable("WINDLASS_SOAK_SEED")?,
+        duration: Duration::from_secs(variable("WINDLASS_SOAK_SECONDS")?),
+        is_light: variable("WINDLASS_SOAK_LIGHT")?,
+        output: variable("WINDLASS_SOAK_OUTPUT")?,
+    };
+    let cluster = Cluster::open()?;
+    let result = soak(&cluster, &options);
+    if options.duration < growth::MIN_DURATION {
+        println!(
+            "Growth was NOT judged: that needs --duration {}m or more.",
+            growth::MIN_DURATION.as_secs() / 60
+        );
+    }
+    if result.is_err() {
+        return result.and(cluster.dump(&options.output.join("objects-at-end")));
+    }
+    Ok(())
+}
+
+fn soak(cluster: &Cluster, options: &Options) -> Result<()> {
+    // The first site creates what is meant to stay, such as the pod bridge and the ingress's Service.
+    site::install_gateway(&cluster.api)?;
+    Site::create(&cluster.api, "warm-up")?.delete()?;
+    let before = eventually("the warm-up to leave nothing", || cluster.inventory())?;
+    std::fs::write(options.output.join("inventory.txt"), before.join("\n"))?;
+    let steady = Site::create(&cluster.api, "steady")?;
+    let resource_version = writer::create_registers(cluster)?;
+
+    let run = Run::start(&options.output.join("soak.log"))?;
+    let is_complete = run_threads(cluster, &run, options, &steady, &resource_version);
+    run.print_requests();
+    if is_complete {
+        match check_leftovers(cluster, &steady, &before) {
+            Ok(()) => run.print("nothing is left behind"),
+            Err(error) => run.fail(error),
+        }
+    }
+    let failures = run.failures();
+    ensure!(failures.is_empty(), "checks failed:\n{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Runs the load beside the faults. An error in any thread stops all, and the result is then `false`.
+fn run_threads(
+    cluster: &Cluster,
+    run: &Run,
+    options: &Options,
+    steady: &Site<'_>,
+    resource_version: &str,
+) -> bool {
+    let (tenants, interval) =
+        if options.is_light { (1, Duration::from_secs(1)) } else { (3, Duration::from_millis(250)) };
+    let aborted = Once::new();
+    let check = &|result: Result<()>| {
+        let Err(error) = result else { return };
+        run.fail(error);
+        run.stop();
+        aborted.call_once(|| {
+            cluster.dump(&options.output.join("objects")).unwrap_or_else(|error| run.fail(error))
+        });
+    };
+    std::thread::scope(|scope| {
+        let hosts = || cluster.servers.keys().copied();
+        for pair in hosts().zip(hosts().cycle().skip(1)) {
+            scope.spawn(move || check(writer::write(cluster, run, pair.into(), interval)));
+        }
+        for route in &steady.routes {
+            scope.spawn(move || steady.probe(run, *route, interval));
+        }
+        for tenant in 0..tenants {
+            scope.spawn(move || check(churn::tenant(&cluster.api, run, tenant, interval * 10)));
+        }
+        scope.spawn(move || check(writer::watch(cluster, run, resource_version)));
+        scope.spawn(move || check(sampler::run(cluster, run, options.duration, &options.output)));
+        check(faults::run(cluster, run, steady, options.seed, options.duration));
+        run.stop();
+    });
+    !aborted.is_completed()
+}
+
+fn check_leftovers(cluster: &Cluster, steady: &Site<'_>, before: &[String]) -> Result<()> {
+    steady.ensure_stored()?;
+    steady.delete()?;
+    eventually("the churn to leave nothing", || {
+        let left = leftovers::added(before, cluster.inventory()?);
+        ensure!(left.is_empty(), "left behind:\n{}", left.join("\n"));
+        Ok(())
+    })
+}
+
+fn variable<T: FromStr>(name: &str) -> Result<T> {
+    let value = std::env::var(name).ok().and_then(|text| text.parse().ok());
+    value.with_context(|| format!("{name} is missing or invalid: run `cargo xtask soak`"))
+}
