@@ -19,14 +19,19 @@ pub(crate) struct BinariesArgs {
 impl BinariesArgs {
     /// Returns the absolute directory of the binaries, which are built unless the flag is given.
     pub(crate) fn resolve(&self, root: &Path) -> Result<PathBuf> {
-        let binaries = match &self.binaries {
-            Some(directory) => std::path::absolute(directory)?,
+        match &self.binaries {
+            Some(directory) => prebuilt(directory),
             None => {
                 crate::cargo(root, BUILD)?;
-                crate::target_directory(root).join("release")
+                prebuilt(&crate::target_directory(root).join("release"))
             }
-        };
-        ensure!(binaries.join("wladm").is_file(), "{} has no wladm", binaries.display());
-        Ok(binaries)
+        }
     }
+}
+
+/// Checks a directory of binaries, and returns its absolute path.
+pub(crate) fn prebuilt(directory: &Path) -> Result<PathBuf> {
+    let binaries = std::path::absolute(directory)?;
+    ensure!(binaries.join("wladm").is_file(), "{} has no wladm", binaries.display());
+    Ok(binaries)
 }

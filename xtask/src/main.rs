@@ -1,6 +1,7 @@
 //! Tasks for developers: `cargo xtask --help`.
 
 mod binaries;
+mod cleanup;
 mod command;
 mod conda;
 mod cycles;
@@ -8,15 +9,19 @@ mod dist;
 mod ecosystem;
 mod extremes;
 mod fuzz;
+mod lab;
 #[cfg(feature = "proto")]
 mod proto;
 mod reference;
+mod release_check;
+mod soak;
 mod tidy;
 mod tutorial;
 mod types;
 mod vm;
 mod whole_cluster;
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -51,6 +56,12 @@ enum Task {
         #[arg(allow_hyphen_values = true)]
         flags: Vec<String>,
     },
+    /// Run the store under simulation.
+    SimulateStore {
+        /// How many seeds to run.
+        #[arg(long, default_value = "10000")]
+        seeds: NonZeroU32,
+    },
     /// Regenerate the Rust code of the .proto files.
     Proto,
     /// Update the table of built-in types from k8s-openapi.
@@ -63,6 +74,10 @@ enum Task {
     Tutorial(tutorial::TutorialArgs),
     /// Install Spark, Dask, JupyterHub, Argo CD, OpenTofu and the JavaScript client, and run each on a lab. Needs root and micromamba.
     Ecosystem(ecosystem::EcosystemArgs),
+    /// Run an HA lab under churn and faults, and check writes, requests, leftovers and growth. Needs root.
+    Soak(soak::SoakArgs),
+    /// Run the tests that are too long for CI, except those that have passed at this commit. Needs what they need.
+    ReleaseCheck(release_check::ReleaseCheckArgs),
 }
 
 fn main() -> Result<()> {
@@ -83,6 +98,9 @@ fn main() -> Result<()> {
         Task::VmTest(args) => vm::run(root, &args),
         Task::Tutorial(args) => tutorial::run(root, &args),
         Task::Ecosystem(args) => ecosystem::run(root, &args),
+        Task::Soak(args) => soak::run(root, &args),
+        Task::ReleaseCheck(args) => release_check::run(root, &args),
+        Task::SimulateStore { seeds } => simulate_store(root, seeds),
         Task::Fuzz(args) => fuzz::run(root, &args),
         Task::Extremes(args) => extremes::run(root, &args),
         Task::Tenants { seconds } => extremes::tenants(root, seconds),
@@ -96,6 +114,15 @@ fn main() -> Result<()> {
         #[cfg(not(feature = "proto"))]
         Task::Proto => cargo(root, "run --quiet --package xtask --features proto -- proto"),
     }
+}
+
+fn simulate_store(root: &Path, seeds: NonZeroU32) -> Result<()> {
+    let mut command =
+        cargo_command(root, "nextest run --release --package windlass-store --lib invariants_hold");
+    // This profile has no timeout.
+    command.args(["--profile=extremes", "--no-tests=fail"]).env("WINDLASS_SEEDS", seeds.to_string());
+    ensure!(command.status().context("cannot run cargo nextest")?.success(), "the simulation failed");
+    Ok(())
 }
 
 fn target_directory(root: &Path) -> PathBuf {

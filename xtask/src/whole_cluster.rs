@@ -17,9 +17,13 @@ pub(crate) struct WholeClusterArgs {
     /// SeaweedFS's binary [default: conda-forge's, which micromamba installs in a temporary directory]
     #[arg(long, value_name = "FILE")]
     weed: Option<PathBuf>,
+    /// The directory of the binaries to test [default: build them unoptimized]
+    #[arg(long, value_name = "DIRECTORY")]
+    binaries: Option<PathBuf>,
 }
 
 pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
+    let binaries = args.binaries.as_deref().map(crate::binaries::prebuilt).transpose()?;
     let missing = missing_packages(&["age", "curl", "openssh-client", "redis-tools", "wireguard-go"]);
     ensure!(missing.is_empty(), "install these first: apt-get install {}", missing.join(" "));
     let (archives, unpacked) = (tempfile::tempdir()?, tempfile::tempdir()?);
@@ -34,12 +38,15 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
         None if args.filter.as_ref().is_some_and(|filter| filter.starts_with("failures")) => PathBuf::new(),
         None => install_seaweedfs(&unpacked.path().join("seaweedfs"))?,
     };
-    crate::cargo(root, "build --workspace --bins")?;
+    if binaries.is_none() {
+        crate::cargo(root, "build --workspace --bins")?;
+    }
     let mut command = crate::cargo_command(root, "test --package windlass-tests --test whole_cluster --");
     // The tests use the same lab name and subnet.
     command
         .args(["--test-threads=1", "--nocapture"])
         .args(&args.filter)
+        .envs(binaries.map(|directory| ("WINDLASS_TEST_BINARIES", directory)))
         .env("WINDLASS_TEST_WEED", weed)
         .env("WINDLASS_TEST_SSHD", unpacked.path());
     ensure!(command.status().context("cannot run the tests")?.success(), "a test failed");

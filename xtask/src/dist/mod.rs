@@ -25,7 +25,7 @@ use crate::command::{missing_packages, output};
 use crate::conda;
 
 /// The binaries of a release. Each has the name of its cargo package.
-const BINARIES: [&str; 9] = [
+pub(crate) const BINARIES: [&str; 9] = [
     "windlass-apiserver",
     "windlass-controller-manager",
     "windlass-ingress",

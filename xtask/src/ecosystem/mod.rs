@@ -1,7 +1,5 @@
 //! `cargo xtask ecosystem`: runs third-party software on labs. The scenarios are in `xtask/ecosystem`.
 
-mod cleanup;
-mod lab;
 mod packages;
 mod scenario;
 
@@ -13,10 +11,10 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
-use self::lab::Lab;
 use self::scenario::Scenario;
 use crate::binaries::BinariesArgs;
 use crate::command::output;
+use crate::lab::Lab;
 
 /// Flags of `cargo xtask ecosystem`.
 #[derive(Args, Debug)]
@@ -58,7 +56,8 @@ pub(crate) fn run(root: &Path, args: &EcosystemArgs) -> Result<()> {
     for (scenario, prefix) in scenarios.iter().zip(&prefixes) {
         let (name, started) = (scenario.name(), Instant::now());
         eprintln!("\n== {name}");
-        let lab = Lab::create(&binaries, &args.subnet)?;
+        let lab = Lab::new("ecosystem", &binaries)?;
+        lab.up(&args.subnet, &[])?;
         let result = scenario.run(root, &lab, prefix);
         let verdict = if result.is_ok() { "passed" } else { "FAILED" };
         summary.push(format!("{name:<13}{verdict} in {} s", started.elapsed().as_secs()));

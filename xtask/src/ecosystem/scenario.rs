@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
-use super::cleanup::Cleanup;
-use super::lab::Lab;
 use super::packages;
+use crate::cleanup::Cleanup;
+use crate::lab::Lab;
 
 const DIRECTORY: &str = "xtask/ecosystem";
 /// Bounds a scenario whose client hangs. Its steps have shorter timeouts.

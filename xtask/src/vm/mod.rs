@@ -18,7 +18,7 @@ use clap::{Args, ValueEnum};
 
 use self::guest::Guest;
 use self::machine::Machine;
-use self::scenario::Scenario;
+pub(crate) use self::scenario::Scenario;
 use crate::command::{missing_packages, output};
 use crate::dist::{self, Architecture};
 

@@ -16,7 +16,7 @@ use super::steps::{
 type Step = (&'static str, fn(&[Guest]) -> Result<()>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Scenario {
+pub(crate) enum Scenario {
     /// Debian 12 with Docker, and Debian 13 with firewalld and NetworkManager: the example, the ingress, swap, reboots
     /// and reset.
     Hosts,
@@ -46,7 +46,7 @@ const NO_RESTARTS: Step = ("no service has restarted", cluster::expect_no_restar
 const RESET: Step = ("reset and purge", cluster::reset);
 
 impl Scenario {
-    pub(super) fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 

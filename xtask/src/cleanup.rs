@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 /// A shell that runs a script once its stdin closes: on drop, or when this process ends in any way.
-pub(super) struct Cleanup(Child);
+pub(crate) struct Cleanup(Child);
 
 impl Cleanup {
     /// Defers a bash script, which gets `arguments` as `$1` and so on.
-    pub(super) fn defer(script: &str, arguments: &[&OsStr]) -> Result<Self> {
+    pub(crate) fn defer(script: &str, arguments: &[&OsStr]) -> Result<Self> {
         let mut shell = Command::new("bash");
         shell.args(["-c", &format!("read -r; {script}"), "cleanup"]).args(arguments);
         // In its own process group, Ctrl-C does not reach it.
@@ -20,7 +20,7 @@ impl Cleanup {
     }
 
     /// Runs the script now, and fails if it does.
-    pub(super) fn run(mut self) -> Result<()> {
+    pub(crate) fn run(mut self) -> Result<()> {
         let status = self.0.wait()?;
         ensure!(status.success(), "the cleanup failed ({status})");
         Ok(())
