@@ -47,6 +47,9 @@ static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 /// Open requests may take this long at the end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Kubelet, proxy and agent of a node have a connection each, and one server may have to take all nodes.
+const MAX_CONNECTIONS: usize = 100_000;
+
 /// The stack of each thread: unoptimized walkers of the deepest accepted objects need more than the default.
 const STACK_BYTES: usize = 16 << 20;
 
@@ -73,8 +76,12 @@ async fn run() -> anyhow::Result<()> {
     let (router, controllers) = server::build(&settings, address, &serving)?;
     let bind = SocketAddr::new(flags.bind_address, flags.secure_port);
     let tls = transport::serving::server(&settings, ip)?;
-    let server =
-        Server::bind(bind).await.with_context(|| format!("cannot listen on {bind}"))?.with_tls(tls).public();
+    let server = Server::bind(bind)
+        .await
+        .with_context(|| format!("cannot listen on {bind}"))?
+        .with_tls(tls)
+        .public()
+        .with_max_connections(MAX_CONNECTIONS);
     serving.spawn("server", server.run(router, serving.clone()));
     let (health, endpoints) = (controllers.health.clone(), controllers.endpoints.clone());
     serving.spawn_until_drain("start", controllers.run(serving.clone()));

@@ -32,7 +32,7 @@ use crate::coalesce::Coalescing;
 use crate::streams::Streams;
 use crate::{Drain, Reloading, contained};
 
-/// Connections served at once; further ones wait in the kernel's backlog.
+/// The default of [`Server::with_max_connections`].
 const MAX_CONNECTIONS: usize = 20_000;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for the headers of a connection's next request, as upstream's idle timeout. It also bounds clients that
@@ -63,6 +63,7 @@ pub struct Server {
     listener: TcpListener,
     tls: Option<Reloading<Arc<ServerConfig>>>,
     is_public: bool,
+    max_connections: usize,
 }
 
 impl Server {
@@ -71,7 +72,7 @@ impl Server {
         let listener = TcpListener::bind(address).await?;
         // tokio asks for 128, and after a restart every node connects at once.
         listen(&listener, Backlog::MAXALLOWABLE)?;
-        Ok(Self { listener, tls: None, is_public: false })
+        Ok(Self { listener, tls: None, is_public: false, max_connections: MAX_CONNECTIONS })
     }
 
     /// Serves TLS only. Each connection uses the configuration that is current when it is accepted.
@@ -87,6 +88,12 @@ impl Server {
         self
     }
 
+    /// Sets how many connections are served at once; further ones wait in the kernel's backlog.
+    pub fn with_max_connections(mut self, limit: usize) -> Self {
+        self.max_connections = limit;
+        self
+    }
+
     /// The bound address.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.listener.local_addr()
@@ -94,7 +101,7 @@ impl Server {
 
     /// Accepts connections until the drain begins, then shuts them down gracefully, so that open requests finish.
     pub async fn run(self, router: Router, drain: Drain) {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(self.max_connections));
         loop {
             let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let (stream, address) = tokio::select! {
