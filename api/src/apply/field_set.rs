@@ -72,6 +72,23 @@ impl FieldSet {
             .all(|(name, inner)| is_element(name) && Self::is_valid(inner))
     }
 
+    /// Whether a `FieldsV1` is a non-empty set, exactly as [`Self::render`] would encode it.
+    pub(super) fn is_canonical(fields: &Value) -> bool {
+        let Some(fields) = fields.as_object() else { return false };
+        fields.keys().any(|element| element != ".")
+            && fields.iter().all(|(element, inner)| {
+                inner.as_object().is_some_and(Map::is_empty) || element != "." && Self::is_canonical(inner)
+            })
+    }
+
+    /// Whether a `FieldsV1` has a path of the set, or a descendant of one.
+    pub(super) fn overlaps(&self, fields: &Value) -> bool {
+        self.member
+            || fields
+                .members()
+                .any(|(element, inner)| self.children(element).is_some_and(|own| own.overlaps(inner)))
+    }
+
     /// Encodes the set as `FieldsV1`.
     pub(super) fn render(self) -> Value {
         let mut fields = Map::new();

@@ -31,6 +31,8 @@ pub(super) struct Entry {
     pub(super) api_version: String,
     subresource: String,
     pub(super) fields: FieldSet,
+    /// The `FieldsV1` that [`parse_affected`] did not decode; `fields` is empty then.
+    encoded: Option<Value>,
 }
 
 impl Entry {
@@ -43,7 +45,12 @@ impl Entry {
             api_version: manager.api_version.to_owned(),
             subresource: manager.subresource.to_owned(),
             fields,
+            encoded: None,
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.fields.is_empty() && self.encoded.is_none()
     }
 
     fn parse(entry: &Value) -> Option<Self> {
@@ -63,6 +70,7 @@ impl Entry {
             api_version: text("apiVersion"),
             subresource: text("subresource"),
             fields: entry.get("fieldsV1").map(FieldSet::parse).unwrap_or_default(),
+            encoded: None,
         })
     }
 
@@ -71,7 +79,7 @@ impl Entry {
         let mut add = |name: &str, value: Value| drop(entry.insert(name.to_owned(), value));
         add("apiVersion", self.api_version.into());
         add("fieldsType", "FieldsV1".into());
-        add("fieldsV1", self.fields.render());
+        add("fieldsV1", self.encoded.unwrap_or_else(|| self.fields.render()));
         add("operation", format!("{:?}", self.operation).into());
         for (name, text) in
             [("manager", Some(self.manager)), ("subresource", Some(self.subresource)), ("time", self.time)]
@@ -143,8 +151,28 @@ pub(super) fn is_valid(fields: &Value) -> bool {
 
 /// Decodes managedFields. If a manager has several entries, the last wins.
 pub(super) fn parse(fields: &Value) -> Vec<Entry> {
+    last_of_each_manager(fields.items().iter().filter_map(Entry::parse))
+}
+
+/// Like [`parse`], but leaves the `FieldsV1` of unaffected entries encoded: a status update touches few of an object's.
+pub(super) fn parse_affected(fields: Value, is_affected: impl Fn(&Entry, &Value) -> bool) -> Vec<Entry> {
+    let Value::Array(items) = fields else { return Vec::new() };
+    let may_be_capped = items.len() >= MAX_UPDATERS;
+    last_of_each_manager(items.into_iter().filter_map(|mut item| {
+        let fields = item.get_mut("fieldsV1").map(Value::take).unwrap_or_default();
+        let mut entry = Entry::parse(&item)?;
+        if may_be_capped || is_affected(&entry, &fields) || !FieldSet::is_canonical(&fields) {
+            entry.fields = FieldSet::parse(&fields);
+        } else {
+            entry.encoded = Some(fields);
+        }
+        Some(entry)
+    }))
+}
+
+fn last_of_each_manager(all: impl Iterator<Item = Entry>) -> Vec<Entry> {
     let (mut entries, mut positions) = (Vec::<Entry>::new(), HashMap::new());
-    for entry in fields.items().iter().filter_map(Entry::parse) {
+    for entry in all {
         let at = *positions.entry(entry.identity()).or_insert(entries.len());
         match entries.get_mut(at) {
             Some(known) => *known = entry,

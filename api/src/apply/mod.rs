@@ -87,20 +87,23 @@ pub fn track_update(schema: &Schema, old: Option<&Value>, new: &mut Value, manag
     let difference = difference(old.unwrap_or(&empty), new, &schema.root)
         .without_reset_fields(schema, manager.subresource);
     blank_lists(new, &schema.root);
+    let known = if sent.as_ref() == Some(known) { sent.unwrap_or_default() } else { known.clone() };
     if difference.is_empty() || difference.has_keyless_item {
-        let known = known.clone();
         return managed_fields::put(new, known);
     }
-    let mut entries = managed_fields::parse(known);
+    let mut applied = Entry::new(manager, Operation::Update, difference.changed);
+    let mut entries = managed_fields::parse_affected(known, |entry, fields| {
+        entry.is_same_manager(&applied)
+            || applied.fields.overlaps(fields)
+            || difference.removed.overlaps(fields)
+    });
     for entry in &mut entries {
-        entry.fields.subtract(&difference.changed);
+        entry.fields.subtract(&applied.fields);
         entry.fields.subtract(&difference.removed);
     }
-    entries.retain(|entry| !entry.fields.is_empty());
-    let mut taken = difference.changed;
-    taken.strip();
-    if !taken.is_empty() {
-        let applied = Entry::new(manager, Operation::Update, taken);
+    entries.retain(|entry| !entry.is_empty());
+    applied.fields.strip();
+    if !applied.is_empty() {
         match entries.iter_mut().find(|entry| entry.is_same_manager(&applied)) {
             Some(entry) => {
                 entry.fields.add(applied.fields);
@@ -339,6 +342,23 @@ mod tests {
             (&forced["data"], owners(&forced)),
             (&json!({"a": "3"}), json!([["one", {"f:data": {"f:a": {}}}]]))
         );
+    }
+
+    #[test]
+    fn an_update_keeps_and_normalizes_the_entries_that_it_does_not_touch() {
+        let schema = builtin("", "v1", "ConfigMap").unwrap();
+        let entry = |name: &str, fields: Value| json!({"manager": name, "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": fields});
+        let owns = |key: &str| json!({"f:data": {key: {}}});
+        let mut old = config_map(json!({"a": "1", "b": "1"}));
+        old["metadata"]["managedFields"] = json!([
+            entry("a", owns("f:a")),
+            entry("b", json!({"f:data": {"f:b": {".": {}}}})),
+            entry("none", json!({}))
+        ]);
+        let mut new = old.clone();
+        new["data"]["c"] = "1".into();
+        track_update(&schema, Some(&old), &mut new, &manager("c", "v1", "t"));
+        assert_eq!(owners(&new), json!([["a", owns("f:a")], ["b", owns("f:b")], ["c", owns("f:c")]]));
     }
 
     /// Follows the recording patch/apply-co-ownership.

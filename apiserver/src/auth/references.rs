@@ -8,7 +8,8 @@ use std::sync::{Arc, Weak};
 
 use api::json::JsonExt;
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::storage::Object;
 
@@ -93,9 +94,32 @@ fn mentions(pod: &Object, text: &str) -> bool {
 
 /// The objects that a pod gives its node access to. A mirror pod grants nothing, since its node wrote it.
 fn granted(pod: &Object) -> Uses {
-    let pod = pod.value();
-    let is_mirror = !pod["metadata"]["annotations"][api::pod::MIRROR_ANNOTATION].is_null();
-    if is_mirror { HashSet::new() } else { uses(&pod) }
+    // Skips managedFields and the rest of the status, which are most of a pod.
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Pod {
+        metadata: Metadata,
+        spec: Value,
+        status: Option<Status>,
+    }
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Metadata {
+        annotations: Value,
+    }
+    #[derive(Default, Deserialize, Serialize)]
+    #[serde(default, rename_all = "camelCase")]
+    struct Status {
+        resource_claim_statuses: Value,
+        extended_resource_claim_status: Value,
+    }
+    let Pod { metadata, spec, status } = serde_json::from_slice(&pod.json()).unwrap_or_default();
+    if !metadata.annotations[api::pod::MIRROR_ANNOTATION].is_null() {
+        return HashSet::new();
+    }
+    let mut reduced = json!({"metadata": {"name": pod.name}, "status": status});
+    reduced["spec"] = spec;
+    uses(&reduced)
 }
 
 /// The objects that a pod names.
@@ -153,15 +177,14 @@ pub(crate) fn uses(pod: &Value) -> HashSet<(Kind, Box<str>)> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn pods_grant_what_they_use_and_not_what_they_merely_mention() {
         let pod = |name: &str, annotations: Value, volumes: Value| {
             let metadata = json!({"name": name, "namespace": "a", "annotations": annotations});
-            let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": {"volumes": volumes}});
+            let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": {"volumes": volumes},
+                "status": {"resourceClaimStatuses": [{"resourceClaimName": "gpu"}]}});
             Arc::new(Object::from_value(&pod, 1).unwrap())
         };
         let pods = [
@@ -185,6 +208,7 @@ mod tests {
             (Kind::Secret, "stolen", false),
             (Kind::Claim, "web-tmp", true),
             (Kind::Claim, "web-other", false),
+            (Kind::ResourceClaim, "gpu", true),
             (Kind::Pod, "static", true),
             (Kind::Pod, "keys", false),
         ] {

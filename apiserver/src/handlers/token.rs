@@ -171,7 +171,9 @@ async fn bind(
             }
             if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
                 let known = handlers.caches.of("", "nodes").await?.get("", node);
-                let uid = known.map(|node| meta::text(&node.value(), "uid").to_owned()).unwrap_or_default();
+                let metadata =
+                    known.and_then(|node| serde_json::from_slice::<Reference>(&node.metadata()).ok());
+                let uid = metadata.map(|node| node.uid).unwrap_or_default();
                 bound.node = Some(Reference { name: node.to_owned(), uid });
             }
             bound.pod = Some(reference);

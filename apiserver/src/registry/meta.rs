@@ -183,21 +183,15 @@ pub(crate) fn dedup_owners(request: &Request, object: &mut Value, after_admissio
 
 /// Restores the timestamps of managedFields if nothing else changed, so that the update is a no-op.
 pub(crate) fn keep_managed_fields_times(new: &mut Value, old: &Value) {
-    let entries =
-        |object: &Value| object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
-    let (mut updated, other) = (entries(new), entries(old));
-    if updated.len() != other.len() || updated == other {
-        return;
-    }
-    for (updated, other) in updated.iter_mut().zip(&other) {
-        updated["time"] = other["time"].clone();
-    }
-    if updated != other {
-        return;
-    }
-    let changed = std::mem::replace(&mut new["metadata"]["managedFields"], updated.into());
-    if !is_same(new, old) {
-        new["metadata"]["managedFields"] = changed;
+    let (metadata, before) = (&new["metadata"], &old["metadata"]);
+    let (entries, stored) = (metadata["managedFields"].items(), before["managedFields"].items());
+    if !entries.is_empty()
+        && entries.len() == stored.len()
+        && is_same_besides(new, old, &["metadata"])
+        && is_same_besides(metadata, before, &["resourceVersion", "managedFields"])
+        && entries.iter().zip(stored).all(|(entry, stored)| is_same_besides(entry, stored, &["time"]))
+    {
+        new["metadata"]["managedFields"] = stored.into();
     }
 }
 

@@ -89,6 +89,7 @@ fn reset_to(new: &mut Value, old: &Value) {
 fn copy(to: &mut Value, from: &Value, field: &str) {
     let Some(map) = to.as_object_mut() else { return };
     match from.get(field) {
+        Some(value) if map.get(field) == Some(value) => None,
         Some(value) => map.insert(field.to_owned(), value.clone()),
         None => map.remove(field),
     };
