@@ -173,6 +173,13 @@ impl Error {
         Self::Timeout { message, retry_after: 0, causes: Vec::new(), source: None }
     }
 
+    /// A 503 error with a `Retry-After` of one second, on which reflectors repeat a watch instead of listing.
+    pub(crate) fn starting(message: &str) -> Self {
+        let mut status = Self::Unavailable(message.to_owned()).status();
+        status["details"]["retryAfterSeconds"] = 1.into();
+        Self::Status(Box::new(status))
+    }
+
     /// A 429 error with a `Retry-After` of one second.
     pub(crate) fn too_many(message: String) -> Self {
         Self::TooManyRequests { message, retry_after: 1, causes: Vec::new() }

@@ -1,5 +1,6 @@
 //! Prometheus metrics, under upstream's names so that existing dashboards and alerts work.
 
+use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use api::Resource;
 use axum::response::Response;
 use parking_lot::Mutex;
 use process::series::{counters, gauges, histograms};
+use prometheus::core::{Collector, MetricVec, MetricVecBuilder};
 use prometheus::{
     Histogram, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, histogram_opts, register_histogram,
 };
@@ -229,6 +231,25 @@ pub(crate) fn all(counts: impl FnOnce() -> Vec<(Arc<Resource>, usize)>) -> Respo
     process::metrics()
 }
 
+/// Drops the request series of resources that are gone. `is_served` takes group, version and resource.
+pub(crate) fn retain_resources(is_served: &dyn Fn(&str, &str, &str) -> bool) {
+    retain(&REQUESTS, is_served);
+    retain(&TERMINATIONS, is_served);
+    retain(&DURATIONS, is_served);
+    retain(&SLI_DURATIONS, is_served);
+    retain(&LONG_RUNNING, is_served);
+}
+
+fn retain<T: MetricVecBuilder>(metric: &MetricVec<T>, is_served: &dyn Fn(&str, &str, &str) -> bool) {
+    for series in metric.collect().iter().flat_map(|family| family.get_metric()) {
+        let labels: HashMap<_, _> =
+            series.get_label().iter().map(|label| (label.name(), label.value())).collect();
+        if !labels["group"].is_empty() && !is_served(labels["group"], labels["version"], labels["resource"]) {
+            let _ = metric.remove(&labels);
+        }
+    }
+}
+
 fn scope(access: &Access) -> &'static str {
     match () {
         () if !access.is_resource() => "",
@@ -284,5 +305,21 @@ pub(crate) fn request(
         SLI_DURATIONS
             .with_label_values(&labels)
             .observe(elapsed.saturating_sub(warnings.waited()).as_secs_f64());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_series_of_a_removed_resource_are_dropped() {
+        let access = |group| Access::new("get", group, "v1", "widgets");
+        for group in ["kept.example", "gone.example"] {
+            request(&access(group), true, false, Duration::ZERO, 200, &Warnings::default());
+        }
+        retain_resources(&|group, _, _| group != "gone.example");
+        let all = format!("{:?}", prometheus::gather());
+        assert!(all.contains("kept.example") && !all.contains("gone.example"));
     }
 }

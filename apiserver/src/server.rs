@@ -17,7 +17,7 @@ use crate::registry::Registry;
 use crate::resource_metrics::Collector;
 use crate::scheme::{Scheme, runtime_config};
 use crate::settings::Settings;
-use crate::storage::{Caches, DynamicEncryption, Kv, Store};
+use crate::storage::{Caches, DynamicEncryption, Store};
 use crate::transport::{self, Rest, Routes};
 use crate::{admission, filters};
 
@@ -102,7 +102,6 @@ pub(crate) fn build(
 
 fn store(settings: &Settings) -> anyhow::Result<Store> {
     let flags = &settings.store;
-    let kv = Kv::new(flags).context("--etcd-servers cannot be used")?;
     let (path, reloads) =
         (flags.encryption_provider_config.as_deref(), flags.encryption_provider_config_automatic_reload);
     anyhow::ensure!(
@@ -110,6 +109,5 @@ fn store(settings: &Settings) -> anyhow::Result<Store> {
         "--encryption-provider-config-automatic-reload needs --encryption-provider-config"
     );
     let encryption = path.map(|path| DynamicEncryption::load(path, reloads)).transpose()?;
-    let prefix = flags.etcd_prefix.trim_end_matches('/').to_owned();
-    Ok(Store { kv, prefix, encryption: Arc::new(encryption.unwrap_or_default()), event_ttl: flags.event_ttl })
+    Store::new(flags, encryption.unwrap_or_default())
 }

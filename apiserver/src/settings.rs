@@ -54,6 +54,10 @@ pub(crate) struct StoreArgs {
     /// Comma-separated client URLs of the store (etcd) members, such as https://10.0.0.1:2379, in order of preference.
     #[arg(long, value_delimiter = ',', required = true, value_name = "URL")]
     pub(crate) etcd_servers: Vec<String>,
+    /// Comma-separated built-in resources with stores of their own, such as /events#https://a:2379;https://b:2379. All
+    /// stores use the same certificates and prefix.
+    #[arg(long, value_delimiter = ',', value_name = "GROUP/RESOURCE#URLS")]
+    pub(crate) etcd_servers_overrides: Vec<String>,
     /// CA bundle that verifies the store's serving certificates.
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd_cafile: Option<PathBuf>,
@@ -66,9 +70,13 @@ pub(crate) struct StoreArgs {
     /// Prefix of all keys in the store.
     #[arg(long, default_value = "/registry", value_name = "PATH")]
     pub(crate) etcd_prefix: String,
-    /// Interval between compactions of the store's history; 50,000 writes trigger one sooner. 0 disables compaction.
+    /// Interval between compactions of each store's history. 0 disables compaction.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub(crate) etcd_compaction_interval: Duration,
+    /// Approximate limit on the history in each store: writes of half this size end a compaction interval early. 0 is
+    /// no limit.
+    #[arg(long, default_value_t = 512 << 20, value_name = "BYTES")]
+    pub(crate) etcd_max_history_bytes: u64,
     /// How long an Event is kept after its last write; 0 keeps Events until they are deleted.
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = event_ttl)]
     pub(crate) event_ttl: Duration,

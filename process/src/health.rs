@@ -46,7 +46,7 @@ impl Health {
     /// body lists the checks only if `verbose` is set or one fails.
     pub fn report(&self, endpoint: &str, verbose: bool, excluded: &[String]) -> (bool, String) {
         let checks = self.checks.read();
-        let is_excluded = |name: &str| excluded.iter().any(|one| one == name);
+        let is_excluded = |name: &str| excluded.iter().any(|one| one == name || one == group(name));
         let ready = checks.iter().all(|(name, state)| state.is_ok() || is_excluded(name));
         if let Some(endpoint) = ENDPOINTS.into_iter().find(|known| *known == endpoint) {
             let mut reported = self.reported.lock();
@@ -92,6 +92,11 @@ impl Health {
         }
         text
     }
+}
+
+/// The name that excludes a check together with its like: `etcd` for `etcd-override-0`.
+fn group(check: &str) -> &str {
+    check.split_once("-override-").map_or(check, |(group, _)| group)
 }
 
 fn results(checks: &Checks) -> impl Iterator<Item = (&'static str, bool)> {

@@ -1,5 +1,6 @@
 //! `ResourceQuota`. A write's usage is charged to the quotas' status in the transaction that stores the object, so the
-//! quota controller never finds a charge without its object.
+//! quota controller never finds a charge without its object. If they are in different stores, the charge comes first,
+//! as upstream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -73,6 +74,14 @@ pub(super) async fn commit(
     // Each further round means that another writer succeeded; the request's timeout bounds them.
     loop {
         let charged = charges(context, attributes, &cache.resource, &names, object, old).await?;
+        if let [(quotas, first, read_at), others @ ..] = &charged[..]
+            && context.store.index_of(quotas) != context.store.index_of(stored)
+        {
+            match context.store.write_with(quotas, first, *read_at, others).await? {
+                Write::Done(_) => return context.store.write(stored, object, revision).await,
+                Write::Stale(_) => continue,
+            }
+        }
         match context.store.write_with(stored, object, revision, &charged).await? {
             Write::Stale(found) if found.as_ref().map_or(0, |found| found.revision) == revision => {}
             outcome => return Ok(outcome),

@@ -100,13 +100,19 @@ fn key(reconciler: &Reconciler) -> String {
 
 async fn renew_lease(reconciler: &Reconciler) -> Result<(), Error> {
     let key = key(reconciler);
-    let lease = reconciler.client.store.kv.lease(LEASE_TTL).await?;
-    let mut known = reconciler.client.store.kv.get(&key).await?.map_or(0, |record| record.mod_revision);
+    let kv = &reconciler.client.store.kv;
+    let record = kv.get(&key).await?;
+    if let Some(record) = &record
+        && kv.keep_alive(record.lease).await?
+    {
+        return Ok(());
+    }
+    let (lease, mut known) = (kv.grant(LEASE_TTL).await?, record.map_or(0, |record| record.mod_revision));
     let text =
         json!({"kind": "Endpoints", "apiVersion": "v1", "subsets": [{"addresses": [{"ip": reconciler.address.ip()}]}]})
             .to_string();
     loop {
-        match reconciler.client.store.kv.put(&key, text.clone().into(), known, lease).await? {
+        match kv.put(&key, text.clone().into(), known, lease).await? {
             Outcome::Written(_) => return Ok(()),
             Outcome::Differs(now) => known = now.map_or(0, |record| record.mod_revision),
         }

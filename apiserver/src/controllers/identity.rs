@@ -11,7 +11,9 @@ use super::{Loopback, builtin};
 use crate::error::Error;
 use crate::request::{Request, Verb};
 
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// A twelfth of the Lease's duration. Upstream's 10 s would be most of what an idle server writes.
+const RENEW_INTERVAL: Duration = Duration::from_secs(300);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Seconds after which the lease of a server that is gone is removed.
 const LEASE_DURATION_SECONDS: i64 = 3600;
 const NAMESPACE: &str = "kube-system";
@@ -24,8 +26,9 @@ pub(super) async fn run(client: Loopback) {
     let name = format!("apiserver-{digest}");
     let holder = format!("{name}_{}", uuid::Uuid::new_v4());
     loop {
-        if let Err(why) = renew(&client, &name, &host, &holder).await {
+        while let Err(why) = renew(&client, &name, &host, &holder).await {
             warn!(error = %why, "cannot renew the API server's identity Lease");
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         tokio::time::sleep(RENEW_INTERVAL).await;
     }

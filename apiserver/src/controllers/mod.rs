@@ -59,11 +59,7 @@ impl Controllers {
     /// Creates the bootstrap objects, reports ready, and starts the controllers.
     pub(crate) async fn run(self, drain: Drain) {
         let Self { settings, client, endpoints, registry, flows, authenticator, egress, health } = self;
-        let members = settings.store.etcd_servers.len();
-        drain.spawn_until_drain(
-            "store check",
-            store_check::run(client.clone(), health.check("etcd"), members),
-        );
+        store_check::spawn(&drain, &client.caches, &health);
         if let Some(name) = settings.authentication.client_revocation_list.clone() {
             let loaded = health.check("revocation-list");
             revocation_list::spawn(&drain, client.clone(), name, authenticator.clone(), loaded);
@@ -107,16 +103,29 @@ impl Controllers {
             "authentication trust",
             authentication_trust::run(client.clone(), settings.authentication),
         );
-        drain.spawn_until_drain(
-            "compaction",
-            compaction::run(client, settings.store.etcd_compaction_interval),
-        );
+        let (interval, max_bytes) =
+            (settings.store.etcd_compaction_interval, settings.store.etcd_max_history_bytes);
+        for cacher in client.caches.cachers() {
+            drain.spawn_until_drain("compaction", compaction::run(cacher.clone(), interval, max_bytes));
+        }
+        warn_of_hidden_objects(&client).await;
+    }
+}
+
+async fn warn_of_hidden_objects(client: &Loopback) {
+    for resource in api::builtin().iter().filter(|one| Arc::ptr_eq(one, &client.scheme.stored(one))) {
+        if let Ok(count @ 1..) = client.store.count_hidden(resource).await {
+            warn!(
+                resource = resource.plural,
+                count, "--etcd-servers-overrides hides objects in the main store"
+            );
+        }
     }
 }
 
 async fn create_bootstrap_objects(client: &Loopback, checks: &[Check; 4]) -> Result<(), Error> {
     let [namespaces, priority_classes, flow_control, rbac] = checks;
-    client.caches.fresh().await?;
+    client.caches.main().fresh().await?;
     system_objects::create(client).await?;
     namespaces.pass();
     priority_classes.pass();

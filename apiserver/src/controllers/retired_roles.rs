@@ -43,7 +43,7 @@ pub(super) async fn start(client: &Loopback, drain: &Drain) {
 
 /// Takes the retired subjects and rules away. Those that an administrator added stay.
 async fn remove(client: &Loopback) -> Result<(), Error> {
-    client.caches.fresh().await?;
+    client.caches.fresh_group(GROUP).await?;
     let group = |name: &str| json!({"kind": "Group", "apiGroup": GROUP, "name": name});
     if withdraw(client, SUBJECTS, VIEWER, &[group("system:authenticated"), group("system:unauthenticated")])
         .await?

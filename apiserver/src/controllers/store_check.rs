@@ -1,16 +1,17 @@
-//! The readiness check `etcd`. Its reads also make an idle server notice that its member hangs.
+//! The readiness check of each store. Its reads also make an idle server notice that its member hangs.
 //!
 //! It outlasts an election, and a store that is only slow: all servers would fail together, and leave a load balancer
 //! nowhere to go.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use process::health::Check;
+use process::{Drain, Health};
 use tokio::time::sleep;
 
-use super::Loopback;
-use crate::storage::sleep_ignoring_pauses;
+use crate::storage::{Cacher, Caches, sleep_ignoring_pauses};
 
 /// The time between reads. With a single member there is no failover to hurry for.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -22,31 +23,38 @@ const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the member may report a leader while reads still fail.
 const MAX_LEADER_CHECKS: usize = 5;
 
-/// Keeps the check up to date until shutdown.
-pub(super) async fn run(client: Loopback, check: Check, members: usize) {
-    let interval = if members > 1 { INTERVAL } else { INTERVAL_SINGLE };
+/// Keeps the checks `etcd` and `etcd-override-N` up to date until shutdown.
+pub(super) fn spawn(drain: &Drain, caches: &Caches, health: &Health) {
+    for (index, cacher) in caches.cachers().iter().enumerate() {
+        let name = if index == 0 { "etcd" } else { format!("etcd-override-{}", index - 1).leak() };
+        drain.spawn_until_drain("store check", run(cacher.clone(), health.check(name)));
+    }
+}
+
+async fn run(cacher: Arc<Cacher>, check: Check) {
+    let interval = if cacher.kv.members > 1 { INTERVAL } else { INTERVAL_SINGLE };
     loop {
         let read = async {
-            while client.caches.fresh().await.is_err() {
+            while cacher.fresh().await.is_err() {
                 sleep(INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
             () = read => check.pass(),
-            never = diagnose_delay(&client, &check) => match never {},
+            never = diagnose_delay(&cacher, &check) => match never {},
         }
         sleep(interval).await;
     }
 }
 
-async fn diagnose_delay(client: &Loopback, check: &Check) -> Infallible {
+async fn diagnose_delay(cacher: &Cacher, check: &Check) -> Infallible {
     sleep_ignoring_pauses(ELECTION_TIMEOUT).await;
     let mut leader_checks = 0;
     loop {
         tokio::select! {
             biased;
-            leader = client.store.kv.check_leader() => match leader {
+            leader = cacher.kv.check_leader() => match leader {
                 Ok(()) if leader_checks < MAX_LEADER_CHECKS => leader_checks += 1,
                 Ok(()) => check.fail("the store has a leader, but no consistent read succeeds"),
                 Err(error) => check.fail(error.to_string()),

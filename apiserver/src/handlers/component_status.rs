@@ -16,39 +16,54 @@ use crate::egress::Egress;
 use crate::error::Error;
 use crate::request::{Request, Verb};
 use crate::scheme::Scheme;
-use crate::storage::Object;
+use crate::storage::{Cacher, Object};
 
-/// Name and port. The store has port 0, and is probed through its client.
-const COMPONENTS: [(&str, u16); 3] = [("scheduler", 10259), ("controller-manager", 10257), ("etcd-0", 0)];
+/// How a component is checked.
+enum Probe<'a> {
+    /// `/healthz` on a local port.
+    Port(u16),
+    Store(&'a Cacher),
+}
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves a get or a list.
 pub(super) async fn read(scheme: &Scheme, egress: &Egress, request: &Request) -> Result<Reply, Error> {
     if request.verb == Verb::Get {
-        let known = COMPONENTS.iter().find(|(name, _)| *name == request.name);
+        let known = components(egress).into_iter().find(|(name, _)| *name == request.name);
         let known = known.ok_or_else(|| Error::not_found(&*request.resource, &request.name))?;
-        return Ok(Reply::object(status(egress, *known).await?.json()));
+        return Ok(Reply::object(status(egress, known).await?.json()));
     }
     let selection = selection(scheme, request)?;
-    let all = join_all(COMPONENTS.map(|component| status(egress, component))).await;
+    let all = join_all(components(egress).into_iter().map(|component| status(egress, component))).await;
     let mut objects = all.into_iter().collect::<Result<Vec<_>, _>>()?;
     objects.retain(|object| selection.matches(object));
     Ok(Reply::List(List { objects, revision: 0, continue_token: String::new(), remaining: None }))
 }
 
-async fn status(egress: &Egress, (name, port): (&str, u16)) -> Result<Arc<Object>, Error> {
+fn components(egress: &Egress) -> Vec<(String, Probe<'_>)> {
+    let local = [("scheduler", 10259), ("controller-manager", 10257)];
+    let local = local.into_iter().map(|(name, port)| (name.to_owned(), Probe::Port(port)));
+    let stores = egress.caches.cachers().iter().enumerate();
+    local.chain(stores.map(|(index, cacher)| (format!("etcd-{index}"), Probe::Store(cacher)))).collect()
+}
+
+async fn status(egress: &Egress, (name, target): (String, Probe<'_>)) -> Result<Arc<Object>, Error> {
     let checked = async {
-        match port {
-            0 => egress.caches.fresh().await.map(|_| "ok".to_owned()).map_err(|error| error.to_string()),
-            port => probe(egress, port).await,
+        match target {
+            Probe::Store(cacher) => {
+                cacher.fresh().await.map(|_| "ok".to_owned()).map_err(|error| error.to_string())
+            }
+            Probe::Port(port) => probe(egress, port).await,
         }
     };
     let timed_out = |_| Err(format!("no response within {} seconds", TIMEOUT.as_secs()));
     let checked = tokio::time::timeout(TIMEOUT, checked).await.unwrap_or_else(timed_out);
     let condition = match checked {
         Ok(response) => json!({"type": "Healthy", "status": "True", "message": response}),
-        Err(why) if port == 0 => json!({"type": "Healthy", "status": "False", "error": why}),
+        Err(why) if matches!(target, Probe::Store(_)) => {
+            json!({"type": "Healthy", "status": "False", "error": why})
+        }
         Err(why) => json!({"type": "Healthy", "status": "False", "message": why}),
     };
     let object = json!({"kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name},

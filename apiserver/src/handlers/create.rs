@@ -31,7 +31,7 @@ pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Rep
     meta::dedup_owners(request, &mut object, false);
     subresources::reset_fields(resource, "", &mut object, None);
     track_managed_fields(request, Expected::resource(resource), None, &mut object);
-    Ok(Reply::Object { json: store_new(handlers, request, object).await?, created: true })
+    Ok(Reply::Object { json: store_new(handlers, request, object).await?, created: true, source: None })
 }
 
 /// Records the request's changes in managedFields.
@@ -63,19 +63,20 @@ pub(super) async fn store_new(
     bounds::check(&object, None)?;
     meta::dedup_owners(request, &mut object, true);
     let has_prefix = !meta::text(&object, "generateName").is_empty();
+    // Kept as text for the rare retry, which is several times cheaper than a copy of the tree.
+    let admitted = (has_prefix && name.is_empty())
+        .then(|| serde_json::to_vec(&object).expect("memory takes every value"));
     let mut tries = 1;
     loop {
-        let result = attempt(handlers, request, object.clone()).await;
-        match result {
-            Err(Error::AlreadyExists { .. })
-                if has_prefix && name.is_empty() && tries < MAX_NAME_ATTEMPTS =>
-            {
+        match (attempt(handlers, request, object).await, &admitted) {
+            (Err(Error::AlreadyExists { .. }), Some(admitted)) if tries < MAX_NAME_ATTEMPTS => {
+                object = serde_json::from_slice(admitted).map_err(Error::internal)?;
                 tries += 1;
             }
-            Err(taken @ Error::AlreadyExists { .. }) if has_prefix => {
+            (Err(taken @ Error::AlreadyExists { .. }), _) if has_prefix => {
                 return Err(taken.generate_name_conflict());
             }
-            result => return result,
+            (result, _) => return result,
         }
     }
 }

@@ -119,7 +119,7 @@ async fn budgets(
     pod: &Value,
 ) -> Result<Vec<Arc<PodDisruptionBudget>>, Error> {
     let cache = caches.of("policy", "poddisruptionbudgets").await?;
-    caches.fresh().await?;
+    caches.fresh(&cache.resource).await?;
     let all = cache.list(&request.namespace);
     offload::charge(total_size(&all)).await;
     let all = all.into_iter().filter_map(|object| object.typed::<PodDisruptionBudget>());

@@ -45,7 +45,7 @@ use crate::registry::{Endpoint, Registry, strategy};
 use crate::request::{Request, Verb};
 use crate::scheme::Scheme;
 use crate::settings::ServingArgs;
-use crate::storage::{Caches, Store};
+use crate::storage::{Caches, Object, Store};
 
 /// The dependencies of the handlers, private to this layer.
 pub(crate) struct Handlers {
@@ -97,6 +97,8 @@ pub(crate) enum Reply {
     Object {
         json: Bytes,
         created: bool,
+        /// The cached object that `json` belongs to, whose other encodings can be reused.
+        source: Option<Arc<Object>>,
     },
     List(List),
     Watch(Box<Stream>),
@@ -104,11 +106,15 @@ pub(crate) enum Reply {
 
 impl Reply {
     fn value(value: &Value, created: bool) -> Self {
-        Self::Object { json: serde_json::to_vec(value).expect("a tree has string keys only").into(), created }
+        Self::Object {
+            json: serde_json::to_vec(value).expect("a tree has string keys only").into(),
+            created,
+            source: None,
+        }
     }
 
     fn object(json: Bytes) -> Self {
-        Self::Object { json, created: false }
+        Self::Object { json, created: false, source: None }
     }
 }
 

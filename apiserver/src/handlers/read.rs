@@ -34,17 +34,18 @@ pub(crate) struct List {
 pub(super) async fn get(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<Reply, Error> {
     let resource = &request.resource;
     let cache = caches.cache(&scheme.stored(resource)).await?;
+    let cacher = caches.cacher(resource);
     match request.query.text("resourceVersion") {
-        "" => caches.fresh().await?,
+        "" => cacher.fresh().await?,
         "0" => 0,
-        version => caches.at_least(parse_version(version)?).await?,
+        version => cacher.at_least(parse_version(version)?).await?,
     };
     let Some(object) = cache.get(&request.namespace, &request.name) else {
         cache.check_readable(&request.namespace, &request.name)?;
         return Err(Error::not_found(&**resource, &request.name));
     };
     let object = if request.as_stored { object } else { versions::serve(scheme, resource, object).await? };
-    Ok(Reply::object(object.json()))
+    Ok(Reply::Object { json: object.json(), created: false, source: Some(object) })
 }
 
 /// GET of a collection.
@@ -58,6 +59,7 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
     let resource = &request.resource;
     let selection = selection(scheme, request)?;
     let cache = caches.cache(&scheme.stored(resource)).await?;
+    let cacher = caches.cacher(resource);
     let (version, token) = (request.query.text("resourceVersion"), request.query.text("continue"));
     let limit = page_size(request, &selection)?;
 
@@ -71,28 +73,31 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         let token = read_token(token)?;
         after = Some(format!("{}{}", selection.scope.prefix, token.start));
         at = (token.rv > 0).then_some(token.rv);
-        if !caches.has_reached(token.rv).await? {
+        if !cacher.has_reached(token.rv).await? {
             return Err(expired(&after, &selection.scope, true));
         }
-        caches.applied()
+        cacher.applied()
     } else {
         match version {
-            "" => caches.fresh().await?,
-            "0" => caches.applied(),
+            "" => cacher.fresh().await?,
+            "0" => cacher.applied(),
             version => {
                 let wanted = parse_version(version).map_err(invalid_version)?;
                 at = (request.query.text("resourceVersionMatch") == "Exact").then_some(wanted);
-                caches.at_least(wanted).await?
+                cacher.at_least(wanted).await?
             }
         }
     };
+    if let Some(at) = at {
+        cacher.backfill(&cache, at).await?;
+    }
 
     let mut found: Vec<Arc<Object>> = Vec::new();
     let (take, mut bytes, mut is_full) = (limit.unwrap_or(usize::MAX), 0, false);
     let (revision, remaining, last) = loop {
         let size = if selection.is_filter() && limit.is_some() { SCAN_BATCH } else { take };
         let page = at
-            .is_none_or(|at| at >= caches.compacted())
+            .is_none_or(|at| at >= cacher.compacted())
             .then(|| cache.page(&selection, after.as_deref(), size, at, known));
         let Some(Page { objects, revision, remaining }) = page.flatten() else {
             return Err(expired(&after, &selection.scope, !token.is_empty()));

@@ -59,7 +59,7 @@ pub(super) fn read_as(request: &Request, group: &str, version: &str, kind: &str)
 /// A 201 response with a `Success` status.
 pub(super) fn success() -> Reply {
     let status = br#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Success","code":201}"#;
-    Reply::Object { json: Bytes::from_static(status), created: true }
+    Reply::Object { json: Bytes::from_static(status), created: true, source: None }
 }
 
 /// POST of a `Binding`: assigns a pod to a node. `name` is empty for the old path `/bindings`.

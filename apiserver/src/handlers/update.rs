@@ -69,7 +69,7 @@ pub(super) async fn change(handlers: &Handlers, request: &Request, change: &Chan
                 let paths = || request.resource.schema.scale_paths();
                 let json =
                     if is_scale { scale::view_json(&request.resource, &paths(), &json)? } else { json };
-                return Ok(Reply::Object { json, created });
+                return Ok(Reply::Object { json, created, source: None });
             }
             Ok(Attempt::Conflict(live)) => (current, is_live) = (live, true),
             // The newer object may be this very write, and a patch must not be applied twice.

@@ -1,7 +1,8 @@
 //! The watch handler: initial events, changes and bookmarks.
 
+use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use api::{Cause, FieldError, Resource};
@@ -21,7 +22,7 @@ use crate::metrics::GaugeGuard;
 use crate::offload;
 use crate::request::Request;
 use crate::scheme::{Scheme, versions};
-use crate::storage::{Caches, Event, Object, WatchEvent, Watcher};
+use crate::storage::{Cacher, Caches, Event, Object, WatchEvent, Watcher};
 
 /// A watch that asks for bookmarks gets one this often, and one shortly before its end.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -46,6 +47,7 @@ pub(super) async fn watch(
     check_watch(request)?;
     let selection = selection(scheme, request)?;
     let cache = caches.cache(&scheme.stored(&request.resource)).await?;
+    let cacher = caches.cacher(&request.resource);
     let permit = watches.open.enter(&request.user.name, "watches", watches.max_per_user)?;
     let mut redefined = cache.redefined.subscribe();
     if *redefined.borrow() || scheme.is_outdated(&request.resource) {
@@ -61,12 +63,13 @@ pub(super) async fn watch(
     let (initial, watcher) = if sends_initial_events == Some(true)
         || (from == 0 && sends_initial_events.is_none())
     {
-        let known = if version.is_empty() { caches.fresh().await? } else { caches.at_least(from).await? };
+        let known = if version.is_empty() { cacher.fresh().await? } else { cacher.at_least(from).await? };
         let (objects, watcher) = Watcher::from_now(cache.clone(), selection, known).await;
         (objects, Ok(watcher))
     } else {
-        let from = if from == 0 { caches.fresh().await? } else { from };
-        let is_known = caches.has_reached(from).await?;
+        let from = if from == 0 { cacher.fresh().await? } else { from };
+        let is_known = cacher.has_reached(from).await?;
+        cacher.backfill(&cache, from).await?;
         (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).filter(|_| is_known).ok_or(from))
     };
     cache.check_readable(&request.namespace, &request.name)?;
@@ -80,16 +83,17 @@ pub(super) async fn watch(
         .map(|seconds| seconds.min(MAX_TIMEOUT_SECONDS));
     let now = Instant::now();
     let end = now + Duration::from_secs(seconds.unwrap_or_else(random));
-    let bookmark = bookmarks.then(|| next_bookmark(now, end));
+    let bookmark = bookmarks.then(|| next_bookmark(now, BOOKMARK_INTERVAL, end));
     let (interrupts, drain) = (FuturesUnordered::new(), watches.drain.clone());
     interrupts.push(timer(bookmark.unwrap_or(end)));
-    interrupts
-        .push(Box::pin(async move { drain.draining().await }.map(|()| Interrupt::End)) as InterruptFuture);
+    interrupts.push(
+        Box::pin(async move { drain.draining().await }.map(|()| Interrupt::Shutdown)) as InterruptFuture
+    );
     interrupts
         .push(Box::pin(async move { redefined.changed().await }.map(|_| Interrupt::End)) as InterruptFuture);
     Ok(Reply::Watch(Box::new(Stream {
         scheme: scheme.clone(),
-        caches: caches.clone(),
+        cacher: cacher.clone(),
         resource: request.resource.clone(),
         as_stored: request.as_stored,
         initial: Some(initial),
@@ -97,6 +101,7 @@ pub(super) async fn watch(
         pending: Vec::new(),
         watcher: watcher.map_err(Some),
         bookmarks,
+        phase: phase(&request.user.name),
         interrupts,
         end,
         _permit: permit,
@@ -110,7 +115,7 @@ const MAX_TIMEOUT_SECONDS: u64 = 31_536_000;
 /// An open watch.
 pub(crate) struct Stream {
     scheme: Arc<Scheme>,
-    caches: Arc<Caches>,
+    cacher: Arc<Cacher>,
     pub(crate) resource: Arc<Resource>,
     as_stored: bool,
     initial: Option<Vec<Arc<Object>>>,
@@ -120,6 +125,8 @@ pub(crate) struct Stream {
     /// The error holds the expired revision, or `None` once the error was sent.
     watcher: Result<Watcher, Option<i64>>,
     bookmarks: bool,
+    /// Bookmarks after the first are due a whole number of intervals from this time.
+    phase: Instant,
     /// The timer and the end signals. Polled only when woken, not for every event.
     interrupts: FuturesUnordered<InterruptFuture>,
     end: Instant,
@@ -131,7 +138,10 @@ pub(crate) struct Stream {
 enum Interrupt {
     /// A bookmark is due, or the timeout.
     Timer,
-    /// The server is shutting down, or the CRD has changed.
+    /// An extra bookmark is due.
+    Bookmark,
+    Shutdown,
+    /// The CRD has changed.
     End,
 }
 
@@ -152,6 +162,11 @@ pub(crate) enum StreamEvent {
 }
 
 impl Stream {
+    /// Adds a bookmark after the events that are already there, if the watch allows bookmarks.
+    pub(crate) fn request_bookmark(&self) {
+        self.interrupts.push(Box::pin(std::future::ready(Interrupt::Bookmark)));
+    }
+
     /// The next events; `None` at the end. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Vec<StreamEvent>> {
         loop {
@@ -168,7 +183,7 @@ impl Stream {
         {
             let served = match self.skips_conversion() {
                 true => Ok(objects.clone()),
-                false => versions::serve_all(&self.scheme, &self.resource, objects.clone()).await,
+                false => versions::serve_all(&self.scheme, &self.resource, objects.clone()).boxed().await,
             };
             let objects = match served {
                 Ok(objects) => objects,
@@ -194,24 +209,13 @@ impl Stream {
         let watcher = match &mut self.watcher {
             Ok(watcher) => watcher,
             Err(expired_at) => {
-                return expired_at.take().map(|from| vec![too_old(from, self.caches.applied())]);
+                return expired_at.take().map(|from| vec![too_old(from, self.cacher.applied())]);
             }
         };
         let changes = tokio::select! {
             biased;
             changes = watcher.next() => changes,
-            interrupts = self.interrupts.select_next_some() => {
-                let now = Instant::now();
-                if matches!(interrupts, Interrupt::End) || now >= self.end {
-                    // Flushes changes whose notification is still delayed: a deleted CRD's objects cannot be relisted.
-                    self.pending = offload::unmetered(|| watcher.next().now_or_never())??;
-                    self.interrupts.push(Box::pin(std::future::ready(Interrupt::End)));
-                    return Some(Vec::new());
-                }
-                let next = if self.bookmarks { next_bookmark(now, self.end) } else { self.end };
-                self.interrupts.push(timer(next));
-                return Some(if self.bookmarks { self.bookmark(false).into_iter().collect() } else { Vec::new() });
-            }
+            interrupt = self.interrupts.select_next_some() => return self.interrupt(interrupt),
         };
         match changes {
             Some(events) => {
@@ -221,9 +225,35 @@ impl Stream {
             None => {
                 let from = watcher.revision();
                 self.watcher = Err(None);
-                Some(vec![too_old(from, self.caches.applied())])
+                Some(vec![too_old(from, self.cacher.applied())])
             }
         }
+    }
+
+    /// The events that an interrupt causes; `None` ends the watch.
+    fn interrupt(&mut self, interrupt: Interrupt) -> Option<Vec<StreamEvent>> {
+        let now = Instant::now();
+        match interrupt {
+            Interrupt::Bookmark => {}
+            Interrupt::Timer if now < self.end => {
+                let next = next_bookmark(now, until_phase(now, self.phase), self.end);
+                self.interrupts.push(timer(if self.bookmarks { next } else { self.end }));
+            }
+            end => {
+                // Flushes changes whose notification is still delayed: a deleted CRD's objects cannot be relisted.
+                let watcher = self.watcher.as_mut().ok()?;
+                if let Some(events) = offload::unmetered(|| watcher.next().now_or_never()) {
+                    self.pending = events?;
+                    self.interrupts.push(Box::pin(std::future::ready(end)));
+                    return Some(Vec::new());
+                }
+                // With this bookmark, the next server has next to nothing to replay.
+                let last = self.bookmark(false).filter(|_| matches!(end, Interrupt::Shutdown));
+                self.watcher = Err(None);
+                return Some(vec![last?]);
+            }
+        }
+        Some(self.bookmark(false).into_iter().collect())
     }
 
     /// The pending events in the version that was asked for. They stay pending until all are converted.
@@ -238,7 +268,7 @@ impl Stream {
                 }
             }
         }
-        self.pending.clear();
+        self.pending = Vec::new();
         events.extend(failure.map(|error| self.fail(&error)));
         events
     }
@@ -281,8 +311,8 @@ impl Stream {
     }
 
     fn bookmark(&mut self, ends_initial: bool) -> Option<StreamEvent> {
-        let watcher = self.watcher.as_mut().ok()?;
-        watcher.advance(self.caches.applied());
+        let watcher = self.watcher.as_mut().ok().filter(|_| self.bookmarks)?;
+        watcher.advance(self.cacher.applied());
         let mut metadata = json!({"resourceVersion": watcher.revision().to_string()});
         if ends_initial {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
@@ -295,10 +325,20 @@ impl Stream {
     }
 }
 
-/// When the next bookmark is due: at each interval and shortly before the end. After that, the end itself.
-fn next_bookmark(now: Instant, end: Instant) -> Instant {
+/// A time that is fixed for each user. A kubelet's bookmarks then share a packet, and those of all nodes are spread out.
+fn phase(user: &str) -> Instant {
+    static ORIGIN: LazyLock<(Instant, RandomState)> = LazyLock::new(|| (Instant::now(), RandomState::new()));
+    ORIGIN.0 + Duration::from_millis(ORIGIN.1.hash_one(user) % BOOKMARK_INTERVAL.as_millis() as u64)
+}
+
+fn until_phase(now: Instant, phase: Instant) -> Duration {
+    BOOKMARK_INTERVAL - Duration::from_nanos(((now - phase).as_nanos() % BOOKMARK_INTERVAL.as_nanos()) as u64)
+}
+
+/// When the next bookmark is due: after `delay`, and shortly before the end. After that, the end itself.
+fn next_bookmark(now: Instant, delay: Duration, end: Instant) -> Instant {
     let last = end - BOOKMARK_BEFORE_END.min(end - now);
-    let next = now + BOOKMARK_INTERVAL;
+    let next = now + delay;
     if last > now { next.min(last) } else { next.min(end) }
 }
 
@@ -341,9 +381,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_bookmarks_of_a_user_fall_together() {
+        let at = |seconds| phase("a") + Duration::from_secs(seconds);
+        let next = |seconds| at(seconds) + until_phase(at(seconds), phase("a"));
+        assert_eq!([60, 61, 119, 120].map(next), [120, 120, 120, 180].map(at));
+    }
+
+    #[test]
     fn no_bookmark_delays_the_end() {
         let now = Instant::now();
-        let next = |seconds| next_bookmark(now, now + Duration::from_secs(seconds)) - now;
+        let next = |seconds| next_bookmark(now, BOOKMARK_INTERVAL, now + Duration::from_secs(seconds)) - now;
         assert_eq!([1, 2, 3, 61, 600].map(next), [1, 2, 1, 59, 60].map(Duration::from_secs));
     }
 }

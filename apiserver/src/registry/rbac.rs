@@ -48,7 +48,7 @@ async fn check(
         return Ok(());
     }
     // The role, or a binding that lets the user grant it, may have been written a moment ago.
-    registry.caches.fresh().await?;
+    registry.caches.fresh_group(&resource.group).await?;
     let referenced;
     let role = if is_binding(resource) {
         let (kind, namespace) = if bypass.resource == "clusterroles" {

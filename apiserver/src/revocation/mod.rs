@@ -48,7 +48,7 @@ impl Revocations {
         match is_revoked {
             Some(false) => Ok(()),
             Some(true) => Err(Error::Unauthorized),
-            None => Err(Error::Unavailable("the certificate revocation list is not loaded yet".to_owned())),
+            None => Err(Error::starting("the certificate revocation list is not loaded yet")),
         }
     }
 

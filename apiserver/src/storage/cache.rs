@@ -1,22 +1,24 @@
 //! The watch cache of one resource: its objects and recent events (upstream's `cacher` and `watchCache`).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::Resource;
 use parking_lot::{RwLock, RwLockWriteGuard};
 use proto::kv::KeyValue;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tracing::error;
 
 use super::contents::{Contents, Objects, Undo, Unreadable};
 use super::encryption::DynamicEncryption;
+use super::history::Gap;
 use super::node_index::{NodeIndex, is_indexed_by_node};
 use super::notify::Notifier;
 use super::object::Object;
 use super::select::{Scope, Selection};
 use super::store;
-use super::topics::{Topic, TopicEvents};
+use super::topics::Topic;
 use crate::error::Error;
 
 /// Whether an event is a write or a deletion.
@@ -59,6 +61,8 @@ pub(crate) struct Cache {
     /// Wakes the watchers that have no topic.
     pub(super) notifier: Arc<Notifier>,
     pub(super) ready: watch::Sender<bool>,
+    /// Held during a backfill, so that watchers that resume together share it.
+    pub(super) backfilling: Arc<Mutex<()>>,
     /// Signals a change of the resource's CRD; true if it was deleted.
     pub(crate) redefined: watch::Sender<bool>,
 }
@@ -74,6 +78,7 @@ impl Cache {
             next_event: watch::Sender::new(0),
             notifier: Arc::default(),
             ready: watch::Sender::new(false),
+            backfilling: Arc::default(),
             redefined: watch::Sender::default(),
         }
     }
@@ -137,51 +142,53 @@ impl Cache {
     /// The number of the first event after `revision`; `None` if it is no longer kept.
     pub(super) fn position(&self, revision: i64) -> Option<u64> {
         let contents = self.contents.read();
-        let skip = contents.events.partition_point(|event| event.object.revision <= revision);
-        (revision >= contents.history_from).then_some(contents.first_event + skip as u64)
+        Some(contents.history.end() - contents.history.after(revision)?.len() as u64)
     }
 
     /// All objects that may be selected, the number of the next event and the revision.
     pub(super) fn state(&self, selection: &Selection, known: i64) -> (Vec<Arc<Object>>, u64, i64) {
         let contents = self.contents.read();
         let objects = contents.candidates(selection, None).map(|(_, object)| object.clone()).collect();
-        (objects, contents.end(), known.max(contents.revision))
+        (objects, contents.history.end(), known.max(contents.revision))
     }
 
-    /// Starts indexing the events of a topic. [`Cache::leave`] must follow.
-    pub(super) fn join(&self, topic: &Topic) -> Arc<TopicEvents> {
-        let mut contents = self.contents.write();
-        let next = contents.end();
-        contents.topics.join(topic, next)
+    /// The revision of the last change, or of the fill.
+    pub(super) fn revision(&self) -> i64 {
+        self.contents.read().revision
+    }
+
+    /// Adds a watcher to a topic, and returns what wakes it. [`Cache::leave`] must follow.
+    pub(super) fn join(&self, topic: Topic) -> Arc<Notifier> {
+        self.contents.write().history.join(topic)
     }
 
     /// Undoes [`Cache::join`].
-    pub(super) fn leave(&self, topic: &Topic) {
-        self.contents.write().topics.leave(topic);
+    pub(super) fn leave(&self, topic: Topic) {
+        self.contents.write().history.leave(topic);
     }
 
-    /// Up to `limit` events from number `next` on, and the number to continue with; `None` if they have expired. Events
-    /// outside the topic may be skipped.
-    pub(super) fn events(
-        &self,
-        topic_events: Option<&TopicEvents>,
-        next: u64,
-        limit: usize,
-    ) -> Option<(Vec<Event>, u64)> {
+    /// Up to `limit` events of a topic from number `next` on, and the number to continue with; `None` if they have
+    /// expired, as all have from a restore on.
+    pub(super) fn events(&self, topic: Option<Topic>, next: u64, limit: usize) -> Option<(Vec<Event>, u64)> {
         let contents = self.contents.read();
-        let index = |number: u64| usize::try_from(number.checked_sub(contents.first_event)?).ok();
-        let known = topic_events.and_then(|topic_events| {
-            topic_events.after(next, |numbers| {
-                let events = numbers.take(limit).map(|number| contents.events.get(index(number)?).cloned());
-                let events = events.collect::<Option<Vec<_>>>()?;
-                Some((events, numbers.next().unwrap_or(contents.end())))
-            })
-        });
-        known.unwrap_or_else(|| {
-            let events: Vec<_> = contents.events.iter().skip(index(next)?).take(limit).cloned().collect();
-            let next = next + events.len() as u64;
-            Some((events, next))
-        })
+        contents.history.read(topic, next, limit).filter(|_| contents.waiting.is_none())
+    }
+
+    pub(super) fn can_backfill(&self, revision: i64) -> bool {
+        self.contents.read().history.can_backfill(revision)
+    }
+
+    pub(super) fn begin_backfill(&self, revision: i64) -> Option<Gap> {
+        let Contents { history, objects, .. } = &mut *self.contents.write();
+        history.begin_backfill(revision, objects.len())
+    }
+
+    pub(super) fn limit_backfill(&self, gap: Gap, revision: i64) {
+        self.contents.write().history.limit_backfill(gap, revision);
+    }
+
+    pub(super) fn prepend(&self, gap: Gap, events: VecDeque<Event>, from: i64) {
+        self.contents.write().history.prepend(gap, events, from, &self.resource);
     }
 
     /// Replaces the objects with a list at `revision`, then applies the buffered events. A refill drops the history, so
@@ -225,7 +232,7 @@ impl Cache {
 
     /// Releases the lock, then wakes the watchers.
     fn notify_watchers(&self, contents: RwLockWriteGuard<'_, Contents>, notifiers: &[Arc<Notifier>]) {
-        let next = contents.end();
+        let next = contents.history.end();
         drop(contents);
         self.next_event.send_replace(next);
         notifiers.iter().chain([&self.notifier]).for_each(|notifier| notifier.notify());
@@ -287,7 +294,8 @@ impl Cache {
         Err(Error::internal(format!("the stored object {}{key} cannot be decrypted or decoded", self.prefix)))
     }
 
-    fn suffix<'a>(&self, record: &'a KeyValue) -> Option<&'a str> {
+    /// The cache key of a record; `None` if it is of another resource.
+    pub(super) fn suffix<'a>(&self, record: &'a KeyValue) -> Option<&'a str> {
         std::str::from_utf8(&record.key).ok()?.strip_prefix(&self.prefix)
     }
 
@@ -299,9 +307,19 @@ impl Cache {
             .map(Arc::new)
     }
 
-    fn open(&self, key: &str, record: &KeyValue) -> Result<Object, Error> {
+    /// Fetches the KMS seed that [`Cache::open`] needs for a record, if any.
+    pub(super) async fn fetch_key(&self, record: &KeyValue, timeout: Duration) {
+        self.encryption.current().fetch_key(&self.resource, &record.value, timeout).await;
+    }
+
+    /// Decrypts and decodes a record. Also finds its node, which a fill or backfill would else do in one go.
+    pub(super) fn open(&self, key: &str, record: &KeyValue) -> Result<Object, Error> {
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-        store::open(&self.encryption, &self.resource, namespace, name, record)
+        let object = store::open(&self.encryption, &self.resource, namespace, name, record)?;
+        if is_indexed_by_node(&self.resource) {
+            object.node();
+        }
+        Ok(object)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The watch caches of all resources in use, fed by one watch on the whole store (upstream has a reflector per cacher).
+//! The watch caches of one store, fed by one watch on all its objects (upstream has a reflector per cacher).
 //!
 //! That stream delivers all changes in revision order, so all caches share one applied revision. A consistent read asks
 //! the store for its revision and waits for the caches to reach it; it reads no object from the store.
@@ -6,27 +6,26 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::Resource;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use process::Drain;
-use proto::etcd::watch_request::RequestUnion;
-use proto::etcd::{ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use proto::etcd::{ResponseHeader, WatchCreateRequest};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, info, warn};
 
+use super::backfill::backfill;
 use super::cache::Cache;
-use super::kv::{KvError, range_end, revision};
+use super::fill::fill;
+use super::kv::{Kv, KvError, range_end};
 use super::store::{Store, is_custom};
+use super::store_watch::{Changes, PROGRESS_DELAY, StoreWatch};
 use crate::error::Error;
 use crate::offload;
 
-/// After this long without an event, a waiting reader requests a progress notification.
-const PROGRESS_DELAY: Duration = Duration::from_millis(20);
 /// A read that would have to wait longer for the caches fails.
 const MAX_REVISION_WAIT: Duration = Duration::from_secs(3);
 /// The timeout of a KMS plugin for the seed of a change. All caches wait meanwhile, so it is below [`MAX_REVISION_WAIT`].
@@ -35,12 +34,17 @@ const KMS_TIMEOUT: Duration = Duration::from_secs(2);
 const UNREADABLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Reads waiting for the store's revision at once.
 const MAX_READERS: usize = 10_000;
-/// Objects read at once.
-const FILL_PAGE_SIZE: i64 = 5_000;
+/// How long a request waits for a cache to be filled.
+const MAX_FILL_WAIT: Duration = Duration::from_secs(30);
+/// The bytes that a store needs for a change besides its key and value.
+const RECORD_OVERHEAD: usize = 140;
+/// The revision of a store's first write. Clients use the one before to provoke a 410.
+const FIRST_REVISION: i64 = 2;
 
-/// The watch caches.
-pub(crate) struct Caches {
+/// The watch caches of one store.
+pub(crate) struct Cacher {
     store: Store,
+    pub(crate) kv: Kv,
     by_prefix: RwLock<BTreeMap<String, Arc<Cache>>>,
     /// Every change up to this revision is in the caches.
     applied: watch::Sender<i64>,
@@ -48,21 +52,27 @@ pub(crate) struct Caches {
     cluster: Mutex<Option<u64>>,
     /// The store's compacted revision. Lists at an earlier one expire, as they would in the store.
     compacted: AtomicI64,
+    /// No history is backfilled from before this revision. After a restore, earlier ones may be of the lost history.
+    backfill_floor: AtomicI64,
+    written_bytes: AtomicU64,
     /// Asks the watch loop to request a progress notification.
     progress_wanted: Notify,
     readers: mpsc::Sender<oneshot::Sender<Result<i64, String>>>,
 }
 
-impl Caches {
+impl Cacher {
     /// Starts watching the store.
-    pub(crate) fn start(store: Store, drain: &Drain) -> Arc<Self> {
+    pub(super) fn start(store: Store, kv: Kv, drain: &Drain) -> Arc<Self> {
         let (readers, waiting) = mpsc::channel(MAX_READERS);
         let caches = Arc::new(Self {
             store,
+            kv,
             by_prefix: RwLock::default(),
             applied: watch::Sender::new(0),
             cluster: Mutex::default(),
             compacted: AtomicI64::new(0),
+            backfill_floor: AtomicI64::new(FIRST_REVISION),
+            written_bytes: AtomicU64::new(0),
             progress_wanted: Notify::new(),
             readers,
         });
@@ -71,33 +81,22 @@ impl Caches {
         caches
     }
 
-    /// The filled cache of a built-in resource.
-    pub(crate) async fn of(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
-        let known =
-            api::builtin().iter().find(|resource| resource.group == group && resource.plural == plural);
-        let resource = known
-            .ok_or_else(|| Error::internal(format!("there is no built-in resource {plural}.{group}")))?;
-        self.cache(resource).await
+    /// The cache of a resource, if it is in use.
+    pub(super) fn existing(&self, resource: &Resource) -> Option<Arc<Cache>> {
+        self.by_prefix.read().get(&self.store.key_prefix(resource)).cloned()
     }
 
-    /// The filled cache of a built-in resource, failing if any object is unreadable. For policies, of which none may be
-    /// missed.
-    pub(crate) async fn of_readable(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
-        let cache = self.of(group, plural).await?;
-        cache.check_readable("", "").map(|()| cache)
+    /// The caches in use.
+    pub(super) fn all(&self) -> Vec<Arc<Cache>> {
+        self.by_prefix.read().values().cloned().collect()
     }
 
     /// The filled cache of a resource. The first call starts it.
-    pub(crate) async fn cache(&self, resource: &Arc<Resource>) -> Result<Arc<Cache>, Error> {
-        let prefix = self.store.key_prefix(resource);
-        let found = self.by_prefix.read().get(&prefix).cloned();
-        let cache = match found {
-            Some(cache) => cache,
-            None => self.start_cache(resource, prefix),
-        };
+    pub(super) async fn cache(&self, resource: &Arc<Resource>) -> Result<Arc<Cache>, Error> {
+        let cache = self.existing(resource).unwrap_or_else(|| self.start_cache(resource));
         if !*cache.ready.borrow() {
             let mut ready = cache.ready.subscribe();
-            let filled = tokio::time::timeout(Duration::from_secs(30), ready.wait_for(|ready| *ready)).await;
+            let filled = tokio::time::timeout(MAX_FILL_WAIT, ready.wait_for(|ready| *ready)).await;
             if !matches!(filled, Ok(Ok(_))) {
                 return Err(Error::Unavailable("the store does not respond".to_owned()));
             }
@@ -105,7 +104,17 @@ impl Caches {
         Ok(cache)
     }
 
-    fn start_cache(&self, resource: &Arc<Resource>, prefix: String) -> Arc<Cache> {
+    /// Extends a cache's history back to `revision`, if the store still has that and it fits.
+    pub(crate) async fn backfill(&self, cache: &Arc<Cache>, revision: i64) -> Result<(), Error> {
+        if revision < self.compacted().max(self.backfill_floor.load(Ordering::Relaxed)) {
+            return Ok(());
+        }
+        // 429 is the one code on which client-go's reflector keeps its resourceVersion.
+        offload::io(backfill(&self.kv, cache, revision)).await.map_err(|why| Error::too_many(why.to_string()))
+    }
+
+    fn start_cache(&self, resource: &Arc<Resource>) -> Arc<Cache> {
+        let prefix = self.store.key_prefix(resource);
         let mut all = self.by_prefix.write();
         if let Some(cache) = all.get(&prefix) {
             return cache.clone();
@@ -113,10 +122,12 @@ impl Caches {
         let cache = Arc::new(Cache::new(resource.clone(), prefix.clone(), self.store.encryption.clone()));
         all.insert(prefix, cache.clone());
         drop(all);
-        let (store, filling) = (self.store.clone(), cache.clone());
+        let (kv, filling, mut applied) = (self.kv.clone(), cache.clone(), self.applied.subscribe());
         // Ends with the first response of the store; the process ends without waiting for it.
         tokio::spawn(async move {
-            while let Err(why) = fill(&store, &filling, Duration::MAX).await {
+            // A list from before the start of the watch would lack the changes in between.
+            let _ = applied.wait_for(|applied| *applied > 0).await;
+            while let Err(why) = fill(&kv, &filling, Duration::MAX).await {
                 warn!(error = %why, prefix = filling.prefix, "cannot fill a watch cache; retrying");
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
@@ -137,21 +148,16 @@ impl Caches {
         });
     }
 
-    /// How many objects of a resource there are, if its cache is in use.
-    pub(crate) fn count(&self, resource: &Resource) -> usize {
-        self.by_prefix.read().get(&self.store.key_prefix(resource)).map_or(0, |cache| cache.len())
+    /// Drops the caches of custom resources unless their CRD, by its name, `exists`.
+    pub(crate) fn retain_crds(&self, exists: impl Fn(&str) -> bool) {
+        let custom = self.all().into_iter().filter(|cache| is_custom(&cache.resource));
+        let names = custom.map(|cache| format!("{}.{}", cache.resource.plural, cache.resource.group));
+        names.filter(|name| !exists(name)).for_each(|name| self.crd_changed(&name, false));
     }
 
-    /// The size of an object, if its cache is in use.
-    pub(crate) fn size(&self, resource: &Resource, namespace: &str, name: &str) -> usize {
-        let cache = self.by_prefix.read().get(&self.store.key_prefix(resource)).cloned();
-        cache.and_then(|cache| cache.get(namespace, name)).map_or(0, |object| object.size())
-    }
-
-    /// The resources whose caches are in use, and how many objects each has.
-    pub(crate) fn counts(&self) -> Vec<(Arc<Resource>, usize)> {
-        let caches = self.by_prefix.read();
-        caches.values().map(|cache| (cache.resource.clone(), cache.len())).collect()
+    /// The approximate size of all changes that this server has seen.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
     }
 
     /// The revision that all caches have reached.
@@ -201,7 +207,7 @@ impl Caches {
     async fn probe(&self) -> Result<(ResponseHeader, bool), KvError> {
         // Taken first: a linearizable read is at least as new as all that was seen before it began.
         let applied = self.applied();
-        let header = self.store.kv.header().await?;
+        let header = self.kv.header().await?;
         let is_restored =
             applied > 0 && (header.revision < applied || *self.cluster.lock() != Some(header.cluster_id));
         Ok((header, is_restored))
@@ -211,10 +217,11 @@ impl Caches {
     async fn reset(&self, header: ResponseHeader) -> Result<(), KvError> {
         warn!(from = self.applied(), to = header.revision, "the store was restored; refilling the caches");
         *self.cluster.lock() = None;
+        self.backfill_floor.store(header.revision, Ordering::Relaxed);
         self.by_prefix.read().values().for_each(|cache| cache.invalidate());
         self.applied.send_replace(header.revision);
         self.compacted.store(0, Ordering::Relaxed);
-        self.store.kv.forget_lease().await;
+        self.kv.forget_lease().await;
         self.refill().await?;
         *self.cluster.lock() = Some(header.cluster_id);
         Ok(())
@@ -239,7 +246,7 @@ impl Caches {
     async fn watch(self: Arc<Self>) {
         loop {
             let why = match self.watch_once().await {
-                Err(KvError::Compacted) => {
+                Err(KvError::WatchCompacted(_)) => {
                     info!("watch revision was compacted; relisting");
                     match self.refill().await {
                         Ok(()) => continue,
@@ -256,11 +263,10 @@ impl Caches {
 
     async fn watch_once(&self) -> Result<(), KvError> {
         if self.applied() == 0 {
-            let header = self.store.kv.header().await?;
+            let header = self.kv.header().await?;
             *self.cluster.lock() = Some(header.cluster_id);
             self.applied.send_replace(header.revision);
         }
-        let (requests, outgoing) = mpsc::channel(4);
         let everything = format!("{}/", self.store.prefix);
         let create = WatchCreateRequest {
             range_end: range_end(&everything).into(),
@@ -269,9 +275,7 @@ impl Caches {
             progress_notify: true,
             ..Default::default()
         };
-        // The channel is new, so it has capacity.
-        let _ = requests.try_send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let mut responses = self.store.kv.watch(ReceiverStream::new(outgoing)).await?;
+        let mut watch = StoreWatch::open(&self.kv, create).await?;
         // Only now: a restore after this check breaks the watch, and so leads to another check.
         if let (header, true) = self.probe().await? {
             return self.reset(header).await;
@@ -280,40 +284,28 @@ impl Caches {
         loop {
             tokio::select! {
                 _ = retry.tick() => self.refill_unreadable().await?,
-                response = responses.message() => match response? {
-                    Some(response) => self.apply_response(response).await?,
-                    None => return Ok(()),
-                },
-                () = self.progress_wanted.notified() => {
-                    let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                    let _ = requests.try_send(WatchRequest { request_union: Some(progress) });
-                }
+                changes = watch.next() => self.apply(changes?).await,
+                () = self.progress_wanted.notified() => watch.request_progress(),
             }
         }
     }
 
-    async fn apply_response(&self, response: WatchResponse) -> Result<(), KvError> {
-        if response.compact_revision > 0 {
-            return Err(KvError::Compacted);
-        }
-        if response.canceled {
-            return Err(KvError::Unavailable(response.cancel_reason));
-        }
-        let mut reached =
-            if response.events.is_empty() && !response.created { revision(response.header) } else { 0 };
-        let events = response.decoded().map_err(|error| KvError::Unavailable(error.to_string()))?;
+    async fn apply(&self, Changes { events, reached }: Changes) {
+        let records = events.iter().filter_map(|event| event.kv.as_ref());
+        let bytes: usize =
+            records.map(|record| record.key.len() + record.value.len() + RECORD_OVERHEAD).sum();
+        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let mut records = events.into_iter().filter_map(|event| event.kv).peekable();
         while let Some(first) = records.next() {
-            reached = first.mod_revision;
             let Some(cache) = self.cache_for_key(&first.key) else { continue };
-            let (prefix, mut batch) = (cache.prefix.as_bytes(), vec![first]);
+            let (prefix, revision, mut batch) = (cache.prefix.as_bytes(), first.mod_revision, vec![first]);
             while let Some(next) =
-                records.next_if(|next| next.mod_revision == reached && next.key.starts_with(prefix))
+                records.next_if(|next| next.mod_revision == revision && next.key.starts_with(prefix))
             {
                 batch.push(next);
             }
             for record in &batch {
-                self.store.encryption.current().fetch_key(&cache.resource, &record.value, KMS_TIMEOUT).await;
+                cache.fetch_key(record, KMS_TIMEOUT).await;
             }
             cache.change_all(batch);
         }
@@ -322,7 +314,6 @@ impl Caches {
             *applied = reached.max(*applied);
             has_advanced
         });
-        Ok(())
     }
 
     fn cache_for_key(&self, key: &Bytes) -> Option<Arc<Cache>> {
@@ -334,61 +325,27 @@ impl Caches {
 
     /// Refills the caches whose unreadable records can now be decrypted.
     async fn refill_unreadable(&self) -> Result<(), KvError> {
-        let caches: Vec<_> = self.by_prefix.read().values().cloned().collect();
-        for cache in caches {
+        for cache in self.all() {
             if cache.can_decrypt_more() {
-                fill(&self.store, &cache, KMS_TIMEOUT).await?;
+                fill(&self.kv, &cache, KMS_TIMEOUT).await?;
             }
         }
         Ok(())
     }
 
     async fn refill(&self) -> Result<(), KvError> {
-        let now = self.store.kv.revision().await?;
-        let caches: Vec<_> = self.by_prefix.read().values().cloned().collect();
-        for cache in caches {
-            fill(&self.store, &cache, KMS_TIMEOUT).await?;
+        let now = self.kv.revision().await?;
+        for cache in self.all() {
+            fill(&self.kv, &cache, KMS_TIMEOUT).await?;
         }
         self.applied.send_replace(now);
         Ok(())
     }
 }
 
-/// Lists a resource into its cache. `key_wait` is the timeout of a KMS plugin for one record.
-async fn fill(store: &Store, cache: &Cache, kms_timeout: Duration) -> Result<(), KvError> {
-    let (end, mut limit) = (range_end(&cache.prefix), FILL_PAGE_SIZE);
-    let (mut objects, mut from, mut at) = (Default::default(), cache.prefix.clone().into_bytes(), 0);
-    loop {
-        let page = match store.kv.range(&from, &end, limit, at).await {
-            // Large objects make a page larger than a message may be.
-            Err(KvError::TooLarge) if limit > 1 => {
-                limit = (limit / 8).max(1);
-                continue;
-            }
-            page => page?,
-        };
-        if at == 0 {
-            at = revision(page.header);
-        }
-        for record in &page.kvs {
-            store.encryption.current().fetch_key(&cache.resource, &record.value, kms_timeout).await;
-            cache.decode_into(record, &mut objects);
-        }
-        match page.kvs.last() {
-            Some(last) if page.more => {
-                from = last.key.to_vec();
-                from.push(0);
-            }
-            _ => break,
-        }
-    }
-    cache.fill(objects, at);
-    Ok(())
-}
-
 /// Batches consistent reads: reads the store's revision once for all readers that were waiting before the read began.
 async fn notify_readers(
-    caches: Arc<Caches>,
+    caches: Arc<Cacher>,
     mut waiting: mpsc::Receiver<oneshot::Sender<Result<i64, String>>>,
 ) {
     let mut readers = Vec::new();

@@ -1,30 +1,18 @@
 //! What a cache holds behind its lock.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::Resource;
 use proto::kv::KeyValue;
 
 use super::cache::Event;
+use super::history::History;
 use super::node_index::NodeIndex;
 use super::notify::Notifier;
 use super::object::Object;
 use super::select::{Scope, Selection};
-use super::topics::Topics;
-
-/// This many events are kept however old they are, so that quiet kinds never make their watchers list again.
-const EVENTS_KEPT: usize = 1_000;
-/// Younger events are kept beyond that, for watchers that reconnect.
-const EVENT_AGE: Duration = Duration::from_secs(75);
-/// Hard limits on the number and the bytes of kept events.
-const MAX_EVENTS: usize = 100_000;
-const MAX_EVENT_BYTES: usize = 64 << 20;
-/// A large cache may have this much text for each object instead: a client that misses events must list them all, and
-/// the pages of that list need the history too.
-const EVENT_BYTES_PER_OBJECT: usize = 1 << 10;
 
 /// Objects by key: `namespace/name`, or `name`.
 pub(super) type Objects = BTreeMap<Box<str>, Arc<Object>>;
@@ -43,14 +31,7 @@ pub(super) struct Contents {
     pub(super) unreadable: Unreadable,
     /// The index by node; `None` for kinds without `spec.nodeName`.
     pub(super) nodes: Option<NodeIndex>,
-    pub(super) events: VecDeque<Event>,
-    pub(super) topics: Topics,
-    /// The total size of the events' objects.
-    pub(super) event_bytes: usize,
-    /// The number of the first event kept.
-    pub(super) first_event: u64,
-    /// Every event after this revision is kept.
-    pub(super) history_from: i64,
+    pub(super) history: History,
     /// The objects were read from the store as of this revision.
     pub(super) loaded: i64,
     /// The revision of the last change.
@@ -136,23 +117,13 @@ impl Contents {
 
     /// The changes to undo for a list at `revision`; `None` if its history has expired.
     pub(super) fn past(&self, revision: i64) -> Option<Undo<'_>> {
-        if revision < self.history_from {
-            return None;
-        }
-        let since = self.events.iter().rev().take_while(|event| event.object.revision > revision);
+        let since = self.history.after(revision)?.rev();
         Some(since.map(|event| (event.object.key(), event.old.as_ref())).collect())
-    }
-
-    /// The number of the next event.
-    pub(super) fn end(&self) -> u64 {
-        self.first_event + self.events.len() as u64
     }
 
     /// Drops the event history, so that watchers expire and relist.
     pub(super) fn expire_watchers(&mut self, notifiers: &mut Vec<Arc<Notifier>>) {
-        (self.first_event, self.history_from) = (self.end() + 1, self.revision);
-        (self.events, self.event_bytes) = (VecDeque::new(), 0);
-        self.topics.forget(self.first_event, notifiers);
+        self.history.reset(self.revision, notifiers);
     }
 
     pub(super) fn remove(&mut self, key: &str) -> Option<Arc<Object>> {
@@ -162,20 +133,6 @@ impl Contents {
     }
 
     pub(super) fn record(&mut self, event: Event, resource: &Resource, notifiers: &mut Vec<Arc<Notifier>>) {
-        self.topics.record(&event, resource, self.end(), notifiers);
-        self.event_bytes += event.object.size();
-        self.events.push_back(event);
-        let max_bytes = MAX_EVENT_BYTES.max(self.objects.len() * EVENT_BYTES_PER_OBJECT);
-        while self.events.len() > EVENTS_KEPT || self.event_bytes > max_bytes {
-            let Some(first) = self.events.front() else { return };
-            let is_over = self.events.len() > MAX_EVENTS || self.event_bytes > max_bytes;
-            if !is_over && first.at.elapsed() < EVENT_AGE {
-                return;
-            }
-            self.history_from = first.object.revision;
-            self.event_bytes -= first.object.size();
-            self.first_event += 1;
-            self.events.pop_front();
-        }
+        self.history.push(event, resource, self.objects.len(), notifiers);
     }
 }

@@ -7,12 +7,14 @@ use process::Reloading;
 use proto::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::kv_client::KvClient;
 use proto::etcd::lease_client::LeaseClient;
+use proto::etcd::maintenance_client::MaintenanceClient;
 use proto::etcd::request_op::Request as Op;
 use proto::etcd::response_op::Response as Done;
 use proto::etcd::watch_client::WatchClient;
 use proto::etcd::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, ResponseHeader, TxnRequest, WatchRequest, WatchResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, StatusRequest, TxnRequest, WatchRequest,
+    WatchResponse,
 };
 use proto::kv::KeyValue;
 use thiserror::Error as ThisError;
@@ -43,6 +45,9 @@ pub(crate) enum KvError {
     /// The revision asked for has been compacted away.
     #[error("the revision is compacted")]
     Compacted,
+    /// A watch is behind this revision, the oldest that the store has.
+    #[error("the history before revision {0} is compacted")]
+    WatchCompacted(i64),
     /// The request is larger than the store takes, or the response larger than [`MAX_MESSAGE_BYTES`].
     #[error("the message is too large")]
     TooLarge,
@@ -84,6 +89,8 @@ pub(crate) enum Outcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Kv {
     channel: Reloading<Channel>,
+    /// How many members the client knows.
+    pub(crate) members: usize,
     shared_lease: std::sync::Arc<Mutex<Option<(i64, Duration, Instant)>>>,
 }
 
@@ -93,6 +100,7 @@ impl Kv {
         let (files, flags) =
             (tls::paths([&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile]), flags.clone());
         Ok(Self {
+            members: flags.etcd_servers.len(),
             channel: Reloading::new(files, move || Channel::new(&flags))?,
             shared_lease: Default::default(),
         })
@@ -170,6 +178,16 @@ impl Kv {
         let mut request = tonic::Request::new(cheapest_read(true));
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         Ok(self.kv().range(request).await.map(drop)?)
+    }
+
+    /// Whether the store's progress notifications never overtake the events of a watch that is behind.
+    pub(super) async fn has_ordered_progress(&self) -> Result<bool, KvError> {
+        match MaintenanceClient::new(self.channel.current()).status(StatusRequest {}).await {
+            Ok(status) => Ok(orders_progress(&status.get_ref().version)),
+            Err(status) if status.code() == Code::Unavailable => Err(status.into()),
+            // etcd's authentication may reserve the call for administrators.
+            Err(_) => Ok(false),
+        }
     }
 
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, KvError> {
@@ -292,11 +310,27 @@ impl Kv {
         {
             return Ok(id);
         }
-        let seconds = (ttl + LEASE_SHARING.min(ttl / 10)).as_secs().max(1);
-        let request = LeaseGrantRequest { ttl: i64::try_from(seconds).unwrap_or(i64::MAX), id: 0 };
-        let id = LeaseClient::new(self.channel.current()).lease_grant(request).await?.get_ref().id;
+        let id = self.grant(ttl + LEASE_SHARING.min(ttl / 10)).await?;
         *shared = Some((id, ttl, Instant::now()));
         Ok(id)
+    }
+
+    /// A new lease that ends `ttl` from now.
+    pub(crate) async fn grant(&self, ttl: Duration) -> Result<i64, KvError> {
+        let request =
+            LeaseGrantRequest { ttl: i64::try_from(ttl.as_secs().max(1)).unwrap_or(i64::MAX), id: 0 };
+        Ok(LeaseClient::new(self.channel.current()).lease_grant(request).await?.get_ref().id)
+    }
+
+    /// Restarts the TTL of a lease, which writes nothing to disk. False if it has expired.
+    pub(crate) async fn keep_alive(&self, id: i64) -> Result<bool, KvError> {
+        let request = futures_util::stream::iter([LeaseKeepAliveRequest { id }]);
+        let mut responses =
+            LeaseClient::new(self.channel.current()).lease_keep_alive(request).await?.into_inner();
+        let is_alive = responses.message().await?.is_some_and(|response| response.ttl > 0);
+        // Read to the end, or the store would count a cancelled call.
+        responses.trailers().await?;
+        Ok(is_alive)
     }
 
     /// Stops sharing the current lease, which a restored store may not have.
@@ -308,6 +342,12 @@ impl Kv {
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), KvError> {
         Ok(self.kv().compact(CompactionRequest { revision, physical: false }).await.map(drop)?)
     }
+}
+
+/// etcd orders progress notifications after events from 3.4.31 and 3.5.13 on.
+fn orders_progress(version: &str) -> bool {
+    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    numbers[..] >= [3, 5, 13][..] || numbers.starts_with(&[3, 4]) && numbers[..] >= [3, 4, 31][..]
 }
 
 /// A read for the sake of its header. A `serializable` one is served from the member's own memory.
@@ -329,4 +369,15 @@ pub(super) fn range_end(prefix: &str) -> Vec<u8> {
         }
     }
     vec![0]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_trusted_only_in_fixed_versions() {
+        assert_eq!(["3.4.31", "3.5.13", "3.6.0-rc.1", "4.0.0"].map(orders_progress), [true; 4]);
+        assert_eq!(["3.4.30", "3.5.12", "3.3.40", ""].map(orders_progress), [false; 4]);
+    }
 }

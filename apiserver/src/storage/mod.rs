@@ -1,30 +1,39 @@
 //! Storage: the etcd client, encryption at rest and the watch caches.
 //!
-//! [`Kv`] is the client, [`Store`] maps objects to keys, and [`Caches`] holds a copy of each resource in use
+//! [`kv::Kv`] is the client, [`Store`] maps objects to keys, and [`Caches`] holds a copy of each resource in use
 //! (upstream's cacher).
 
+mod backfill;
 mod cache;
 mod cacher;
+mod caches;
 mod channel;
 mod connection;
 mod contents;
+mod encoding_cache;
 mod encryption;
+mod fill;
 mod headroom;
+mod history;
 mod kv;
 mod namespaces;
 mod node_index;
 mod notify;
 mod object;
+mod overrides;
 mod select;
 mod store;
+mod store_watch;
 mod topics;
 mod watcher;
 
 pub(crate) use cache::{Cache, Event, Page};
-pub(crate) use cacher::Caches;
+pub(crate) use cacher::Cacher;
+pub(crate) use caches::Caches;
 pub(crate) use channel::sleep_ignoring_pauses;
+pub(crate) use encoding_cache::{EncodingSlot, Retention};
 pub(crate) use encryption::DynamicEncryption;
-pub(crate) use kv::{Kv, KvError, Outcome};
+pub(crate) use kv::{KvError, Outcome};
 pub(crate) use namespaces::namespace;
 pub(crate) use object::{Object, total_size};
 pub(crate) use select::{FILTER_BATCH, Scope, Selection, WatchEvent};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use api::Resource;
 use api::apply::Manager;
 use api::json::JsonExt;
@@ -11,16 +12,22 @@ use serde_json::Value;
 
 use super::encryption::{DynamicEncryption, EncryptionError};
 use super::headroom;
-use super::kv::{Kv, KvError, Outcome};
+use super::kv::{Kv, KvError, Outcome, range_end};
 use super::object::{Object, encode, is_readable};
+use super::overrides::Overrides;
 use crate::clock;
 use crate::error::Error;
 use crate::offload;
+use crate::settings::StoreArgs;
 
 /// Typed access to the store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
+    /// The main store, which also has all keys that are not objects.
     pub(crate) kv: Kv,
+    /// The stores of `--etcd-servers-overrides`.
+    others: Arc<[Kv]>,
+    overrides: Arc<Overrides>,
     /// `--etcd-prefix`, such as `/registry`.
     pub(crate) prefix: String,
     pub(crate) encryption: Arc<DynamicEncryption>,
@@ -41,6 +48,46 @@ pub(crate) enum Write {
 }
 
 impl Store {
+    /// Checks the flags; connects with the first call.
+    pub(crate) fn new(flags: &StoreArgs, encryption: DynamicEncryption) -> anyhow::Result<Self> {
+        let kv = Kv::new(flags).context("--etcd-servers cannot be used")?;
+        let overrides = Overrides::parse(&flags.etcd_servers, &flags.etcd_servers_overrides)
+            .context("invalid --etcd-servers-overrides")?;
+        let client = |urls: &Vec<String>| Kv::new(&StoreArgs { etcd_servers: urls.clone(), ..flags.clone() });
+        let others = overrides.stores[1..].iter().map(client).collect::<anyhow::Result<_>>();
+        Ok(Self {
+            kv,
+            others: others.context("--etcd-servers-overrides cannot be used")?,
+            overrides: Arc::new(overrides),
+            prefix: flags.etcd_prefix.trim_end_matches('/').to_owned(),
+            encryption: Arc::new(encryption),
+            event_ttl: flags.event_ttl,
+        })
+    }
+
+    /// The client of each store, the main one first.
+    pub(super) fn clients(&self) -> impl Iterator<Item = &Kv> {
+        [&self.kv].into_iter().chain(&*self.others)
+    }
+
+    /// The position of a resource's store among [`Store::clients`].
+    pub(crate) fn index_of(&self, resource: &Resource) -> usize {
+        self.overrides.store_of(resource)
+    }
+
+    fn client(&self, resource: &Resource) -> &Kv {
+        self.clients().nth(self.index_of(resource)).expect("each store has a client")
+    }
+
+    /// How many objects of an overridden resource are left in the main store, where they are not served.
+    pub(crate) async fn count_hidden(&self, resource: &Resource) -> Result<i64, KvError> {
+        if self.index_of(resource) == 0 {
+            return Ok(0);
+        }
+        let prefix = self.key_prefix(resource);
+        Ok(self.kv.range(prefix.as_bytes(), &range_end(&prefix), 1, 0).await?.count)
+    }
+
     /// The prefix of all keys of a resource, with a slash at the end.
     pub(crate) fn key_prefix(&self, resource: &Resource) -> String {
         let directory = match (resource.group.as_str(), resource.plural.as_str()) {
@@ -76,7 +123,7 @@ impl Store {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Object>, Error> {
-        let found = self.kv.get(&self.key(resource, namespace, name)).await?;
+        let found = self.client(resource).get(&self.key(resource, namespace, name)).await?;
         self.read(resource, namespace, name, found).await
     }
 
@@ -91,7 +138,7 @@ impl Store {
     }
 
     /// Stores an object and `others`, each at its revision, all or none. If only one of the others has changed,
-    /// the result is `Stale` with the object still at `revision`. Not for events: they would not expire.
+    /// the result is `Stale` with the object still at `revision`. All must be in one store, and none an Event.
     pub(crate) async fn write_with(
         &self,
         resource: &Resource,
@@ -99,6 +146,10 @@ impl Store {
         revision: i64,
         others: &[(&Resource, Value, i64)],
     ) -> Result<Write, Error> {
+        assert!(
+            others.iter().all(|(other, ..)| self.index_of(other) == self.index_of(resource)),
+            "a transaction has one store"
+        );
         if api::depth(object) > MAX_DEPTH {
             return Err(Error::BadRequest(format!(
                 "the object is nested too deeply: limit is {MAX_DEPTH} levels"
@@ -128,7 +179,7 @@ impl Store {
             return Err(Error::BadRequest("the object must have kind, apiVersion and metadata".to_owned()));
         }
         let expires = resource.plural == "events" && resource.group.is_empty() && !self.event_ttl.is_zero();
-        let lease = if expires { offload::io(self.kv.lease(self.event_ttl)).await? } else { 0 };
+        let lease = if expires { offload::io(self.client(resource).lease(self.event_ttl)).await? } else { 0 };
         let key = self.key(resource, namespace, name);
         let sealed = self.encryption.current().encrypt(resource, &key, text.clone())?;
         let mut puts = vec![(key, sealed, revision)];
@@ -140,7 +191,7 @@ impl Store {
         }
         let mut padding = headroom::usual(text.len());
         let outcome = loop {
-            match self.kv.put_all(&puts, lease, padding).await {
+            match self.client(resource).put_all(&puts, lease, padding).await {
                 Err(KvError::TooLarge) if revision > 0 => {}
                 Err(KvError::TooLarge) => return Ok(None),
                 outcome => break outcome?,
@@ -230,7 +281,7 @@ impl Store {
     /// Removes an object if it is still at `revision`; returns its last state, at the revision of the deletion.
     pub(crate) async fn delete(&self, resource: &Resource, object: &Object) -> Result<Write, Error> {
         let key = self.key(resource, &object.namespace, &object.name);
-        match self.kv.delete(&key, object.revision).await? {
+        match self.client(resource).delete(&key, object.revision).await? {
             Outcome::Written(revision) => Ok(Write::Done(object.at(revision))),
             Outcome::Differs(found) => {
                 self.read(resource, &object.namespace, &object.name, found).await.map(Write::Stale)
@@ -283,7 +334,7 @@ impl From<KvError> for Error {
                 causes: Vec::new(),
                 source: Some(error.into()),
             },
-            KvError::Compacted => {
+            KvError::Compacted | KvError::WatchCompacted(_) => {
                 Self::Expired("The resourceVersion for the provided list is too old.".to_owned())
             }
             KvError::TooLarge => Self::TooLarge("etcdserver: request is too large: limit is the store's --max-request-bytes (1572864 by default), less 16384 for status and deletion".to_owned()),

@@ -1,12 +1,13 @@
-//! Indexes watchers by name, namespace or node (upstream's `indexedWatchers`). Thousands of kubelets watch their own
-//! pods and a few Secrets, and a change wakes only those that it concerns.
+//! Indexes events and watchers by name, namespace or node (upstream's `indexedWatchers`). Thousands of kubelets watch
+//! their own pods and a few Secrets. A change wakes only those that it concerns, and one that resumes reads only its
+//! own part of the history.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use api::Resource;
 use api::selector::Fields;
-use parking_lot::Mutex;
 
 use super::cache::{Event, EventKind};
 use super::node_index::{NODE, is_indexed_by_node};
@@ -14,126 +15,133 @@ use super::notify::Notifier;
 use super::object::Object;
 use super::select::Scope;
 
-/// Event numbers kept per topic. A watcher that is further behind scans all events.
-const EVENTS_KEPT: usize = 1_000;
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// The hash of a [`Subject`]. A collision is harmless, since each watcher also applies its selectors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Topic(u64);
 
 /// What all objects of a watch have in common.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Topic {
-    /// One object, by `namespace/name`.
-    Object(Box<str>),
+#[derive(Hash)]
+enum Subject<'a> {
+    /// One object, by namespace and name.
+    Object(&'a str, &'a str),
     /// A name, in any namespace.
-    Name(Box<str>),
+    Name(&'a str),
     /// The pods of a node; an empty name means unscheduled pods.
-    Node(Box<str>),
-    Namespace(Box<str>),
+    Node(&'a str),
+    Namespace(&'a str),
 }
 
 impl Topic {
     /// The narrowest topic of a selection.
     pub(super) fn of(resource: &Resource, scope: &Scope, fields: &Fields) -> Option<Self> {
-        let namespace = scope.prefix.strip_suffix('/');
-        match (fields.exact("metadata.name"), fields.exact(NODE)) {
-            (Some(name), _) if namespace.is_some() => {
-                Some(Self::Object(format!("{}{name}", scope.prefix).into()))
-            }
-            (Some(name), _) => Some(Self::Name(name.into())),
-            (_, Some(node)) if is_indexed_by_node(resource) => Some(Self::Node(node.into())),
-            _ => namespace.map(|namespace| Self::Namespace(namespace.into())),
-        }
+        Some(Self::new(
+            match (scope.prefix.strip_suffix('/'), fields.exact("metadata.name"), fields.exact(NODE)) {
+                (Some(namespace), Some(name), _) => Subject::Object(namespace, name),
+                (None, Some(name), _) => Subject::Name(name),
+                (_, _, Some(node)) if is_indexed_by_node(resource) => Subject::Node(node),
+                (namespace, ..) => Subject::Namespace(namespace?),
+            },
+        ))
     }
 
     /// All topics of an event.
-    fn of_event(event: &Event, resource: &Resource) -> Vec<Self> {
+    fn of_event(event: &Event, resource: &Resource) -> impl Iterator<Item = Self> {
         let Object { namespace, name, .. } = &*event.object;
-        let mut topics = vec![Self::Name(name.clone())];
-        if !namespace.is_empty() {
-            topics.push(Self::Object(format!("{namespace}/{name}").into()));
-            topics.push(Self::Namespace(namespace.clone()));
-        }
-        if is_indexed_by_node(resource) {
-            let new = Some(&event.object).filter(|_| event.kind == EventKind::Put);
-            topics.extend(event.old.iter().chain(new).map(|state| Self::Node(state.node().into())));
-            topics.dedup();
-        }
-        topics
+        let has_node = is_indexed_by_node(resource);
+        let old = event.old.as_deref().filter(|_| has_node).map(Object::node);
+        let new = (has_node && event.kind == EventKind::Put).then(|| event.object.node());
+        let subjects = [
+            Some(Subject::Name(name)),
+            resource.namespaced.then_some(Subject::Object(namespace, name)),
+            resource.namespaced.then_some(Subject::Namespace(namespace)),
+            old.map(Subject::Node),
+            new.filter(|_| new != old).map(Subject::Node),
+        ];
+        subjects.into_iter().flatten().map(Self::new)
+    }
+
+    fn new(subject: Subject<'_>) -> Self {
+        Self(HASHER.hash_one(subject))
     }
 }
 
-/// The watched topics, each with its number of watchers.
+/// The index of a cache's history, and the topics that are watched.
 #[derive(Default)]
-pub(super) struct Topics(HashMap<Topic, (usize, Arc<TopicEvents>)>);
-
-/// The recent events of a topic, and its notifier.
-pub(super) struct TopicEvents {
-    pub(super) notifier: Arc<Notifier>,
-    numbers: Mutex<Numbers>,
+pub(super) struct Topics {
+    /// The number of each kept event, under each of its topics.
+    events: BTreeSet<(Topic, u64)>,
+    watched: HashMap<Topic, Watched>,
 }
 
-/// The numbers of a topic's events; complete from `since` on.
-struct Numbers {
-    events: VecDeque<u64>,
-    since: u64,
+struct Watched {
+    watchers: usize,
+    notifier: Arc<Notifier>,
+    /// No event of the topic from this number on has been dropped, so an idle watcher outlives the history.
+    complete_from: u64,
 }
 
 impl Topics {
-    /// Adds a watcher to a topic. `next` is the number of the next event.
-    pub(super) fn join(&mut self, topic: &Topic, next: u64) -> Arc<TopicEvents> {
-        let numbers = || Mutex::new(Numbers { events: VecDeque::new(), since: next });
-        let new = || (0, Arc::new(TopicEvents { notifier: Arc::default(), numbers: numbers() }));
-        let (watchers, topic_events) = self.0.entry(topic.clone()).or_insert_with(new);
-        *watchers += 1;
-        topic_events.clone()
+    /// Adds a watcher to a topic, and returns what wakes it. `first` is the number of the oldest kept event.
+    pub(super) fn join(&mut self, topic: Topic, first: u64) -> Arc<Notifier> {
+        let new = || Watched { watchers: 0, notifier: Arc::default(), complete_from: first };
+        let watched = self.watched.entry(topic).or_insert_with(new);
+        watched.watchers += 1;
+        watched.notifier.clone()
     }
 
-    pub(super) fn leave(&mut self, topic: &Topic) {
-        let Some((watchers, _)) = self.0.get_mut(topic) else { return };
-        *watchers -= 1;
-        if *watchers == 0 {
-            self.0.remove(topic);
+    pub(super) fn leave(&mut self, topic: Topic) {
+        let Some(watched) = self.watched.get_mut(&topic) else { return };
+        watched.watchers -= 1;
+        if watched.watchers == 0 {
+            self.watched.remove(&topic);
         }
     }
 
-    /// Records an event under its topics, and adds their notifiers to `notifiers`.
-    pub(super) fn record(
+    /// Indexes an event, and passes the notifier of each watched topic to `wake`.
+    pub(super) fn insert(
         &mut self,
         event: &Event,
         resource: &Resource,
         number: u64,
-        notifiers: &mut Vec<Arc<Notifier>>,
+        mut wake: impl FnMut(&Arc<Notifier>),
     ) {
-        if self.0.is_empty() {
-            return;
-        }
         for topic in Topic::of_event(event, resource) {
-            let Some((_, topic_events)) = self.0.get(&topic) else { continue };
-            let mut numbers = topic_events.numbers.lock();
-            if numbers.events.len() == EVENTS_KEPT {
-                numbers.since = numbers.events.pop_front().map_or(number, |forgotten| forgotten + 1);
+            self.events.insert((topic, number));
+            if let Some(watched) = self.watched.get(&topic) {
+                wake(&watched.notifier);
             }
-            numbers.events.push_back(number);
-            notifiers.push(topic_events.notifier.clone());
         }
     }
 
-    /// Drops all events before number `next`, and collects every notifier so that watchers see they have expired.
-    pub(super) fn forget(&mut self, next: u64, notifiers: &mut Vec<Arc<Notifier>>) {
-        for (_, topic_events) in self.0.values() {
-            *topic_events.numbers.lock() = Numbers { events: VecDeque::new(), since: next };
-            notifiers.push(topic_events.notifier.clone());
+    /// Removes the oldest event.
+    pub(super) fn remove(&mut self, event: &Event, resource: &Resource, number: u64) {
+        for topic in Topic::of_event(event, resource) {
+            self.events.remove(&(topic, number));
+            if let Some(watched) = self.watched.get_mut(&topic) {
+                watched.complete_from = number + 1;
+            }
         }
     }
-}
 
-impl TopicEvents {
-    /// Passes the event numbers from `next` on to `take`; `None` if some have expired.
-    pub(super) fn after<T>(
-        &self,
-        next: u64,
-        take: impl FnOnce(&mut dyn Iterator<Item = u64>) -> T,
-    ) -> Option<T> {
-        let numbers = self.numbers.lock();
-        let seen = numbers.events.partition_point(|number| *number < next);
-        (numbers.since <= next).then(|| take(&mut numbers.events.range(seen..).copied()))
+    /// Drops all events, and collects every notifier so that watchers see they have expired. `next` is the number of
+    /// the next event.
+    pub(super) fn clear(&mut self, next: u64, notifiers: &mut Vec<Arc<Notifier>>) {
+        self.events.clear();
+        for watched in self.watched.values_mut() {
+            watched.complete_from = next;
+            notifiers.push(watched.notifier.clone());
+        }
+    }
+
+    /// Whether all events of a watched topic from number `next` on are known to be kept.
+    pub(super) fn is_complete(&self, topic: Topic, next: u64) -> bool {
+        self.watched.get(&topic).is_some_and(|watched| watched.complete_from <= next)
+    }
+
+    /// The numbers of a topic's kept events from `next` on.
+    pub(super) fn numbers(&self, topic: Topic, next: u64) -> impl Iterator<Item = u64> {
+        self.events.range((topic, next)..=(topic, u64::MAX)).map(|(_, number)| *number)
     }
 }

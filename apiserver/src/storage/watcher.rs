@@ -8,7 +8,7 @@ use super::cache::{Cache, Event};
 use super::notify::Listener;
 use super::object::Object;
 use super::select::Selection;
-use super::topics::{Topic, TopicEvents};
+use super::topics::Topic;
 use crate::offload;
 
 /// Events taken at once, so that a watcher far behind holds little memory.
@@ -19,7 +19,7 @@ pub(crate) struct Watcher {
     cache: Arc<Cache>,
     selection: Selection,
     /// The watched topic; `None` watches all events.
-    topic: Option<(Topic, Arc<TopicEvents>)>,
+    topic: Option<Topic>,
     next: u64,
     /// Events up to this revision are skipped.
     since: i64,
@@ -53,13 +53,8 @@ impl Watcher {
     }
 
     fn join(cache: Arc<Cache>, selection: Selection) -> Self {
-        let join = |topic| {
-            let topic_events = cache.join(&topic);
-            (topic, topic_events)
-        };
-        let topic = selection.topic(&cache.resource).map(join);
-        let notifier = topic.as_ref().map_or(&cache.notifier, |(_, topic_events)| &topic_events.notifier);
-        let notifier = Listener::new(notifier.clone());
+        let topic = selection.topic(&cache.resource);
+        let notifier = Listener::new(topic.map_or_else(|| cache.notifier.clone(), |topic| cache.join(topic)));
         Self { cache, selection, topic, next: 0, since: 0, revision: 0, notifier }
     }
 
@@ -75,8 +70,9 @@ impl Watcher {
 
     /// Advances an idle watcher's revision to `applied`, for a bookmark.
     pub(crate) fn advance(&mut self, applied: i64) {
-        let topic_events = self.topic.as_ref().map(|(_, topic_events)| &**topic_events);
-        if let Some((events, next)) = self.cache.events(topic_events, self.next, 1)
+        // A list may already have had the revision of a cache that is ahead of the others.
+        let applied = applied.max(self.cache.revision());
+        if let Some((events, next)) = self.cache.events(self.topic, self.next, 1)
             && events.is_empty()
         {
             self.next = next;
@@ -86,11 +82,10 @@ impl Watcher {
 
     /// Waits for events that may match; `None` if the watcher has expired. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Vec<Event>> {
-        let topic_events = self.topic.as_ref().map(|(_, topic_events)| &**topic_events);
         loop {
             // Subscribes before reading, so that no event is missed.
             let notified = self.notifier.notified();
-            let (mut events, next) = self.cache.events(topic_events, self.next, BATCH)?;
+            let (mut events, next) = self.cache.events(self.topic, self.next, BATCH)?;
             if !events.is_empty() && self.selection.is_filter() {
                 let cost = self
                     .selection
@@ -114,7 +109,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        if let Some((topic, _)) = &self.topic {
+        if let Some(topic) = self.topic {
             self.cache.leave(topic);
         }
     }

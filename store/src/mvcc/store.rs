@@ -180,6 +180,8 @@ impl Store {
             last = record.revision;
             let skip = if record.is_tombstone() { !wanted.deletes } else { !wanted.puts };
             if skip || !range.contains(record.key()) {
+                // Counted, or the replay of a quiet range would hold the lock for the whole history.
+                size += 1;
                 continue;
             }
             let previous = if wanted.previous { self.previous(record) } else { None };

@@ -8,6 +8,7 @@ use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
 
 use crate::fixture::{MAPS, NONE, named};
+use crate::separate_stores::record;
 
 #[test]
 fn no_cluster_ip_or_node_port_is_allocated_twice() -> Result<()> {
@@ -29,6 +30,18 @@ fn no_cluster_ip_or_node_port_is_allocated_twice() -> Result<()> {
         assert_eq!(made.iter().map(|service| service.pointer(field)).collect::<HashSet<_>>().len(), 24);
     }
     assert!(create(&one, 500)?.to_string().contains("range is full"));
+    Ok(())
+}
+
+#[test]
+fn a_server_renews_its_endpoint_key_without_a_write() -> Result<()> {
+    for store in [Store::Windlass, Store::Etcd] {
+        let server = ApiServer::start_with(store, &["--advertise-address=192.0.2.1"])?;
+        // A second server with the same address renews the key before it is ready.
+        let other = server.start_replica(&["--advertise-address=192.0.2.1"])?.ready()?;
+        assert!(!other.logs().contains("cannot update the endpoints"), "{}", other.logs());
+        assert_eq!(record(&server, "masterleases/192.0.2.1")?["version"], 1);
+    }
     Ok(())
 }
 

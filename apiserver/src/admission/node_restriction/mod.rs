@@ -91,7 +91,7 @@ impl NodeWrite<'_> {
     async fn existing_pod(&self, name: &str) -> Result<Value, Error> {
         let cache = self.context.caches.of("", "pods").await?;
         // The kubelet may have seen the pod through another API server.
-        self.context.caches.fresh().await?;
+        self.context.caches.fresh(&cache.resource).await?;
         // Not `typed`: that would stay in memory with every pod that has a token.
         let pod = cache.get(self.attributes.namespace, name).map(|object| object.value());
         // Upstream's message comes from its lister, which uses the singular.

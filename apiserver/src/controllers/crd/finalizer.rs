@@ -72,9 +72,9 @@ async fn delete_instances(
     is_same: impl Fn() -> bool,
 ) -> Result<bool, Error> {
     let cache = client.caches.cache(&client.scheme.stored(resource)).await?;
-    client.caches.fresh().await?;
+    client.caches.main().fresh().await?;
     let objects = cache.list("");
-    client.caches.fresh().await?;
+    client.caches.main().fresh().await?;
     if !is_same() {
         return Ok(true);
     }
@@ -88,7 +88,7 @@ async fn delete_instances(
         result = result.and(client.try_send(&request).await);
     }
     result?;
-    client.caches.fresh().await?;
+    client.caches.main().fresh().await?;
     cache.check_readable("", "")?;
     Ok(cache.list("").is_empty())
 }

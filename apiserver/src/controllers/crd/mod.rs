@@ -8,6 +8,7 @@ mod finalizer;
 mod names;
 mod resources;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use api::json::JsonExt;
@@ -21,6 +22,7 @@ use super::Loopback;
 use super::retries::{self, Retries, reference};
 use crate::clock;
 use crate::error::Error;
+use crate::metrics;
 use crate::request::{Request, Verb};
 use crate::storage::Cache;
 
@@ -70,11 +72,21 @@ fn serve(client: &Loopback, crds: &[Value], known: &mut Vec<Value>) {
             })
         };
         client.scheme.set_custom(established.into_iter().flat_map(resources).collect());
+        let mut has_removed = false;
         for old in known.iter() {
             let new = shapes.iter().find(|new| new["uid"] == old["uid"]);
+            has_removed |= new.is_none();
             if new.is_none_or(|new| new["generation"] != old["generation"] && new["deleted"].is_null()) {
-                client.caches.crd_changed(old["name"].str(), new.is_some());
+                client.caches.main().crd_changed(old["name"].str(), new.is_some());
             }
+        }
+        if has_removed {
+            // Of all removed CRDs: a request that was under way may have brought back those of an earlier one.
+            let names: HashSet<_> = crds.iter().map(|crd| crd["metadata"]["name"].str()).collect();
+            client.caches.main().retain_crds(|name| names.contains(name));
+            metrics::retain_resources(&|group, version, plural| {
+                client.scheme.find(group, version, plural).is_some()
+            });
         }
         *known = shapes;
     }
@@ -107,7 +119,7 @@ async fn sync_status(
             Some(false) => {}
             Some(true) => {
                 // A cache without this write would take the kind away again.
-                client.caches.fresh().await?;
+                client.caches.fresh(&cache.resource).await?;
                 // Others may ask for the same names: decide on them with this result in mind.
                 return Err(Error::Opaque("a CRD's status was updated".to_owned()));
             }

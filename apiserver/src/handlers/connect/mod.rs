@@ -148,7 +148,7 @@ async fn admit(
 /// Reads a pod consistently.
 async fn pod(caches: &Caches, namespace: &str, name: &str) -> Result<Arc<Pod>, Error> {
     let cache = caches.of("", "pods").await?;
-    caches.fresh().await?;
+    caches.fresh(&cache.resource).await?;
     let found = cache.get(namespace, name);
     offload::charge(found.as_ref().map_or(0, |object| object.size())).await;
     let found = found.and_then(|object| api::decode::from_slice(&object.json()).ok());

@@ -19,9 +19,11 @@ pub(crate) struct Repair(HashMap<Allocation, Owner>);
 impl Repair {
     /// Restores missing allocations, and releases those that were unused in the last pass too.
     pub(crate) async fn run(&mut self, registry: &Registry) -> Result<(), Error> {
-        registry.caches.fresh().await?;
+        let services = registry.caches.of("", "services").await?;
+        registry.caches.fresh_group("networking.k8s.io").await?;
+        registry.caches.fresh(&services.resource).await?;
         let mut allocated = allocated(registry).await?;
-        for service in registry.caches.of("", "services").await?.list("") {
+        for service in services.list("") {
             let service = service.value();
             let owner = Owner::of(&service);
             let Ok(spec) = super::read(&service) else {

@@ -154,7 +154,8 @@ async fn convert(
     to: &Resource,
     objects: Vec<Value>,
 ) -> Result<Vec<Value>, Error> {
-    let mut objects = conversion.convert(&scheme.egress, to, objects).await?;
+    // Boxed, or every open watch would reserve space for a webhook call.
+    let mut objects = Box::pin(conversion.convert(&scheme.egress, to, objects)).await?;
     objects.iter_mut().for_each(|object| convert_by_schema(to, object));
     Ok(objects)
 }

@@ -211,6 +211,7 @@ fn events(response: Response<Reply>) -> Result<Response<Parts<pb::WatchEvent>>, 
                 if let Some(next) = waiting.next() {
                     return Some((Ok(event(next, view)), (watch, waiting)));
                 }
+                drop(waiting);
                 waiting = watch.next().await?.into_iter();
             }
         });
@@ -303,6 +304,7 @@ impl Api for Grpc {
     }
 
     async fn watch(&self, call: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let has_timeout = call.get_ref().timeout_seconds > 0;
         let reply = self.run(call, Verb::Watch, |watch| {
             let mut parameters = vec![
                 ("labelSelector", watch.label_selector),
@@ -321,7 +323,12 @@ impl Api for Grpc {
             }
             (watch.target, parameters, String::new(), String::new(), Bytes::new())
         });
-        events(reply.await?)
+        let reply = reply.await?;
+        // A standby that was elected uses a short watch to learn when its cache has caught up.
+        if has_timeout && let Reply::Watch(watch) = reply.get_ref() {
+            watch.request_bookmark();
+        }
+        events(reply)
     }
 
     async fn create(&self, call: Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {

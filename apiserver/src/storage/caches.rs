@@ -1,0 +1,93 @@
+//! The watch caches of all resources in use, whichever store they are in.
+
+use std::sync::Arc;
+
+use api::Resource;
+use process::Drain;
+
+use super::cache::Cache;
+use super::cacher::Cacher;
+use super::store::Store;
+use crate::error::Error;
+
+/// The watch caches.
+pub(crate) struct Caches {
+    store: Store,
+    cachers: Vec<Arc<Cacher>>,
+}
+
+impl Caches {
+    /// Starts watching the stores.
+    pub(crate) fn start(store: Store, drain: &Drain) -> Arc<Self> {
+        let cachers = store.clients().map(|kv| Cacher::start(store.clone(), kv.clone(), drain)).collect();
+        Arc::new(Self { store, cachers })
+    }
+
+    /// The cacher of each store, the main one first.
+    pub(crate) fn cachers(&self) -> &[Arc<Cacher>] {
+        &self.cachers
+    }
+
+    /// The cacher of a resource's store. Revisions of different stores are not comparable.
+    pub(crate) fn cacher(&self, resource: &Resource) -> &Arc<Cacher> {
+        &self.cachers[self.store.index_of(resource)]
+    }
+
+    /// The filled cache of a built-in resource.
+    pub(crate) async fn of(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
+        let known =
+            api::builtin().iter().find(|resource| resource.group == group && resource.plural == plural);
+        let resource = known
+            .ok_or_else(|| Error::internal(format!("there is no built-in resource {plural}.{group}")))?;
+        self.cache(resource).await
+    }
+
+    /// The filled cache of a built-in resource, failing if any object is unreadable. For policies, of which none may be
+    /// missed.
+    pub(crate) async fn of_readable(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
+        let cache = self.of(group, plural).await?;
+        cache.check_readable("", "").map(|()| cache)
+    }
+
+    /// The filled cache of a resource. The first call starts it.
+    pub(crate) async fn cache(&self, resource: &Arc<Resource>) -> Result<Arc<Cache>, Error> {
+        self.cacher(resource).cache(resource).await
+    }
+
+    /// Waits until a resource's cache has every write acknowledged before this call.
+    pub(crate) async fn fresh(&self, resource: &Resource) -> Result<(), Error> {
+        self.cacher(resource).fresh().await.map(drop)
+    }
+
+    /// Waits as [`Caches::fresh`] does for all resources of a built-in group, with one read of each of their stores.
+    pub(crate) async fn fresh_group(&self, group: &str) -> Result<(), Error> {
+        for (index, cacher) in self.cachers.iter().enumerate() {
+            if api::builtin().iter().any(|one| one.group == group && self.store.index_of(one) == index) {
+                cacher.fresh().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The cacher of the main store, which has all CRDs and custom resources.
+    pub(crate) fn main(&self) -> &Cacher {
+        &self.cachers[0]
+    }
+
+    /// How many objects of a resource there are, if its cache is in use.
+    pub(crate) fn count(&self, resource: &Resource) -> usize {
+        self.cacher(resource).existing(resource).map_or(0, |cache| cache.len())
+    }
+
+    /// The size of an object, if its cache is in use.
+    pub(crate) fn size(&self, resource: &Resource, namespace: &str, name: &str) -> usize {
+        let cache = self.cacher(resource).existing(resource);
+        cache.and_then(|cache| cache.get(namespace, name)).map_or(0, |object| object.size())
+    }
+
+    /// The resources whose caches are in use, and how many objects each has.
+    pub(crate) fn counts(&self) -> Vec<(Arc<Resource>, usize)> {
+        let caches = self.cachers.iter().flat_map(|cacher| cacher.all());
+        caches.map(|cache| (cache.resource.clone(), cache.len())).collect()
+    }
+}
