@@ -31,9 +31,8 @@ pub use decl_type::Declared;
 pub use environment::Environment;
 pub(crate) use escape::RESERVED as RESERVED_WORDS;
 pub use interpreter::{RunError, Variables};
-pub(crate) use library::pattern::{
-    Pattern, cached as cached_pattern, cost as pattern_cost, validate as validate_pattern,
-};
+pub use library::pattern::validate as validate_pattern;
+pub(crate) use library::pattern::{Pattern, cached as cached_pattern, cost as pattern_cost};
 pub use library::{Check, Decision, Opaque, Selectors, Subject};
 pub(crate) use library::{is_timestamp, is_uri};
 pub use types::{Object, Type};

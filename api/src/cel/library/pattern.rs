@@ -117,8 +117,8 @@ pub(crate) fn cached(pattern: &str, spent: &mut u64) -> Result<Arc<Pattern>, Str
     compiled
 }
 
-/// Compiles a pattern only to check it. The cache is bypassed, so that a CRD cannot evict the patterns in use.
-pub(crate) fn validate(pattern: &str) -> Result<(), String> {
+/// Compiles a Go pattern only to check it. The cache is bypassed, so that a CRD cannot evict the patterns in use.
+pub fn validate(pattern: &str) -> Result<(), String> {
     compile(pattern, Estimate::of(pattern)?).map(drop)
 }
 
