@@ -12,7 +12,8 @@ use crate::fence::Fence;
 use crate::grpc::Grpc;
 use crate::rest::{Http, Pools, Rest};
 use crate::retry::{Effect, retry};
-use crate::transport::{Transport, Write};
+use crate::standby::Standby;
+use crate::transport::{EventStream, Transport, Write};
 use crate::{
     Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Protocol, Raw, RawEvent, Target,
     View, WriteOptions,
@@ -28,6 +29,8 @@ pub struct Client {
     transport: Option<Arc<dyn Transport>>,
     /// Set in a leader's client.
     fence: Option<Arc<Fence>>,
+    /// Set in a client that was handed out before its process was elected.
+    pub(crate) standby: Option<Arc<Standby>>,
     /// Held by the watch of a single object that is being reopened.
     pub(crate) reconnect_lock: Arc<Mutex<()>>,
 }
@@ -72,7 +75,7 @@ impl Client {
     }
 
     fn from_parts(grpc: Option<Reloading<Arc<Grpc>>>, rest: Rest) -> Self {
-        Self { grpc, rest, transport: None, fence: None, reconnect_lock: Arc::default() }
+        Self { grpc, rest, transport: None, fence: None, standby: None, reconnect_lock: Arc::default() }
     }
 
     pub(crate) fn with_fence(self, fence: Arc<Fence>) -> Self {
@@ -81,7 +84,12 @@ impl Client {
 
     /// Returns this client with the leader-election fence of `other`: it stops writing when the lease is lost.
     pub fn fenced_like(self, other: &Self) -> Self {
-        Self { fence: other.fence.clone(), ..self }
+        Self { fence: other.fence.clone(), standby: other.standby.clone(), ..self }
+    }
+
+    /// The election that this client still waits for, if any.
+    pub(crate) fn standby(&self) -> Option<&Arc<Standby>> {
+        self.standby.as_ref().filter(|standby| !standby.elected.is_cancelled())
     }
 
     pub(crate) fn with_transport(self, transport: Arc<dyn Transport>) -> Self {
@@ -201,9 +209,20 @@ impl Client {
         options: &ListOptions,
         view: View,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
+        self.watch_for(target, options, view, 0).await
+    }
+
+    /// Opens a watch that the server ends after `seconds`; 0 leaves the time to the server.
+    pub(crate) async fn watch_for(
+        &self,
+        target: &Target,
+        options: &ListOptions,
+        view: View,
+        seconds: u32,
+    ) -> Result<EventStream, Error> {
         match self.route(target) {
-            Route::Grpc(transport) => transport.watch(target, options, view).await,
-            Route::Rest => self.rest.watch(target, options, view).await,
+            Route::Grpc(transport) => transport.watch(target, options, view, seconds).await,
+            Route::Rest => self.rest.watch(target, options, view, seconds).await,
             Route::Transport(transport) => transport.watch(target, options).await,
         }
     }

@@ -52,17 +52,6 @@ impl<T> FairQueue<T> {
         }
         Some((lane, item))
     }
-
-    /// Drops the newest item of the longest lane, unless `lane` has its share already. Returns whether it did.
-    pub(crate) fn evict_for(&mut self, lane: &str) -> bool {
-        if self.lanes.get(lane).is_some_and(|own| own.len() * self.lanes.len() >= self.len) {
-            return false;
-        }
-        let longest = self.lanes.values_mut().filter(|items| items.len() > 1).max_by_key(|items| items.len());
-        let has_evicted = longest.and_then(VecDeque::pop_back).is_some();
-        self.len -= usize::from(has_evicted);
-        has_evicted
-    }
 }
 
 #[cfg(test)]
@@ -70,10 +59,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lanes_take_turns_and_the_longest_gives_way() {
+    fn lanes_take_turns() {
         let mut lanes = FairQueue::default();
-        (1..=4).for_each(|item| lanes.push("flood", item));
-        assert!(!lanes.evict_for("flood") && lanes.evict_for("quiet"));
+        (1..=3).for_each(|item| lanes.push("flood", item));
         lanes.push("quiet", 9);
         let order: Vec<_> = std::iter::from_fn(|| lanes.pop(|_| true)).map(|(_, item)| item).collect();
         assert_eq!((order, lanes.len()), (vec![1, 9, 2, 3], 0));

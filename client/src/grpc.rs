@@ -127,6 +127,7 @@ impl Grpc {
         target: &Target,
         options: &ListOptions,
         view: View,
+        seconds: u32,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
         let request = self.request(pb::WatchRequest {
             target: Some(to_proto(target)),
@@ -134,6 +135,7 @@ impl Grpc {
             field_selector: options.fields.clone(),
             resource_version: options.resource_version.clone(),
             allow_bookmarks: true,
+            timeout_seconds: seconds.into(),
             ..Default::default()
         })?;
         let events = self.record(

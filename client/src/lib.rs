@@ -27,6 +27,7 @@ mod request_metrics;
 mod retry;
 pub mod secure_port;
 mod service_accounts;
+mod standby;
 mod store;
 mod target;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use tracing::{debug, warn};
 
 use crate::projection::PartialMetadata;
 use crate::retry::jitter;
+use crate::standby::CatchUp;
 use crate::transport::EventStream;
 use crate::{Client, Error, ListOptions, Raw, RawEvent, RawKind, Target, View};
 
@@ -117,6 +118,7 @@ pub(crate) async fn list_and_watch_with_fallback(
         // A panic over one object must not end the watch of all others.
         let _ = process::contain(|| on_event(delta));
     };
+    let catch_up = CatchUp::new(client);
     let (mut state, mut target) = (State::NeedsList, fallback);
     let (mut failures, mut last_success) = (0, Instant::now());
     let (is_single, mut reconnect_guard) = (options.fields.starts_with("metadata.name="), None);
@@ -130,10 +132,10 @@ pub(crate) async fn list_and_watch_with_fallback(
         let result = match state.clone() {
             State::NeedsList => {
                 target = preferred.unwrap_or(fallback);
-                let mut listed = list(client, target, options, view, &mut on_event).await;
+                let mut listed = catch_up.list(list(client, target, options, view, &mut on_event)).await;
                 if preferred.is_some() && listed.is_err() {
                     target = fallback;
-                    listed = list(client, target, options, view, &mut on_event).await;
+                    listed = catch_up.list(list(client, target, options, view, &mut on_event)).await;
                 }
                 listed.map(|version| {
                     on_event(Delta::ListEnds(version.clone()));
@@ -143,8 +145,8 @@ pub(crate) async fn list_and_watch_with_fallback(
             State::Watching(version) => {
                 let started = Instant::now();
                 let options = ListOptions { resource_version: version.clone(), ..options.clone() };
-                let (reached, result) = match open(client, target, &options, view, &mut reconnect_guard).await
-                {
+                let opening = Box::pin(catch_up.watch(client, target, &options, view));
+                let (reached, result) = match open(opening, &mut reconnect_guard).await {
                     Ok(events) => {
                         let ended = watch(events, version, &mut on_event).await;
                         last_success = Instant::now();
@@ -180,7 +182,7 @@ pub(crate) async fn list_and_watch_with_fallback(
             let retry_after = error.retry_after().unwrap_or_default().min(MAX_RETRY_AFTER);
             let resumes = state != State::NeedsList && matches!(error, Error::Unreachable(_));
             let delay = BACKOFF.delay(failures).min(if resumes { MAX_RESUME_DELAY } else { BACKOFF.max });
-            tokio::time::sleep(jitter(delay.max(retry_after))).await;
+            catch_up.sleep(jitter(delay.max(retry_after))).await;
         }
     }
 }
@@ -221,19 +223,15 @@ async fn list(
 
 /// Opens a watch, and releases `reconnect_guard` once it is open.
 async fn open(
-    client: &Client,
-    target: &Target,
-    options: &ListOptions,
-    view: View,
+    mut opening: impl Future<Output = Result<EventStream, Error>> + Unpin,
     reconnect_guard: &mut Option<MutexGuard<'_, ()>>,
 ) -> Result<EventStream, Error> {
-    let mut opening = Box::pin(client.watch_as(target, options, view));
     let in_time = tokio::time::timeout(MAX_RECONNECT_LOCK_TIME, &mut opening).await;
     let opened = match in_time {
         Ok(opened) => opened,
         Err(_) => {
             *reconnect_guard = None;
-            opening.as_mut().await
+            opening.await
         }
     };
     opened.inspect(|_| *reconnect_guard = None)

@@ -197,9 +197,11 @@ impl Rest {
         target: &Target,
         options: &ListOptions,
         view: View,
+        seconds: u32,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
+        let timeout = if seconds > 0 { format!("&timeoutSeconds={seconds}") } else { String::new() };
         let request = Request::builder()
-            .uri(format!("{}?{}", target.path(), query(options, true)))
+            .uri(format!("{}?{}{timeout}", target.path(), query(options, true)))
             .header(header::ACCEPT, view.accept(false))
             .body(Full::default());
         let body = self.open(request.map_err(|error| Error::Config(error.to_string()))?).await?;

@@ -20,7 +20,7 @@ pub(crate) struct Mock(Arc<Mutex<State>>);
 pub(crate) struct State {
     pub(crate) object: Option<Value>,
     pub(crate) writes: u64,
-    /// Reads of the object get no response.
+    /// Reads and writes of the object get no response.
     pub(crate) hangs: bool,
     /// Responses to the next lists; then lists are empty.
     pub(crate) pages: VecDeque<Result<Page, Error>>,
@@ -68,6 +68,9 @@ impl Transport for Mock {
 
     fn write(&self, target: &Target, write: Write, _: &WriteOptions<'_>) -> Response<Raw> {
         let mut state = self.state();
+        if state.hangs {
+            return Box::pin(std::future::pending());
+        }
         state.writes += 1;
         if target.name == "slow" {
             return Box::pin(std::future::pending());

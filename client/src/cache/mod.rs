@@ -6,6 +6,7 @@ mod contents;
 mod index;
 mod unreadable;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -378,11 +379,25 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Lists and watches the collection until the drain begins.
+    ///
+    /// In a warm standby, handlers are not called until the election, since nothing would empty their work queues.
+    /// They then get an addition for each cached object, as after a first list.
     pub fn start(self, drain: &Drain) -> Cache<K> {
         let cache = self.cache();
+        let standby = self.client.standby().map(|standby| (standby.elected.clone(), standby.hold()));
         drain.spawn_until_drain("informer", async move {
+            let is_active = AtomicBool::new(standby.is_none());
+            let handlers = || if is_active.load(Ordering::Relaxed) { &self.handlers[..] } else { &[] };
+            let activating = async {
+                let Some((elected, _hold)) = standby else { return };
+                elected.cancelled().await;
+                is_active.store(true, Ordering::Relaxed);
+                for object in self.cache.list() {
+                    notify(&self.handlers, &[Change { old: None, new: Some(object) }]);
+                }
+            };
             let mut listed = PendingList::default();
-            let on_event = |delta| self.cache.apply(delta, &mut listed, &self.handlers);
+            let on_event = |delta| self.cache.apply(delta, &mut listed, handlers());
             let preferred = self.preferred.map(|target| target.in_namespace(&self.target.namespace));
             let reflecting = list_and_watch_with_fallback(
                 &self.client,
@@ -392,7 +407,7 @@ impl<K: Cached> Informer<K> {
                 View::Whole,
                 on_event,
             );
-            tokio::join!(reflecting, self.cache.report_missed(&self.handlers));
+            tokio::join!(reflecting, activating, self.cache.report_missed(&self.handlers));
         });
         cache
     }

@@ -47,13 +47,21 @@ pub struct LeaseOptions {
     pub(super) renew_deadline: Duration,
     pub(super) retry: Duration,
     pub(super) is_resumable: bool,
+    pub(super) is_warm: bool,
 }
 
 impl LeaseOptions {
     /// The Lease `name` in `kube-system`, with upstream's default timings.
     pub fn named(name: &str) -> Self {
         let [duration, renew_deadline, retry] = [15, 10, 2].map(Duration::from_secs);
-        Self { key: Key::new("kube-system", name), duration, renew_deadline, retry, is_resumable: false }
+        Self {
+            key: Key::new("kube-system", name),
+            duration,
+            renew_deadline,
+            retry,
+            is_resumable: false,
+            is_warm: false,
+        }
     }
 
     /// If `is_resumable`, a leader that misses the renew deadline is not lost yet. Its writes fail until it has renewed
@@ -63,6 +71,12 @@ impl LeaseOptions {
     /// that are [fenced like it](crate::Client::fenced_like): not if it calls a cloud provider, for example.
     pub fn resumable(self, is_resumable: bool) -> Self {
         Self { is_resumable, ..self }
+    }
+
+    /// If `is_warm`, the work already starts when another process is seen to hold the Lease, so that it can fill its
+    /// caches. It must await [`leading`](super::leading) before it acts.
+    pub fn warm_standby(self, is_warm: bool) -> Self {
+        Self { is_warm, ..self }
     }
 }
 
@@ -88,7 +102,14 @@ impl LeaderArgs {
         } else {
             let name = self.leader_elect_resource_name.as_deref().unwrap_or(default_name);
             let key = Key::new(self.leader_elect_resource_namespace.as_str(), name);
-            return Ok(Some(LeaseOptions { key, duration, renew_deadline, retry, is_resumable: false }));
+            return Ok(Some(LeaseOptions {
+                key,
+                duration,
+                renew_deadline,
+                retry,
+                is_resumable: false,
+                is_warm: false,
+            }));
         };
         Err(Error::Config(format!("--leader-elect-{problem}")))
     }

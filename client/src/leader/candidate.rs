@@ -54,7 +54,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     pub(super) fn new(client: &Client, options: LeaseOptions) -> Self {
-        let LeaseOptions { key, duration, renew_deadline, retry, is_resumable } = options;
+        let LeaseOptions { key, duration, renew_deadline, retry, is_resumable, is_warm: _ } = options;
         Self {
             leading: LEADING.with_label_values(&[&key.name]),
             leases: client.api(),
@@ -70,9 +70,12 @@ impl Candidate {
         }
     }
 
-    /// Returns once this process holds the lease.
-    pub(super) async fn acquire(&mut self) {
+    /// Returns once this process holds the lease. Calls `on_standby` whenever another one does.
+    pub(super) async fn acquire(&mut self, mut on_standby: impl FnMut()) {
         while timeout(self.renew_deadline, self.attempt(Claim::Acquire)).await != Ok(true) {
+            if self.other_holder().is_some() {
+                on_standby();
+            }
             sleep(jitter(self.retry)).await;
         }
         self.leading.set(1);
@@ -178,6 +181,13 @@ impl Candidate {
     }
 
     async fn try_acquire(&mut self, claim: Claim) -> Result<bool, Error> {
+        // Within its term, a leader knows the lease: the update is conditional on the version that it wrote.
+        if Instant::now() < self.deadline && self.is_holder(self.observed.0.as_ref()) {
+            match self.write(self.observed.0.clone().filter(|lease| lease.metadata.name.is_some())).await {
+                Err(error) if error.is_conflict() || error.is_not_found() || error.is_already_exists() => {}
+                written => return written.map(|()| true),
+            }
+        }
         let found = self.leases.get(&self.key).await?;
         if claim == Claim::Resume && !self.is_holder(found.as_ref()) {
             self.observed = (found, Instant::now());
@@ -192,6 +202,11 @@ impl Candidate {
         if self.other_holder().is_some() {
             return Ok(false);
         }
+        self.write(found).await.map(|()| true)
+    }
+
+    /// Names this process in the lease that was `found`, or in a new one.
+    async fn write(&mut self, found: Option<Lease>) -> Result<(), Error> {
         // Others count from the moment of the write, not from when we hear of it.
         let started = Instant::now();
         let before = found.as_ref().and_then(|lease| lease.spec.clone());
@@ -208,7 +223,7 @@ impl Candidate {
         self.observed = (Some(written), started);
         self.deadline = started + self.renew_deadline;
         self.fence.open_until(self.deadline);
-        Ok(true)
+        Ok(())
     }
 }
 

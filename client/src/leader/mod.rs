@@ -12,11 +12,12 @@ use std::time::Duration;
 use process::Drain;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use tracing::error;
+use tracing::{error, info};
 
 pub use self::args::{LeaderArgs, LeaseOptions};
 use self::candidate::Candidate;
 use crate::fence::Fence;
+use crate::standby::Standby;
 use crate::{Client, Key};
 
 /// How long workers may go on writing after the drain has begun, and how often their end is checked.
@@ -91,14 +92,27 @@ where
         drain.spawn_until_drain("leader", work(client));
         return election;
     };
+    let is_warm = options.is_warm;
     let (mut candidate, drain) = (Candidate::new(&client, options), drain.clone());
     election.drain.spawn("lease", async move {
+        let standby = Arc::new(Standby::default());
+        let mut waiting = Some((work, client.with_fence(candidate.fence.clone())));
+        let warm_up = || {
+            if let Some((work, mut client)) = waiting.take_if(|_| is_warm) {
+                info!("another process holds the leader lease; filling caches as a standby");
+                client.standby = Some(standby.clone());
+                drain.spawn_until_drain("standby", work(client));
+            }
+        };
         tokio::select! {
             biased;
             () = drain.draining() => return,
-            () = candidate.acquire() => {}
+            () = candidate.acquire(warm_up) => {}
         }
-        drain.spawn_until_drain("leader", work(client.with_fence(candidate.fence.clone())));
+        standby.elected.cancel();
+        if let Some((work, client)) = waiting {
+            drain.spawn_until_drain("leader", work(client));
+        }
         let fence = Arc::downgrade(&candidate.fence);
         let drained = async {
             drain.draining().await;
@@ -120,12 +134,22 @@ where
     election
 }
 
+/// Waits until the [warm standby](LeaseOptions::warm_standby) that was given `client` is elected, and the client's
+/// informers and reflectors have delivered every write from before the election. Await their first lists before this.
+/// Returns at once for any other client.
+pub async fn leading(client: &Client) {
+    if let Some(standby) = &client.standby {
+        standby.taken_over().await;
+        info!("caches have caught up with the previous leader");
+    }
+}
+
 /// Waits until this process holds the lease `name` in `kube-system`, then returns; a task keeps
 /// renewing it. When it is lost the drain begins. After a drain the lease is left to run out, because
 /// other tasks may still write. Daemons use [`start`], which can release it safely.
 pub async fn lead(client: &Client, name: &str, drain: &Drain) {
     let mut candidate = Candidate::new(client, LeaseOptions::named(name));
-    candidate.acquire().await;
+    candidate.acquire(|| {}).await;
     let lost = drain.clone();
     drain.spawn_until_drain("lease", async move {
         let error = candidate.renew_until_lost().await;

@@ -1,0 +1,172 @@
+//! A recorder on paused time, with a server that takes 10 ms for a write.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, pending};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::EventType::{Normal, Warning};
+use super::correlator::{MAX_PENDING, MAX_SUMMARIES};
+use super::writer::{MAX_CONCURRENT_WRITES, event_name};
+use super::*;
+use crate::transport::{EventStream, Transport, Write};
+use crate::{Error, ListOptions, Page, Raw, Target, WriteOptions};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+type Response<T> = BoxFuture<'static, Result<T, Error>>;
+
+#[derive(Clone, Debug, Default)]
+struct Server(Arc<Mutex<Stored>>);
+
+#[derive(Debug, Default)]
+struct Stored {
+    events: BTreeMap<String, Value>,
+    writes: usize,
+    in_flight: usize,
+    max_in_flight: usize,
+}
+
+impl Transport for Server {
+    fn get(&self, _: &Target) -> Response<Raw> {
+        Box::pin(pending())
+    }
+
+    fn list(&self, _: &Target, _: &ListOptions) -> Response<Page> {
+        Box::pin(pending())
+    }
+
+    fn watch(&self, _: &Target, _: &ListOptions) -> Response<EventStream> {
+        Box::pin(pending())
+    }
+
+    fn write(&self, target: &Target, write: Write, _: &WriteOptions<'_>) -> Response<Raw> {
+        let (Write::Create(json) | Write::Patch(_, json)) = write else { panic!("{write:?}") };
+        let (body, mut stored) = (serde_json::from_slice::<Value>(&json).unwrap(), self.0.lock());
+        if let Some(name) = body["metadata"]["name"].as_str() {
+            assert!(stored.events.insert(name.to_owned(), body).is_none());
+        } else if let Some(Value::Object(event)) = stored.events.get_mut(&target.name) {
+            event.extend(body.as_object().unwrap().clone());
+        } else {
+            return Box::pin(async { Err(crate::tests::status(404, "NotFound")) });
+        }
+        stored.writes += 1;
+        stored.in_flight += 1;
+        stored.max_in_flight = stored.max_in_flight.max(stored.in_flight);
+        let server = self.clone();
+        Box::pin(async move {
+            sleep(SECOND / 100).await;
+            server.0.lock().in_flight -= 1;
+            Ok(json)
+        })
+    }
+
+    fn document(&self, _: &str, _: &str) -> Response<Raw> {
+        Box::pin(pending())
+    }
+}
+
+impl Server {
+    fn with_recorder(component: &str) -> (Self, Recorder) {
+        let server = Self::default();
+        let client = Client::over(Arc::new(server.clone())).unwrap();
+        (server, Recorder::new(&client, component, "", &Drain::new()))
+    }
+
+    /// The counts of the Events whose message has this text.
+    fn counts(&self, text: &str) -> Vec<u64> {
+        let stored = self.0.lock();
+        let matching =
+            stored.events.values().filter(|event| event["message"].as_str().unwrap().contains(text));
+        matching.map(|event| event["count"].as_u64().unwrap()).collect()
+    }
+}
+
+fn object(namespace: impl ToString, name: impl ToString) -> ObjectReference {
+    ObjectReference {
+        namespace: Some(namespace.to_string()),
+        name: Some(name.to_string()),
+        ..Default::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_and_similar_events_share_a_write() {
+    let (server, recorder) = Server::with_recorder("test");
+    for pod in 0..500 {
+        recorder.event(object("a", "set"), Normal, "Created", format!("pod {pod}"));
+        recorder.event(object("a", "set"), Warning, "Failed", "no quota");
+    }
+    drop(recorder);
+    sleep(SECOND).await;
+    assert_eq!(server.counts("no quota"), [500]);
+    assert_eq!(server.counts("(combined from similar events): pod 499"), [491]);
+    assert_eq!(server.0.lock().writes, 11);
+    assert_eq!(Arc::strong_count(&server.0), 1, "the writer has ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_noisy_object_is_counted_late_and_keeps_its_warnings() {
+    let (server, recorder) = Server::with_recorder("test");
+    for _ in 0..100 {
+        recorder.event(object("a", "pod"), Normal, "Pulled", "again");
+        sleep(SECOND).await;
+    }
+    recorder.event(object("a", "pod"), Warning, "Failed", "broken");
+    sleep(SECOND).await;
+    assert_eq!([server.counts("again"), server.counts("broken")], [[25], [1]]);
+    // An Event that has expired is created again.
+    server.0.lock().events.clear();
+    sleep(200 * SECOND).await;
+    assert_eq!(server.counts("again"), [100]);
+    sleep(7_200 * SECOND).await;
+    recorder.event(object("a", "other"), Normal, "Pulled", "");
+    assert_eq!(recorder.shared.correlator.lock().size(), 1, "old series are forgotten");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_is_paced_and_summarized_and_crowds_out_nobody() {
+    let (server, recorder) = Server::with_recorder("burst");
+    (0..300_000).for_each(|pod| recorder.event(object("flood", pod), Normal, "Scheduled", "bound"));
+    recorder.event(object("quiet", "pod"), Normal, "Scheduled", "urgent");
+    recorder.event(object("flood", "pod"), Warning, "Failed", "urgent");
+    assert!(recorder.shared.correlator.lock().size() <= MAX_PENDING);
+    sleep(SECOND).await;
+    assert_eq!(server.counts("urgent"), [1, 1]);
+    assert!((390..=400).contains(&server.0.lock().writes));
+    sleep(60 * SECOND).await;
+    assert_eq!((server.counts("bound").len(), server.counts("summary")), (5_000, vec![295_000]));
+    assert_eq!(recorder.shared.count("summarized", 0), 295_000);
+    assert_eq!(server.0.lock().max_in_flight, MAX_CONCURRENT_WRITES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_in_many_namespaces_is_bounded_and_counted() {
+    let (server, recorder) = Server::with_recorder("test");
+    (0..15_000).for_each(|namespace| recorder.event(object(namespace, "pod"), Normal, "Scheduled", ""));
+    assert_eq!(recorder.shared.correlator.lock().size(), MAX_PENDING + MAX_SUMMARIES + 1);
+    sleep(60 * SECOND).await;
+    assert_eq!(server.counts("").iter().sum::<u64>(), 15_000);
+    recorder.event(object("a", "pod"), Normal, "Scheduled", "");
+    assert!(recorder.shared.correlator.lock().size() < 4_096, "written series are bounded too");
+}
+
+#[test]
+fn long_messages_and_names_are_cut() {
+    assert_eq!(truncate("é".repeat(1 << 20)), "é".repeat(2_046) + "...");
+    let name = event_name(&"a-".repeat(126), u64::MAX);
+    assert!(name.len() <= 253 && name.ends_with("-a.ffffffffffffffff"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rate_applies_after_its_burst() {
+    for (qps, seconds) in [(5, 2), (0, 0)] {
+        let (rate, start) = (RateLimiter::new(qps, 10), Instant::now());
+        for _ in 0..20 {
+            rate.take().await;
+        }
+        assert_eq!(start.elapsed(), Duration::from_secs(seconds));
+    }
+}

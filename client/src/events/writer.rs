@@ -1,0 +1,151 @@
+//! Writes the events that are due: those of one subject in order, and a few subjects at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use k8s_openapi::api::core::v1::{Event, EventSource};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use super::Shared;
+use super::correlator::{Series, Subject};
+use crate::retry::jitter;
+use crate::typed::encode;
+use crate::{Client, Error, PatchKind, Target, WriteOptions};
+
+/// Far fewer than a component's other writes, so a saturated server spends most of its time on those.
+pub(super) const MAX_CONCURRENT_WRITES: usize = 8;
+/// How much of the object's name goes into the event's, which adds 17 characters and may have 253.
+const MAX_NAME_BYTES: usize = 236;
+/// Attempts to write one event while the server is unreachable, and the delay between them.
+const MAX_ATTEMPTS: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct EventWriter {
+    pub(super) client: Client,
+    pub(super) host: Option<String>,
+    pub(super) rate: RateLimiter,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl EventWriter {
+    /// Runs until the sender of `closed` is dropped and everything is written.
+    pub(super) async fn run(self, mut closed: oneshot::Receiver<()>) {
+        let (mut writes, mut is_open) = (FuturesUnordered::new(), true);
+        while is_open || !writes.is_empty() || !self.shared.correlator.lock().is_idle() {
+            tokio::select! {
+                biased;
+                Some(()) = writes.next() => {}
+                subject = self.shared.queue.take(), if writes.len() < MAX_CONCURRENT_WRITES => {
+                    writes.push(self.flush(subject));
+                }
+                _ = &mut closed, if is_open => is_open = false,
+            }
+        }
+    }
+
+    async fn flush(&self, subject: Arc<Subject>) {
+        let due = self.shared.correlator.lock().take(&subject, Instant::now());
+        if let Err(wait) = due {
+            self.shared.queue.add_after(subject.clone(), wait);
+        }
+        for series in due.unwrap_or_default() {
+            self.rate.take().await;
+            if let Err(error) = self.write_with_retries(&series).await {
+                self.shared.count("failed", series.count.abs_diff(series.sent));
+                debug!(reason = series.reason, %error, "cannot write an event");
+            }
+        }
+        self.shared.queue.done(&subject);
+    }
+
+    async fn write_with_retries(&self, series: &Series) -> Result<(), Error> {
+        for _ in 1..MAX_ATTEMPTS {
+            match self.write(series).await {
+                Err(Error::Unreachable(_)) => sleep(jitter(RETRY_DELAY)).await,
+                result => return result,
+            }
+        }
+        self.write(series).await
+    }
+
+    async fn write(&self, series: &Series) -> Result<(), Error> {
+        let (events, options) =
+            (Target::of::<Event>().in_namespace(series.namespace()), WriteOptions::default());
+        let nanos = u64::try_from(series.first.as_nanosecond()).unwrap_or_default();
+        let name = event_name(series.object.name.as_deref().unwrap_or_default(), nanos);
+        if series.sent > 0 {
+            let patch =
+                json!({"count": series.count, "lastTimestamp": Time(series.last), "message": series.message});
+            match self
+                .client
+                .patch(&events.clone().named(&name), PatchKind::Merge, encode(&patch), &options)
+                .await
+            {
+                Err(error) if error.is_not_found() => {}
+                patched => return patched.map(drop),
+            }
+        }
+        let event = encode(&self.new_event(series.clone(), name));
+        match self.client.create(&events, event, &options).await {
+            // An earlier attempt succeeded, but its response was lost.
+            Err(error) if error.is_already_exists() => Ok(()),
+            created => created.map(drop),
+        }
+    }
+
+    fn new_event(&self, series: Series, name: String) -> Event {
+        let (namespace, component) =
+            (Some(series.namespace().to_owned()), Some(self.shared.component.clone()));
+        Event {
+            metadata: ObjectMeta { name: Some(name), namespace, ..Default::default() },
+            involved_object: series.object,
+            type_: Some(format!("{:?}", series.kind)),
+            reason: Some(series.reason),
+            message: Some(series.message),
+            source: Some(EventSource { component: component.clone(), host: self.host.clone() }),
+            first_timestamp: Some(Time(series.first)),
+            last_timestamp: Some(Time(series.last)),
+            count: Some(series.count),
+            reporting_component: component,
+            reporting_instance: self.host.clone(),
+            ..Default::default()
+        }
+    }
+}
+
+pub(super) fn event_name(object: &str, nanos: u64) -> String {
+    let prefix = object[..object.floor_char_boundary(MAX_NAME_BYTES)].trim_end_matches(['-', '.']);
+    format!("{prefix}.{nanos:x}")
+}
+
+/// A token bucket, kept as the time at which it is full again.
+pub(super) struct RateLimiter {
+    interval: Duration,
+    burst: u32,
+    full_at: Mutex<Instant>,
+}
+
+impl RateLimiter {
+    pub(super) fn new(qps: u32, burst: u32) -> Self {
+        let interval = Duration::from_secs(1).checked_div(qps).unwrap_or_default();
+        Self { interval, burst: burst.max(1), full_at: Mutex::new(Instant::now()) }
+    }
+
+    pub(super) async fn take(&self) {
+        let wait = {
+            let (now, mut full_at) = (Instant::now(), self.full_at.lock());
+            *full_at = now.max(*full_at) + self.interval;
+            (*full_at - now).saturating_sub(self.interval * self.burst)
+        };
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+    }
+}
