@@ -29,6 +29,9 @@ pub(crate) struct Time {
 impl Time {
     /// Parses as Go does, with its messages. `micro` demands six digits after the seconds.
     pub(crate) fn parse(text: &str, micro: bool) -> Result<Self, String> {
+        if !micro && let Some(seconds) = canonical_seconds(text.as_bytes()) {
+            return Ok(Self { seconds, nanos: 0 });
+        }
         // Stored objects may hold the last day of the year -1, and must remain writable.
         if ["-001-12-3", "-0001-12-3"].iter().any(|start| text.starts_with(start)) && text.ends_with('Z') {
             return Ok(Self { seconds: FIRST_SECOND, nanos: 0 });
@@ -68,6 +71,18 @@ impl Time {
         (time.year() >= 0)
             .then(|| if micro { format!("{whole}.{:06}Z", self.nanos / 1000) } else { format!("{whole}Z") })
     }
+}
+
+/// The fast path for a valid time in whole seconds of UTC, as nearly all are.
+fn canonical_seconds(text: &[u8]) -> Option<i64> {
+    let [_, _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', _, _, b':', _, _, b'Z'] = text else {
+        return None;
+    };
+    let digit = |at: usize| text[at].is_ascii_digit().then(|| (text[at] - b'0').cast_signed());
+    let pair = |at: usize| Some(digit(at)? * 10 + digit(at + 1)?);
+    let year = i16::from(pair(0)?) * 100 + i16::from(pair(2)?);
+    let time = DateTime::new(year, pair(5)?, pair(8)?, pair(11)?, pair(14)?, pair(17)?, 0).ok()?;
+    Some(time.duration_since(EPOCH).as_secs())
 }
 
 /// Checks the layout and returns the fraction's digits and the zone. The error is the unparsed rest and the layout

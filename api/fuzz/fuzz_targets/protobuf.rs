@@ -1,8 +1,7 @@
 //! Protobuf bodies: whatever decodes must survive a round trip.
 #![no_main]
 
-use api::decode::{self, FieldValidation};
-use api::{Schema, protobuf};
+use api::{Schema, decode, protobuf};
 use serde_json::Value;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
@@ -17,6 +16,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
 
 /// Decodes a protobuf body as the API server does.
 fn read(raw: &[u8], schema: &Schema) -> Option<Value> {
-    let object = protobuf::decode(raw, schema).ok()?;
-    Some(decode::json(object.to_string().as_bytes(), schema, FieldValidation::Ignore).ok()?.object)
+    let mut object = protobuf::decode(raw, schema).ok()?;
+    decode::prune(&mut object, schema).ok()?;
+    Some(object)
 }

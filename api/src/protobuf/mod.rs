@@ -1,7 +1,11 @@
 //! `application/vnd.kubernetes.protobuf`: upstream's protobuf serializer for built-in kinds, driven by the field
 //! numbers in `types.txt`.
 
+mod framing;
 mod read;
+mod scanner;
+#[cfg(test)]
+mod tests;
 pub(crate) mod wire;
 mod write;
 
@@ -12,7 +16,9 @@ use thiserror::Error;
 
 use crate::Schema;
 use crate::json::JsonExt;
+use crate::limits::MAX_PARSED_DEPTH;
 use crate::schema::Shape;
+pub use framing::{Encoded, ListFraming};
 
 /// Every message begins with this.
 const MAGIC: &[u8] = b"k8s\0";
@@ -75,15 +81,28 @@ pub fn open(body: &[u8]) -> Result<Envelope<'_>, ProtobufError> {
 /// Reads an object; zero values that JSON leaves out are left out.
 pub fn decode(raw: &[u8], schema: &Schema) -> Result<Value, ProtobufError> {
     match &schema.root.shape {
-        Shape::Struct(fields) => read::read_object(raw, fields.get()),
+        Shape::Struct(fields) => read::read_object(raw, fields.layout()),
         _ => Err(ProtobufError::Content("only built-in objects have a protobuf form".to_owned())),
     }
+}
+
+/// Encodes an object straight from its JSON text, without a value tree. The envelope names `api_version` and `kind`.
+///
+/// For text that a JSON encoder wrote, such as a stored object: broken structure and excessive nesting are errors, but
+/// UTF-8 and embedded JSON (`fieldsV1`) are copied unchecked, and the entries of a map keep their order.
+pub fn transcode(
+    json: &[u8],
+    api_version: &str,
+    kind: &str,
+    schema: &Schema,
+) -> Result<Encoded, ProtobufError> {
+    Ok(Encoded::new(api_version, kind, &write::transcode(json, &schema.root, MAX_PARSED_DEPTH)?))
 }
 
 /// Writes an object with its envelope.
 pub fn encode(object: &Value, schema: &Schema) -> Vec<u8> {
     let text = |name: &str| object[name].str();
-    wrap(text("apiVersion"), text("kind"), &body(object, schema))
+    Encoded::new(text("apiVersion"), text("kind"), &message(object, schema)).into_object().into()
 }
 
 /// Writes a list with its envelope. `kind` is that of the list, as `PodList`.
@@ -94,105 +113,24 @@ pub fn encode_list(
     items: impl IntoIterator<Item = impl Borrow<Value>>,
     schema: &Schema,
 ) -> Vec<u8> {
-    let mut raw = Vec::new();
-    if let Some(meta) = crate::schema::named("meta.v1", "ListMeta") {
-        wire::put_bytes(&mut raw, 1, &body(metadata, &meta));
-    }
+    let mut framing = ListFraming::new(api_version, kind, metadata);
+    let mut rest = Vec::new();
     for item in items {
-        wire::put_bytes(&mut raw, 2, &body(item.borrow(), schema));
+        let item = message(item.borrow(), schema);
+        framing.count_item(item.len());
+        framing.write_item(&mut rest, &item);
     }
-    wrap(api_version, kind, &raw)
+    framing.write_tail(&mut rest);
+    [framing.head(), rest].concat()
 }
 
 /// Encodes a length-prefixed watch event of a type such as `ADDED`. `object` includes its envelope.
 pub fn event(kind: &str, object: &[u8]) -> Vec<u8> {
-    let (mut raw, mut message) = (Vec::new(), Vec::new());
-    wire::put_bytes(&mut raw, 1, object);
-    wire::put_bytes(&mut message, 1, kind.as_bytes());
-    wire::put_bytes(&mut message, 2, &raw);
-    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
-    [&length.to_be_bytes(), message.as_slice()].concat()
+    framing::event(kind, &[object])
 }
 
-fn body(object: &Value, schema: &Schema) -> Vec<u8> {
-    match &schema.root.shape {
-        Shape::Struct(fields) => write::encode_message(object, fields.get()),
-        _ => Vec::new(),
-    }
-}
-
-fn wrap(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
-    let mut meta = Vec::new();
-    wire::put_bytes(&mut meta, 1, api_version.as_bytes());
-    wire::put_bytes(&mut meta, 2, kind.as_bytes());
-    let mut message = MAGIC.to_vec();
-    wire::put_bytes(&mut message, 1, &meta);
-    wire::put_bytes(&mut message, 2, raw);
-    // Content encoding and type: none.
-    wire::put_bytes(&mut message, 3, b"");
-    wire::put_bytes(&mut message, 4, b"");
-    message
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    /// The bytes follow from the field numbers of `runtime.Unknown`, `Secret` and `ObjectMeta`.
-    #[test]
-    fn a_secret_is_decoded_from_its_wire_form() {
-        let message = b"k8s\0\x0a\x0c\x0a\x02v1\x12\x06Secret\x12\x10\x0a\x03\x0a\x01s\x12\x07\x0a\x01k\x12\x02hi\x28\x01";
-        let envelope = open(message).unwrap();
-        assert_eq!(envelope.kind, "Secret");
-        let schema = crate::schema::builtin("", "v1", "Secret").unwrap();
-        let expected = json!({"metadata": {"name": "s"}, "data": {"k": "aGk="}, "immutable": true});
-        assert_eq!(decode(envelope.raw, &schema).unwrap(), expected);
-    }
-
-    #[test]
-    fn malformed_messages_are_rejected() {
-        let schema = crate::schema::builtin("", "v1", "Pod").unwrap();
-        assert_eq!(open(b"{}"), Err(ProtobufError::Prefix));
-        assert_eq!(open(b"k8s\0\x0a\xff"), Err(ProtobufError::Truncated));
-        assert!(decode(&[0x0a, 0x05, 0x00], &schema).is_err());
-        assert!(decode(&[0x08, 0x05], &schema).is_err());
-    }
-
-    /// `JSONSchemaProps.not` is field 28.
-    #[test]
-    fn nested_messages_are_limited() {
-        let schema = crate::schema::named("apiextensions.v1", "JSONSchemaProps").unwrap();
-        let nested = |depth: usize| {
-            (0..depth).fold(Vec::new(), |inner, _| {
-                let mut outer = Vec::new();
-                wire::put_bytes(&mut outer, 28, &inner);
-                outer
-            })
-        };
-        assert_eq!(crate::depth(&decode(&nested(119), &schema).unwrap()), 120);
-        assert_eq!(
-            decode(&nested(10_000), &schema).unwrap_err().to_string(),
-            "not: exceeded max depth of 120"
-        );
-    }
-
-    /// `PodSpec.containers` is field 2, `Container.name` field 1.
-    #[test]
-    fn messages_are_limited_in_number() {
-        let schema = crate::schema::named("core.v1", "PodSpec").unwrap();
-        let error = decode(&b"\x12\x03\x0a\x01a".repeat(200_002), &schema).unwrap_err().to_string();
-        assert_eq!(error, "containers: the object must have at most 200000 non-empty maps and lists");
-    }
-
-    #[test]
-    fn times_keep_their_whole_range() {
-        let schema = crate::schema::builtin("coordination.k8s.io", "v1", "Lease").unwrap();
-        for time in
-            ["9999-12-31T23:59:59.999999Z", "1969-12-31T23:59:59.000001Z", "0000-01-01T00:00:00.000000Z"]
-        {
-            let encoded = encode(&json!({"spec": {"renewTime": time}}), &schema);
-            assert_eq!(decode(open(&encoded).unwrap().raw, &schema).unwrap()["spec"]["renewTime"], time);
-        }
-    }
+fn message(object: &Value, schema: &Schema) -> Vec<u8> {
+    let json = serde_json::to_vec(object).expect("a tree has string keys only");
+    // A tree that is in memory already needs no limit on its depth.
+    write::transcode(&json, &schema.root, usize::MAX).expect("serde_json writes JSON")
 }

@@ -7,11 +7,12 @@ use serde_json::{Map, Value, json};
 use super::ProtobufError;
 use super::wire::{WireValue, wire_fields};
 use crate::limits::{self, MAX_PARSED_DEPTH, Size};
-use crate::schema::{Field, Shape, Struct, Type};
+use crate::schema::layout::{Layout, Part};
+use crate::schema::{Field, Shape, Type};
 use crate::time::Time;
 
-pub(super) fn read_object(raw: &[u8], fields: &Struct) -> Result<Value, ProtobufError> {
-    let object = read_message(raw, fields, &mut Progress::default())?;
+pub(super) fn read_object(raw: &[u8], layout: &Layout) -> Result<Value, ProtobufError> {
+    let object = read_message(raw, layout, &mut Progress::default())?;
     // Lists, maps and embedded JSON add depth beyond that of the messages.
     if crate::depth(&object) > MAX_PARSED_DEPTH {
         return Err(ProtobufError::Content(limits::too_deep()));
@@ -35,18 +36,12 @@ impl Progress {
     }
 }
 
-fn read_message(raw: &[u8], fields: &Struct, progress: &mut Progress) -> Result<Value, ProtobufError> {
+fn read_message(raw: &[u8], layout: &Layout, progress: &mut Progress) -> Result<Value, ProtobufError> {
     let mut object = Map::new();
     progress.depth += 1;
-    read_fields(raw, fields, [0; 3], 0, progress, &mut object)?;
+    read_fields(raw, layout, [0; 3], 0, progress, &mut object)?;
     progress.depth -= 1;
     progress.size.containers += usize::from(!object.is_empty());
-    for field in &fields.fields {
-        let is_zero = object.get(field.name.as_ref()).is_some_and(is_zero);
-        if is_zero && !field.optional && !field.always {
-            object.remove(field.name.as_ref());
-        }
-    }
     Ok(Value::Object(object))
 }
 
@@ -65,7 +60,7 @@ fn is_zero(value: &Value) -> bool {
 /// Decodes a message's fields into `object`. `tag_path` locates an embedded message, which is `level` deep.
 fn read_fields(
     raw: &[u8],
-    fields: &Struct,
+    layout: &Layout,
     tag_path: [u8; 3],
     level: usize,
     progress: &mut Progress,
@@ -75,10 +70,12 @@ fn read_fields(
         let (number, part) = part?;
         let mut path = tag_path;
         path[level] = u8::try_from(number).unwrap_or(u8::MAX);
-        if let Some(field) = fields.fields.iter().find(|field| field.tag_path == path) {
-            read_field(field, part, progress, object)?;
-        } else if level < 2 && fields.fields.iter().any(|field| field.tag_path[..=level] == path[..=level]) {
-            read_fields(part.bytes()?, fields, path, level + 1, progress, object)?;
+        match layout.by_tag_path(path) {
+            Some(Part::Field(field)) => read_field(field, part, progress, object)?,
+            Some(Part::BeginEmbedded) => {
+                read_fields(part.bytes()?, layout, path, level + 1, progress, object)?
+            }
+            Some(Part::EndEmbedded) | None => {}
         }
     }
     Ok(())
@@ -93,7 +90,7 @@ fn read_field(
     let name = field.name.as_ref();
     progress.check(name)?;
     match &field.kind.shape {
-        Shape::List(list) if field.kind.spelling.starts_with("[]") => {
+        Shape::List(list) if field.kind.is_repeated() => {
             let item = read_value(&list.item, part, progress)?;
             match object.get_mut(name) {
                 Some(Value::Array(items)) => items.push(item),
@@ -117,7 +114,11 @@ fn read_field(
                 _ => drop(object.insert(name.to_owned(), Value::from_iter([(key, entry)]))),
             }
         }
-        _ => drop(object.insert(name.to_owned(), read_value(&field.kind, part, progress)?)),
+        _ => match read_value(&field.kind, part, progress)? {
+            // Go sends every field that is not a pointer, so most are zero. The last occurrence counts.
+            value if is_zero(&value) && !field.optional && !field.always => drop(object.remove(name)),
+            value => drop(object.insert(name.to_owned(), value)),
+        },
     }
     Ok(())
 }
@@ -136,8 +137,8 @@ fn read_value(kind: &Type, part: WireValue<'_>, progress: &mut Progress) -> Resu
         Shape::Time | Shape::MicroTime => read_time(part, matches!(kind.shape, Shape::MicroTime))?,
         Shape::Raw | Shape::Json => read_json(part, progress)?,
         Shape::SchemaOr(schema) => read_schema_or(kind.spelling, schema, part, progress)?,
-        Shape::Struct(fields) => read_message(part.bytes()?, fields.get(), progress)?,
-        // A named list type is wrapped in a message.
+        Shape::Struct(fields) => read_message(part.bytes()?, fields.layout(), progress)?,
+        // A named list of strings is wrapped in a message.
         Shape::List(list) => {
             let items = wire_fields(part.bytes()?).map(|item| read_value(&list.item, item?.1, progress));
             Value::Array(items.collect::<Result<_, _>>()?)

@@ -106,6 +106,7 @@ fn read_varint(rest: &mut &[u8]) -> Result<u64, ProtobufError> {
     Err(ProtobufError::Content("integer overflow".to_owned()))
 }
 
+#[inline]
 fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
@@ -125,7 +126,45 @@ pub(crate) fn put_float(out: &mut Vec<u8>, field: u8, number: f64) {
 }
 
 pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
+    put_length(out, field, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+/// Writes the tag and the length of a field whose bytes follow.
+#[inline]
+pub(super) fn put_length(out: &mut Vec<u8>, field: u8, length: usize) {
     put_varint(out, u64::from(field) << 3 | 2);
-    put_varint(out, bytes.len() as u64);
-    out.extend(bytes);
+    put_varint(out, length as u64);
+}
+
+/// Begins a field of unknown length. Returns the offset of its bytes, for [`end_bytes`].
+#[inline]
+pub(super) fn begin_bytes(out: &mut Vec<u8>, field: u8) -> usize {
+    put_length(out, field, 0);
+    out.len()
+}
+
+/// Fills in the length of the field whose bytes begin at `start`. They move if it needs more than one byte.
+#[inline]
+pub(super) fn end_bytes(out: &mut Vec<u8>, start: usize) {
+    let (end, mut length, mut at) = (out.len(), out.len() - start, start - 1);
+    if length >= 0x80 {
+        let extra = size_of_varint(length) - 1;
+        out.resize(end + extra, 0);
+        out.copy_within(start..end, start + extra);
+    }
+    while length >= 0x80 {
+        out[at] = length as u8 | 0x80;
+        (at, length) = (at + 1, length >> 7);
+    }
+    out[at] = length as u8;
+}
+
+/// The size of a field with that many bytes and a number below 16.
+pub(super) fn size_of_bytes(length: usize) -> usize {
+    1 + size_of_varint(length) + length
+}
+
+fn size_of_varint(number: usize) -> usize {
+    (number | 1).ilog2() as usize / 7 + 1
 }

@@ -8,6 +8,7 @@
 //! `NAME = TYPE[: VALUE | ..]` names another type, and the texts that it may hold.
 
 mod custom;
+pub(crate) mod layout;
 pub(crate) mod rules;
 mod table;
 
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use layout::Layout;
 use rules::Rules;
 pub(crate) use table::package;
 pub use table::{builtin, named};
@@ -202,6 +204,14 @@ impl StructRef {
         }
     }
 
+    /// The struct's protobuf layout.
+    pub(crate) fn layout(&self) -> &'static Layout {
+        match self {
+            Self::BuiltIn(entry) => entry.layout(),
+            Self::Custom(_) => &layout::UNNUMBERED,
+        }
+    }
+
     /// Whether the struct is declared atomic.
     pub(crate) fn is_atomic(&self) -> bool {
         matches!(self, Self::BuiltIn(entry) if entry.is_atomic())
@@ -257,6 +267,12 @@ impl Type {
     /// Whether the type comes from a CRD, whose values are validated only after decoding.
     pub(crate) fn is_custom(&self) -> bool {
         self.spelling.is_empty()
+    }
+
+    /// Whether protobuf has it as a repeated field. A named list of strings, such as `Verbs`, is a message instead.
+    pub(crate) fn is_repeated(&self) -> bool {
+        let Shape::List(list) = &self.shape else { return false };
+        !matches!(list.item.shape, Shape::String) || self.spelling.starts_with("[]")
     }
 
     /// The Go zero value, as JSON.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use super::{Field, Key, List, Rules, Schema, Shape, Struct, StructRef, Type};
+use super::{Field, Key, Layout, List, Rules, Schema, Shape, Struct, StructRef, Type};
 
 static TEXT: &str = include_str!("types.txt");
 
@@ -15,6 +15,7 @@ pub struct Entry {
     /// The first line after the name, then the fields.
     body: &'static str,
     parsed: OnceLock<Struct>,
+    layout: OnceLock<Box<Layout>>,
 }
 
 /// The type tree of a built-in kind.
@@ -61,6 +62,10 @@ impl Entry {
             assert!(fields.len() <= 64, "decoding keeps track of a struct's fields in 64 bits");
             Struct { fields: fields.into(), open: false, typed: true, name: self.name, package: self.package }
         })
+    }
+
+    pub(super) fn layout(&'static self) -> &'static Layout {
+        self.layout.get_or_init(|| Box::new(Layout::new(&self.fields().fields)))
     }
 
     pub(super) fn is_atomic(&self) -> bool {
@@ -110,7 +115,8 @@ fn build_index() -> Vec<Entry> {
             let end = rest.match_indices('\n').map(|(at, _)| at + 1).find(|&at| !rest[at..].starts_with(' '));
             let (text, others) = rest.split_at(end.unwrap_or(rest.len()));
             let name = &text[..text.find([' ', '\n']).unwrap_or(text.len())];
-            entries.push(Entry { package, name, body: &text[name.len()..], parsed: OnceLock::new() });
+            let body = &text[name.len()..];
+            entries.push(Entry { package, name, body, parsed: OnceLock::new(), layout: OnceLock::new() });
             rest = others;
         }
     }
@@ -242,6 +248,16 @@ mod tests {
             match &entry.as_type().shape {
                 Shape::Struct(fields) => assert_eq!(fields.get().name, entry.name),
                 shape => assert!(entry.body.contains('='), "{entry:?} {shape:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn every_field_but_the_type_is_in_the_protobuf_layout() {
+        for entry in build_index().leak().iter() {
+            for field in &entry.fields().fields {
+                let found = entry.layout().by_name(field.name.as_bytes());
+                assert_eq!(found.is_none(), field.embedded == "TypeMeta", "{entry:?} {}", field.name);
             }
         }
     }
