@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::decode::{self, DecodeError, FieldValidation};
+use api::decode::{self, DecodeError, Decoded, FieldValidation};
 use api::json::JsonExt;
 use api::{Cause, FieldError, Resource, Schema, protobuf};
 use serde_json::Value;
@@ -83,9 +83,14 @@ pub(super) fn read(request: &Request, expected: Expected<'_>) -> Result<Value, E
                 Error::BadRequest(error.rejection_message(body, expected.version, expected.kind))
             })?;
             check_type(&expected, &envelope.api_version, &envelope.kind)?;
-            let object = protobuf::decode(envelope.raw, expected.schema)
+            let mut object = protobuf::decode(envelope.raw, expected.schema)
                 .map_err(|error| Error::BadRequest(error.to_string()))?;
-            decode::json(object.to_string().as_bytes(), expected.schema, mode)
+            // Protobuf has no unknown or duplicate fields to report, but its values need their canonical form.
+            decode::prune(&mut object, expected.schema).map(|(warnings, blanks)| Decoded {
+                object,
+                warnings,
+                blanks,
+            })
         }
         _ => {
             return Err(Error::unknown_format(OBJECT_FORMATS));

@@ -11,9 +11,11 @@ use std::sync::{Arc, OnceLock};
 
 use api::json::JsonExt;
 use bytes::Bytes;
-use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
+
+use super::encoding_cache::EncodingSlot;
 
 const HEAD: &[u8] = br#"{"type":"MODIFIED","object":"#;
 const TAIL: &[u8] = b"}\n";
@@ -31,13 +33,16 @@ pub(crate) struct Object {
     pub(crate) revision: i64,
     /// Whether it is encrypted with an outdated key. The next update rewrites it, even a no-op.
     pub(crate) is_stale: bool,
+    /// The protobuf encoding of the whole object.
+    pub(crate) protobuf: EncodingSlot,
+    /// The protobuf encoding of its `meta.k8s.io/v1` `PartialObjectMetadata`.
+    pub(crate) metadata_protobuf: EncodingSlot,
     line: Bytes,
     /// The byte range of the metadata in `line`.
     metadata: OnceLock<(u32, u32)>,
     typed: OnceLock<Option<Arc<dyn Any + Send + Sync>>>,
     labels: OnceLock<BTreeMap<String, String>>,
     fields: OnceLock<Box<Fields>>,
-    binary: OnceLock<Bytes>,
     reduced: OnceLock<Bytes>,
     row: OnceLock<Option<Bytes>>,
     node: OnceLock<Box<str>>,
@@ -192,11 +197,6 @@ impl Object {
         self.row.get().is_some_and(Option::is_some)
     }
 
-    /// Whether [`Object::binary`] has been made.
-    pub(crate) fn has_binary(&self) -> bool {
-        self.binary.get().is_some()
-    }
-
     /// The bytes that [`Object::labels`] parses, or a share of those that it skips.
     pub(crate) fn labels_cost(&self) -> usize {
         if self.labels.get().is_some() { 0 } else { self.size() / 4 }
@@ -217,11 +217,6 @@ impl Object {
         }
         let read = || serde_json::from_slice::<Metadata>(&self.metadata()).unwrap_or_default();
         self.labels.get_or_init(|| read().labels.unwrap_or_default())
-    }
-
-    /// The protobuf encoding, memoized.
-    pub(crate) fn binary(&self, make: impl FnOnce(&Value) -> Vec<u8>) -> Bytes {
-        self.binary.get_or_init(|| make(&self.value()).into()).clone()
     }
 
     /// The object with its selectable fields alone.
@@ -258,19 +253,18 @@ pub(crate) fn encode(object: &Value) -> Vec<u8> {
         separator = b',';
         serde_json::to_writer(&mut *text, name).expect("memory takes every string");
         text.push(b':');
-        serde_json::to_writer(&mut *text, value).expect("memory takes every value");
+        let mut serializer = serde_json::Serializer::new(text);
+        let written = match value.as_object().filter(|_| name == "metadata") {
+            Some(metadata) => {
+                serializer.collect_map(metadata.iter().filter(|(key, _)| *key != "resourceVersion"))
+            }
+            None => value.serialize(&mut serializer),
+        };
+        written.expect("memory takes every value");
     };
     let Some(map) = object.as_object() else { return text };
-    for name in ["kind", "apiVersion"] {
+    for name in ["kind", "apiVersion", "metadata"] {
         field(&mut text, name, &object[name]);
-    }
-    match object["metadata"].as_object() {
-        Some(metadata) if metadata.contains_key("resourceVersion") => {
-            let mut metadata = metadata.clone();
-            metadata.remove("resourceVersion");
-            field(&mut text, "metadata", &Value::Object(metadata));
-        }
-        _ => field(&mut text, "metadata", &object["metadata"]),
     }
     for (name, value) in
         map.iter().filter(|(name, _)| !matches!(name.as_str(), "kind" | "apiVersion" | "metadata"))

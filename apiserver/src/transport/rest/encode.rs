@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use api::json::JsonExt;
 use api::{Resource, printing};
 use axum::body::Body;
 use axum::response::Response;
@@ -11,14 +10,18 @@ use http::{StatusCode, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::negotiation::{Format, Negotiated, View, not_served};
+use super::negotiation::{Format, Negotiated, View};
+use super::protobuf::{self, Encoder, TRANSCODE_SPEEDUP};
 use super::{lists, watch};
 use crate::error::Error;
 use crate::handlers::Reply;
 use crate::offload;
 use crate::request::Query;
-use crate::scheme::{Scheme, protobuf_schema, versions};
-use crate::storage::is_custom;
+use crate::scheme::{Scheme, versions};
+use crate::storage::{Object, Retention, is_custom};
+
+/// The approximate size of a chunk of a list's body.
+pub(super) const CHUNK_BYTES: usize = 128 << 10;
 
 /// Turns a reply into a response.
 pub(super) async fn encode(
@@ -28,17 +31,27 @@ pub(super) async fn encode(
     negotiated: &Negotiated,
     query: &Query,
 ) -> Result<Response, Error> {
-    if negotiated.format == Format::Protobuf && negotiated.view == View::Whole && is_custom(resource) {
-        return Err(not_served(&["application/json", "application/yaml"]));
-    }
     let is_plain = negotiated.view == View::Whole && negotiated.format == Format::Json && !negotiated.pretty;
     let (value, code) = match reply {
         Reply::Watch(stream) => return watch::watch(scheme, *stream, negotiated, query),
         Reply::List(list) => return lists::encode(scheme, resource, list, negotiated, query).await,
-        Reply::Object { json, created } => {
+        Reply::Object { json, created, source } => {
             let code = if created { StatusCode::CREATED } else { StatusCode::OK };
             if is_plain {
                 return Ok(json_response(code, json));
+            }
+            let encoded = match (Encoder::new(scheme, resource, negotiated), source) {
+                (Some(encoder), Some(object)) if !negotiated.view.is_list() => {
+                    Some(encoder.encode(&object, Retention::WhileUsed).await)
+                }
+                (Some(_), None) if negotiated.view == View::Whole => {
+                    offload::charge(json.len() / TRANSCODE_SPEEDUP).await;
+                    protobuf::from_json(&json)
+                }
+                _ => None,
+            };
+            if let Some(encoded) = encoded {
+                return Ok(respond(code, protobuf::MEDIA_TYPE, encoded.into_object().into()));
             }
             offload::charge(json.len()).await;
             let object: Value = serde_json::from_slice(&json).map_err(Error::internal)?;
@@ -63,24 +76,13 @@ pub(super) fn value_response(code: StatusCode, value: &Value, negotiated: &Negot
     if negotiated.format == Format::Yaml {
         return respond(code, "application/yaml", api::yaml::print(value).into());
     }
-    if let (Format::Protobuf, Some(binary)) = (negotiated.format, protobuf(value)) {
-        return respond(code, "application/vnd.kubernetes.protobuf", binary.into());
+    if negotiated.format == Format::Protobuf
+        && let Some(binary) = protobuf::from_value(value)
+    {
+        return respond(code, protobuf::MEDIA_TYPE, binary.into());
     }
     let text = if negotiated.pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
     json_response(code, text.expect("a tree has string keys only").into())
-}
-
-/// The protobuf encoding of a built-in object, list or document; custom resources have none.
-pub(super) fn protobuf(value: &Value) -> Option<Vec<u8>> {
-    let text = |name: &str| value[name].str();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
-    match (kind.strip_suffix("List"), value["items"].as_array()) {
-        (Some(item), Some(items)) => {
-            let schema = protobuf_schema(api_version, item)?;
-            Some(api::protobuf::encode_list(api_version, kind, &value["metadata"], items, &schema))
-        }
-        _ => Some(api::protobuf::encode(value, &*protobuf_schema(api_version, kind)?)),
-    }
 }
 
 pub(super) fn json_response(code: StatusCode, json: Bytes) -> Response {
@@ -116,7 +118,7 @@ pub(super) fn view(
     }
     Ok(match &negotiated.view {
         View::Whole => object,
-        View::Metadata(kind) if kind == "PartialObjectMetadataList" => {
+        View::Metadata(kind) if negotiated.view.is_list() => {
             if is_custom(resource) {
                 return Err(Error::Opaque("content is not a list".to_owned()));
             }
@@ -161,6 +163,11 @@ pub(super) fn partial(mut object: Value, version: &str) -> Value {
         }
     }
     json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata})
+}
+
+/// Whether the stored metadata can be sent unchanged; see [`partial`].
+pub(super) fn is_served_as_stored(object: &Object, stored: &Resource) -> bool {
+    stored.kind != "DaemonSet" && object.has_version(&stored.group, &stored.version)
 }
 
 /// Makes the rows of a table, whose cells and metadata are those of the version that the store holds.

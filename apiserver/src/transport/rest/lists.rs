@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use api::json::JsonExt;
+use api::protobuf::ListFraming;
 use api::{Resource, printing};
 use axum::body::Body;
 use axum::response::Response;
@@ -12,17 +13,18 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::encode::{Rows, go_type, partial, respond, stored_version, value_response};
+use super::encode::{
+    CHUNK_BYTES, Rows, go_type, is_served_as_stored, partial, respond, stored_version, value_response,
+};
 use super::negotiation::{Format, Negotiated, View};
+use super::protobuf::Encoder;
 use crate::error::Error;
 use crate::handlers::List;
 use crate::offload;
 use crate::request::Query;
-use crate::scheme::{Scheme, protobuf_schema, versions};
+use crate::scheme::{Scheme, versions};
 use crate::storage::{Object, is_custom, total_size};
 
-/// The approximate size of a chunk of the body.
-const CHUNK_BYTES: usize = 128 << 10;
 /// Finding the metadata in an object's text is at least this many times cheaper than decoding the object.
 const SCAN_SPEEDUP: usize = 16;
 
@@ -82,14 +84,9 @@ pub(super) async fn encode(
             ItemView::Row(Box::new(rows))
         }
     };
-    let schema = head.item_kind().filter(|_| negotiated.format == Format::Protobuf);
-    if let Some(schema) = schema.and_then(|item| protobuf_schema(&head.api_version, item)) {
-        // A message begins with its length, so it is made as a whole.
-        offload::charge(total_size(&list.objects)).await;
-        let items = list.objects.iter().map(|object| shown.value(object, custom));
-        let binary =
-            api::protobuf::encode_list(&head.api_version, &head.kind, &head.metadata, items, &schema);
-        return Ok(respond(StatusCode::OK, "application/vnd.kubernetes.protobuf", binary.into()));
+    if let Some(encoder) = Encoder::new(scheme, resource, negotiated) {
+        let framing = ListFraming::new(&head.api_version, &head.kind, &head.metadata);
+        return Ok(encoder.list(framing, list.objects).await);
     }
     let layout = match negotiated.format {
         Format::Json if !negotiated.pretty => Layout::compact(&head),
@@ -120,11 +117,6 @@ fn metadata(list: &List, names_next: bool) -> Value {
 }
 
 impl Head {
-    /// The kind of the items; `None` for a table.
-    fn item_kind(&self) -> Option<&str> {
-        self.kind.strip_suffix("List")
-    }
-
     /// The name of the field with the objects.
     fn field(&self) -> &'static str {
         if self.columns.is_some() { "rows" } else { "items" }
@@ -218,11 +210,6 @@ impl ItemView {
             _ => write(text, &self.value(object, custom)),
         }
     }
-}
-
-/// Whether the stored metadata can be sent unchanged; see [`partial`].
-fn is_served_as_stored(object: &Object, stored: &Resource) -> bool {
-    stored.kind != "DaemonSet" && object.has_version(&stored.group, &stored.version)
 }
 
 fn write(text: &mut BytesMut, value: &Value) {

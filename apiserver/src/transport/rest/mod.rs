@@ -7,6 +7,7 @@ mod lists;
 mod negotiation;
 mod openapi;
 mod peer_pods;
+mod protobuf;
 mod resource_metrics;
 mod routes;
 mod watch;

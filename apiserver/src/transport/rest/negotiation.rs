@@ -13,7 +13,7 @@ pub(super) enum Format {
     #[default]
     Json,
     Yaml,
-    /// Built-in objects only.
+    /// Built-in objects, and the metadata of any object.
     Protobuf,
 }
 
@@ -27,6 +27,13 @@ pub(super) enum View {
     Table,
     /// `PartialObjectMetadata` or its list; holds the requested kind.
     Metadata(String),
+}
+
+impl View {
+    /// Whether only a list can be shown this way.
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self, Self::Metadata(kind) if kind == "PartialObjectMetadataList")
+    }
 }
 
 /// The outcome of the negotiation.
@@ -49,6 +56,8 @@ pub(super) struct Offer {
     has_views: bool,
     pub(super) has_table: bool,
     is_watch: bool,
+    /// A whole custom resource has no protobuf form.
+    is_custom: bool,
 }
 
 const PLAIN: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
@@ -63,7 +72,7 @@ const WITH_STREAMS: &[&str] = &[
 impl Offer {
     /// The discovery documents of a group version.
     pub(super) const DISCOVERY: Self =
-        Self { routed: PLAIN, has_views: false, has_table: false, is_watch: false };
+        Self { routed: PLAIN, has_views: false, has_table: false, is_watch: false, is_custom: false };
     /// Group discovery documents, and errors.
     pub(super) const ANY: Self = Self { routed: &[], ..Self::DISCOVERY };
 
@@ -74,7 +83,7 @@ impl Offer {
             (_, true) => WITH_STREAMS,
             _ => PLAIN,
         };
-        Self { routed, has_views: true, has_table: true, is_watch }
+        Self { routed, has_views: true, has_table: true, is_watch, is_custom }
     }
 }
 
@@ -142,7 +151,7 @@ pub(super) fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Res
 }
 
 /// A 406 error that lists the supported media types.
-pub(super) fn not_served(known: &[&str]) -> Error {
+fn not_served(known: &[&str]) -> Error {
     Error::NotAcceptable(format!("only the following media types are accepted: {}", known.join(", ")))
 }
 
@@ -162,6 +171,7 @@ fn serve(range: &Range<'_>, offer: Offer) -> Option<Negotiated> {
         stream => stream == "watch" && **format != Format::Yaml,
     })?;
     let view = match range.parameter("as") {
+        _ if !converts && offer.is_custom && format == Format::Protobuf => return None,
         _ if !converts => View::Whole,
         _ if !offer.has_views || !has_version => return None,
         "Table" if offer.has_table && format != Format::Protobuf => View::Table,
@@ -212,6 +222,17 @@ mod tests {
             let found = negotiated(accept, offer).unwrap();
             assert_eq!((found.format, found.view), (format, view), "{accept}");
         }
+    }
+
+    #[test]
+    fn a_custom_resource_is_protobuf_only_as_metadata() {
+        let format = |rest: &str| {
+            let accept = format!("application/vnd.kubernetes.protobuf{rest}");
+            negotiated(&accept, Offer::objects(true, false, false)).ok().map(|found| found.format)
+        };
+        assert_eq!(format(""), None);
+        assert_eq!(format(",application/json"), Some(Format::Json));
+        assert_eq!(format(";as=PartialObjectMetadata;g=meta.k8s.io;v=v1"), Some(Format::Protobuf));
     }
 
     #[test]

@@ -12,14 +12,15 @@ use futures_util::stream;
 use http::StatusCode;
 use serde_json::Value;
 
-use super::encode::{Rows, partial, protobuf, respond, view};
+use super::encode::{Rows, partial, respond, view};
 use super::negotiation::{Format, Negotiated, View};
+use super::protobuf::{self, Encoder};
 use crate::error::Error;
 use crate::handlers::{Stream, StreamEvent};
 use crate::offload;
 use crate::request::Query;
 use crate::scheme::Scheme;
-use crate::storage::{Object, WatchEvent};
+use crate::storage::{Object, Retention, WatchEvent};
 
 /// Events are written out together up to this many bytes: a watcher that does not read holds no more.
 const CHUNK: usize = 32 << 10;
@@ -38,6 +39,7 @@ pub(super) fn watch(
         scheme: scheme.clone(),
         negotiated: negotiated.clone(),
         query: query.clone(),
+        protobuf: Encoder::new(scheme, &stream.resource, negotiated).filter(|_| !negotiated.view.is_list()),
         is_first: true,
     };
     // Boxed, because it is moved with every event.
@@ -47,7 +49,7 @@ pub(super) fn watch(
         Some((Ok::<_, Infallible>(text), sender))
     });
     let media = match negotiated.format {
-        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
+        Format::Protobuf => protobuf::WATCH_MEDIA_TYPE,
         _ => "application/json",
     };
     Ok(respond(StatusCode::OK, media, Body::from_stream(events)))
@@ -64,6 +66,8 @@ impl Sender {
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             let Some(event) = self.waiting.next() else {
+                // An idle watch keeps no allocation of its last batch.
+                self.waiting = vec::IntoIter::default();
                 self.waiting = self.stream.next().await?.into_iter();
                 continue;
             };
@@ -88,6 +92,7 @@ struct Writer {
     scheme: Arc<Scheme>,
     negotiated: Negotiated,
     query: Query,
+    protobuf: Option<Encoder>,
     /// Only the first table names its columns.
     is_first: bool,
 }
@@ -101,19 +106,16 @@ impl Writer {
             StreamEvent::Bookmark(json) => return self.bookmark(resource, json),
             StreamEvent::Error(json) => return self.frame("ERROR", json),
         };
-        if self.negotiated.view != View::Whole
-            || self.negotiated.format == Format::Protobuf && !object.has_binary()
-        {
-            offload::charge(object.size()).await;
+        if let Some(encoder) = &self.protobuf {
+            // Initial events take the place of a list, which the next informer repeats.
+            let retention = if kind == "ADDED" { Retention::WhileUsed } else { Retention::Brief };
+            return encoder.encode(object, retention).await.into_event(kind);
         }
         match &self.negotiated.view {
-            View::Whole if kind == "MODIFIED" && self.negotiated.format == Format::Json => object.line(),
-            View::Whole if self.negotiated.format == Format::Protobuf => {
-                let binary = object.binary(|object| protobuf(object).unwrap_or_default());
-                api::protobuf::event(kind, &binary).into()
-            }
+            View::Whole if kind == "MODIFIED" => object.line(),
             View::Whole => self.frame(kind, &object.json()),
             _ => {
+                offload::charge(object.size()).await;
                 let shown = view(&self.scheme, resource, object.value(), &self.negotiated, &self.query);
                 let Ok(mut shown) = shown else { return Bytes::new() };
                 if self.negotiated.view == View::Table && !std::mem::replace(&mut self.is_first, false) {
@@ -143,8 +145,7 @@ impl Writer {
     /// Frames one event: a line of JSON, or a length-prefixed protobuf message.
     fn frame(&self, kind: &str, json: &[u8]) -> Bytes {
         if self.negotiated.format == Format::Protobuf {
-            let object = serde_json::from_slice(json).ok().and_then(|object| protobuf(&object));
-            return api::protobuf::event(kind, &object.unwrap_or_default()).into();
+            return protobuf::from_json(json).expect("a watched kind has a protobuf form").into_event(kind);
         }
         let mut line = Vec::with_capacity(json.len() + 40);
         line.extend_from_slice(format!("{{\"type\":\"{kind}\",\"object\":").as_bytes());

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderMap, HeaderValue, Request, header};
 use hyper::upgrade::OnUpgrade;
@@ -16,6 +16,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
+use super::protobuf::WATCH_MEDIA_TYPE;
 use crate::egress::headers::{switch_to_websocket, tokens};
 use crate::offload;
 use crate::request::RequestInfo;
@@ -38,10 +39,30 @@ pub(super) struct WebSocketUpgrade {
 /// The encoding of WebSocket messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// Events of a watch, one or more lines.
-    Text,
+    /// One watch event, as a line of JSON.
+    JsonEvent,
+    /// One watch event, without its length prefix.
+    ProtobufEvent,
     Binary,
     Base64,
+}
+
+impl Form {
+    /// Takes the next message off a chunk of the body. The chunks of a watch hold whole events.
+    fn take_message(self, chunk: &mut Bytes) -> (Data, Bytes) {
+        match self {
+            Self::JsonEvent => {
+                let end = chunk.iter().position(|byte| *byte == b'\n').map_or(chunk.len(), |at| at + 1);
+                (Data::Text, super::lossy_utf8(chunk.split_to(end)))
+            }
+            Self::ProtobufEvent => {
+                let length = chunk.get_u32() as usize;
+                (Data::Binary, chunk.split_to(length))
+            }
+            Self::Binary => (Data::Binary, std::mem::take(chunk)),
+            Self::Base64 => (Data::Text, STANDARD.encode(std::mem::take(chunk)).into()),
+        }
+    }
 }
 
 /// Moves a bearer token from the subprotocols to the `Authorization` header. False if it is malformed: the request must
@@ -81,7 +102,7 @@ impl WebSocketUpgrade {
         let known = |name: &&str| route.is_watch || matches!(*name, "binary.k8s.io" | "base64.binary.k8s.io");
         let protocol = protocols(headers).find(known);
         let form = match protocol {
-            _ if route.is_watch => Form::Text,
+            _ if route.is_watch => Form::JsonEvent,
             Some("base64.binary.k8s.io") => Form::Base64,
             _ => Form::Binary,
         };
@@ -96,10 +117,13 @@ impl WebSocketUpgrade {
     /// Sends the body of a response as messages.
     pub(super) fn upgrade(self, drain: &Drain, reply: Response) -> Response {
         let switch = switch_to_websocket(&self.key, self.protocol);
+        let is_protobuf =
+            reply.headers().get(header::CONTENT_TYPE).is_some_and(|media| media == WATCH_MEDIA_TYPE);
+        let form = if is_protobuf { Form::ProtobufEvent } else { self.form };
         let (body, tenant) = (offload::keep_metered(reply.into_body()), offload::tenant());
         drain.spawn_until_drain("WebSocket", async move {
             let Ok(connection) = self.upgrade.await else { return };
-            let _ = contained(send(TokioIo::new(connection), self.form, body, tenant)).await;
+            let _ = contained(send(TokioIo::new(connection), form, body, tenant)).await;
         });
         switch
     }
@@ -122,21 +146,19 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
             },
         };
         let Some(Ok(chunk)) = chunk else { break };
-        let (kind, payload) = match form {
-            Form::Text => (Data::Text, super::lossy_utf8(chunk)),
-            Form::Binary => (Data::Binary, chunk),
-            Form::Base64 => (Data::Text, STANDARD.encode(&chunk).into()),
-        };
         // Bypasses the library's write buffer, which would copy the message and keep that capacity.
         let write = async {
-            let mut head = Vec::new();
-            let header = FrameHeader { opcode: OpCode::Data(kind), ..FrameHeader::default() };
-            header.format(payload.len() as u64, &mut head).ok()?;
             socket.flush().await.ok()?;
-            socket.get_mut().write_all_buf(&mut Buf::chain(&head[..], &payload[..])).await.ok()?;
+            let mut rest = chunk.clone();
+            while !rest.is_empty() {
+                let ((kind, payload), mut head) = (form.take_message(&mut rest), Vec::new());
+                let header = FrameHeader { opcode: OpCode::Data(kind), ..FrameHeader::default() };
+                header.format(payload.len() as u64, &mut head).ok()?;
+                socket.get_mut().write_all_buf(&mut Buf::chain(&head[..], &payload[..])).await.ok()?;
+            }
             socket.get_mut().flush().await.ok()
         };
-        if offload::unless_cut_off(tenant, &payload, write).await.flatten().is_none() {
+        if offload::unless_cut_off(tenant, &chunk, write).await.flatten().is_none() {
             return;
         }
     }
@@ -170,8 +192,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn each_watch_event_is_one_message() {
+        let cases = [
+            (Form::JsonEvent, &b"{}\n[]\n"[..], [&b"{}\n"[..], b"[]\n"]),
+            (Form::ProtobufEvent, &b"\0\0\0\x02\n\xff\0\0\0\x01a"[..], [&b"\n\xff"[..], b"a"]),
+        ];
+        for (form, chunk, events) in cases {
+            let (server, client) = tokio::io::duplex(1 << 10);
+            send(server, form, chunk.into(), 1).await;
+            let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+            for event in events {
+                let message = client.next().await.unwrap().unwrap();
+                assert_eq!(message.is_binary(), form == Form::ProtobufEvent);
+                assert_eq!(message.into_data(), event);
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn the_oldest_unread_message_is_cut_off() {
-        let message = bytes::Bytes::from(vec![0; 32 << 20]);
+        let message = Bytes::from(vec![0; 32 << 20]);
         let open = |_| {
             let (server, client) = tokio::io::duplex(1 << 20);
             let mut sending = Box::pin(send(server, Form::Binary, message.clone().into(), 7));
