@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderName, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -15,10 +15,51 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::encoding::Encoding;
 use crate::servers::Servers;
 
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
+    accept: Accept,
+}
+
+/// The form of responses that a client asks for, and insists on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Accept {
+    pub(super) encoding: Encoding,
+    /// Those of the media type, as `;as=Table;v=v1;g=meta.k8s.io`.
+    pub(super) parameters: &'static str,
+    pub(super) gzip: bool,
+}
+
+impl Accept {
+    /// Whole objects, uncompressed.
+    pub(super) fn plain(encoding: Encoding) -> Self {
+        Self { encoding, parameters: "", gzip: false }
+    }
+
+    fn request(self, method: Method, url: &str) -> http::request::Builder {
+        let request = Request::builder()
+            .method(method)
+            .uri(url)
+            .header(header::AUTHORIZATION, "Bearer token")
+            .header(header::ACCEPT, [self.encoding.media_type(), self.parameters].concat());
+        if self.gzip { request.header(header::ACCEPT_ENCODING, "gzip") } else { request }
+    }
+
+    async fn body(self, path: &str, response: Response<Incoming>) -> anyhow::Result<Incoming> {
+        let has = |name, start: &str| {
+            response
+                .headers()
+                .get::<HeaderName>(name)
+                .is_some_and(|value| value.as_bytes().starts_with(start.as_bytes()))
+        };
+        let is_as_asked = has(header::CONTENT_TYPE, self.encoding.media_type())
+            && has(header::CONTENT_ENCODING, "gzip") == self.gzip;
+        let body = successful_body(path, response).await?;
+        ensure!(is_as_asked, "{path}: the response does not match {self:?}");
+        Ok(body)
+    }
 }
 
 impl Connection {
@@ -26,10 +67,15 @@ impl Connection {
         let (sender, connection) = handshake(TokioIo::new(connect(servers, "http/1.1").await?)).await?;
         // The task ends with the connection's last request.
         tokio::spawn(connection);
-        Ok(Self { sender })
+        Ok(Self { sender, accept: Accept::plain(Encoding::Json) })
     }
 
-    /// Sends a request and returns the body of a successful response.
+    /// Asks for another form than plain JSON from now on.
+    pub(super) fn accepting(self, accept: Accept) -> Self {
+        Self { accept, ..self }
+    }
+
+    /// Sends a request and returns the body of a successful response. `media` is the type of `body`, if there is one.
     pub(crate) async fn send(
         &mut self,
         method: Method,
@@ -37,20 +83,27 @@ impl Connection {
         media: &str,
         body: Bytes,
     ) -> anyhow::Result<Incoming> {
-        let mut request = request(method, path, media, body)?;
-        request.headers_mut().insert(header::HOST, HeaderValue::from_static("127.0.0.1"));
+        let mut request = self.accept.request(method, path).header(header::HOST, "127.0.0.1");
+        if !body.is_empty() {
+            request = request.header(header::CONTENT_TYPE, media);
+        }
         self.sender.ready().await?;
-        successful_body(path, self.sender.send_request(request).await?).await
+        self.accept.body(path, self.sender.send_request(request.body(Full::new(body))?).await?).await
     }
 
     /// Sends a GET and returns the length of the response body.
-    pub(super) async fn get(&mut self, path: &str, accept: &str) -> anyhow::Result<usize> {
-        drain(self.send(Method::GET, path, accept, Bytes::new()).await?).await
+    pub(super) async fn get(&mut self, path: &str) -> anyhow::Result<usize> {
+        drain(self.send(Method::GET, path, "", Bytes::new()).await?).await
     }
 }
 
 /// Opens several watches on one HTTP/2 connection, as Kubernetes clients do, and returns their bodies.
-pub(super) async fn watch(servers: &Servers, path: &str, count: u64) -> anyhow::Result<Vec<Incoming>> {
+pub(super) async fn watch(
+    servers: &Servers,
+    path: &str,
+    accept: Accept,
+    count: u64,
+) -> anyhow::Result<Vec<Incoming>> {
     let stream = TokioIo::new(connect(servers, "h2").await?);
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
     // The task ends with the connection's last watch.
@@ -60,8 +113,8 @@ pub(super) async fn watch(servers: &Servers, path: &str, count: u64) -> anyhow::
         let url = format!("https://127.0.0.1{path}");
         sender.ready().await?;
         let response =
-            sender.send_request(request(Method::GET, &url, "application/json", Bytes::new())?).await?;
-        watches.push(successful_body(path, response).await?);
+            sender.send_request(accept.request(Method::GET, &url).body(Full::new(Bytes::new()))?).await?;
+        watches.push(accept.body(path, response).await?);
     }
     Ok(watches)
 }
@@ -72,16 +125,6 @@ async fn connect(servers: &Servers, protocol: &str) -> anyhow::Result<TlsStream<
     let mut tls = servers.tls.as_ref().clone();
     tls.alpn_protocols = vec![protocol.into()];
     Ok(TlsConnector::from(Arc::new(tls)).connect(ServerName::try_from("127.0.0.1")?, stream).await?)
-}
-
-fn request(method: Method, url: &str, media: &str, body: Bytes) -> http::Result<Request<Full<Bytes>>> {
-    let media_header = if method == Method::GET { header::ACCEPT } else { header::CONTENT_TYPE };
-    Request::builder()
-        .method(method)
-        .uri(url)
-        .header(header::AUTHORIZATION, "Bearer token")
-        .header(media_header, media)
-        .body(Full::new(body))
 }
 
 /// The body of a 200 or 201 response; any other is an error.

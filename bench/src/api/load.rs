@@ -9,7 +9,8 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::connection::{Connection, drain};
+use super::connection::{Accept, Connection, drain};
+use super::encoding::Encoding;
 use crate::servers::Servers;
 
 /// The request that a client repeats.
@@ -39,7 +40,7 @@ impl Resource {
     }
 
     /// A typical object. `turn` varies its labels and annotations.
-    fn object(self, name: &str, turn: u64) -> Value {
+    pub(super) fn object(self, name: &str, turn: u64) -> Value {
         let metadata = json!({
             "name": name, "labels": {"app": "web", "tier": format!("t{}", turn % 10)},
             "annotations": {"example.com/turn": turn.to_string()},
@@ -87,7 +88,7 @@ pub(super) enum End {
 /// Runs `clients` concurrent clients in an existing namespace. Fails at the first failed request.
 pub(super) async fn run(
     servers: &Arc<Servers>,
-    (kind, resource): (Kind, Resource),
+    (kind, resource, encoding): (Kind, Resource, Encoding),
     clients: u64,
     namespace: &str,
     end: End,
@@ -99,7 +100,7 @@ pub(super) async fn run(
     let (started_at, mut tasks) = (Instant::now(), JoinSet::new());
     for (index, connection) in (0..).zip(connections) {
         let path = format!("/api/v1/namespaces/{namespace}/{}", resource.plural());
-        tasks.spawn(client(connection, kind, resource, path, index, clients, started_at, end));
+        tasks.spawn(client(connection, (kind, resource, encoding), path, index, clients, started_at, end));
     }
     let mut latencies: Vec<Duration> = Vec::new();
     while let Some(done) = tasks.join_next().await {
@@ -112,11 +113,9 @@ pub(super) async fn run(
     Ok(LoadResult { requests, rate: requests as f64 / elapsed, p99: p99.as_secs_f64() * 1_000.0 })
 }
 
-#[allow(clippy::too_many_arguments)]
 async fn client(
     mut connection: Connection,
-    kind: Kind,
-    resource: Resource,
+    (kind, resource, encoding): (Kind, Resource, Encoding),
     path: String,
     index: u64,
     clients: u64,
@@ -124,14 +123,15 @@ async fn client(
     end: End,
 ) -> anyhow::Result<Vec<Duration>> {
     let own_name = format!("{}-{index}", if kind == Kind::Create { "new" } else { "old" });
-    let object = |name: &str, turn| Bytes::from(resource.object(name, turn).to_string());
+    let object = |name: &str, turn| encoding.encode(&resource.object(name, turn));
+    let media = encoding.media_type();
     let mut old = Value::Null;
     if kind != Kind::Create {
-        let created =
-            connection.send(Method::POST, &path, "application/json", object(&own_name, index)).await?;
+        let created = connection.send(Method::POST, &path, media, object(&own_name, index)?).await?;
         old = serde_json::from_slice(&created.collect().await?.to_bytes())?;
         old["metadata"]["resourceVersion"].take();
     }
+    let mut connection = connection.accepting(Accept::plain(encoding));
     let (mut latencies, mut turn) = (Vec::new(), index);
     while match end {
         End::Seconds(seconds) => started_at.elapsed().as_secs() < seconds,
@@ -141,19 +141,19 @@ async fn client(
         let sent_at = Instant::now();
         let response = match kind {
             Kind::Create => {
-                let body = object(&format!("{own_name}-{turn}"), turn);
-                connection.send(Method::POST, &path, "application/json", body).await?
+                let body = object(&format!("{own_name}-{turn}"), turn)?;
+                connection.send(Method::POST, &path, media, body).await?
             }
             Kind::Update => {
                 old["metadata"]["annotations"]["example.com/turn"] = turn.to_string().into();
-                connection.send(Method::PUT, &at, "application/json", old.to_string().into()).await?
+                connection.send(Method::PUT, &at, media, encoding.encode(&old)?).await?
             }
             Kind::Patch => {
                 let patch = json!({"metadata": {"annotations": {"example.com/turn": turn.to_string()}}});
                 let media = "application/merge-patch+json";
                 connection.send(Method::PATCH, &at, media, patch.to_string().into()).await?
             }
-            Kind::Get => connection.send(Method::GET, &at, "application/json", Bytes::new()).await?,
+            Kind::Get => connection.send(Method::GET, &at, media, Bytes::new()).await?,
         };
         drain(response).await?;
         latencies.push(sent_at.elapsed());
