@@ -18,7 +18,8 @@ use crate::setup::Setup;
 use crate::{caches, pod_control, pods, taints};
 
 const NAME: &str = "taint-eviction-controller";
-const WORKERS: usize = 8;
+/// An eviction waits for three calls in turn, and a lost node brings many at once.
+const WORKERS: usize = 32;
 /// The requeue delay when the live node does not confirm an eviction.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 

@@ -112,9 +112,12 @@ pub(super) fn search<'c>(
 }
 
 /// How many fitting nodes are enough to choose from, as upstream: all up to 100, then a share that
-/// shrinks with the cluster unless it is given.
+/// shrinks with the cluster unless it is given. Beyond upstream's largest cluster the number no longer grows.
 fn num_feasible_nodes_to_find(nodes: usize, percent: usize) -> usize {
     const MIN_FEASIBLE_NODES: usize = 100;
+    /// From here on the adaptive share would be more than the 500 nodes of a cluster of 5,000.
+    const MAX_ADAPTIVE_NODES: usize = 10_000;
+    let nodes = if percent > 0 { nodes } else { nodes.min(MAX_ADAPTIVE_NODES) };
     let percent = if percent > 0 { percent } else { 50_usize.saturating_sub(nodes / 125).max(5) };
     (nodes * percent / 100).max(MIN_FEASIBLE_NODES).min(nodes)
 }
@@ -228,7 +231,7 @@ mod tests {
     fn large_clusters_search_a_share_of_their_nodes() {
         assert_eq!(
             [3, 100, 1_000, 5_000, 50_000].map(|nodes| num_feasible_nodes_to_find(nodes, 0)),
-            [3, 100, 420, 500, 2_500]
+            [3, 100, 420, 500, 500]
         );
         assert_eq!([50, 500, 5_000].map(|nodes| num_feasible_nodes_to_find(nodes, 15)), [50, 100, 750]);
     }

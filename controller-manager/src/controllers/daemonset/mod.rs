@@ -31,8 +31,10 @@ use crate::{batch, controller_ref, history, live, pod_control, pods, taints};
 const NAME: &str = "daemonset-controller";
 const WORKERS: usize = 2;
 const HASH_LABEL: &str = "controller-revision-hash";
-/// The maximum number of pods that one sync creates or deletes.
+/// The maximum number of pods that one sync deletes, and that it creates in a cluster of up to 2,000 nodes.
 const MAX_BURST: usize = 250;
+/// A sync reads every node, so a larger cluster gets larger bursts and no more syncs than this.
+const MAX_SYNCS_TO_FILL: usize = 8;
 /// Delay before a failed pod is replaced; it doubles with each further failure on the node.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15 * 60));
 
@@ -98,8 +100,10 @@ impl Controller {
         let owned = self.claim(&set, &selector).await?;
         let nodes = self.ctx.caches.nodes.list();
         let observed = Observed::new(&set, &hash, &nodes, &owned, Timestamp::now());
-        let (plan, retry) = self.apply_backoff(&set, self.plan(&observed, &selector, &nodes).await?);
-        let (is_partial, had) = (plan.create.len() > MAX_BURST, owned.len());
+        let (mut plan, retry) = self.apply_backoff(&set, self.plan(&observed, &selector, &nodes).await?);
+        let burst = MAX_BURST.max(nodes.len().div_ceil(MAX_SYNCS_TO_FILL));
+        let (is_partial, had) = (plan.create.len() > burst, owned.len());
+        plan.create.truncate(burst);
         let result = self.execute(&set, &hash, plan).await;
 
         let owned = self.claim(&set, &selector).await?;
@@ -190,9 +194,8 @@ impl Controller {
                 self.ctx.recorder.event(client::reference(set), kind, reason, message);
             }
         }
-        let count = plan.create.len().min(MAX_BURST);
         let template = placement::template(set, hash);
-        let (_, failure) = batch::slow_start(count, &template, |at| {
+        let (_, failure) = batch::slow_start(plan.create.len(), &template, |at| {
             let mut pod = pods::from_template(&template, set.controller_reference(), set.namespace());
             placement::pin_to_node(pod.spec.get_or_insert_default(), &plan.create[at]);
             async move { pod_control::create_for(&self.ctx, set, &pod).await }

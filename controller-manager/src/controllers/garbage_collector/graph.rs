@@ -167,6 +167,14 @@ impl Graph {
         !item.is_deleting_dependents() && !item.orphans_dependents() && item.owners.iter().all(is_solid)
     }
 
+    /// The UIDs of all objects that are not settled, sorted.
+    pub(super) fn unsettled(&self) -> Vec<String> {
+        let unsettled = self.items.values().filter(|item| !self.is_settled(item));
+        let mut uids: Vec<_> = unsettled.map(|item| item.uid.to_string()).collect();
+        uids.sort_unstable();
+        uids
+    }
+
     /// Removes a deleted object.
     pub(super) fn remove(&mut self, uid: &str) -> Vec<String> {
         let Some(item) = self.items.remove(uid) else { return Vec::new() };

@@ -38,6 +38,8 @@ struct State {
     graph: Graph,
     monitors: HashMap<Target, Monitor>,
     resources: Vec<ApiResource>,
+    /// Nothing is queued until the shared caches are in the graph: every pod that came before its owner would be.
+    is_started: bool,
 }
 
 /// The graph, its monitors and the work queue. Cheap to clone.
@@ -58,8 +60,8 @@ impl Monitors {
     }
 
     fn write(&self, write: impl FnOnce(&mut Graph) -> Vec<String>) {
-        let graph = &mut self.state.lock().graph;
-        for uid in write(graph) {
+        let State { graph, is_started, .. } = &mut *self.state.lock();
+        for uid in write(graph).into_iter().filter(|_| *is_started) {
             // An owner in foreground deletion is enqueued for each deleted dependent, and its sync reads them all.
             let size = graph.count_dependents(&uid);
             if let Some(item) = graph.get(&uid) {
@@ -95,6 +97,8 @@ impl Monitors {
 
     /// Watches every deletable resource, and periodically discovers new ones.
     pub(super) async fn watch_all(self, client: Client, drain: Drain) {
+        self.state.lock().is_started = true;
+        self.write(|graph| graph.unsettled());
         loop {
             match discovery::resources(&client).await {
                 Ok(resources) => self.sync_monitors(resources, &client, &drain),
@@ -146,12 +150,18 @@ impl Monitors {
                 });
                 meta.map(|meta| Item::new(&collection, &meta)).ok()
             };
-            let mut listed = Vec::new();
+            let (mut listed, mut is_first) = (Vec::new(), true);
             let on_event = |delta| match delta {
                 Delta::ListBegins => listed.clear(),
                 Delta::Listed(json) => listed.extend(parse(&json)),
                 Delta::ListEnds(_) => {
-                    monitors.write(|graph| graph.replace(&target, std::mem::take(&mut listed)));
+                    let items = std::mem::take(&mut listed);
+                    // Replacing reads the whole graph, in which a first list has nothing to remove.
+                    if std::mem::take(&mut is_first) {
+                        monitors.write(|graph| items.into_iter().flat_map(|item| graph.put(item)).collect());
+                    } else {
+                        monitors.write(|graph| graph.replace(&target, items));
+                    }
                     if let Some(monitor) = monitors.state.lock().monitors.get_mut(&target) {
                         monitor.is_synced = true;
                     }

@@ -10,7 +10,7 @@ mod zones;
 
 use std::sync::Arc;
 
-use client::{Client, Error, EventType, Key, Next, Object, PatchKind, Target};
+use client::{Client, Error, EventType, Key, Next, Object, PatchKind, Target, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -34,13 +34,19 @@ const WORKERS: usize = 8;
 
 pub(super) fn register(setup: &mut Setup) {
     let queue = super::queue_of(&mut setup.informers.nodes);
-    let controller = Controller {
+    let controller = Arc::new(Controller {
         ctx: setup.context("node-controller"),
         shared_client: setup.shared_client.clone(),
         flags: setup.flags.clone(),
         monitor: Mutex::default(),
         zones: Mutex::default(),
-    };
+        probe: Mutex::default(),
+        queue: queue.clone(),
+    });
+    setup.repeat(NAME, setup.flags.node_monitor_period, controller.clone(), |controller| async move {
+        controller.check_all();
+        Ok(())
+    });
     setup.workers(NAME, WORKERS, &queue).sync_keys(caches::subject::<Node>, controller, Controller::sync);
 }
 
@@ -51,10 +57,36 @@ struct Controller {
     flags: Arc<Flags>,
     monitor: Mutex<Monitor>,
     zones: Mutex<Zones>,
+    /// The node whose next sync reads its Lease, to see whether the API server responds.
+    probe: Mutex<Option<String>>,
+    queue: WorkQueue<Key>,
 }
 
 impl Controller {
-    /// Reconciles a node. Runs on each change and once per monitor period.
+    /// Notes every node's heartbeat, and queues those that need more: a sync costs far more than this check.
+    fn check_all(&self) {
+        let (grace, period) = (self.flags.node_monitor_grace_period, self.flags.node_monitor_period);
+        self.monitor.lock().start_check(period, Instant::now());
+        for node in self.ctx.caches.nodes.list() {
+            let (seen, mut monitor, now) = (self.observe(&node), self.monitor.lock(), Instant::now());
+            // A new node is queued already, and one that was just deleted must stay forgotten.
+            if !monitor.contains(node.name()) {
+                continue;
+            }
+            let is_overdue = monitor.is_overdue(seen, now);
+            // An outage of the API server has to be noticed while it lasts.
+            let probes =
+                !is_overdue && !seen.is_marked && monitor.should_probe(node.name(), grace, period, now);
+            if probes {
+                *self.probe.lock() = Some(node.name().to_owned());
+            }
+            if probes || is_overdue || health::ready(&node) != Some("True") {
+                self.queue.add(node.key());
+            }
+        }
+    }
+
+    /// Reconciles a node. Runs on each change, and once per monitor period unless the node is healthy.
     async fn sync(self: Arc<Self>, key: Key) -> Result<Next, Error> {
         let Some(node) = self.ctx.caches.nodes.get(&key) else {
             if let Some(uid) = self.monitor.lock().forget(&key.name) {
@@ -83,7 +115,7 @@ impl Controller {
                 batch::all(ready.iter().map(|pod| self.mark_not_ready(pod, now))).await?;
             }
         }
-        Ok(Next::After(self.flags.node_monitor_period))
+        Ok(Next::Wait)
     }
 
     /// Whether the node has missed its grace period, confirmed by a live read of its Lease and not counting outages
@@ -93,9 +125,8 @@ impl Controller {
         if health::ready(node) == Some("Unknown") {
             return Ok(is_overdue);
         }
-        // It may be our watch that is silent, or the API server. An outage has to be noticed while it lasts.
-        let (grace, period) = (self.flags.node_monitor_grace_period, self.flags.node_monitor_period);
-        if !is_overdue && !self.monitor.lock().should_probe(node.name(), grace, period, Instant::now()) {
+        // It may be our watch that is silent, or the API server.
+        if !is_overdue && self.probe.lock().take_if(|name| name == node.name()).is_none() {
             return Ok(false);
         }
         let key = Key::new("kube-node-lease", node.name());
@@ -124,21 +155,24 @@ impl Controller {
         Ok(Arc::new(marked))
     }
 
-    fn is_overdue(&self, node: &Node) -> bool {
+    fn observe<'a>(&self, node: &'a Node) -> ObservedNode<'a> {
         let lease = self.ctx.caches.node_leases.get(&Key::new("kube-node-lease", node.name()));
         let renewed =
             lease.as_ref().and_then(|lease| lease.spec.as_ref()?.renew_time.as_ref()).map(|time| time.0);
         let age: Option<std::time::Duration> =
             renewed.and_then(|renewed| Timestamp::now().duration_since(renewed).try_into().ok());
-        let seen = ObservedNode {
+        ObservedNode {
             name: node.name(),
             uid: node.uid(),
             heartbeat: Heartbeat::of(node, renewed),
             grace: health::grace(node, self.flags.node_monitor_grace_period),
             lease_age: age.unwrap_or_default(),
             is_marked: health::ready(node) == Some("Unknown"),
-        };
-        let mut monitor = self.monitor.lock();
+        }
+    }
+
+    fn is_overdue(&self, node: &Node) -> bool {
+        let (seen, mut monitor) = (self.observe(node), self.monitor.lock());
         if !monitor.contains(node.name()) {
             let message = format!("Node {0} event: Registered Node {0} in Controller", node.name());
             self.event(node.name(), node.uid(), "RegisteredNode", message);

@@ -4,6 +4,7 @@
 //! Reads the owner, its pods, and the pods of its sibling ReplicaSets (where to scale down first).
 
 mod kinds;
+mod pacing;
 mod plan;
 pub(super) mod rank;
 mod status;
@@ -14,8 +15,11 @@ use std::time::Duration;
 use client::{Change, Error, Index, Key, Next, WorkQueue};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ReplicationController;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use self::kinds::{Desired, PodReplicator};
+use self::pacing::Pacer;
 use self::plan::Scale;
 use crate::caches::Caches;
 use crate::context::Context;
@@ -102,7 +106,10 @@ fn adopters<O: PodReplicator>(change: &Change<Pod>, by_selector: &Index<O>) -> V
 }
 
 fn run<O: PodReplicator>(setup: &mut Setup, siblings: Option<Index<O>>) {
-    let (queue, controller) = (watch::<O>(setup), Controller { ctx: setup.context(O::COMPONENT), siblings });
+    let (queue, controller) = (
+        watch::<O>(setup),
+        Controller { ctx: setup.context(O::COMPONENT), siblings, pacer: Mutex::default() },
+    );
     setup.workers(O::COMPONENT, WORKERS, &queue).skip_templates().sync_objects(controller, Controller::sync);
 }
 
@@ -110,6 +117,7 @@ struct Controller<O> {
     ctx: Context,
     /// Owners by the UID of their own owner, if their kind has any.
     siblings: Option<Index<O>>,
+    pacer: Mutex<Pacer>,
 }
 
 impl<O: PodReplicator> Controller<O> {
@@ -151,16 +159,35 @@ impl<O: PodReplicator> Controller<O> {
         };
         let now = Timestamp::now();
         let status = status::status(&*owner, &desired, &active, terminating, failure.as_ref(), now);
-        if status != owner.status() {
-            self.ctx.update_status(&owner.with_status(status)).await?;
-        }
-        match failure {
-            Some(error) => Err(error),
-            None => {
-                Ok(pods::next_available(&active, desired.min_ready_seconds, now)
-                    .map_or(Next::Wait, Next::After))
+        let stored = owner.status();
+        let may_wait = status != stored
+            && failure.is_none()
+            && pacing::is_intermediate(&stored, &status, desired.replicas)
+            && !self.is_in_rollout(&owner);
+        let deferred = if may_wait { self.pacer.lock().defer(owner.uid(), Instant::now()) } else { None };
+        if deferred.is_none() {
+            if status != stored {
+                self.ctx.update_status(&owner.with_status(status)).await?;
             }
+            self.pacer.lock().forget(owner.uid());
         }
+        let next =
+            pods::next_available(&active, desired.min_ready_seconds, now).into_iter().chain(deferred).min();
+        failure.map_or(Ok(next.map_or(Next::Wait, Next::After)), Err)
+    }
+
+    /// The owners that belong to the same Deployment, this one included.
+    fn siblings(&self, owner: &O) -> Vec<Arc<O>> {
+        match (&self.siblings, owner.controller()) {
+            (Some(siblings), Some(parent)) => siblings.get(&parent.uid),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether a sibling has pods too. Each step of a rollout waits for a status.
+    fn is_in_rollout(&self, owner: &O) -> bool {
+        let has_pods = |other: &O| self.ctx.caches.pods_by_owner.count(other.uid()) > 0;
+        self.siblings(owner).iter().any(|other| other.uid() != owner.uid() && has_pods(other))
     }
 
     /// Deletes surplus pods, chosen from a live list: the cache may still count failed or deleted ones.
@@ -178,10 +205,7 @@ impl<O: PodReplicator> Controller<O> {
 
     /// Pods of all owners that belong to the same deployment.
     fn related(&self, owner: &O) -> Vec<Arc<Pod>> {
-        let siblings = match (&self.siblings, owner.controller()) {
-            (Some(siblings), Some(parent)) => siblings.get(&parent.uid),
-            _ => Vec::new(),
-        };
+        let siblings = self.siblings(owner);
         let uids = siblings.iter().map(|sibling| sibling.uid()).chain([owner.uid()]);
         let mut uids: Vec<_> = uids.collect();
         uids.sort_unstable();
