@@ -68,7 +68,9 @@ impl ControllerManager {
         let lease = flags.leader.options("kube-controller-manager")?;
         Ok(Self {
             selected: controllers::select(&flags.controllers)?,
-            lease: lease.map(|lease| lease.resumable(!flags.has_remote_provider())),
+            lease: lease.map(|lease| {
+                lease.resumable(!flags.has_remote_provider()).warm_standby(!flags.delay_cache_until_active)
+            }),
             accounts: flags.use_service_account_credentials.then(accounts).transpose()?,
             connect: None,
             workers: None,
@@ -98,7 +100,7 @@ impl ControllerManager {
     }
 
     /// Runs the controllers, once elected, until the drain begins.
-    /// A standby keeps no caches: it costs the API server one lease read every two or three seconds.
+    /// A standby keeps the shared caches, unless `--delay-cache-until-active` is set.
     pub fn start(mut self, client: Client, health: Health, drain: &Drain) -> Election {
         self.flags.warn();
         let (lease, running) = (self.lease.clone(), drain.clone());
@@ -127,7 +129,6 @@ impl ControllerManager {
             };
             controller.add_to(&mut setup);
         }
-        setup.start().await;
-        synced.pass();
+        setup.start(|| synced.pass()).await;
     }
 }

@@ -69,6 +69,7 @@ pub fn start_with_config(
     drain: &Drain,
 ) -> Election {
     let scheduling = drain.clone();
+    let lease = lease.map(|lease| lease.warm_standby(!config.delays_cache));
     leader::start_with(client, lease, drain, |client| async move {
         run::run(client, config.settings, autoscaler, &health, &scheduling).await
     })
@@ -88,7 +89,7 @@ pub fn start_apart(
     let scheduling = drain.clone();
     // The Lease fences no call to a cloud provider or to a binding extender.
     let is_fenced = !autoscaler.is_enabled() && !config.settings.extenders.binds();
-    let lease = lease.map(|lease| lease.resumable(is_fenced));
+    let lease = lease.map(|lease| lease.resumable(is_fenced).warm_standby(!config.delays_cache));
     leader::start_with(client, lease, drain, |leader| async move {
         let (client, drain, _entered) = (worker.fenced_like(&leader), scheduling.clone(), runtime.enter());
         scheduling.spawn_until_drain("leader", async move {

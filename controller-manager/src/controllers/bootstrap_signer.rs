@@ -22,16 +22,19 @@ const SIGNATURE: &str = "jws-kubeconfig-";
 pub(super) fn register(setup: &mut Setup) {
     let (queue, key) = (WorkQueue::new(), || Key::new(NAMESPACE, NAME));
     let (map_changed, token_changed) = (queue.clone(), queue.clone());
-    let maps = Informer::<ConfigMap>::new(&setup.client)
+    let map_informer = Informer::<ConfigMap>::new(&setup.client)
         .in_namespace(NAMESPACE)
         .fields(&format!("metadata.name={NAME}"))
-        .on_change(move |_| map_changed.add(key()))
-        .start(&setup.drain);
-    let tokens = Informer::<Secret>::new(&setup.client)
+        .on_change(move |_| map_changed.add(key()));
+    let token_informer = Informer::<Secret>::new(&setup.client)
         .in_namespace("kube-system")
         .fields(&format!("type={TYPE}"))
-        .on_change(move |_| token_changed.add(key()))
-        .start(&setup.drain);
+        .on_change(move |_| token_changed.add(key()));
+    let (maps, tokens, drain) = (map_informer.cache(), token_informer.cache(), setup.drain.clone());
+    setup.when_synced(move || {
+        map_informer.start(&drain);
+        token_informer.start(&drain);
+    });
     let api = setup.client.api::<ConfigMap>();
     let subject = maps.clone();
     let subject = move |_: &_, key: &_| subject.get(key).as_deref().map(client::reference);

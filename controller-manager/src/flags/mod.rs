@@ -40,6 +40,9 @@ pub(crate) struct Flags {
     pub(crate) controllers: Vec<String>,
     #[command(flatten)]
     pub(crate) leader: LeaderArgs,
+    /// Fill the caches only after winning the leader election. A standby then needs little memory, but takes over later.
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) delay_cache_until_active: bool,
     /// Let each controller act as its own service account in kube-system instead of the kubeconfig's user.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) use_service_account_credentials: bool,

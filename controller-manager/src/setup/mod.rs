@@ -11,7 +11,7 @@ use std::time::Duration;
 use client::{Change, Client, Error, Recorder, WorkQueue};
 use k8s_openapi::api::core::v1::Node;
 use process::{Drain, Reloading};
-use tracing::warn;
+use tracing::{info, warn};
 
 use self::workers::Workers;
 pub(crate) use self::workers::holds_templates;
@@ -101,7 +101,7 @@ impl Setup {
         Workers::new(self, name, count, queue.clone())
     }
 
-    /// Calls `start` once the caches have synced.
+    /// Calls `start` once the caches have synced and this process leads. Nothing may act before that.
     pub(crate) fn when_synced(&mut self, start: impl FnOnce() + Send + 'static) {
         self.starts.push(Box::new(start));
     }
@@ -146,10 +146,14 @@ impl Setup {
         });
     }
 
-    /// Starts the informers, waits for their caches to sync, and starts the workers.
-    pub(crate) async fn start(self) {
+    /// Starts the informers, calls `on_synced` when their caches have synced, and starts the workers once this
+    /// process leads.
+    pub(crate) async fn start(self, on_synced: impl FnOnce()) {
         self.informers.start(&self.drain);
         self.caches.synced(&self.shared_client).await;
+        info!("caches are synced");
+        on_synced();
+        client::leader::leading(&self.shared_client).await;
         for start in self.starts {
             start();
         }

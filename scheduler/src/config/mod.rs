@@ -44,6 +44,8 @@ pub enum ConfigError {
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     pub(crate) settings: Settings,
+    /// `delayCacheUntilActive`: a standby keeps no caches.
+    pub(crate) delays_cache: bool,
     /// The values of `leaderElection`, by the flags that they stand for.
     leader: Vec<(&'static str, String)>,
     kubeconfig: Option<PathBuf>,
@@ -107,6 +109,7 @@ impl Config {
         warn_of_unused(&file, &connection);
         Self {
             settings,
+            delays_cache: file.get("delayCacheUntilActive").boolean().unwrap_or(false),
             leader: leader::read(file.get("leaderElection")),
             kubeconfig: connection.get("kubeconfig").text().map(PathBuf::from),
             warnings: Vec::new(),
@@ -170,8 +173,6 @@ fn warn_of_unused(file: &Field<'_>, connection: &Field<'_>) {
     for name in ["enableProfiling", "enableContentionProfiling"] {
         unused(file.get(name), |field| field.boolean() == Some(true), "Go profiles are not served");
     }
-    let delayed = "only the leader fills its caches";
-    unused(file.get("delayCacheUntilActive"), |field| field.boolean() == Some(false), delayed);
     let unlimited = "requests are not rate-limited";
     unused(connection.get("qps"), |field| field.number().is_some_and(|qps| qps > 0.0), unlimited);
     unused(connection.get("burst"), |field| field.integer(0..=MAX).is_some_and(|burst| burst > 0), unlimited);

@@ -68,7 +68,7 @@ struct Scheduler {
     drain: Drain,
 }
 
-/// Watches the cluster and schedules pods until the drain begins.
+/// Watches the cluster and, once this process leads, schedules pods until the drain begins.
 pub(crate) async fn run(
     client: Client,
     settings: Settings,
@@ -132,6 +132,7 @@ pub(crate) async fn run(
     pods.await;
     device_lists.await;
     synced.pass();
+    client::leader::leading(&client).await;
     let nodes = shared.lock().cluster.view().nodes.len();
     info!(nodes, "caches are synced; scheduling pods");
     let viewed = shared.clone();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::transport::{EventStream, Transport, Write};
-use client::{Error, ListOptions, Page, Raw, RawEvent, Target, WriteOptions};
+use client::{Error, ListOptions, Page, Raw, RawEvent, RawKind, Target, WriteOptions};
 use futures_util::future::{BoxFuture, pending, ready};
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -163,10 +163,13 @@ impl Transport for Link {
         self.call(selection.kind, move |server| {
             let history = server.store.history(selection.kind);
             let position = history.borrow().partition_point(|change| change.revision <= revision);
-            let events =
-                stream::try_unfold(Watch { link, selection, history, position }, |mut watch| async {
-                    Ok(Some((watch.next().await?, watch)))
-                });
+            // A server need not send bookmarks, and a standby that gets none has to list.
+            let bookmark =
+                chance(97).then(|| (history.borrow().len(), server.store.revision(selection.kind)));
+            let events = stream::try_unfold(
+                Watch { link, selection, history, position, bookmark },
+                |mut watch| async { Ok(Some((watch.next().await?, watch))) },
+            );
             Ok(events.boxed())
         })
     }
@@ -215,11 +218,17 @@ struct Watch {
     selection: Selection,
     history: watch::Receiver<Vec<Change>>,
     position: usize,
+    /// The position at which a bookmark follows the changes from before the watch, and its revision.
+    bookmark: Option<(usize, u64)>,
 }
 
 impl Watch {
     async fn next(&mut self) -> Result<RawEvent, Error> {
         let (event, at) = loop {
+            if let Some((_, revision)) = self.bookmark.take_if(|(position, _)| *position == self.position) {
+                let object = serde_json::json!({"metadata": {"resourceVersion": revision.to_string()}});
+                return Ok(RawEvent { kind: RawKind::Bookmark, object: object.to_string().into() });
+            }
             let history = self.history.wait_for(|history| history.len() > self.position).await;
             let change = &history.expect("the store outlives its watches")[self.position];
             self.position += 1;

@@ -70,7 +70,7 @@ async fn run(
         .unwrap()
         .iter()
         .for_each(|controller| controller.add_to(&mut setup));
-    setup.start().await;
+    setup.start(|| {}).await;
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     drain.begin();
     server.writes.lock().join("\n")
@@ -107,7 +107,7 @@ pub(super) async fn start_controller(
             ready(Ok(client::Next::Wait))
         },
     );
-    setup.start().await;
+    setup.start(|| {}).await;
     move || server.writes.lock().join("\n")
 }
 
