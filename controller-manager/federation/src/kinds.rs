@@ -45,8 +45,9 @@ pub(crate) const JOB: &Kind = &workload("Job", "batch", "jobs");
 pub(crate) const DEPLOYMENT: &Kind = &workload("Deployment", "apps", "deployments");
 pub(crate) const STATEFUL_SET: &Kind = &workload("StatefulSet", "apps", "statefulsets");
 pub(crate) const DAEMON_SET: &Kind = &workload("DaemonSet", "apps", "daemonsets");
-const REPLICA_SET: &Kind = &workload("ReplicaSet", "apps", "replicasets");
-const REPLICATION_CONTROLLER: &Kind = &workload("ReplicationController", "", "replicationcontrollers");
+pub(crate) const REPLICA_SET: &Kind = &workload("ReplicaSet", "apps", "replicasets");
+pub(crate) const REPLICATION_CONTROLLER: &Kind =
+    &workload("ReplicationController", "", "replicationcontrollers");
 pub(crate) const POD: &Kind = &Kind { pod_spec: Some("/spec"), ..kind("Pod", "", "pods") };
 pub(crate) const CRON_JOB: &Kind =
     &Kind { pod_spec: Some("/spec/jobTemplate/spec/template/spec"), ..kind("CronJob", "batch", "cronjobs") };

@@ -11,6 +11,8 @@ pub const HUB_LABEL: &str = "federation.windlass.dev/hub";
 pub(crate) const TEMPLATE_ANNOTATION: &str = "federation.windlass.dev/template";
 /// On a copy, the UID of its template.
 pub(crate) const TEMPLATE_UID_ANNOTATION: &str = "federation.windlass.dev/template-uid";
+/// On a StatefulSet's copy that has a share of the `partition`, the template's whole one.
+pub(crate) const PARTITION_ANNOTATION: &str = "federation.windlass.dev/partition";
 /// With the value `true`, marks an object in a template namespace that is meant for the hub and is no template.
 pub(crate) const HUB_ONLY_ANNOTATION: &str = "federation.windlass.dev/hub-only";
 /// With the value `true`, lets policies patch a template of a granted kind, which their authors may be unable to write.

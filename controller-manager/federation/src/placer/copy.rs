@@ -8,10 +8,10 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::kinds::{DAEMON_SET, Id, JOB, Kind, POD};
-use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
+use crate::names::{PARTITION_ANNOTATION, TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::replicas::Running;
 use crate::store::Item;
-use crate::template::{hash, is_bookkeeping};
+use crate::template::{hash, is_bookkeeping, partition};
 
 #[derive(Debug, Default)]
 pub(super) struct MemberCopy {
@@ -24,6 +24,8 @@ pub(super) struct MemberCopy {
     pub(super) running: Running,
     /// Whether pods of an earlier template may be left.
     pub(super) is_rolling: bool,
+    /// A StatefulSet's partition, unless that is a share of its template's.
+    pub(super) undivided_partition: Option<u32>,
     pub(super) generation: Option<i64>,
     /// The status as JSON, which takes a fraction of the memory of a [`Value`]. Empty if there is none.
     pub(super) status: Box<str>,
@@ -43,8 +45,11 @@ struct Metadata {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Spec {
     replicas: Option<u32>,
+    #[serde(default)]
+    update_strategy: Value,
 }
 
 impl Item for MemberCopy {
@@ -58,8 +63,10 @@ impl Item for MemberCopy {
         let status = parts.remove("status").map_or("", RawValue::get);
         let spec = parts.get("spec").and_then(|spec| serde_json::from_str::<Spec>(spec.get()).ok());
         let texts: Vec<_> = parts.iter().map(|(key, part)| (key, part.get())).collect();
-        let replicas = spec.and_then(|spec| spec.replicas).unwrap_or(0);
+        let replicas = spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
+        let undivided = spec.filter(|_| !metadata.annotations.contains_key(PARTITION_ANNOTATION));
         Some(Self {
+            undivided_partition: undivided.map(|spec| partition(&spec.update_strategy)),
             fingerprint: hash(&(&metadata.labels, &metadata.annotations, texts)),
             template_uid: metadata.annotations.remove(TEMPLATE_UID_ANNOTATION).unwrap_or_default(),
             revision: metadata.resource_version.parse().unwrap_or(0),

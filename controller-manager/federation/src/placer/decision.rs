@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde_json::Value;
+
 use super::copy::MemberCopy;
 use crate::kinds::Id;
 use crate::member::{Health, Member};
-use crate::names::stable_hash;
+use crate::names::{PARTITION_ANNOTATION, stable_hash};
 use crate::policy::Policy;
 use crate::replicas::{self, Candidate, Rules};
 use crate::resources::{State, Strategy};
@@ -69,11 +71,24 @@ pub(super) struct DesiredCopy {
     pub(super) content: Arc<Content>,
     /// Overrides the content's replicas.
     pub(super) replicas: Option<u32>,
+    /// Overrides the content's partition, which is then not 0.
+    partition: Option<u32>,
 }
 
 impl DesiredCopy {
     pub(super) fn hash(&self) -> u64 {
-        hash(&(self.content.hash, self.replicas))
+        hash(&(self.content.hash, self.replicas, self.partition))
+    }
+
+    /// The object to apply.
+    pub(super) fn render(&self, id: &Id, template_uid: &str) -> Value {
+        let mut object = self.content.render(id, template_uid, self.replicas);
+        if let Some(partition) = self.partition {
+            object["metadata"]["annotations"][PARTITION_ANNOTATION] =
+                self.content.partition.to_string().into();
+            object["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = partition.into();
+        }
+        object
     }
 }
 
@@ -108,6 +123,11 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
         let shares = replicas::shares(rules, &candidates)?;
         Some((replicas::with_surplus(rules, &candidates, &shares), shares))
     });
+    let whole = inputs.template.content.partition;
+    let partitions = rules
+        .zip(counts.as_ref())
+        .filter(|_| is_divided && whole > 0)
+        .map(|(rules, (_, shares))| replicas::partitions(&rules, &candidates, shares, whole));
     let has_no_target = inputs.policy.is_some() && !candidates.iter().any(|one| one.is_target);
     let hold: Option<Progress> = match inputs.policy.as_ref().and_then(|policy| policy.error.clone()) {
         Some(error) => Some((State::Failed, Some(error))),
@@ -135,8 +155,19 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
         let rejection =
             policy.override_error(inputs.id, &member_state.member, inputs.template.allows_overrides);
         let content = policy.error.clone().or(rejection).map_or_else(|| patched.result.clone(), Err);
+        // 0.2.0 sent the whole partition. Dividing it before the user changes it would update pods unasked.
+        let has_whole =
+            member_state.copy.as_ref().is_some_and(|copy| copy.undivided_partition == Some(whole));
+        let partition = partitions
+            .as_ref()
+            .filter(|_| !has_whole)
+            .map(|parts| if is_surplus { whole } else { parts[at] });
         let desired = content
-            .map(|content| DesiredCopy { content, replicas })
+            .map(|content| DesiredCopy {
+                partition: partition.filter(|_| content.partition == whole),
+                content,
+                replicas,
+            })
             .map_err(|why| (State::Failed, Some(why)));
         let desired = hold.clone().map_or(desired, Err);
         // A member that joins again may turn out to have the data, so nothing is recorded of it yet.
@@ -217,7 +248,7 @@ fn patched(
 
 #[cfg(test)]
 pub(super) mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
     use tokio::time::Instant;
 
     use super::*;
@@ -232,16 +263,27 @@ pub(super) mod tests {
         own: Option<Value>,
         inherited: Option<Value>,
     ) -> Decision {
-        let (id, now) = (Id::new(kind, "n", "x"), Instant::now());
         let claims = if kind == STATEFUL_SET { json!([{}]) } else { json!([]) };
         let spec = json!({"replicas": 4, "volumeClaimTemplates": claims});
+        decided_from(kind, &spec, None, [own, inherited])
+    }
+
+    /// The decision for a template with this `spec`, whose copy in `a` has `undivided_partition`.
+    fn decided_from(
+        kind: &'static Kind,
+        spec: &Value,
+        undivided_partition: Option<u32>,
+        policies: [Option<Value>; 2],
+    ) -> Decision {
+        let (id, now) = (Id::new(kind, "n", "x"), Instant::now());
         let object = json!({"metadata": {"uid": "u", "generation": 7}, "spec": spec});
-        let [own, inherited] = [own, inherited].map(|spec| spec.map(|spec| policy("p", 2000, &spec)));
+        let [own, inherited] = policies.map(|spec| spec.map(|spec| policy("p", 2000, &spec)));
         let running = Running { wanted: 4, ready: 4, is_current: true };
         let health = Health::Ready { since: now, seen: now, returned: false };
         let members = ["a", "b", "c"].map(|name| MemberState {
             member: Arc::new(Member { name: name.to_owned(), health, ..Member::default() }),
-            copy: (name == "a").then(|| Arc::new(MemberCopy { running, ..MemberCopy::default() })),
+            copy: (name == "a")
+                .then(|| Arc::new(MemberCopy { running, undivided_partition, ..MemberCopy::default() })),
             is_synced: true,
             inherited: inherited.clone().filter(|_| name == "b"),
         });
@@ -286,16 +328,37 @@ pub(super) mod tests {
             (CONFIG_MAP, Some(json!({"clusters": only(&["c"])})), Some(json!({})), "b=4 c=4"),
         ] {
             let describe = |(name, slot): (&String, &Slot)| match &slot.desired {
-                Ok(DesiredCopy { content, replicas }) => {
-                    format!(
-                        "{name}={}",
-                        content.render(&Id::new(kind, "n", "x"), "u", *replicas)["spec"]["replicas"]
-                    )
+                Ok(desired) => {
+                    format!("{name}={}", desired.render(&Id::new(kind, "n", "x"), "u")["spec"]["replicas"])
                 }
                 Err((state, _)) => format!("{name}={state:?}"),
             };
             let slots: Vec<_> = decided(kind, own, inherited).slots.iter().map(describe).collect();
             assert_eq!(slots.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_partition_is_divided_unless_that_would_update_pods_unasked() {
+        let path = "/spec/updateStrategy/rollingUpdate/partition";
+        let spec = json!({"replicas": 12, "updateStrategy": {"rollingUpdate": {"partition": 6}}});
+        let overrides =
+            json!([{"clusters": {"names": ["b"]}, "patch": [{"op": "replace", "path": path, "value": 1}]}]);
+        for (change, undivided, expected) in [
+            (json!({}), None, [2, 2, 2]),
+            (json!({}), Some(6), [6, 2, 2]),
+            (json!({}), Some(7), [2, 2, 2]),
+            (json!({"overrides": overrides}), None, [2, 1, 2]),
+            (json!({"clusters": {"names": ["b", "c"]}}), None, [6, 3, 3]),
+            (json!({"replicas": {"strategy": "Duplicate"}}), None, [6, 6, 6]),
+        ] {
+            let policy = api::patch::merge(&json!({"replicas": {"strategy": "Weighted"}}), &change);
+            let slots = decided_from(STATEFUL_SET, &spec, undivided, [Some(policy), None]).slots;
+            let copies = slots
+                .into_values()
+                .map(|slot| slot.desired.unwrap().render(&Id::new(STATEFUL_SET, "n", "x"), "u"));
+            let found = Vec::from_iter(copies.map(|copy| copy.pointer(path).unwrap().clone()));
+            assert_eq!(found, expected, "{change} {undivided:?}");
         }
     }
 }

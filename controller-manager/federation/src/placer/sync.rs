@@ -103,7 +103,7 @@ async fn send(
     if let Some(copy) = predecessor.filter(|_| id.kind().runs_once()) {
         return replace(hub, syncer, id, template_uid, copy).await;
     }
-    let (target, object) = (id.target(), || desired.content.render(id, template_uid, desired.replicas));
+    let (target, object) = (id.target(), || desired.render(id, template_uid));
     let result = syncer.session.apply(&target, object(), copy.map(|copy| copy.uid.as_str())).await;
     // What is invalid in itself is no reason to delete a copy that runs.
     if let Some(copy) = predecessor

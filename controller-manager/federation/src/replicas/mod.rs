@@ -79,6 +79,24 @@ pub(crate) fn shares(rules: &Rules, candidates: &[Candidate]) -> Option<Vec<u32>
     candidates.iter().map(|one| if takes_part(one) { shares.next() } else { Some(0) }).collect()
 }
 
+/// Divides a StatefulSet's partition. Each candidate holds back the pods that a scale-down to `partition` would leave
+/// it, so that scaling by weight releases none of them.
+pub(crate) fn partitions(
+    rules: &Rules,
+    candidates: &[Candidate],
+    shares: &[u32],
+    partition: u32,
+) -> Vec<u32> {
+    if partition >= rules.total {
+        return vec![partition; shares.len()];
+    }
+    // Free capacity changes all the time.
+    let party = |(one, share): (&Candidate, &u32)| {
+        (if rules.strategy == Strategy::Weighted && *share > 0 { one.weight } else { *share }, one.rank)
+    };
+    divide::adjust(partition, &Vec::from_iter(candidates.iter().zip(shares).map(party)), shares)
+}
+
 /// Whether a member that is not ready goes without a share. One that has given its share up gets none back by a
 /// restart of the hub.
 fn is_out(rules: &Rules, one: &Candidate, candidates: &[Candidate]) -> bool {

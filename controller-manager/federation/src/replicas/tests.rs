@@ -160,3 +160,22 @@ fn moving_replicas_never_leaves_fewer_ready_and_ends_at_the_shares() {
         assert_eq!(Some(wanted), shares(&rules, &members), "seed {seed}");
     }
 }
+
+#[test]
+fn a_partition_holds_back_its_number_of_pods_and_scaling_releases_none() {
+    let mut candidates = members("RR-R", &[0; 4]);
+    candidates.iter_mut().zip([1, 2, 0, 5]).for_each(|(one, weight)| one.weight = weight);
+    let held_back = |strategy, total, partition| {
+        let rules = rules(total, strategy);
+        let shares = shares(&rules, &candidates).unwrap();
+        let parts = partitions(&rules, &candidates, &shares, partition);
+        Vec::from_iter(parts.into_iter().zip(shares).map(|(part, share)| part.min(share)))
+    };
+    for (total, partition) in (0..20).flat_map(|total| (0..=total).map(move |partition| (total, partition))) {
+        for strategy in [Strategy::Weighted, Strategy::FreeCapacity] {
+            assert_eq!(held_back(strategy, total, partition).iter().sum::<u32>(), partition, "of {total}");
+        }
+        let [before, after] = [total, total + 1].map(|total| held_back(Strategy::Weighted, total, partition));
+        assert_eq!(before, after, "{partition} of {total}");
+    }
+}

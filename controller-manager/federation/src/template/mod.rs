@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::kinds::Id;
+use crate::kinds::{Id, STATEFUL_SET};
 use crate::member::Resources;
 use crate::names::{ALLOW_OVERRIDES_ANNOTATION, TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::store::Item;
@@ -33,6 +33,8 @@ pub(crate) struct Template {
     pub(crate) content: Arc<Content>,
     /// What one of its pods requests.
     pub(crate) pod: Resources,
+    /// `progressDeadlineSeconds` of a Deployment that is not paused.
+    pub(crate) progress_deadline: Option<i64>,
     pub(crate) status: Value,
 }
 
@@ -44,6 +46,8 @@ pub(crate) struct Content {
     pub(crate) hash: u64,
     /// `spec.replicas` of a kind that can be divided.
     pub(crate) replicas: Option<u32>,
+    /// How many pods a StatefulSet holds back from a rolling update; 0 for other kinds.
+    pub(crate) partition: u32,
     /// The ConfigMaps, Secrets and ServiceAccounts that it names, sorted.
     pub(crate) dependencies: Vec<Id>,
     pub(crate) has_claims: bool,
@@ -77,6 +81,9 @@ impl Item for Template {
             allows_overrides: metadata["annotations"][ALLOW_OVERRIDES_ANNOTATION] == "true",
             content: Arc::new(Content::new(id, &object, hash(&(&uid, &object)))),
             pod: pod.as_ref().map(Resources::of_pod).unwrap_or_default(),
+            progress_deadline: object["spec"]["progressDeadlineSeconds"]
+                .as_i64()
+                .filter(|_| object["spec"]["paused"] != true),
             status,
             uid,
         })
@@ -106,6 +113,11 @@ impl Content {
             json: object.to_string().into_bytes().into(),
             hash,
             replicas: id.kind().is_divisible().then(|| replicas.unwrap_or(1)),
+            partition: if id.kind() == STATEFUL_SET {
+                partition(&object["spec"]["updateStrategy"])
+            } else {
+                0
+            },
             dependencies: dependencies::of(id, object),
             is_plain_service: matches!(
                 object["spec"]["type"].as_str(),
@@ -162,6 +174,11 @@ impl Content {
         }
         object
     }
+}
+
+/// The partition of a StatefulSet's `updateStrategy`.
+pub(crate) fn partition(strategy: &Value) -> u32 {
+    u32::deserialize(&strategy["rollingUpdate"]["partition"]).unwrap_or(0)
 }
 
 /// The fields that no override may change. Labels and annotations must stay maps, or be removed.

@@ -4,14 +4,14 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 use windlass_tests::lab::eventually;
 
 use super::{Hub, TEMPLATES, User, crd, deployment, policy};
 use crate::controller_manager::Cluster;
 
-/// Names Helm's binary, of version 4.
+/// Names Helm's binary, of version 4, if that is not `helm` on the `PATH`.
 const HELM: &str = "WINDLASS_TEST_HELM";
 const PODS: &str = "/api/v1/namespaces/shop/pods";
 const IMAGE: &str = ".spec.template.spec.containers[0].image";
@@ -68,7 +68,7 @@ fn start_pods(member: &Cluster) -> Result<()> {
 fn run(binary: &str, user: &User, words: &str) -> Result<String> {
     let mut command = Command::new(binary);
     command.env("KUBECONFIG", &user.0).env("KUBECACHEDIR", user.0.with_extension("cache"));
-    let output = command.args(words.split(' ')).output()?;
+    let output = command.args(words.split(' ')).output().with_context(|| format!("cannot run {binary}"))?;
     ensure!(output.status.success(), "{binary} {words}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
@@ -108,16 +108,22 @@ fn kubectl_rolls_templates_out_and_back() -> Result<()> {
             &hub.field("statefulset/db", ".status.updateRevision")?,
         )?;
         assert_eq!(hub.wlctl("get pods -o name")?, "");
+
+        for partition in [2, 1] {
+            let patch = json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": partition}}}});
+            kubectl(&format!("patch statefulset/db -p {patch}"))?;
+            kubectl("set image statefulset/db c=app:3")?;
+            kubectl("rollout status statefulset/db --timeout=2m")?;
+            let images = members.iter().map(|member| member.field("pod/db-0", ".spec.containers[0].image"));
+            assert_eq!(images.collect::<Result<String>>()?.matches("app:1").count(), partition);
+        }
         Ok(())
     })
 }
 
 #[test]
 fn helm_installs_upgrades_rolls_back_and_tests_with_hooks() -> Result<()> {
-    let Ok(binary) = std::env::var(HELM) else {
-        eprintln!("skipped: {HELM} is not set");
-        return Ok(());
-    };
+    let binary = std::env::var(HELM).unwrap_or_else(|_| "helm".to_owned());
     with_members("Duplicate", |hub, members| {
         let helm = |words: &str| run(&binary, hub, words);
         let chart = hub.0.with_file_name("shop").display().to_string();

@@ -66,11 +66,14 @@ struct Report<'a> {
     status: Value,
     /// Whether the copy is of the current template.
     is_sent: bool,
+    /// Whether the member does not take the current template.
+    is_rejected: bool,
 }
 
 impl Report<'_> {
     fn count(&self, field: &str) -> u64 {
-        count(&self.status, field)
+        // Such a copy's pods are updated only to an earlier template.
+        if self.is_rejected && field.starts_with("updated") { 0 } else { count(&self.status, field) }
     }
 
     fn condition(&self, name: &str) -> &Value {
@@ -96,7 +99,8 @@ impl<'a> Members<'a> {
         let reports = reachable.map(|(member, slot)| {
             let copy = slot.copy.as_deref().filter(is_own);
             let status = copy.and_then(|copy| serde_json::from_str(&copy.status).ok()).unwrap_or_default();
-            Report { member, copy, status, is_sent: is_sent(slot) }
+            let is_rejected = matches!(slot.progress.0, State::Conflict | State::Failed);
+            Report { member, copy, status, is_sent: is_sent(slot), is_rejected }
         });
         Self { decision, reports: reports.collect(), now: now.strftime("%FT%TZ").to_string() }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::kinds::{DEPLOYMENT, Id};
+use crate::kinds::{DEPLOYMENT, Id, REPLICA_SET, REPLICATION_CONTROLLER, STATEFUL_SET};
 use crate::names::{TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
 use crate::placer::decision::tests::decided;
 use crate::store::Item;
@@ -134,5 +134,56 @@ fn a_rejection_withholds_the_first_address_and_the_binding() {
         assert!(patch(kind, &decision, Timestamp::UNIX_EPOCH).is_some());
         decision.slots.get_mut("b").unwrap().progress = (State::Failed, Some("no".into()));
         assert_eq!(patch(kind, &decision, Timestamp::UNIX_EPOCH), None, "{kind}");
+    }
+}
+
+#[test]
+fn a_rejected_generation_is_observed_only_while_a_condition_tells_clients_of_the_failure() {
+    let pods = json!({"observedGeneration": 2, "replicas": 4, "updatedReplicas": 4, "availableReplicas": 4});
+    for (kind, expected) in [
+        (REPLICA_SET, [7, 7, 7, 6, 7]),
+        (REPLICATION_CONTROLLER, [7, 7, 7, 6, 7]),
+        (DEPLOYMENT, [0, 0, 7, 6, 7]),
+        (STATEFUL_SET, [0, 0, 0, 0, 7]),
+    ] {
+        let mut decision = duplicated(kind, "u", [4, 4].map(|replicas| (replicas, pods.clone())));
+        Arc::get_mut(&mut decision.template).unwrap().progress_deadline = Some(600);
+        let steps = [
+            (0, State::Failed),
+            (599, State::Failed),
+            (600, State::Failed),
+            (601, State::Pending),
+            (602, State::Applied),
+        ];
+        let statuses = steps.map(|(second, state)| {
+            decision.slots.get_mut("b").unwrap().progress = (state, Some("no".into()));
+            let change = patch(kind, &decision, Timestamp::from_second(second).unwrap());
+            let status = &mut Arc::get_mut(&mut decision.template).unwrap().status;
+            *status = api::patch::merge(status, &change.unwrap_or(json!({})));
+            status.clone()
+        });
+        assert_eq!(statuses.each_ref().map(|it| count(it, "observedGeneration")), expected, "{kind}");
+        let overdue = &statuses[2];
+        assert_eq!(condition(overdue, "ReplicaFailure")["message"], "b: no");
+        assert_eq!(
+            condition(overdue, "Progressing")["reason"] == "ProgressDeadlineExceeded",
+            kind == DEPLOYMENT
+        );
+        assert_eq!(count(overdue, "updatedReplicas"), 0);
+    }
+}
+
+#[test]
+fn a_duplicate_with_other_replicas_is_done_when_it_reaches_the_partition() {
+    let add =
+        r#"[{"op": "add", "path": "/spec/updateStrategy", "value": {"rollingUpdate": {"partition": 2}}}]"#;
+    for (other, is_done) in [((3, 0), false), ((3, 1), true), ((8, 5), false), ((8, 6), true)] {
+        let copies = [(4, 2), other]
+            .map(|(replicas, updated)| (replicas, json!({"updatedReplicas": updated, "replicas": replicas})));
+        let mut decision = duplicated(STATEFUL_SET, "u", copies);
+        let content = &mut Arc::get_mut(&mut decision.template).unwrap().content;
+        *content = content.patched(&Id::new(STATEFUL_SET, "n", "x"), &[(0, add)], None).result.unwrap();
+        let status = patch(STATEFUL_SET, &decision, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(count(&status, "updatedReplicas") >= 2, is_done, "{other:?}");
     }
 }

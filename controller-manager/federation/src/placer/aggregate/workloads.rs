@@ -1,11 +1,15 @@
 //! The status of Deployments, StatefulSets, ReplicaSets, ReplicationControllers and DaemonSets.
 
+use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{MAX_COUNT, Members, Report, condition, count};
-use crate::kinds::{DEPLOYMENT, Kind, STATEFUL_SET};
+use crate::kinds::{DEPLOYMENT, Kind, REPLICA_SET, REPLICATION_CONTROLLER, STATEFUL_SET};
 use crate::placer::warnings::rejection;
 use crate::resources::State;
+
+const REPLICA_FAILURE: &str = "ReplicaFailure";
+const FAILED_PLACEMENT: &str = "FailedPlacement";
 
 pub(super) fn daemon_set(members: &Members<'_>) -> Value {
     let mut status = members.sums(&[
@@ -53,6 +57,18 @@ pub(super) fn replicated(kind: &Kind, members: &Members<'_>) -> Value {
         }
     }
     status["conditions"] = conditions.into();
+    // Clients read conditions only of an observed generation, and otherwise go by the counts.
+    let has_failed = match kind {
+        DEPLOYMENT => overdue_rejection(members).is_some(),
+        REPLICA_SET | REPLICATION_CONTROLLER => rejection(members.decision).is_some(),
+        _ => false,
+    };
+    let generation = members.decision.template.generation.unwrap_or(1);
+    if has_failed {
+        status["observedGeneration"] = generation.into();
+    } else if rejected_since(members).is_some() && members.old()["observedGeneration"] == generation {
+        status["observedGeneration"] = generation.saturating_sub(1).into();
+    }
     status
 }
 
@@ -60,6 +76,7 @@ pub(super) fn replicated(kind: &Kind, members: &Members<'_>) -> Value {
 /// which a sum would reach too early and then exceed. It is scaled where an override changes the replicas.
 fn worst(members: &Members<'_>, field: &str, desired: u64) -> u64 {
     let is_excess = ["replicas", "unavailableReplicas", "terminatingReplicas"].contains(&field);
+    let partition = u64::from(members.decision.template.content.partition);
     let counts = members.reports.iter().filter_map(|report| {
         let wanted =
             report.copy.filter(|_| report.is_sent).map_or(desired, |copy| copy.running.wanted.into());
@@ -67,6 +84,15 @@ fn worst(members: &Members<'_>, field: &str, desired: u64) -> u64 {
             count if desired == 0 => Some(count),
             _ if wanted == 0 => None,
             count if is_excess => Some((count * desired).div_ceil(wanted)),
+            // The partition is not scaled, so the pods that are still to be updated decide.
+            count if field == "updatedReplicas" && partition > 0 => {
+                let (scaled, goal) = (count * desired / wanted, desired.saturating_sub(partition));
+                Some(if count + partition >= wanted {
+                    scaled.max(goal)
+                } else {
+                    scaled.min(goal.saturating_sub(1))
+                })
+            }
             count => Some(count * desired / wanted),
         }
     });
@@ -74,11 +100,26 @@ fn worst(members: &Members<'_>, field: &str, desired: u64) -> u64 {
 }
 
 fn replica_failure(members: &Members<'_>) -> Option<Value> {
-    const NAME: &str = "ReplicaFailure";
     match rejection(members.decision) {
-        Some(why) => Some(members.condition(NAME, "True", "FailedPlacement", &why)),
-        None => Some(members.quote(members.reports.iter().find(|report| report.holds(NAME))?, NAME)),
+        Some(why) => Some(members.condition(REPLICA_FAILURE, "True", FAILED_PLACEMENT, &why)),
+        None => Some(
+            members
+                .quote(members.reports.iter().find(|report| report.holds(REPLICA_FAILURE))?, REPLICA_FAILURE),
+        ),
     }
+}
+
+/// Since when the template's present status reports a rejection.
+fn rejected_since(members: &Members<'_>) -> Option<Timestamp> {
+    let old = condition(members.old(), REPLICA_FAILURE);
+    old["lastTransitionTime"].as_str().filter(|_| old["reason"] == FAILED_PLACEMENT)?.parse().ok()
+}
+
+/// A rejection that has outlasted the Deployment's progress deadline. The periodic resync notices it.
+fn overdue_rejection(members: &Members<'_>) -> Option<String> {
+    let elapsed = members.now.parse::<Timestamp>().ok()?.duration_since(rejected_since(members)?);
+    let deadline = members.decision.template.progress_deadline?;
+    rejection(members.decision).filter(|_| elapsed.as_secs() >= deadline)
 }
 
 fn available(members: &Members<'_>, short: u64) -> Value {
@@ -100,6 +141,9 @@ fn available(members: &Members<'_>, short: u64) -> Value {
 fn progressing(members: &Members<'_>, status: &Value, desired: u64) -> Value {
     const NAME: &str = "Progressing";
     const COMPLETE: &str = "NewReplicaSetAvailable";
+    if let Some(why) = overdue_rejection(members) {
+        return members.condition(NAME, "False", "ProgressDeadlineExceeded", &why);
+    }
     // False is an exceeded deadline, and Unknown a pause.
     for halted in ["False", "Unknown"] {
         let is_halted =

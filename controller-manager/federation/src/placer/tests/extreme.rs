@@ -38,7 +38,7 @@ fn place(object: &Value, policy: &Value) {
             let Some(slot) = decision.slots.get_mut(&member_state.member.name) else { continue };
             slot.is_known = true;
             let Ok(desired) = &slot.desired else { continue };
-            let mut copy = desired.content.render(&id, "u", desired.replicas);
+            let mut copy = desired.render(&id, "u");
             (copy["metadata"]["uid"], copy["metadata"]["resourceVersion"]) = (json!("c"), json!("1"));
             copy["status"] = object["status"].clone();
             member_state.copy = MemberCopy::read(&id, &copy.to_string().into()).map(Arc::new);
