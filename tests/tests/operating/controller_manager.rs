@@ -215,6 +215,27 @@ fn controllers_work_with_the_roles_of_their_own_accounts() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_standby_writes_nothing_and_then_acts_on_what_it_has_watched() -> Result<()> {
+    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+    let lease =
+        json!({"metadata": {"name": "other"}, "spec": {"holderIdentity": "x", "leaseDurationSeconds": 3600}});
+    let cluster =
+        Cluster::start(|server| server.request("admin", &format!("POST {LEASES}"), &lease, 201).map(drop))?;
+    eventually("the standby to watch", || {
+        ensure!(cluster.log().contains("caches are synced"), "{}", cluster.log());
+        Ok(())
+    })?;
+    cluster
+        .create("/apis/apps/v1/namespaces/default/replicasets", workload("web", json!({"replicas": 2})))?;
+    cluster.count("/api/v1/serviceaccounts", 0)?;
+    cluster.patch(&format!("{LEASES}/other"), json!({"spec": {"holderIdentity": ""}}))?;
+    cluster.count("/api/v1/pods", 2)?;
+    assert!(!cluster.log().contains("write not sent"), "{}", cluster.log());
+    assert_eq!(cluster.denials(), "");
+    Ok(())
+}
+
 fn token(id: &str, expiration: &str, groups: &str) -> Value {
     json!({"metadata": {"name": format!("bootstrap-token-{id}")}, "type": "bootstrap.kubernetes.io/token",
         "stringData": {"token-id": id, "token-secret": "0123456789abcdef", "expiration": expiration,
