@@ -22,6 +22,7 @@ use crate::host::{data_directories, iptables, oom, selinux, tunables};
 use crate::images::ImageManager;
 use crate::managers::certificates::serving;
 use crate::managers::node_status::lease::run_lease_controller;
+use crate::managers::node_status::source::NodeSource;
 use crate::managers::node_status::{NodeStatusUpdater, watch_runtime};
 use crate::managers::{allocatable, certificates, eviction, housekeeping, shutdown, static_pods};
 use crate::node::cgroups::{CgroupManager, CgroupOptions};
@@ -95,11 +96,12 @@ pub(crate) async fn start(mut settings: Settings, drain: &Drain) -> anyhow::Resu
     let cni_config = settings.pod_network_config.clone();
     let runtime_health = watch_runtime(runtime.clone(), node.clone(), interval, cni_config, changed);
     drain.spawn_until_drain("runtime health", runtime_health);
-    drain.spawn_until_drain("lease", run_lease_controller(client.clone(), node.name.clone()));
+    let source = NodeSource::default();
+    drain.spawn_until_drain("lease", run_lease_controller(client.clone(), node.name.clone(), source.clone()));
     if !settings.shutdown_delay().is_zero() {
         drain.spawn_until_drain("shutdown", shutdown::ShutdownManager { pods: pods.clone() }.run());
     }
-    let reporter = NodeStatusUpdater { client: client.clone(), shared: pods.shared().clone() };
+    let reporter = NodeStatusUpdater { client: client.clone(), shared: pods.shared().clone(), source };
     drain.spawn_until_drain("node status", reporter.run());
     drain.spawn_until_drain("housekeeping", housekeeping::run(pods.clone()));
     if settings.hardening.make_iptables_util_chains {

@@ -348,6 +348,12 @@ impl VolumeManager {
         assert!(self.started.set(started).is_ok(), "volumes are started once");
     }
 
+    /// The Node as the kubelet's one watch of it has last shown it.
+    pub(crate) fn watched_node(&self) -> Option<Arc<Node>> {
+        let Started { node, key, .. } = self.started.get()?;
+        node.get(key).filter(|_| !node.is_unreadable(key))
+    }
+
     /// Sets `volumesInUse`. The status must be written, or given up, before the next call.
     pub(crate) fn advertise(&self, status: &mut NodeStatus) {
         if let Some(started) = self.started.get() {

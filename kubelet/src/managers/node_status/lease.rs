@@ -7,7 +7,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+use tokio::time::Instant;
 use tracing::warn;
+
+use super::source::NodeSource;
 
 const NAMESPACE: &str = "kube-node-lease";
 /// The Lease is renewed four times within this duration.
@@ -16,11 +19,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Renews the Lease periodically. Never returns.
-pub(crate) async fn run_lease_controller(client: Client, node: String) {
+pub(crate) async fn run_lease_controller(client: Client, node: String, source: NodeSource) {
     let mut known = None;
     loop {
         let delay = match renew(&client, &node, known.take()).await {
             Ok(Some(lease)) => {
+                source.lease_renewed(Instant::now());
                 known = Some(lease);
                 INTERVAL
             }
@@ -49,7 +53,8 @@ async fn renew(client: &Client, node: &str, known: Option<Lease>) -> Result<Opti
         ..LeaseSpec::default()
     };
     if let Some(mut lease) = current {
-        lease.spec = Some(spec);
+        // The server keeps its managedFields if the request has none.
+        (lease.spec, lease.metadata.managed_fields) = (Some(spec), None);
         return leases.update(&lease).await.map(Some);
     }
     let Some(owner) = client.api::<Node>().get(&Key::new("", node)).await? else { return Ok(None) };

@@ -2,6 +2,7 @@
 
 pub(crate) mod conditions;
 pub(crate) mod lease;
+pub(crate) mod source;
 
 mod pod_network;
 mod warnings;
@@ -21,6 +22,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use self::source::NodeSource;
 use crate::cri::Runtime;
 use crate::cri::message::{
     ListImagesRequest, RuntimeCondition, RuntimeHandler, StatusRequest, VersionRequest,
@@ -128,6 +130,7 @@ fn health(conditions: &[RuntimeCondition]) -> RuntimeHealth {
 pub(crate) struct NodeStatusUpdater {
     pub(crate) client: Client,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) source: NodeSource,
 }
 
 impl NodeStatusUpdater {
@@ -145,16 +148,24 @@ impl NodeStatusUpdater {
         let mut warned = HashSet::new();
         let mut written: Option<Instant> = None;
         let mut announced = NodeStatus::default();
+        // A write that failed may have been applied, or have been based on a stale copy.
+        let mut must_read = false;
         loop {
             for (reason, message) in warnings::current(&self.shared).filter(|one| warned.insert(one.clone()))
             {
                 warn!("{message}");
                 self.shared.events.node_warning(&self.shared.node.name, reason, message);
             }
-            // Read each time: only the kubelet undoes the node lifecycle controller's unreachable mark.
-            match self.read().await {
-                Ok(newer) => node = newer,
-                Err(error) => debug!(%error, "cannot read the node"),
+            // Compared each time: only the kubelet undoes the node lifecycle controller's unreachable mark.
+            let mut is_live = false;
+            match self.shared.volumes.watched_node() {
+                Some(watched) if !must_read && self.source.trusts(&watched, &node, Instant::now()) => {
+                    node = Node::clone(&watched);
+                }
+                _ => match self.read().await {
+                    Ok(live) => (node, is_live, must_read) = (live, true, false),
+                    Err(error) => debug!(%error, "cannot read the node"),
+                },
             }
             let status = self.status(&node).await;
             let old = node.status.clone().unwrap_or_default();
@@ -167,11 +178,14 @@ impl NodeStatusUpdater {
             if written.is_none_or(|written| written.elapsed() >= REPORT_FREQUENCY)
                 || has_changed(&old, &status)
             {
-                match self.write(&node, &old, &status).await {
+                match self.write(&node, &old, &status, is_live).await {
                     Ok(newer) => (node, written) = (newer, Some(Instant::now())),
+                    Err(error) if error.is_conflict() && !is_live && !must_read => {
+                        (must_read, delay) = (true, Duration::ZERO);
+                    }
                     Err(error) => {
                         warn!(%error, "cannot update the node's status");
-                        delay = RETRY;
+                        (must_read, delay) = (true, RETRY);
                     }
                 }
             }
@@ -195,12 +209,19 @@ impl NodeStatusUpdater {
         }
     }
 
-    async fn write(&self, node: &Node, old: &NodeStatus, new: &NodeStatus) -> Result<Node, Error> {
-        let key = Key::new("", node.name());
-        match merge::patch(node.uid(), old, new) {
-            Some(patch) => self.client.api::<Node>().patch_status(&key, PatchKind::Strategic, &patch).await,
-            None => Ok(node.clone()),
+    /// Patches the status. Unless the Node was just read, the patch applies only to that very version.
+    async fn write(
+        &self,
+        node: &Node,
+        old: &NodeStatus,
+        new: &NodeStatus,
+        is_live: bool,
+    ) -> Result<Node, Error> {
+        let Some(mut patch) = merge::patch(node.uid(), old, new) else { return Ok(node.clone()) };
+        if !is_live {
+            patch["metadata"]["resourceVersion"] = json!(node.metadata.resource_version);
         }
+        self.client.api::<Node>().patch_status(&node.key(), PatchKind::Strategic, &patch).await
     }
 
     /// Creates the Node, or patches the kubelet's labels and annotations into an existing one.
@@ -291,7 +312,8 @@ impl NodeStatusUpdater {
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.shared.settings.port) }),
             }),
-            images: images.or(old.images.clone()),
+            // The server stores no empty list, so one would always look like a change.
+            images: images.or(old.images.clone()).filter(|images| !images.is_empty()),
             node_info: Some(machine::info(
                 &self.shared.node.runtime,
                 &self.shared.node.runtime_version.read(),

@@ -188,8 +188,16 @@ impl Admission {
     }
 }
 
-/// The Node, read live: a rejection is final, so it must not rest on stale labels.
+/// The Node. It is read live if it could get the pod rejected: that is final, so it must not rest on a stale copy.
 async fn read_node(shared: &Shared, pod: &Pod) -> Option<Node> {
+    let requests = api::pod::total(spec::of(pod), api::pod::Side::Requests);
+    if !mirror::is_static(pod)
+        && requests.keys().all(|name| shared.node.allocatable.contains_key(name))
+        && let Some(watched) = shared.volumes.watched_node()
+        && predicates::placement(pod, &watched).is_ok()
+    {
+        return Some(Node::clone(&watched));
+    }
     let read = retry(shared, pod, || async {
         let node = tokio::time::timeout(NODE_TIMEOUT, shared.allocations.node(&shared.node.name)).await;
         node.unwrap_or(Err(ReadNodeError::Timeout))
