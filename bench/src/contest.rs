@@ -49,15 +49,37 @@ pub(crate) enum Side {
     Upstream,
 }
 
+impl Side {
+    /// The path of a component such as `scheduler` in a directory of this side's binaries.
+    pub(crate) fn binary(self, directory: &Path, component: &str) -> PathBuf {
+        directory.join(match (self, component) {
+            (Self::Windlass, _) => format!("windlass-{component}"),
+            (Self::Upstream, "store") => "etcd".to_owned(),
+            (Self::Upstream, _) => format!("kube-{component}"),
+        })
+    }
+
+    /// Flags that let a scheduler or controller manager run without a fixed port and without a client-side rate limit.
+    pub(crate) fn component_flags(self) -> &'static [&'static str] {
+        match self {
+            Self::Windlass => &["--ops-bind-address=127.0.0.1:0"],
+            Self::Upstream => &["--secure-port=0", "--kube-api-qps=100000", "--kube-api-burst=100000"],
+        }
+    }
+}
+
+/// The table column of each run in all rounds: 0 for Windlass, 1 for the peer. The one that goes first alternates.
+pub(crate) fn alternate(rounds: usize, has_peer: bool) -> impl Iterator<Item = usize> {
+    [[0, 1], [1, 0]].into_iter().cycle().take(rounds).flatten().filter(move |column| has_peer || *column == 0)
+}
+
 /// The named measurements of one turn.
 pub(crate) type Values = Vec<(&'static str, f64)>;
 
 impl Flags {
     /// The order of runs in all rounds. The side that goes first alternates.
     pub(crate) fn turns(&self) -> impl Iterator<Item = Side> {
-        let order = [[Side::Windlass, Side::Upstream], [Side::Upstream, Side::Windlass]];
-        let turns = order.into_iter().cycle().take(self.rounds).flatten();
-        turns.filter(|side| !self.no_peer || *side == Side::Windlass)
+        alternate(self.rounds, !self.no_peer).map(|column| [Side::Windlass, Side::Upstream][column])
     }
 
     pub(crate) async fn servers(&self, flags: &[&str]) -> Result<Servers> {
@@ -67,20 +89,16 @@ impl Flags {
 
     pub(crate) fn binary(&self, side: Side, component: &str) -> PathBuf {
         match side {
-            Side::Windlass => self.ours.join(format!("windlass-{component}")),
-            Side::Upstream => self.peer.as_deref().unwrap_or(Path::new("")).join(format!("kube-{component}")),
+            Side::Windlass => side.binary(&self.ours, component),
+            Side::Upstream => side.binary(self.peer.as_deref().unwrap_or(Path::new("")), component),
         }
     }
 
     /// Starts a component such as `scheduler` as the administrator, who is exempt from priority and fairness.
     pub(crate) fn start(&self, side: Side, component: &str, servers: &Servers) -> Result<Daemon> {
-        let own: &[&str] = match side {
-            Side::Windlass => &["--ops-bind-address=127.0.0.1:0"],
-            Side::Upstream => &["--kube-api-qps=100000", "--kube-api-burst=100000"],
-        };
         let mut command = Command::new(self.binary(side, component));
         command.arg("--kubeconfig").arg(servers.write_kubeconfig(None)?);
-        command.args(["--leader-elect=false", "--secure-port=0", "--v=0"]).args(own);
+        command.args(["--leader-elect=false", "--v=0"]).args(side.component_flags());
         Daemon::start(command, servers.directory(), component)
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the CPU time and memory of a process from /proc.
+//! Reads the CPU time, memory and disk writes of a process from /proc.
 
 use anyhow::Context;
 
@@ -33,9 +33,19 @@ pub(crate) fn reset_peak(pid: u32) -> anyhow::Result<()> {
     Ok(std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?)
 }
 
-fn status(pid: u32, field: &str) -> anyhow::Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
-    let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<f64>().ok());
-    Ok(kib.context("/proc/PID/status lacks a memory field")? / 1_024.0)
+/// Bytes of the page cache that a process has dirtied, and of its direct writes.
+pub(crate) fn written_bytes(pid: u32) -> anyhow::Result<f64> {
+    field(&format!("/proc/{pid}/io"), "write_bytes:")
+}
+
+/// The first number on the line of a file that begins with `name`.
+pub(crate) fn field(path: &str, name: &str) -> anyhow::Result<f64> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
+    let number =
+        text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("{path} lacks {name}"))
+}
+
+fn status(pid: u32, name: &str) -> anyhow::Result<f64> {
+    Ok(field(&format!("/proc/{pid}/status"), name)? / 1_024.0)
 }

@@ -7,13 +7,18 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::Value;
 
+use crate::contest::alternate;
+use crate::servers::until_signal;
 use crate::table::Table;
+
+const COLUMNS: [&str; 2] = ["Windlass", "peer"];
 
 /// The name and value of each thing that one round measured.
 pub(crate) type Measurements = Vec<(String, f64)>;
 
 /// The binaries to compare on labs. Needs root.
 #[derive(Args, Clone, Debug)]
+#[group(id = "lab")]
 pub(crate) struct Flags {
     /// Directory of the Windlass binaries, including wladm.
     #[arg(long, default_value = "target/release")]
@@ -29,27 +34,30 @@ pub(crate) struct Flags {
     rounds: usize,
 }
 
-/// Measures Windlass and the peer in turn, each time on a new lab, and prints the table.
+/// Measures Windlass and the peer in turn, each time on a new lab below `directory`, and prints the table.
 pub(crate) async fn compare(
     flags: &Flags,
+    directory: &Path,
     measure: impl AsyncFn(&Lab) -> Result<Measurements>,
 ) -> Result<()> {
     let wladm = flags.ours.join("wladm").canonicalize().context("--ours has no wladm")?;
     let peers: Vec<_> = [&flags.ours].into_iter().chain(&flags.peer).collect();
     let mut table = Table::default();
-    for _ in 0..flags.rounds {
-        for (index, programs) in peers.iter().enumerate() {
-            let programs = programs.canonicalize().with_context(|| programs.display().to_string())?;
-            let (programs, subnet) = (format!("--programs={}", programs.display()), flags.subnet.clone());
-            let lab = Lab { wladm: wladm.clone(), state: tempfile::tempdir()?.keep(), programs, subnet };
-            let measured = measure(&lab).await;
-            lab.run(&["down"])?;
-            // Not recursive, and `down` may have removed it.
-            let _ = std::fs::remove_dir(&lab.state);
-            measured?.iter().for_each(|(name, value)| table.add(name, index, *value));
+    for column in alternate(flags.rounds, flags.peer.is_some()) {
+        let programs = peers[column].canonicalize().with_context(|| peers[column].display().to_string())?;
+        let (programs, subnet) = (format!("--programs={}", programs.display()), flags.subnet.clone());
+        let lab =
+            Lab { wladm: wladm.clone(), state: tempfile::tempdir_in(directory)?.keep(), programs, subnet };
+        let measured = until_signal(measure(&lab)).await;
+        lab.run(&["down"])?;
+        // Not recursive, and `down` may have removed it.
+        let _ = std::fs::remove_dir(&lab.state);
+        for (name, value) in measured? {
+            eprintln!("{name}: {} {value:.2}", COLUMNS[column]);
+            table.add(&name, column, value);
         }
     }
-    table.print(&["Windlass", "peer"][..peers.len()]);
+    table.print(&COLUMNS[..peers.len()]);
     Ok(())
 }
 
@@ -70,7 +78,24 @@ impl Lab {
 
     /// Runs `wladm init` or `wladm join` on a host, and returns what it printed.
     pub(crate) fn set_up(&self, host: &str, command: &[&str]) -> Result<String> {
-        self.run(&[&["exec", host, "--", &self.wladm.to_string_lossy()], command, &[&self.programs]].concat())
+        // The final checks probe scheduler and controller manager over plain HTTP, which upstream's do not serve.
+        let flags = [&self.programs, "--skip-checks"];
+        self.run(&[&["exec", host, "--", &self.wladm.to_string_lossy()], command, &flags].concat())
+    }
+
+    /// Bind-mounts a directory of this machine on a host, until the lab goes down.
+    pub(crate) fn mount(&self, host: &str, source: &Path, target: &str) -> Result<()> {
+        self.run(&[
+            "exec",
+            host,
+            "--",
+            "mount",
+            "-o",
+            "bind,X-mount.mkdir",
+            &source.to_string_lossy(),
+            target,
+        ])
+        .map(drop)
     }
 
     /// Starts a cluster of `cp1` alone.

@@ -5,6 +5,7 @@ mod cluster;
 mod contest;
 mod controllers;
 mod cost;
+mod disk;
 mod federation;
 mod idle;
 mod ingress;
@@ -36,14 +37,14 @@ struct Flags {
 enum Subject {
     /// Compare the API server with kube-apiserver, each on its own store.
     Api(api::Flags),
-    /// Load the whole control plane with up to 5,000 simulated nodes and 150,000 pods.
+    /// Load the whole control plane with simulated nodes: alone, beside upstream's, or beside another release.
     Cluster(cluster::Flags),
     /// Compare the controller manager with kube-controller-manager: from Deployments to pods.
     Controllers(controllers::Flags),
     /// Measure a federation that places 1,000 Deployments in 10 members.
     Federation(federation::Flags),
-    /// Measure an empty cluster: time to Ready, memory and CPU time.
-    Idle(lab::Flags),
+    /// Measure an empty cluster: time to Ready, memory, CPU time and disk writes.
+    Idle(idle::Flags),
     /// Compare the ingress data plane with Traefik and nginx.
     Ingress(ingress::Flags),
     /// Measure the kubelet: starting and deleting pods, and a full node when idle.
@@ -52,6 +53,9 @@ enum Subject {
     Proxy(proxy::Flags),
     /// Compare the scheduler with kube-scheduler: plain pods, spreading, anti-affinity and preemption.
     Scheduler(scheduler::Flags),
+    /// Run simulated nodes for `cluster`, which sends commands on stdin.
+    #[command(hide = true)]
+    Simulator,
     /// Compare the store with etcd.
     Store(store::Flags),
     /// Compare wlctl with kubectl on `get pods`.
@@ -70,6 +74,7 @@ async fn main() -> anyhow::Result<()> {
         Subject::Node(flags) => node::run(&flags).await,
         Subject::Proxy(flags) => servers::until_signal(proxy::run(&flags)).await,
         Subject::Scheduler(flags) => servers::until_signal(scheduler::run(&flags)).await,
+        Subject::Simulator => cluster::simulator::serve(),
         Subject::Store(flags) => store::run(flags).await,
         Subject::Wlctl(flags) => servers::until_signal(wlctl::run(&flags)).await,
     }

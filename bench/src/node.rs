@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Measures and prints the table.
 pub(crate) async fn run(flags: &Flags) -> Result<()> {
-    lab::compare(flags, async |lab| {
+    lab::compare(flags, &std::env::temp_dir(), async |lab| {
         let drain = Drain::new();
         let measured = measure(lab, &drain).await;
         drain.begin();

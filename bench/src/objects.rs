@@ -11,7 +11,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 /// Requests in flight while objects are created.
@@ -161,6 +161,7 @@ pub(crate) struct Metadata {
 pub(crate) struct Spec {
     pub(crate) node_name: String,
     pub(crate) restart_policy: String,
+    pub(crate) taints: Vec<IgnoredAny>,
     pub(crate) replicas: usize,
 }
 

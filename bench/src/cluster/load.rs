@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use anyhow::{Result, ensure};
-use client::{Client, Target};
+use client::{Client, Target, WriteOptions};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
@@ -46,7 +46,16 @@ impl Workload {
         Self { kind, namespace: TIMED.to_owned(), name, pods: SMALL }
     }
 
-    pub(super) fn creation(&self) -> Creation {
+    /// Creates the workload. An attempt whose outcome is unknown can be repeated.
+    pub(super) async fn create(&self, client: &Client) -> Result<()> {
+        let (target, object) = self.creation();
+        match client.create(&target, object.to_string().into(), &WriteOptions::default()).await {
+            Err(error) if !error.is_already_exists() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn creation(&self) -> Creation {
         if self.kind == Kind::Deployment {
             return objects::deployment(&self.namespace, &self.name, self.pods);
         }
@@ -60,9 +69,10 @@ impl Workload {
     }
 }
 
-/// Workloads with exactly `pods` pods in total.
-pub(super) fn fill(mut pods: usize, namespaces: usize) -> Vec<Workload> {
-    let mix = MIX.into_iter().flat_map(|(kind, size, count)| std::iter::repeat_n((kind, size), count));
+/// Workloads with exactly `pods` pods in total, all of the given kinds.
+pub(super) fn fill(mut pods: usize, namespaces: usize, kinds: &[Kind]) -> Vec<Workload> {
+    let mix = MIX.into_iter().filter(|(kind, ..)| kinds.contains(kind));
+    let mix = mix.flat_map(|(kind, size, count)| std::iter::repeat_n((kind, size), count));
     let workload = |(index, (kind, size)): (usize, (Kind, usize))| {
         let size = size.min(pods);
         pods -= size;
@@ -94,6 +104,7 @@ pub(super) fn daemon_set() -> Creation {
 #[derive(Default)]
 pub(super) struct Desired {
     pub(super) workloads: Vec<Workload>,
+    pub(super) has_daemon_set: bool,
     /// The names of the running nodes.
     pub(super) nodes: HashSet<String>,
     /// Whether pods that are being deleted may remain on other nodes.
@@ -101,8 +112,8 @@ pub(super) struct Desired {
 }
 
 impl Desired {
-    /// Fails with the first difference. Statuses come first, since they are cheap to read.
-    pub(super) async fn check(&self, client: &Client) -> Result<()> {
+    /// Fails unless the status of every workload shows all its pods as ready or complete.
+    pub(super) async fn check_statuses(&self, client: &Client) -> Result<()> {
         let list = async |target| objects::list::<Summary>(client, &target, "").await;
         for set in list(Target::of::<DaemonSet>()).await? {
             let counts = [set.status.desired_number_scheduled, set.status.number_ready];
@@ -125,6 +136,13 @@ impl Desired {
                 counts[0]
             );
         }
+        Ok(())
+    }
+
+    /// Fails with the first difference. Statuses come first, since they are cheap to read.
+    pub(super) async fn check(&self, client: &Client) -> Result<()> {
+        self.check_statuses(client).await?;
+        let list = async |target| objects::list::<Summary>(client, &target, "").await;
         for Summary { metadata, .. } in
             list(Target::of::<Node>()).await?.iter().filter(|node| !node.is("Ready"))
         {
@@ -159,7 +177,10 @@ impl Desired {
         }
         for node in &self.nodes {
             let (all, daemons) = by_node.get(node).copied().unwrap_or_default();
-            ensure!(all <= NODE_PODS && daemons == 1, "{node} has {all} pods, {daemons} of the DaemonSet");
+            ensure!(
+                all <= NODE_PODS && daemons == usize::from(self.has_daemon_set),
+                "{node} has {all} pods, {daemons} of the DaemonSet"
+            );
         }
         Ok(())
     }
@@ -172,15 +193,25 @@ mod tests {
     #[test]
     fn the_fill_has_exactly_the_pods_asked_for() {
         for pods in [0, 7, 1_000, 139_003] {
-            assert_eq!(fill(pods, 3).iter().map(|workload| workload.pods).sum::<usize>(), pods);
+            assert_eq!(
+                fill(pods, 3, &[Kind::Deployment, Kind::Job])
+                    .iter()
+                    .map(|workload| workload.pods)
+                    .sum::<usize>(),
+                pods
+            );
         }
     }
 
     #[test]
     fn missing_surplus_and_stranded_pods_are_found() {
         let web = Workload { pods: 1, ..Workload::timed(Kind::Deployment, "web".to_owned()) };
-        let desired =
-            Desired { workloads: vec![web], nodes: ["n".to_owned()].into(), allows_terminating: false };
+        let desired = Desired {
+            workloads: vec![web],
+            nodes: ["n".to_owned()].into(),
+            has_daemon_set: true,
+            allows_terminating: false,
+        };
         let cases: [(&[_], _); 6] = [
             (&[("agent", "n", "True"), ("web", "n", "True")], ""),
             (&[("agent", "n", "True")], "web has 0 running pods, not 1"),

@@ -1,109 +1,124 @@
-//! A whole control plane under simulated nodes: it is filled, timed at a steady rate, restarted piece by piece, and
-//! loses a tenth of its nodes. Wrong results fail the run; times are only reported.
+//! A whole control plane under simulated nodes, alone or in turn with upstream's or another release's: it is filled,
+//! timed at a steady rate, restarted, and loses nodes. Wrong results fail the run; times are only reported.
 
+mod balancer;
+mod faults;
+mod flags;
+mod fleet;
 mod latency;
 mod load;
 mod node;
 mod phases;
 mod plane;
+mod protobuf;
 mod report;
+mod run;
+pub(crate) mod simulator;
+mod steady;
+mod usage;
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use clap::{Args, value_parser};
 
-use crate::objects::NODE_PODS;
+use crate::contest::{Side, alternate};
 use crate::servers::until_signal;
-use load::SMALL;
-use phases::Run;
-use plane::{Component, ControlPlane};
+use crate::table::Table;
+pub(crate) use flags::Flags;
+use flags::{Limits, Phase};
+use plane::{Component, Contender};
+use run::Run;
 
-/// The size of the cluster and of its load.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Flags {
-    /// Directory of the Windlass binaries.
-    #[arg(long, default_value = "target/production")]
-    ours: PathBuf,
-    /// Number of simulated nodes. Each takes one file descriptor in this process and one in the API server.
-    #[arg(long, default_value_t = 5_000, value_parser = value_parser!(u16).range(10..=19_000))]
-    nodes: u16,
-    /// Pods for each node at the end of the steady phase.
-    #[arg(long, default_value_t = 30, value_parser = value_parser!(u8).range(1..=NODE_PODS as i64 * 8 / 10))]
-    pods_per_node: u8,
-    /// Number of namespaces to fill. A node opens a watch for each namespace in which it has pods.
-    #[arg(long, default_value_t = 10, value_parser = value_parser!(u16).range(1..))]
-    namespaces: u16,
-    /// Stop filling the cluster after this duration, even if pods are still missing.
-    #[arg(long, value_parser = process::flags::duration)]
-    fill_time: Option<Duration>,
-    /// Pods per second in the steady phase.
-    #[arg(long, default_value_t = 100, value_parser = value_parser!(u16).range(SMALL as i64..))]
-    rate: u16,
-    /// Duration of the steady phase, in seconds.
-    #[arg(long, default_value_t = 60, value_parser = value_parser!(u16).range(1..))]
-    seconds: u16,
-    /// End after the steady phase: no restarts, and no nodes are lost.
-    #[arg(long)]
-    no_faults: bool,
-    /// Skip the steps that depend on timing: detection of lost nodes, and removal of their terminating pods.
-    #[arg(long, conflicts_with = "no_faults")]
-    untimed: bool,
-    /// How long any one wait may take before the run fails.
-    #[arg(long, default_value = "10m", value_parser = process::flags::duration)]
-    timeout: Duration,
-    /// Directory for the store's data and the logs. [default: the system's temporary directory]
-    #[arg(long, value_name = "DIR")]
-    directory: Option<PathBuf>,
+/// Runs all rounds and prints the tables, also of a run that fails.
+pub(crate) async fn run(flags: &Flags) -> Result<()> {
+    // This path stays valid when a build replaces the binary between rounds.
+    compare(flags, Path::new("/proc/self/exe")).await
 }
 
-/// Runs all phases and prints the tables, also of a run that fails.
-pub(crate) async fn run(flags: &Flags) -> Result<()> {
-    let nodes = usize::from(flags.nodes);
-    let timed = usize::from(flags.rate) * usize::from(flags.seconds) / SMALL;
-    let fill = (nodes * usize::from(flags.pods_per_node - 1)).checked_sub(timed * SMALL);
-    let fill = fill.context("--rate and --seconds make more pods than --nodes and --pods-per-node allow")?;
-    ensure!(flags.ours.is_dir(), "--ours: {} is not a directory", flags.ours.display());
-
-    let directory = flags.directory.clone().unwrap_or_else(std::env::temp_dir);
-    let grace: &[&str] = if flags.untimed { &["--node-monitor-grace-period=24h"] } else { &[] };
-    let mut run = Run::new(ControlPlane::start(&flags.ours, &directory, grace).await?, flags.timeout)?;
-    let phases = async {
-        run.register(nodes).await?;
-        run.fill(fill, flags.namespaces.into(), flags.fill_time.unwrap_or(Duration::MAX)).await?;
-        run.steady(timed, Duration::from_secs(SMALL as u64) / u32::from(flags.rate)).await?;
-        if flags.no_faults {
-            return Ok(());
+async fn compare(flags: &Flags, simulator: &Path) -> Result<()> {
+    flags.validate(&Limits::read()?)?;
+    let (contenders, mut table) = (contenders(flags)?, Table::default());
+    let rounds = async {
+        let mut marked = 0;
+        for (turn, column) in alternate(flags.rounds.into(), contenders.len() > 1).enumerate() {
+            let contender = &contenders[column];
+            println!("## {}, round {}\n", contender.name, turn / contenders.len() + 1);
+            let mut run = until_signal(Run::start(flags, contender, simulator)).await?;
+            let result = until_signal(run_phases(&mut run)).await;
+            run.finish(result.is_ok());
+            run.report.values.iter().for_each(|(name, value)| table.add(name, column, *value));
+            result.with_context(|| format!("{} has failed", contender.name))?;
+            marked += run.status.marked_not_ready;
         }
-        for component in Component::ALL {
-            run.restart(component).await?;
-        }
-        run.lose_rack(flags.untimed).await
+        ensure!(marked == 0, "healthy nodes were marked as not ready {marked} times");
+        Ok(())
     };
-    let result = until_signal(phases).await;
-    run.finish(result)
+    let result = rounds.await;
+    println!("## Medians and ranges\n");
+    table.print(&contenders.iter().map(|contender| contender.name).collect::<Vec<_>>());
+    result.inspect(|()| println!("\nThe cluster has converged, and no healthy node was marked as not ready."))
+}
+
+fn contenders(flags: &Flags) -> Result<Vec<Contender>> {
+    let mut contenders = Vec::new();
+    for (flag, name, side, binaries) in [
+        ("--ours", "windlass", Side::Windlass, Some(flags.ours.clone())),
+        ("--peer", "upstream", Side::Upstream, flags.peer.clone()),
+        ("--baseline", "baseline", Side::Windlass, flags.baseline.clone()),
+    ] {
+        let Some(binaries) = binaries else { continue };
+        let contender = Contender { name, side, binaries, is_baseline: flag == "--baseline" };
+        for binary in Component::ALL.map(|component| contender.binary(component)) {
+            ensure!(binary.is_file(), "{flag}: {} does not exist", binary.display());
+        }
+        contenders.push(contender);
+    }
+    Ok(contenders)
+}
+
+async fn run_phases(run: &mut Run<'_>) -> Result<()> {
+    run.register().await?;
+    for phase in run.flags.phases() {
+        match phase {
+            Phase::Heartbeats => run.heartbeats().await?,
+            Phase::Deployments => run.deployments().await?,
+            Phase::Fill => run.fill().await?,
+            Phase::Steady => run.steady().await?,
+            Phase::RollingRestart => run.rolling_restart().await?,
+            Phase::RestartStore => run.restart(Component::Store).await?,
+            Phase::RestartApiServer => run.restart(Component::ApiServer).await?,
+            Phase::RestartScheduler => run.restart(Component::Scheduler).await?,
+            Phase::RestartControllerManager => run.restart(Component::ControllerManager).await?,
+            // The last phase, which checks all objects itself.
+            Phase::LostNodes => return run.lose_rack().await,
+        }
+    }
+    run.check_objects().await
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
 
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        flags: Flags,
-    }
-
-    /// Needs the binaries of the control plane, built with the same profile.
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_small_cluster_converges_after_restarts_and_lost_nodes() {
-        let line = "cluster --nodes=20 --pods-per-node=5 --namespaces=2 --rate=20 --seconds=1 --untimed --timeout=2m";
-        let mut flags = Line::parse_from(line.split(' ')).flags;
+    /// Needs the binaries of the control plane and of this crate, built with the same profile.
+    async fn run_small(extra: &str) {
+        let size = "--nodes=20 --pods-per-node=5 --namespaces=2 --rate=10 --seconds=2 --untimed --timeout=2m";
+        let mut flags = flags::tests::parse(&format!("{size} {extra}"));
         // target/PROFILE/deps/test-HASH
         flags.ours = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
-        run(&flags).await.unwrap();
+        compare(&flags, &flags.ours.join("windlass-bench")).await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_small_cluster_converges_after_restarts_and_lost_nodes() {
+        run_small("").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn protobuf_nodes_fail_over_during_a_rolling_restart() {
+        run_small(
+            "--api-servers=2 --separate-stores --protobuf --nodes-per-process=10 --phases=rolling-restart",
+        )
+        .await;
     }
 }

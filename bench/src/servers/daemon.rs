@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 /// Lines of the log that an error quotes.
 const QUOTED_LINES: usize = 10;
@@ -34,7 +36,13 @@ impl Daemon {
         bail!("{} exited with {status}:\n{}", self.command.get_program().display(), self.log_tail())
     }
 
-    /// Kills the process with SIGKILL and starts it again.
+    /// Sends a signal. Fails if the process has exited.
+    pub(crate) fn signal(&mut self, signal: Signal) -> Result<()> {
+        self.check()?;
+        Ok(kill(Pid::from_raw(self.pid().try_into()?), signal)?)
+    }
+
+    /// Kills the process with SIGKILL, if it still runs, and starts it again.
     pub(crate) fn restart(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -69,7 +77,7 @@ fn spawn_with_log(command: &mut Command, log: &Path) -> Result<Child> {
 }
 
 /// Runs a benchmark, and drops it on SIGINT or SIGTERM, so that its processes and data go too.
-pub(crate) async fn until_signal(benchmark: impl Future<Output = Result<()>>) -> Result<()> {
+pub(crate) async fn until_signal<T>(benchmark: impl Future<Output = Result<T>>) -> Result<T> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {

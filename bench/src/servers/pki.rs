@@ -16,9 +16,9 @@ pub(crate) struct User<'a> {
     pub(crate) group: Option<&'a str>,
 }
 
-pub(super) struct Ca {
+pub(crate) struct Ca {
     /// The CA certificate in PEM.
-    pub(super) certificate: String,
+    pub(crate) certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -45,7 +45,7 @@ impl Ca {
     }
 
     /// A client certificate and its key, PEM.
-    pub(super) fn issue(&self, user: User<'_>) -> Result<(String, String)> {
+    pub(crate) fn issue(&self, user: User<'_>) -> Result<(String, String)> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user.name);
         if let Some(group) = user.group {

@@ -16,6 +16,9 @@ use crate::objects::{self, IMAGE, Summary, now};
 
 /// How long the pod of a Job runs.
 const JOB_TIME: Duration = Duration::from_secs(2);
+/// The mean wait for the two loops of upstream's volume manager. kube-apiserver rejects a request for a token that comes
+/// before its Node authorizer has seen the pod.
+const TOKEN_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -32,14 +35,14 @@ pub(super) async fn run(node: Arc<Node>, pod: Summary, number: usize) {
         let target = target(&pod);
         retry_write(|| node.patch_status("pod status", &target, &patch)).await
     };
-    if node.fleet.sends_all_requests.load(Relaxed) {
+    if node.shared.sends_all_requests.load(Relaxed) {
         tokio::join!(report(Phase::Pending), request_token(&node, &pod));
         node.spawn(record_events(node.clone(), reference(&pod)));
     }
     if !report(Phase::Running).await {
         return;
     }
-    node.fleet.started.fetch_add(1, Relaxed);
+    node.shared.started.fetch_add(1, Relaxed);
     if pod.spec.restart_policy == "Never" {
         sleep(JOB_TIME).await;
         report(Phase::Succeeded).await;
@@ -76,6 +79,9 @@ fn reference(pod: &Summary) -> Value {
 }
 
 async fn request_token(node: &Node, pod: &Summary) {
+    if node.shared.delays_tokens {
+        sleep(TOKEN_DELAY).await;
+    }
     let target =
         Target::of::<ServiceAccount>().in_namespace(&pod.metadata.namespace).named("default").sub("token");
     let bound =

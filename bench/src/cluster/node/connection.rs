@@ -1,0 +1,171 @@
+//! A node's connection to one of the API servers. Like the load balancer of wladm's agent, it keeps its server until
+//! that is down. It is no proxy, which would triple the sockets of a node.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use client::transport::{EventStream, Transport, Write};
+use client::{Client, Config, Credentials, Error, ListOptions, Page, Raw, Target, WriteOptions};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+
+use crate::cluster::protobuf;
+
+/// The API servers, as the nodes of one process see them.
+#[derive(Debug)]
+pub(crate) struct Endpoints {
+    urls: Vec<String>,
+    ca: String,
+    is_protobuf: bool,
+    /// Whether a watch that cannot reach the server leads to a list, as in older kubelets.
+    relists: bool,
+    down: Mutex<Option<usize>>,
+    /// For each server, a token of which every open watch holds a clone.
+    watches: Mutex<Vec<Arc<()>>>,
+}
+
+impl Endpoints {
+    pub(crate) fn new(urls: Vec<String>, ca: String, is_protobuf: bool, relists: bool) -> Self {
+        let watches = Mutex::new(urls.iter().map(|_| Arc::default()).collect());
+        Self { urls, ca, is_protobuf, relists, down: Mutex::default(), watches }
+    }
+
+    /// Names the server to avoid. Its watches no longer count as open, even if their nodes have yet to notice.
+    pub(crate) fn set_down(&self, server: Option<usize>) {
+        *self.down.lock() = server;
+        if let Some(server) = server {
+            self.watches.lock()[server] = Arc::default();
+        }
+    }
+
+    pub(crate) fn open_watches(&self) -> usize {
+        self.watches.lock().iter().map(|token| Arc::strong_count(token) - 1).sum()
+    }
+
+    /// The client of the node with this index.
+    pub(crate) fn client(self: &Arc<Self>, node: usize, credentials: Credentials) -> Result<Client, Error> {
+        let server = node % self.urls.len();
+        let current = Mutex::new((server, self.connect(server, &credentials)?));
+        Client::over(Arc::new(Connection { endpoints: self.clone(), node, credentials, current }))
+    }
+
+    fn connect(&self, server: usize, credentials: &Credentials) -> Result<Client, Error> {
+        let config = Config {
+            server: self.urls[server].clone(),
+            ca: self.ca.clone().into(),
+            credentials: credentials.clone(),
+            user_agent: "kubelet".to_owned(),
+            ..Config::default()
+        };
+        protobuf::connect(config, self.is_protobuf)
+    }
+}
+
+#[derive(Debug)]
+struct Connection {
+    endpoints: Arc<Endpoints>,
+    node: usize,
+    credentials: Credentials,
+    current: Mutex<(usize, Client)>,
+}
+
+impl Connection {
+    /// The server to use and its client, after a failover if one is due.
+    fn current(&self) -> (usize, Client) {
+        let (mut current, servers) = (self.current.lock(), self.endpoints.urls.len());
+        if servers > 1 && *self.endpoints.down.lock() == Some(current.0) {
+            let server = successor(self.node, current.0, servers);
+            let client = self.endpoints.connect(server, &self.credentials);
+            *current =
+                (server, client.expect("only the port differs from a configuration that was accepted"));
+        }
+        current.clone()
+    }
+}
+
+impl Transport for Connection {
+    fn get(&self, target: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
+        let (client, target) = (self.current().1, target.clone());
+        async move { client.get(&target).await }.boxed()
+    }
+
+    fn list(&self, target: &Target, options: &ListOptions) -> BoxFuture<'static, Result<Page, Error>> {
+        let (client, target, mut options) = (self.current().1, target.clone(), options.clone());
+        if self.endpoints.is_protobuf && options.continue_token.is_empty() {
+            // client-go's reflector accepts any cached state, which spares kube-apiserver a read of etcd.
+            options.resource_version = "0".to_owned();
+        }
+        async move { client.list(&target, &options).await }.boxed()
+    }
+
+    fn watch(
+        &self,
+        target: &Target,
+        options: &ListOptions,
+    ) -> BoxFuture<'static, Result<EventStream, Error>> {
+        let ((server, client), target, options) = (self.current(), target.clone(), options.clone());
+        let endpoints = self.endpoints.clone();
+        Box::pin(async move {
+            let events = client.watch(&target, &options).await.map_err(|error| match error {
+                // The reflector resumes only after errors that it takes for an outage.
+                Error::Unreachable(cause) if endpoints.relists => Error::Protocol(cause),
+                error => error,
+            })?;
+            let token = endpoints.watches.lock()[server].clone();
+            let hold = move |_: &_| {
+                let _held = &token;
+            };
+            Ok(events.inspect(hold).boxed())
+        })
+    }
+
+    /// Simulated nodes set no write options.
+    fn write(
+        &self,
+        target: &Target,
+        write: Write,
+        _: &WriteOptions<'_>,
+    ) -> BoxFuture<'static, Result<Raw, Error>> {
+        let (client, target, options) = (self.current().1, target.clone(), WriteOptions::default());
+        Box::pin(async move {
+            match write {
+                Write::Create(object) => client.create(&target, object, &options).await,
+                Write::Update(object) => client.update(&target, object, &options).await,
+                Write::Patch(kind, patch) => client.patch(&target, kind, patch, &options).await,
+                Write::Delete(request) => client.delete(&target, &request).await,
+            }
+        })
+    }
+
+    fn document(&self, path: &str, accept: &str) -> BoxFuture<'static, Result<Raw, Error>> {
+        let (client, path, accept) = (self.current().1, path.to_owned(), accept.to_owned());
+        async move { client.document(&path, &accept).await }.boxed()
+    }
+}
+
+/// The server to which a node moves. The nodes of one server spread evenly over all others.
+fn successor(node: usize, server: usize, servers: usize) -> usize {
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((node, server)) as usize;
+    (server + 1 + hash % (servers - 1)) % servers
+}
+
+/// The largest share of all nodes that one server has during a rolling restart: the last, just before its turn.
+pub(crate) fn peak_share(servers: usize) -> f64 {
+    (1..servers).fold(1.0 / servers as f64, |share, _| share + share / (servers - 1) as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rolling_restart_puts_three_quarters_of_the_nodes_on_the_last_of_three_servers() {
+        assert_eq!([1, 2, 3].map(peak_share), [1.0, 1.0, 0.75]);
+        let server =
+            |node| (0..2).fold(node % 3, |at, down| if at == down { successor(node, at, 3) } else { at });
+        let count = |wanted| (0..20_000).filter(|node| server(*node) == wanted).count();
+        assert_eq!(count(1), 0);
+        assert!(count(2).abs_diff(15_000) < 300, "{}", count(2));
+    }
+}
