@@ -12,6 +12,7 @@ pub mod transport;
 
 mod cache;
 mod cached;
+mod catch_up;
 mod config;
 mod connection;
 mod decode;

@@ -9,9 +9,9 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use crate::catch_up::CatchUp;
 use crate::projection::PartialMetadata;
 use crate::retry::jitter;
-use crate::standby::CatchUp;
 use crate::transport::EventStream;
 use crate::{Client, Error, ListOptions, Raw, RawEvent, RawKind, Target, View};
 

@@ -11,39 +11,15 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use crate::projection::PartialMetadata;
+use crate::standby::{Hold, Standby};
 use crate::transport::EventStream;
 use crate::{Client, Error, ListOptions, Target, View};
 
 /// A server sends a bookmark 2 s before a watch's timeout, so this is the shortest timeout that brings one.
 const CATCH_UP_SECONDS: u32 = 3;
-
-/// The election that a standby waits for.
-#[derive(Debug, Default)]
-pub(crate) struct Standby {
-    pub(crate) elected: CancellationToken,
-    /// Each receiver is a [`Hold`].
-    holds: watch::Sender<()>,
-}
-
-/// Delays the takeover until it is dropped.
-pub(crate) type Hold = watch::Receiver<()>;
-
-impl Standby {
-    pub(crate) fn hold(&self) -> Hold {
-        self.holds.subscribe()
-    }
-
-    /// Waits for the election, and then until no hold is left.
-    pub(crate) async fn taken_over(&self) {
-        self.elected.cancelled().await;
-        self.holds.closed().await;
-    }
-}
 
 /// One reflector's part in the takeover. It changes nothing for a reflector that starts after the election.
 pub(crate) struct CatchUp {
