@@ -190,7 +190,7 @@ async fn create_claims(ctx: &Context, set: &StatefulSet, ordinal: i32, pod: &str
                 let message = format!("Create Claim {name} Pod {pod} in StatefulSet {set_name} success");
                 ctx.normal(set, "SuccessfulCreate", message);
             }
-            Err(error) if error.is_already_exists() => {}
+            Err(error) if error.is_already_exists() || error.is_namespace_terminating() => {}
             Err(error) => {
                 let message = format!(
                     "Create Claim {name} for Pod {pod} in StatefulSet {set_name} failed error: {error}"
