@@ -305,3 +305,32 @@ async fn cpus_and_devices_come_from_one_numa_node() {
         "TopologyAffinityError: Resources cannot be allocated with Topology locality"
     );
 }
+
+#[tokio::test]
+async fn what_a_pod_lacks_is_aligned_with_what_it_holds() {
+    for scope in ["container", "pod"] {
+        let (host, gpus) = (Host::new(), Gpus { on_first_node: "a", ..Gpus::default() });
+        let pod = |name: &str, cpus: &str| {
+            let amounts = json!({"cpu": cpus, GPU: "1"});
+            let container = json!({"name": "c", "resources": {"requests": amounts, "limits": amounts}});
+            host.pod(name, json!({"containers": [container]}), json!({"qosClass": "Guaranteed"}))
+        };
+        // Before the plugin registers, the pod gets only CPUs. Only node 1 has four.
+        let devices = host.kubelet("1", aligning("single-numa-node", scope)).await;
+        let has_cpus = pod("has-cpus", "4");
+        devices.admit(&has_cpus).await.unwrap();
+        let _server = gpus.register(&host, &devices).await;
+        assert_eq!(given(&devices, &has_cpus, "c").await, "c", "{scope}");
+        devices.release("has-cpus").await.unwrap();
+
+        let devices = host.kubelet("1", Inner::default()).await;
+        let _server = gpus.register(&host, &devices).await;
+        let has_gpu = pod("has-gpu", "2");
+        assert_eq!(given(&devices, &has_gpu, "c").await, "c");
+        let devices = host.kubelet("1", aligning("single-numa-node", scope)).await;
+        let _server = gpus.register(&host, &devices).await;
+        devices.admit(&has_gpu).await.unwrap();
+        let config = configure(&devices, &has_gpu, "c").await.unwrap();
+        assert_eq!(config.linux.unwrap().resources.unwrap().cpuset_cpus, "2,6", "{scope}");
+    }
+}

@@ -45,7 +45,7 @@ impl Hints {
 }
 
 impl Supply {
-    /// Counts a CPU or device. A reusable one, left by an init container of the pod, is within every hint.
+    /// Counts a CPU or device. A reusable one, which the pod holds already, is within every hint.
     pub(in crate::devices) fn add(&mut self, nodes: NumaMask, is_free: bool, is_reusable: bool) {
         if nodes != 0 {
             let counts = self.0.entry(nodes).or_default();
