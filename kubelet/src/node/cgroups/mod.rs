@@ -56,6 +56,8 @@ impl Default for CgroupOptions {
 pub(crate) struct CgroupManager {
     /// The mount points of the hierarchies: one for each controller on v1, a single one on v2.
     trees: Vec<PathBuf>,
+    /// A hybrid host's v2 hierarchy. It has no controllers, but runc creates each pod's cgroup there too.
+    hybrid: Option<PathBuf>,
     unified: bool,
     /// The group of all pods, as `/kubepods`.
     base: String,
@@ -78,6 +80,7 @@ impl CgroupManager {
             if has_hugetlb { machine::page_sizes(Path::new(machine::HUGE_PAGES)) } else { Vec::new() };
         Self {
             trees,
+            hybrid: (!unified).then(|| Path::new(MOUNT).join("unified")),
             unified,
             base: format!("{}/kubepods", root.trim_end_matches('/')),
             systemd,
@@ -91,6 +94,7 @@ impl CgroupManager {
     pub(crate) fn none() -> Self {
         Self {
             trees: Vec::new(),
+            hybrid: None,
             unified: false,
             base: String::new(),
             systemd: None,
@@ -213,7 +217,6 @@ impl CgroupManager {
             period: linux.cpu_period,
             memory: linux.memory_limit_in_bytes,
             pids: max_pids.max(0),
-            // Containers that were started under `NoSwap` have no limit of their own.
             swap: self.limited_swap().map(|swap| swap.of_pod(pod)),
         };
         self.apply(&self.group(pod), &limits).await?;
@@ -239,7 +242,7 @@ impl CgroupManager {
                 systemd.remove(&group, self.exists(&group)).await?;
             }
             // With systemd too: on v1 it does not know every controller that the runtime uses.
-            for tree in &self.trees {
+            for tree in self.trees.iter().chain(&self.hybrid) {
                 remove_tree(&join(tree, &self.path(&group)))?;
             }
         }
@@ -249,7 +252,8 @@ impl CgroupManager {
     /// The UIDs of the pods that have a cgroup.
     pub(crate) fn pods(&self) -> Vec<String> {
         let classes = self.classes().map(|class| self.path(&class));
-        let groups = self.trees.iter().flat_map(|tree| classes.iter().map(|class| join(tree, class)));
+        let trees = self.trees.iter().chain(&self.hybrid);
+        let groups = trees.flat_map(|tree| classes.iter().map(|class| join(tree, class)));
         let names = groups.flat_map(|group| entries(&group)).map(|(name, _)| name);
         let names =
             names.filter_map(|name| if self.systemd.is_some() { systemd::name(&name) } else { Some(name) });
@@ -275,10 +279,30 @@ impl CgroupManager {
     async fn keep_pods_out_of_swap(&self) -> io::Result<()> {
         for uid in self.pods() {
             for group in self.classes().map(|class| format!("{class}/pod{uid}")) {
-                let limit = self.find(&group, SWAP_MAX).and_then(|file| std::fs::read_to_string(file).ok());
-                if limit.is_some_and(|limit| limit.trim() == "max") {
+                if self.find(&group, SWAP_MAX).is_some_and(|file| is_unlimited(&file)) {
                     self.apply(&group, &Limits { swap: Some(0), ..Limits::default() }).await?;
                 }
+            }
+            self.keep_containers_out_of_swap(&format!("{}/burstable/pod{uid}", self.base)).await?;
+        }
+        Ok(())
+    }
+
+    /// Denies swap to a pod's containers that have no limit: the pod's is raised as soon as one of them restarts.
+    async fn keep_containers_out_of_swap(&self, pod: &str) -> io::Result<()> {
+        let containers = self.trees.iter().flat_map(|tree| subdirectories(&join(tree, &self.path(pod))));
+        let files = containers.map(|(name, directory)| (name, directory.join(SWAP_MAX)));
+        let unlimited = Vec::from_iter(files.filter(|(_, file)| is_unlimited(file)));
+        for (name, file) in unlimited {
+            let denied = match &self.systemd {
+                Some(systemd) if name.ends_with(".scope") => {
+                    systemd.set(&name, &["MemorySwapMax=0".to_owned()]).await
+                }
+                _ => std::fs::write(&file, "0"),
+            };
+            // The container may have exited.
+            if file.exists() {
+                denied?;
             }
         }
         Ok(())
@@ -376,6 +400,10 @@ impl CgroupManager {
         let written = self.find(group, file).map_or(Ok(()), |file| std::fs::write(file, text));
         written.map_err(|error| io::Error::new(error.kind(), format!("cannot set {file} to {text}: {error}")))
     }
+}
+
+fn is_unlimited(file: &Path) -> bool {
+    std::fs::read_to_string(file).is_ok_and(|limit| limit.trim() == "max")
 }
 
 fn join(tree: &Path, group: &str) -> PathBuf {

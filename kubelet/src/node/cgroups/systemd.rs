@@ -49,10 +49,16 @@ impl Systemd {
             return Ok(());
         }
         command::run(self.command().args(["start", "--", &slice])).await?;
-        command::run(self.command().args(["set-property", "--runtime", "--", &slice]).args(&properties))
-            .await?;
+        self.set(&slice, &properties).await?;
         self.applied.lock().insert(slice, properties);
         Ok(())
+    }
+
+    /// Sets properties of a unit until the next boot.
+    pub(super) async fn set(&self, unit: &str, properties: &[String]) -> io::Result<()> {
+        command::run(self.command().args(["set-property", "--runtime", "--", unit]).args(properties))
+            .await
+            .map(drop)
     }
 
     /// Stops the group's slice and deletes its properties.

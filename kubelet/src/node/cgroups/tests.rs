@@ -219,3 +219,35 @@ async fn a_pod_from_before_the_options_keeps_its_period_and_gains_no_swap() {
     ensure(&upgraded, &pod).await;
     assert_eq!(read(), ["25500 100000", "0"]);
 }
+
+#[tokio::test]
+async fn a_container_from_before_limited_swap_cannot_use_a_siblings() {
+    let tree = tempfile::tempdir().unwrap();
+    for (driver, expected) in
+        [(CgroupManager::in_directory(tree.path()), "0"), (cgroups(tree.path(), true, "/kubepods"), "max")]
+    {
+        let cgroups = CgroupManager { options: OPTIONS, ..driver };
+        let _ = control_files(join(tree.path(), &cgroups.path("/kubepods")), [SWAP_MAX]);
+        let limits = [("old.scope", "max"), ("new.scope", "4096")].map(|(name, limit)| {
+            let container = join(tree.path(), &cgroups.parent(&pod("Burstable"))).join(name);
+            let read = control_files(container.clone(), [SWAP_MAX]);
+            std::fs::write(container.join(SWAP_MAX), limit).unwrap();
+            read
+        });
+        cgroups.start().await.unwrap();
+        assert_eq!(limits.map(|read| read().concat()), [expected, "4096"]);
+    }
+    let of_scopes = Vec::from_iter(calls(tree.path()).into_iter().filter(|call| call.contains(".scope")));
+    assert_eq!(of_scopes, ["set-property --runtime -- old.scope MemorySwapMax=0"]);
+}
+
+#[tokio::test]
+async fn a_pod_leaves_no_cgroup_in_a_hybrid_hosts_v2_hierarchy() {
+    let tree = tempfile::tempdir().unwrap();
+    let cgroups =
+        CgroupManager { hybrid: Some(tree.path().into()), base: "/kubepods".into(), ..CgroupManager::none() };
+    std::fs::create_dir_all(tree.path().join("kubepods/besteffort/podu")).unwrap();
+    assert_eq!(cgroups.pods(), ["u"]);
+    cgroups.remove("u").await.unwrap();
+    assert!(cgroups.pods().is_empty());
+}
