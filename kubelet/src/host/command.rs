@@ -18,7 +18,7 @@ pub(crate) async fn run(command: &mut Command) -> io::Result<String> {
     let output = tokio::time::timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output())
         .await
         .map_err(|_| io::Error::other(format!("{binary} did not finish within {} s", TIMEOUT.as_secs())))?
-        .map_err(|error| io::Error::other(format!("cannot run {binary}: {error}")))?;
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot run {binary}: {error}")))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("{binary} failed ({}): {}", output.status, message.trim())));

@@ -61,6 +61,10 @@ fn filters(parameters: &[(String, String)]) -> Result<Vec<String>, HttpError> {
         "boot: must be less than 1".to_owned()
     } else if lines.is_some_and(|lines| !(0..=MAX_TAIL_LINES).contains(&lines)) {
         format!("tailLines: must be between 0 and {MAX_TAIL_LINES}, inclusive")
+    } else if let Some(pattern) = &pattern
+        && let Err(error) = check_pattern(pattern)
+    {
+        format!("pattern: Invalid value: {pattern:?}: {error}")
     } else {
         let all = [
             since.map(|time| format!("--since=@{}", time.as_second().max(0))),
@@ -72,6 +76,13 @@ fn filters(parameters: &[(String, String)]) -> Result<Vec<String>, HttpError> {
         return Ok(all.into_iter().flatten().collect());
     };
     Err(HttpError(StatusCode::NOT_ACCEPTABLE, problem))
+}
+
+fn check_pattern(pattern: &str) -> Result<(), String> {
+    if pattern.contains('\0') {
+        return Err("must not contain a NUL character".to_owned());
+    }
+    api::cel::validate_pattern(pattern)
 }
 
 fn value<T: FromStr>(
@@ -107,6 +118,9 @@ mod tests {
             ("query=a&boot=1", "406"),
             ("query=a&sinceTime=2026-01-02T00:00:00Z&untilTime=2026-01-01T00:00:00Z", "406"),
             ("query=a*", "406"),
+            ("query=a&pattern=[", "406"),
+            ("query=a&pattern=(?!a)", "406"),
+            ("query=a&pattern=\0", "406"),
             ("query=a&query=b&query=c&query=d&query=e", "406"),
             ("query=/a&query=b", "406"),
             ("query=/a&query=/b", "406"),

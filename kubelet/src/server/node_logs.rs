@@ -19,6 +19,7 @@ use tokio_util::io::ReaderStream;
 use super::journal::{self, LogStream};
 use super::log_query::{self, LogQuery};
 use super::{HttpError, ServerState};
+use crate::host::files::optional;
 
 const ROOT: &str = "/var/log";
 
@@ -43,61 +44,93 @@ pub(super) async fn get(
         return Err(HttpError(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.".to_owned()));
     }
     let query = if settings.enable_system_log_query { log_query::parse(&parameters)? } else { None };
-    let path = match query {
-        Some(LogQuery::Services { names, filters }) => {
-            return services(&names, &filters).await.map_err(rejection);
-        }
-        Some(LogQuery::File(path)) => path,
-        None if parameters.iter().any(|(key, _)| key == "query") => {
-            let message =
-                format!("log queries need the kubelet's enableSystemLogQuery; name a file below {ROOT}");
-            return Err(HttpError(StatusCode::BAD_REQUEST, message));
-        }
-        None => path.map(|path| path.0).unwrap_or_default(),
-    };
-    match find(path).await.map_err(rejection)? {
-        Found::Listing(page) if uri.path().ends_with('/') => Ok(Html(page).into_response()),
-        // Relative, so that it also holds behind the API server's proxy.
-        Found::Listing(_) => {
-            let name = uri.path().rsplit('/').next().unwrap_or_default();
-            Ok(Redirect::permanent(&format!("./{name}/")).into_response())
-        }
-        Found::File(file, length) => Ok(respond(vec![contents(file, length)])),
+    if query.is_none() && parameters.iter().any(|(key, _)| key == "query") {
+        let message =
+            format!("log queries need the kubelet's enableSystemLogQuery; name a file below {ROOT}");
+        return Err(HttpError(StatusCode::BAD_REQUEST, message));
     }
+    let logs = NodeLogs { root: ROOT.into(), journalctl: "journalctl".into() };
+    logs.serve(&path.map(|path| path.0).unwrap_or_default(), query, &uri).await
 }
 
-/// The services' entries in the journal, then the files of those that have none.
-async fn services(names: &[String], filters: &[String]) -> io::Result<Response> {
-    let (mut units, mut logs) = (Vec::new(), Vec::new());
-    for (name, unit) in names.iter().zip(journal::units(names).await) {
-        match unit {
-            Some(unit) => units.push(unit),
-            None if filters.is_empty() => logs.push(service_file(name).await?),
-            None => logs.push(notice(format!(
-                "options present and query resolved to log files for [{name}]\ntry without specifying options"
-            ))),
-        }
-    }
-    if !units.is_empty() {
-        logs.insert(0, journal::read(&units, filters)?);
-    }
-    Ok(respond(logs))
+/// Where a node's logs are read from.
+struct NodeLogs {
+    root: PathBuf,
+    journalctl: PathBuf,
 }
 
-async fn service_file(name: &str) -> io::Result<LogStream> {
-    // The last path is that of a lab's node.
-    for path in
-        [name.to_owned(), format!("{name}.log"), format!("{name}/{name}.log"), format!("windlass/{name}.log")]
-    {
-        if let Some(Found::File(file, length)) = crate::host::files::optional(find(path).await)? {
-            return Ok(contents(file, length));
+impl NodeLogs {
+    async fn serve(&self, path: &str, query: Option<LogQuery>, uri: &Uri) -> Result<Response, HttpError> {
+        let found = match query {
+            None => self.find(path).await.map_err(rejection)?,
+            Some(_) if !matches!(path, "" | "/") => {
+                return Err(HttpError(
+                    StatusCode::NOT_ACCEPTABLE,
+                    "path not allowed in query mode".to_owned(),
+                ));
+            }
+            Some(LogQuery::Services { names, filters }) => {
+                return self.services(&names, &filters).await.map_err(rejection);
+            }
+            Some(LogQuery::File(path)) => {
+                optional(self.find(&path).await).map_err(rejection)?.ok_or_else(|| {
+                    let message = format!("query: Invalid value: [{path:?}]: no such file or directory");
+                    HttpError(StatusCode::NOT_ACCEPTABLE, message)
+                })?
+            }
+        };
+        match found {
+            Found::Listing(page) if uri.path().ends_with('/') => Ok(Html(page).into_response()),
+            // Relative, so that it also holds behind the API server's proxy.
+            Found::Listing(_) => {
+                let name = uri.path().rsplit('/').next().unwrap_or_default();
+                Ok(Redirect::permanent(&format!("./{name}/")).into_response())
+            }
+            Found::File(file, length) => Ok(respond(vec![contents(file, length)])),
         }
     }
-    Ok(notice(format!("log not found for {name}")))
-}
 
-async fn find(path: String) -> io::Result<Found> {
-    tokio::task::spawn_blocking(move || open(Path::new(ROOT), &path)).await?
+    /// The services' entries in the journal, then the files of those that have none.
+    async fn services(&self, names: &[String], filters: &[String]) -> io::Result<Response> {
+        let (mut units, mut logs) = (Vec::new(), Vec::new());
+        let known = journal::units(&self.journalctl, names).await.unwrap_or_else(|error| {
+            // A host need not have a journal.
+            if error.kind() != io::ErrorKind::NotFound {
+                logs.push(notice(format!("error: journal output not available: {error}")));
+            }
+            vec![None; names.len()]
+        });
+        for (name, unit) in names.iter().zip(known) {
+            match unit {
+                Some(unit) => units.push(unit),
+                None if filters.is_empty() => logs.push(self.service_file(name).await?),
+                None => logs.push(notice(format!(
+                    "options present and query resolved to log files for [{name}]\ntry without specifying options"
+                ))),
+            }
+        }
+        if !units.is_empty() {
+            logs.insert(0, journal::read(&self.journalctl, &units, filters)?);
+        }
+        Ok(respond(logs))
+    }
+
+    async fn service_file(&self, name: &str) -> io::Result<LogStream> {
+        // The last path is that of a lab's node.
+        for path in
+            [name, &format!("{name}.log"), &format!("{name}/{name}.log"), &format!("windlass/{name}.log")]
+        {
+            if let Some(Found::File(file, length)) = optional(self.find(path).await)? {
+                return Ok(contents(file, length));
+            }
+        }
+        Ok(notice(format!("log not found for {name}")))
+    }
+
+    async fn find(&self, path: &str) -> io::Result<Found> {
+        let (root, path) = (self.root.clone(), path.to_owned());
+        tokio::task::spawn_blocking(move || open(&root, &path)).await?
+    }
 }
 
 fn contents(file: File, length: u64) -> LogStream {
@@ -186,5 +219,35 @@ mod tests {
         let Found::Listing(page) = open(&root, "").unwrap() else { panic!("no listing") };
         assert!(page.contains("<a href=\"%3Cpipe%3E%201\">&lt;pipe&gt; 1</a>\n<a href=\"in\">"), "{page}");
         assert!(page.contains("<a href=\"pods/\">pods/</a>"), "{page}");
+    }
+
+    #[tokio::test]
+    async fn a_query_reports_bad_paths_and_a_failing_journal() {
+        let root = tempfile::tempdir().unwrap();
+        let logs = NodeLogs { root: root.path().into(), journalctl: root.path().join("journalctl") };
+        fs::write(root.path().join("a.log"), "file").unwrap();
+        let get = async |path: &str, query: &str| {
+            let query = log_query::parse(&[("query".into(), query.into())]).ok().unwrap();
+            let response = logs.serve(path, query, &Uri::default()).await.into_response();
+            let status = response.status().as_u16();
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            format!("{status} {}", String::from_utf8_lossy(&body).trim())
+        };
+        assert_eq!([get("", "/a.log").await, get("", "a").await], ["200 file"; 2]);
+        assert_eq!(get("a.log", "a").await, "406 path not allowed in query mode");
+        assert!(get("", "/b.log").await.starts_with("406 query: "));
+        let with_unit = "[ $# = 1 ] && exec echo a.service; echo entry";
+        for (script, expected) in [
+            ("echo corrupt >&2; exit 1", "failed (exit status: 1): corrupt\nfile"),
+            (with_unit, "200 entry"),
+            (&format!("{with_unit}; kill -9 $$"), "entry\n\nerror: journalctl failed (signal: 9 (SIGKILL))"),
+        ] {
+            process::AtomicFile::new(&logs.journalctl)
+                .mode(0o755)
+                .write(format!("#!/bin/sh\n{script}\n"))
+                .unwrap();
+            let response = get("", "a").await;
+            assert!(response.ends_with(expected), "{response}");
+        }
     }
 }
