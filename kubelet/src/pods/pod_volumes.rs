@@ -20,12 +20,13 @@ use crate::spec;
 use crate::spec::downward::DownwardContext;
 use crate::status::Failure;
 use crate::volumes::watches::{Listener, ObjectWatch};
-use crate::volumes::{self, MountFailure, MountedVolumes, Refresh, image};
+use crate::volumes::{self, LocalMount, MountFailure, MountedVolumes, Refresh, image};
 
 /// The back-off after a failed mount.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(122));
-/// How often the CSI volumes of a running pod are republished and checked for expansion.
-const CSI_PERIOD: SignedDuration = SignedDuration::from_secs(60);
+/// How often the CSI volumes of a running pod are republished and checked for expansion, and its local volumes for a
+/// replaced directory.
+const EXTERNAL_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 
 /// The volumes of one pod.
 #[derive(Default)]
@@ -42,9 +43,11 @@ pub(super) struct PodVolumes {
     unblocked: Arc<Listener>,
     /// When claims, NFS and CSI volumes are next refreshed: at once for an adopted pod.
     external_at: Option<Timestamp>,
+    /// The mounts of local volumes, as of the last mount or refresh that succeeded.
+    local: Vec<LocalMount>,
     /// Whether the last refresh of external volumes failed.
     external_failed: bool,
-    /// The pod at the last refresh of external volumes.
+    /// The pod at the last refresh of external volumes, if that failed or found a CSI volume.
     external_for: Option<Arc<Pod>>,
     /// The refresh in progress, and the pod at its start.
     external: Option<(Refresh, Arc<Pod>)>,
@@ -80,6 +83,7 @@ impl PodVolumes {
             .mounted
             .as_ref()
             .is_some_and(|mounted| volumes::are_all_mounted(pod, mounted) && is_known(mounted))
+            && !self.has_stale_mount()
         {
             return Ok(());
         }
@@ -125,7 +129,7 @@ impl PodVolumes {
             match refresh.try_recv() {
                 Ok(refreshed) => {
                     // After a restart, the first refresh may come before the drivers have registered again.
-                    let is_first = self.external_for.is_none();
+                    let is_first = self.external_for.is_none() && self.local.is_empty();
                     self.schedule_external_refresh(&initial_pod, refreshed.as_ref().ok());
                     report(shared, pod, refreshed.err().filter(|_| !is_first).unwrap_or_default());
                 }
@@ -136,13 +140,19 @@ impl PodVolumes {
                 Err(TryRecvError::Closed) => {}
             }
         }
+        let now = Timestamp::now();
+        // Local volumes that are in place need no API request.
+        let has_only_local = self.external_for.is_none() && !self.local.is_empty();
+        if has_only_local && self.external_at <= Some(now) && !self.has_stale_mount() {
+            self.external_at = Some(now + EXTERNAL_PERIOD);
+        }
         // As in upstream's kubelet, a changed annotation triggers a refresh.
         let is_annotated = self
             .external_for
             .as_ref()
             .is_some_and(|old| old.metadata.annotations != pod.metadata.annotations);
         let is_unblocked = self.unblocked.take() && self.external_failed;
-        if self.external_at.is_some_and(|at| at <= Timestamp::now() || is_annotated || is_unblocked) {
+        if self.external_at.is_some_and(|at| at <= now || is_annotated || is_unblocked) {
             shared.volumes.waiting.add(&self.unblocked);
             let refresh = shared.volumes.begin_refresh(pod.clone(), downward.clone(), self.wake.clone());
             self.external = Some((refresh, pod.clone()));
@@ -151,10 +161,18 @@ impl PodVolumes {
         files_at.into_iter().chain(self.external_at).min()
     }
 
+    fn has_stale_mount(&self) -> bool {
+        self.local.iter().any(LocalMount::is_stale)
+    }
+
     /// Schedules the next refresh of external volumes; `mounted` is `None` after a failure.
     fn schedule_external_refresh(&mut self, pod: &Arc<Pod>, mounted: Option<&MountedVolumes>) {
         let is_periodic = mounted.is_none_or(|mounted| mounted.values().any(|volume| volume.is_csi));
-        self.external_at = is_periodic.then(|| Timestamp::now() + CSI_PERIOD);
+        if let Some(mounted) = mounted {
+            self.local = mounted.values().filter_map(|volume| volume.local.clone()).collect();
+        }
+        self.external_at =
+            (is_periodic || !self.local.is_empty()).then(|| Timestamp::now() + EXTERNAL_PERIOD);
         self.external_failed = mounted.is_none();
         self.external_for = is_periodic.then(|| pod.clone());
     }

@@ -9,6 +9,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::{MountedVolume, pod_mounts, unmount};
 use crate::error::{OperationError, Result};
+use crate::host::files::entries;
 
 /// The options that a bind mount can have. The others belong to the filesystem below it.
 const OPTIONS: [(&str, MsFlags); 10] = [
@@ -32,6 +33,28 @@ const INHERITED: [(FsFlags, MsFlags); 4] = [
 ];
 const IGNORED: &str =
     "of a local volume's mountOptions only ro, nosuid, nodev, noexec and the atime options apply";
+
+/// The bind mount of a volume's directory in a pod's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LocalMount {
+    pub(super) source: PathBuf,
+    pub(super) target: PathBuf,
+}
+
+impl LocalMount {
+    /// Whether the directory has been deleted or replaced, as by a restore. A mount that has the only files, as after
+    /// an unmount of their disk, is not stale.
+    pub(crate) fn is_stale(&self) -> bool {
+        let has_files = |path: &Path| entries(path).next().is_some();
+        !pod_mounts::is_bound(&self.source, &self.target)
+            && (has_files(&self.source) || !has_files(&self.target))
+    }
+
+    /// Removes a stale mount, which a backup would take for the volume.
+    pub(super) fn remove_if_stale(&self) -> io::Result<()> {
+        if self.is_stale() && is_mounted(&self.target)? { unmount::remove(&self.target) } else { Ok(()) }
+    }
+}
 
 /// The block device at `path`, which also gets the symbolic link `link`.
 pub(super) fn device(path: &str, link: &Path) -> Result<MountedVolume> {
@@ -89,11 +112,7 @@ fn flags(options: &[String]) -> (MsFlags, Option<&'static str>) {
 
 /// Mounts the volume in a pod's directory, unless it is mounted there.
 pub(super) fn bind(source: &Path, options: &[String], target: &Path) -> io::Result<()> {
-    if !pod_mounts::is_bound(source, target) {
-        // After a restore, the mount shows a directory that has been replaced.
-        if unmount::is_mounted(target)? {
-            unmount::remove(target)?;
-        }
+    if !pod_mounts::is_bound(source, target) && !is_mounted(target)? {
         pod_mounts::bind(source, target)?;
     }
     let (flags, _) = flags(options);
@@ -111,6 +130,11 @@ pub(super) fn bind(source: &Path, options: &[String], target: &Path) -> io::Resu
     let inherited = INHERITED.iter().filter(|(flag, _)| has.contains(*flag));
     let flags = inherited.fold(flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT, |all, (_, flag)| all | *flag);
     Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?)
+}
+
+/// Reads the mount table only for a path that exists.
+fn is_mounted(target: &Path) -> io::Result<bool> {
+    Ok(target.try_exists().unwrap_or(true) && unmount::is_mounted(target)?)
 }
 
 #[cfg(test)]
@@ -156,5 +180,29 @@ mod tests {
         assert!(flags.contains(FsFlags::ST_RDONLY | FsFlags::ST_NOEXEC));
         assert_eq!(mounts.len(), 1);
         assert!(source.join("file").exists());
+    }
+
+    #[test]
+    fn the_pods_mount_follows_a_restore_and_is_never_empty_in_between() {
+        let root = tempfile::tempdir().unwrap();
+        let [source, target, away] = ["disk", "pod/v", "away"].map(|name| root.path().join(name));
+        let local = LocalMount { source: source.clone(), target: target.clone() };
+        let write = |name: &str| std::fs::create_dir_all(source.join(name)).unwrap();
+        let after = |change: &dyn Fn()| {
+            change();
+            local.remove_if_stale().unwrap();
+            assert_eq!(bind(&source, &[], &target).is_ok(), source.exists());
+            target.exists().then(|| entries(&target).map(|(name, _)| name).collect::<String>())
+        };
+        let shown = [
+            after(&|| write("first")),
+            after(&|| std::fs::rename(&source, &away).map(|()| write("")).unwrap()),
+            after(&|| write("replaced")),
+            after(&|| process::remove_tree(&source).unwrap()),
+            after(&|| write("restored")),
+        ];
+        unmount::remove(&target).unwrap();
+        let expected = [Some("first"), Some("first"), Some("replaced"), None, Some("restored")];
+        assert_eq!(shown.each_ref().map(Option::as_deref), expected);
     }
 }

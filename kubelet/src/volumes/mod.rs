@@ -57,6 +57,7 @@ use provisioner::Provisioner;
 use source::{Projected, VolumeSource};
 use watches::BlockedPods;
 
+pub(crate) use local::LocalMount;
 pub(crate) use pod_spec::{are_all_mounted, has_external, needs_refresh, sources};
 pub(crate) use refresh::Refresh;
 pub(crate) use stats::{ClaimRef, Usage, VolumeStats, filesystem_usage};
@@ -91,6 +92,8 @@ pub(crate) struct MountedVolume {
     pub(crate) block: bool,
     /// Whether a CSI driver serves it.
     pub(crate) is_csi: bool,
+    /// The mount of a `local` volume in its pod's directory.
+    pub(crate) local: Option<LocalMount>,
     /// The image that the runtime mounts in place of `path`.
     pub(crate) image: Option<image::Image>,
 }

@@ -214,6 +214,8 @@ impl VolumeManager {
         }
         let target = pod_mounts::plugin_directory(&directory, pod_mounts::LOCAL).join(volume.name());
         let options = spec.and_then(|spec| spec.mount_options.as_deref()).unwrap_or_default();
+        let mount = local::LocalMount { source: path.into(), target: target.clone() };
+        mount.remove_if_stale()?;
         let ready = local::directory(path, options, target.clone())?;
         // A reader that changed the group or the SELinux label would lock the writer out.
         let is_managed = !read_only && !ready.read_only;
@@ -223,7 +225,7 @@ impl VolumeManager {
         }
         local::bind(Path::new(path), options, &target).context(format!("cannot mount {path:?}"))?;
         self.meters.add(pod.uid(), name, stats::Method::ClaimDirectory(path.into()));
-        Ok(MountedVolume { relabel: is_managed, ..ready })
+        Ok(MountedVolume { relabel: is_managed, local: Some(mount), ..ready })
     }
 
     /// Checks the volume's node affinity. A pod with `nodeName` has not been through the scheduler, and the same

@@ -12,9 +12,11 @@ use crate::host::mounts::{self, MOUNT_INFO};
 
 /// Unmounts everything at and below `path`, then removes it. What was mounted keeps its data.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    if path.symlink_metadata().err().is_none_or(|error| error.kind() != io::ErrorKind::NotFound) {
-        mount_points(path)?.iter().try_for_each(|target| detach(target))?;
+    // The mount table grows with the node's pods, and a missing or empty directory has no part in it.
+    if optional(std::fs::remove_dir(path)).is_ok() {
+        return Ok(());
     }
+    mount_points(path)?.iter().try_for_each(|target| detach(target))?;
     process::remove_tree(path)
 }
 
@@ -114,5 +116,17 @@ mod tests {
         let _open = std::fs::File::create(path("busy/file")).unwrap();
         remove(&root.path().join("pod")).unwrap();
         assert!(!path("").exists());
+    }
+
+    #[test]
+    fn a_mount_point_is_cleared_without_reading_the_mount_table() {
+        let bytes_read = || {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+            counters.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
+        };
+        let (root, table) = (tempfile::tempdir().unwrap(), std::fs::read(MOUNT_INFO).unwrap());
+        let before = bytes_read();
+        remove(&root.path().join("missing")).and_then(|()| remove(root.path())).unwrap();
+        assert!(bytes_read() - before < table.len() && !root.path().exists());
     }
 }
