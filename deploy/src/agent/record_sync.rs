@@ -34,7 +34,7 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
         let cluster = Cluster::from_data(&secret.data.unwrap_or_default())?;
         if publish.borrow().cluster != cluster {
             info!("the cluster's record has changed");
-            publish.send_modify(|host| host.cluster = cluster.clone());
+            publish.send_modify(|host| host.cluster = cluster);
         }
         publish.borrow().save_cluster()?;
         if host.machine.control_plane {
@@ -44,11 +44,15 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
     Ok(())
 }
 
-/// Keeps `cluster-info` in step with the record. It is a task of its own, since admission may reject the ConfigMap.
+/// Keeps `cluster-info` in step with the record, until the ConfigMap is deleted or its watch ends. It is a task of its
+/// own, since admission may reject the ConfigMap.
 pub(super) async fn publish_info(client: Client, mut current: watch::Receiver<Host>) -> Result<()> {
     loop {
         let cluster = current.borrow_and_update().cluster.clone();
         cluster::info::publish(&client, &cluster).await.context("cannot publish cluster-info")?;
-        current.changed().await?;
+        tokio::select! {
+            changed = current.changed() => changed?,
+            ended = cluster::info::until_deleted(&client) => return ended,
+        }
     }
 }

@@ -29,7 +29,8 @@ fn peoples_kubeconfigs_have_rsa_keys() -> Result<()> {
 fn an_anonymous_client_finds_and_verifies_the_api_server_with_cluster_info() -> Result<()> {
     let (lab, file) = (Lab::open()?, tempfile::NamedTempFile::new()?);
     let get = "--as=system:anonymous get --raw /api/v1/namespaces/kube-public/configmaps/cluster-info";
-    let info: serde_json::Value = eventually("cluster-info", || lab.kubectl(get))?.parse()?;
+    eventually("cluster-info", || lab.kubectl("-n kube-public delete configmap cluster-info --wait=false"))?;
+    let info: serde_json::Value = eventually("a new cluster-info", || lab.kubectl(get))?.parse()?;
     std::fs::write(&file, info["data"]["kubeconfig"].as_str().context("no kubeconfig")?)?;
     let token = lab.kubectl("-n kube-public create token default")?;
     expect(
