@@ -8,6 +8,7 @@ use clap::Args;
 use client::{Key, Object};
 use k8s_openapi::api::core::v1::Node;
 use nix::mount::{MntFlags, MsFlags, umount2};
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use super::setup;
 use crate::config::Component;
@@ -103,7 +104,8 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
 pub(crate) fn clean_network(host: &Host) -> Result<()> {
     let proxy = host.binaries.binary(Component::Proxy);
     if proxy.exists() {
-        command::run(&proxy.to_string_lossy(), &["--cleanup"])?;
+        let directory = format!("--cni-conf-dir={}", runtime::cni::proxy_directory(host));
+        command::run(&proxy.to_string_lossy(), &["--cleanup", &directory])?;
     }
     Ok(())
 }
@@ -179,7 +181,10 @@ fn kubelet_data(host: &Host) -> Vec<PathBuf> {
     };
     let entries = root.join("checkpoints").read_dir().into_iter().flatten().flatten();
     let checkpoints = entries.filter(|entry| is_checkpoint(&entry.file_name().to_string_lossy()));
-    checkpoints.map(|entry| entry.path()).chain([root.join("pods")]).collect()
+    // The tmpfs with the pods' Secrets and tokens.
+    let memory = Some(root.join("memory"))
+        .filter(|path| statfs(path).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC));
+    checkpoints.map(|entry| entry.path()).chain([root.join("pods")]).chain(memory).collect()
 }
 
 /// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a
@@ -235,4 +240,36 @@ fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
         text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
     };
     mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(|text| unescape(text).into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_custom_root_directory_loses_its_secrets_and_keeps_its_volumes() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        let mount = |source: &str, target: &str, flags| {
+            std::fs::create_dir_all(path(target)).unwrap();
+            nix::mount::mount(Some(&path(source)), &path(target), Some("tmpfs"), flags, None::<&str>)
+                .unwrap();
+        };
+        mount("", "memory", MsFlags::empty());
+        let contents = ["memory/u/token/file", "volume/file"].map(path);
+        contents.iter().for_each(|file| _ = files::write_public(file, "").unwrap());
+        mount("memory/u/token", "pods/u/volumes/kubernetes.io~secret/token", MsFlags::MS_BIND);
+        mount("volume", "pods/u/volumes/kubernetes.io~local-volume/pv", MsFlags::MS_BIND);
+        let mut host = Host::example(root.path());
+        let flag = format!("--root-dir={}", root.path().display());
+        host.cluster.config.extra_flags.insert(Component::Kubelet, vec![flag]);
+
+        for directory in kubelet_data(&host) {
+            assert!(directory.starts_with(&root));
+            remove(&directory).unwrap();
+        }
+        let kept = contents.map(|file| file.exists());
+        nix::mount::umount(&path("memory")).unwrap();
+        assert_eq!((kept, path("pods").exists()), ([false, true], false));
+    }
 }

@@ -285,9 +285,7 @@ fn kubelet(host: &Host) -> Flags {
         newer.push(("set-kernel-tunables", "true".to_owned()));
     }
     if config.has(BuiltIn::PodNetwork) {
-        let directory =
-            config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or(runtime::cni::conf_directory(host));
-        newer.push(("pod-network-config", format!("{directory}/10-windlass.conflist")));
+        newer.push(("pod-network-config", runtime::cni::proxy_file(host)));
     }
     flags.extend(if_supported(host, Component::Kubelet, newer));
     if host.supervisor == Supervisor::Systemd {

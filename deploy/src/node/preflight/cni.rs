@@ -4,11 +4,9 @@ use std::path::Path;
 
 use super::Findings;
 use crate::node::Host;
+use crate::node::runtime::cni::THIRD_PARTY_PLUGINS as USUAL_PLUGINS;
 use crate::node::runtime::plugins::Plugins;
 use crate::node::runtime::{self, Containerd};
-
-/// Where CRI-O and containerd look for plugins by default.
-const USUAL_PLUGINS: &str = "/opt/cni/bin";
 
 pub(super) fn examine(host: &Host) -> Findings {
     let mut findings = Findings::default();

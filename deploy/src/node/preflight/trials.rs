@@ -67,7 +67,7 @@ pub(super) fn proxy(host: &Host) -> Findings {
     }
     let mode = config.pod_network_flag();
     let ranges = comma_separated(config.pod_ranges.iter().map(|range| range.0));
-    let directory = config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or(cni::conf_directory(host));
+    let directory = cni::proxy_directory(host);
     let mut flags = vec![
         "--preflight".to_owned(),
         format!("--cluster-cidr={ranges}"),

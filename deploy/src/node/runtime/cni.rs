@@ -8,8 +8,8 @@ use nix::unistd::{AccessFlags, access};
 use process::AtomicFile;
 
 use super::{Containerd, SEPARATE_DEFAULTS, edits, read_config};
-use crate::config::BuiltIn;
 use crate::config::containerd::schema::RUNTIME;
+use crate::config::{BuiltIn, Component};
 use crate::files;
 use crate::node::Host;
 use crate::node::supervisor::Supervisor;
@@ -21,7 +21,7 @@ pub const PRIVATE: &str = "/etc/windlass/cni";
 /// The proxy's file in the configuration directory.
 const CONFIGURATION: &str = "10-windlass.conflist";
 /// Where third parties install their plugins, and where upstream's archive goes.
-const THIRD_PARTY_PLUGINS: &str = "/opt/cni/bin";
+pub(crate) const THIRD_PARTY_PLUGINS: &str = "/opt/cni/bin";
 /// Where the reference plugins may be: Debian's package, upstream's archive, Fedora's package.
 const PLUGIN_DIRECTORIES: [&str; 3] = ["/usr/lib/cni", THIRD_PARTY_PLUGINS, "/usr/libexec/cni"];
 
@@ -34,6 +34,16 @@ pub fn conf_directory(host: &Host) -> &'static str {
         host.cluster.defaults < SEPARATE_DEFAULTS || !host.path(PRIVATE).exists() && leftover(host).is_none()
     });
     if is_shared || Containerd::of(host).is_none() { SHARED } else { PRIVATE }
+}
+
+/// The directory into which the proxy writes its configuration.
+pub(crate) fn proxy_directory(host: &Host) -> &str {
+    host.cluster.config.extra_flag(Component::Proxy, "cni-conf-dir").unwrap_or_else(|| conf_directory(host))
+}
+
+/// The path of the proxy's configuration.
+pub(crate) fn proxy_file(host: &Host) -> String {
+    format!("{}/{CONFIGURATION}", proxy_directory(host))
 }
 
 /// A file of another network for which a host that is being set up gets [`PRIVATE`]. Later files do not count: they
@@ -64,7 +74,7 @@ pub(crate) fn wants_bandwidth(host: &Host) -> bool {
 
 /// Whether the configuration that the proxy has written names a plugin.
 pub(crate) fn has_plugin(host: &Host, name: &str) -> bool {
-    let text = fs::read_to_string(host.path(conf_directory(host)).join(CONFIGURATION));
+    let text = fs::read_to_string(host.path(proxy_file(host)));
     text.is_ok_and(|text| text.contains(&format!("\"{name}\"")))
 }
 
