@@ -7,6 +7,7 @@ mod changes;
 mod containerd;
 mod health;
 mod ingress;
+mod pause_image;
 mod record_sync;
 mod runtime_classes;
 mod virtual_ip;
@@ -55,6 +56,7 @@ pub async fn run() -> Result<()> {
     wireguard::spawn(&client, &current, &drain);
     let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
+    pause_image::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);
     crate::addons::spawn(&client, &current, &changes, &drain);
     health::spawn(&client, &current, &drain).await;

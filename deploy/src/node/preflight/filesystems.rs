@@ -98,6 +98,7 @@ mod tests {
             );
             crate::files::write_secret(&host.path("/etc/windlass/containerd.d/own.toml"), text).unwrap();
         };
+        assert!(runtime::snapshotters::custom_roots(&host).is_empty());
         choose("native");
         assert_eq!(Vec::from_iter(runtime::snapshotters::roots(&host).into_keys()), ["native"]);
         assert_eq!(noexec(&host, |path| path.starts_with("/proc")).problems.len(), 1);
@@ -106,6 +107,7 @@ mod tests {
             choose(name);
             let import = runtime::images::import_pause(&host, runtime::Containerd::of(&host).unwrap());
             assert_eq!(import.contains(&"--no-unpack".to_owned()), is_deferred, "{import:?}");
+            assert_eq!(runtime::snapshotters::custom_roots(&host)[name], "/proc/snapshots");
         }
         for name in ["btrfs", "zfs"] {
             choose(name);

@@ -42,10 +42,7 @@ pub(crate) fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
         File::open(archive).with_context(|| format!("cannot read {}", archive.display()))?.into()
     };
     let mut import = Command::new("ctr");
-    import.args(ctr(containerd, &["import"]));
-    // The transfer service of containerd 2 does not print the names in full.
-    import.args((installed::version(Path::new("ctr"))? >= (2, 0)).then_some("--local"));
-    import.args(snapshotters::chosen(host).map(|name| format!("--snapshotter={name}")));
+    import.args(import_arguments(containerd, snapshotters::chosen(host).as_deref())?);
     let mut decompressor = None;
     if let Some((_, binary)) =
         DECOMPRESSORS.iter().find(|(suffix, _)| archive.extension() == Some(suffix.as_ref()))
@@ -79,14 +76,37 @@ pub(crate) fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
     for name in &names {
         command::run("ctr", &ctr(containerd, &["label", name, PIN_LABEL]))?;
     }
-    // containerd syncs its record of a snapshot but not the files, which a power cut would leave empty for good.
+    sync_snapshots(host, containerd)?;
+    Ok(names.into_iter().map(str::to_owned).collect())
+}
+
+/// Unpacks the pause image for a snapshotter, unless that has it, and syncs it to disk.
+pub(crate) fn unpack_pause(host: &Host, snapshotter: &str) -> Result<()> {
+    let containerd = own(host)?;
+    let mut arguments = import_arguments(containerd, Some(snapshotter))?;
+    arguments.push(PAUSE_ARCHIVE.to_owned());
+    command::run("ctr", &arguments)?;
+    sync_snapshots(host, containerd)
+}
+
+/// The arguments of the installed `ctr` that precede the archive to import.
+fn import_arguments(containerd: Containerd, snapshotter: Option<&str>) -> Result<Vec<String>> {
+    let mut arguments = ctr(containerd, &["import"]);
+    // The transfer service of containerd 2 does not print the names in full.
+    arguments.extend((installed::version(Path::new("ctr"))? >= (2, 0)).then(|| "--local".to_owned()));
+    arguments.extend(snapshotter.map(|name| format!("--snapshotter={name}")));
+    Ok(arguments)
+}
+
+/// containerd syncs its record of a snapshot but not the files, which a power cut would leave empty for good.
+fn sync_snapshots(host: &Host, containerd: Containerd) -> Result<()> {
     let roots = snapshotters::roots(host).into_values().map(|root| host.path(root));
     for root in roots.filter(|root| root.exists()).chain([host.path(containerd.root)]) {
         File::open(&root)
             .and_then(|root| Ok(nix::unistd::syncfs(root)?))
             .with_context(|| format!("cannot sync {}", root.display()))?;
     }
-    Ok(names.into_iter().map(str::to_owned).collect())
+    Ok(())
 }
 
 /// Prints a line for each name of each image.
@@ -152,7 +172,7 @@ pub async fn remove(host: &Host, names: &[String]) -> Result<()> {
 
 /// The arguments of `ctr` that import the pause image.
 pub(crate) fn import_pause(host: &Host, containerd: Containerd) -> Vec<String> {
-    // The flags for a snapshotter differ by version, and containerd unpacks an image at its first use.
+    // The flags for a snapshotter differ by version, so the agent unpacks the image for it.
     let unpack = snapshotters::chosen(host).map(|_| "--no-unpack");
     ctr(containerd, &Vec::from_iter(["import"].into_iter().chain(unpack).chain([PAUSE_ARCHIVE])))
 }

@@ -4,7 +4,7 @@ pub mod cni;
 pub mod images;
 pub(crate) mod installed;
 pub(crate) mod plugins;
-pub(super) mod snapshotters;
+pub(crate) mod snapshotters;
 
 mod edits;
 mod gvisor;

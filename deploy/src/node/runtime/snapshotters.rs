@@ -1,6 +1,7 @@
 //! The snapshotters of a host's own containerd, from whichever source configures them.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -27,6 +28,15 @@ pub(in crate::node) fn roots(host: &Host) -> BTreeMap<String, String> {
     };
     let names = plan::snapshotters(&given).chain(chosen(host).is_none().then_some(DEFAULT));
     names.map(|name| (name.to_owned(), root(name))).collect()
+}
+
+/// Those of [`roots`] other than the default snapshotter within containerd's own root.
+pub(crate) fn custom_roots(host: &Host) -> BTreeMap<String, String> {
+    let is_within =
+        |root: &str| Containerd::of(host).is_some_and(|own| Path::new(root).starts_with(own.root));
+    let mut roots = roots(host);
+    roots.retain(|name, root| name != DEFAULT || chosen(host).is_some() || !is_within(root));
+    roots
 }
 
 /// Validating or writing the configuration reports a drop-in that cannot be read.

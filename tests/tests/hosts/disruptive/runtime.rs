@@ -24,6 +24,9 @@ setsid -f docker-registry serve tls.yaml >/dev/null 2>&1
 setsid -f tinyproxy -d -c proxy.conf >/dev/null 2>&1
 "#;
 const BEHIND_PROXY: &str = "proxy: {http: 'http://user:secret@198.51.100.1:3128'}
+containerd:
+  runtimes: {copying: {type: io.containerd.runc.v2}}
+  settings: plugins.'io.containerd.cri.v1.runtime'.containerd.runtimes.copying.snapshotter = 'native'
 registries:
   registry.invalid: {mirrors: ['http://198.51.100.1:5000']}
   secure.invalid: {mirrors: ['https://198.51.100.1:5001/v2/project']}
@@ -57,6 +60,11 @@ fn containerd_follows_its_host() -> Result<()> {
     lab.wladm_on("cp1", &format!("init --config {}", config(directory.path(), BEHIND_PROXY)?))?;
     lab.set_kubeconfig(&lab.wladm_on("cp1", "kubeconfig admin --group system:masters")?)?;
     lab.wladm_on("cp1", &format!("image load {}", example_image(directory.path())?))?;
+    eventually("the pause image in a handler's snapshotter", || {
+        shell(
+            "grep 'synced the pause image' /var/log/windlass/agent.log; ls /var/lib/windlass/containerd/*.native/snapshots/*/pause",
+        )
+    })?;
     runs("before", "example/web:1", "")?;
     expect(&lab.kubectl("get pod before -o jsonpath={.status.hostIP}")?, "10.234.26.11")?;
     rejected(lab.wladm_on("cp1", "image remove example/web:1"), &["default/before"])?;
