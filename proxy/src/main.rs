@@ -1,5 +1,7 @@
 //! `windlass-proxy`: services, pod network, load-balancer addresses and DNS of one node.
 
+mod heap;
+
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -20,8 +22,13 @@ use windlass_proxy::{balancer, cleanup, preflight, sysctl};
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), OPS_PORT);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+fn main() -> anyhow::Result<()> {
+    heap::configure();
+    run()
+}
+
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
+async fn run() -> anyhow::Result<()> {
     let (flags, mut reserved, host, warnings) = Flags::load_all(std::env::args_os())?;
     logging::init(&flags.log);
     host.features.apply();
@@ -58,6 +65,7 @@ async fn main() -> anyhow::Result<()> {
     let stubs = StubDomains::new(flags.dns_stub_domain, &zone, &flags.cluster_dns)
         .map_err(|cause| anyhow!("invalid --dns-stub-domain: {cause}"))?;
     let (drain, health) = (Drain::new(), Health::new());
+    heap::keep_trimmed(&drain);
     let client = flags.api.client("windlass-proxy")?;
     let dns = |cluster| {
         let resolver = Resolver::new(zone, cluster, flags.resolv_conf, flags.cluster_dns.clone());

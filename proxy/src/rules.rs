@@ -254,7 +254,7 @@ impl Rules {
     }
 
     fn update_service(&mut self, cluster: &Cluster, key: &Key) {
-        let (service, slices) = (cluster.services.get(key), cluster.slices_of(key));
+        let (service, slices) = cluster.service_with_slices(key);
         let exposure = self.claims.exposure(key);
         let render = |service| {
             self.services.each_ref().map(|table| table.render(service, &exposure, &slices, &self.local_node))

@@ -2,6 +2,8 @@
 //! sync. The counterpart of kube-proxy's ServiceChangeTracker and EndpointsChangeTracker.
 
 mod index;
+mod slice;
+mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -22,24 +24,22 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use self::index::{Index, addresses_of};
+use self::index::Index;
+pub(crate) use self::slice::{CachedEndpoint, CachedSlice};
+pub(crate) use self::trim::IMPORT_NAME;
 use crate::policy::{Observed, PeerPod};
-use crate::services::cluster_addresses;
+use crate::services::{cluster_addresses, is_proxied};
 
 /// The message of a health check that waits for the first lists.
 pub const NOT_SYNCED: &str =
     "the proxy has not yet listed Services, EndpointSlices and Nodes; check that it reaches the API server";
 
-/// The annotation in which the EndpointSlice controller records when a change was triggered.
-const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 /// The most trigger times kept for one sync.
 const MAX_TRIGGER_TIMES: usize = 1_000;
 /// The timeout of a request that probes the API server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between DNS lookups of `--control-plane-endpoint`.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
-/// The label by which a slice names its service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The ConfigMap in kube-system that lists the nodes' WireGuard keys and addresses.
 const WIREGUARD_PEERS: &str = "windlass-wireguard";
@@ -87,13 +87,15 @@ type Peers = (Cache<PeerPod>, Cache<Namespace>);
 /// The caches of everything that the proxy reads. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// All services.
+    /// All Services, without their selectors, IP families, and the metadata that the proxy does not read.
     pub services: Cache<Service>,
-    /// All nodes.
+    /// All Nodes, without annotations. A status has only the addresses and the Ready condition.
     pub nodes: Cache<Node>,
     /// The pods of this node.
     pub pods: Cache<Pod>,
-    slices: Cache<EndpointSlice>,
+    slices: Cache<CachedSlice>,
+    /// The counterpart of kube-proxy's `EndpointSliceCache`.
+    slices_by_service: client::Index<CachedSlice>,
     service_cidrs: Cache<ServiceCIDR>,
     wireguard_peers: Cache<ConfigMap>,
     policies: Cache<NetworkPolicy>,
@@ -110,10 +112,20 @@ impl Cluster {
     pub fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
         let shared = Arc::new(Shared::default());
         let [a, b, c] = [(); 3].map(|()| shared.clone());
+        let slices = Informer::new(client).on_change(move |change| b.slice_changed(change)).start(drain);
         Self {
-            services: Informer::new(client).on_change(move |change| a.service_changed(change)).start(drain),
-            slices: Informer::new(client).on_change(move |change| b.slice_changed(change)).start(drain),
-            nodes: Informer::new(client).on_change(move |_| c.mark_nodes()).start(drain),
+            services: Informer::new(client)
+                .without_managed_fields()
+                .trimmed(trim::service)
+                .on_change(move |change| a.service_changed(change))
+                .start(drain),
+            slices_by_service: by_service(&slices),
+            slices,
+            nodes: Informer::new(client)
+                .without_managed_fields()
+                .trimmed(trim::node)
+                .on_change(move |_| c.mark_nodes())
+                .start(drain),
             node: node.to_owned(),
             source: Some((client.clone(), drain.clone())),
             shared,
@@ -126,8 +138,10 @@ impl Cluster {
         let mut cluster = Self::watch_services(client, node, drain);
         let [a, b, c] = [(); 3].map(|()| cluster.shared.clone());
         cluster.service_cidrs = Informer::new(client).on_change(move |_| c.mark_nodes()).start(drain);
-        cluster.policies = Informer::new(client).on_change(move |_| a.mark_policies()).start(drain);
+        cluster.policies =
+            Informer::new(client).without_managed_fields().on_change(move |_| a.mark_policies()).start(drain);
         cluster.pods = Informer::new(client)
+            .without_managed_fields()
             .preferring(peer_pods())
             .fields(&format!("spec.nodeName={node}"))
             .on_change(move |change: &Change<Pod>| {
@@ -162,21 +176,30 @@ impl Cluster {
     }
 
     /// A cluster with fixed contents, for tests.
-    pub fn of(services: Vec<Service>, slices: Vec<EndpointSlice>, nodes: Vec<Node>, pods: Vec<Pod>) -> Self {
+    pub fn of(
+        mut services: Vec<Service>,
+        slices: Vec<EndpointSlice>,
+        mut nodes: Vec<Node>,
+        pods: Vec<Pod>,
+    ) -> Self {
+        services.iter_mut().for_each(trim::service);
+        nodes.iter_mut().for_each(trim::node);
+        let (services, slices) = (Cache::of(services), Cache::of(slices.iter().map(CachedSlice::of)));
         let shared = Shared::default();
-        for service in &services {
-            shared.service_changed(&Change { old: None, new: Some(Arc::new(service.clone())) });
+        for service in services.list() {
+            shared.service_changed(&Change { old: None, new: Some(service) });
         }
-        for slice in &slices {
-            shared.slice_changed(&Change { old: None, new: Some(Arc::new(slice.clone())) });
+        for slice in slices.list() {
+            shared.slice_changed(&Change { old: None, new: Some(slice) });
         }
         shared.mark(|pending| {
             pending.nodes = true;
             pending.pods.extend(pods.iter().map(Object::key));
         });
         Self {
-            services: Cache::of(services),
-            slices: Cache::of(slices),
+            services,
+            slices_by_service: by_service(&slices),
+            slices,
             nodes: Cache::of(nodes),
             pods: Cache::of(pods),
             service_cidrs: Cache::of([]),
@@ -259,7 +282,7 @@ impl Cluster {
                     a.mark_policies();
                 }
             });
-        let namespaces = Informer::new(client).on_change(move |_| b.mark_policies());
+        let namespaces = Informer::new(client).without_managed_fields().on_change(move |_| b.mark_policies());
         let peers = (pods.start(drain), namespaces.start(drain));
         let (pods, namespaces) = peers.clone();
         drain.spawn_until_drain("policy-peers", async move {
@@ -303,10 +326,23 @@ impl Cluster {
         self.requeue(unapplied)
     }
 
-    /// The endpoint slices of a service, of both families, in the order of their names.
+    /// Copies of a Service's EndpointSlices, of both families, in the order of their names. They have only the fields
+    /// that rules and DNS read.
     pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
-        let index = self.shared.index.read();
-        index.slices.get(service).into_iter().flat_map(BTreeMap::values).cloned().collect()
+        self.cached_slices_of(service).iter().map(|slice| Arc::new(slice.to_api())).collect()
+    }
+
+    /// A Service's EndpointSlices in the order of their names, without copying them.
+    pub(crate) fn cached_slices_of(&self, service: &Key) -> Vec<Arc<CachedSlice>> {
+        self.slices_by_service.get(&service.to_string())
+    }
+
+    /// A Service, with its EndpointSlices if the proxy translates anything for it.
+    pub(crate) fn service_with_slices(&self, key: &Key) -> (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>) {
+        let service = self.services.get(key);
+        let slices =
+            if service.as_deref().is_some_and(is_proxied) { self.slices_of(key) } else { Vec::new() };
+        (service, slices)
     }
 
     /// A number that grows with each change of a Service or an EndpointSlice.
@@ -316,8 +352,7 @@ impl Cluster {
 
     /// The Services that have `address` as a cluster IP or as an endpoint.
     pub fn services_at(&self, address: IpAddr) -> Vec<Key> {
-        let index = self.shared.index.read();
-        index.addresses.get(&address).into_iter().flat_map(BTreeMap::keys).cloned().collect()
+        self.shared.index.read().services_at(address)
     }
 
     /// Keeps the addresses of the control-plane endpoint, `HOST:PORT`, current until it is dropped.
@@ -339,9 +374,9 @@ impl Cluster {
     /// The API servers and the control-plane endpoint.
     pub(crate) fn api_servers(&self) -> BTreeSet<SocketAddr> {
         let mut all = self.shared.endpoint.lock().clone();
-        for slice in self.slices_of(&api_service()) {
-            let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
-            all.extend(addresses_of(&slice).filter_map(|address| Some(SocketAddr::new(address, port?))));
+        for slice in self.cached_slices_of(&api_service()) {
+            let port = slice.ports.iter().find_map(|port| u16::try_from(port.port?).ok());
+            all.extend(slice.addresses().filter_map(|address| Some(SocketAddr::new(address, port?))));
         }
         all
     }
@@ -365,17 +400,14 @@ fn peer_pods() -> Target {
     Target { group, version, resource, ..Target::default() }
 }
 
-fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
-    Some(Key::new(slice.namespace(), name))
+fn by_service(slices: &Cache<CachedSlice>) -> client::Index<CachedSlice> {
+    slices.index_many(|slice| Vec::from_iter(slice.service().map(ToString::to_string)))
 }
 
 /// The trigger time of this change. Those in the initial list are old, and would distort the latency metric.
-fn trigger_time(change: &Change<EndpointSlice>) -> Option<Timestamp> {
-    let annotation =
-        |slice: &Arc<EndpointSlice>| slice.metadata.annotations.as_ref()?.get(TRIGGER_TIME).cloned();
-    let (old, new) = (annotation(change.old.as_ref()?), annotation(change.new.as_ref()?)?);
-    if old.as_ref() == Some(&new) { None } else { new.parse().ok() }
+fn trigger_time(change: &Change<CachedSlice>) -> Option<Timestamp> {
+    let old = change.old.as_ref()?.trigger_time;
+    change.new.as_ref()?.trigger_time.filter(|new| old != Some(*new))
 }
 
 impl Shared {
@@ -396,7 +428,7 @@ impl Shared {
     }
 
     fn service_changed(&self, change: &Change<Service>) {
-        let key = change.object().key();
+        let key = Arc::new(change.object().key());
         let mut index = self.index.write();
         index.generation += 1;
         for spec in change.old.iter().flat_map(|service| &service.spec) {
@@ -408,31 +440,24 @@ impl Shared {
         drop(index);
         self.mark(|pending| {
             pending.service_changes += 1;
-            pending.services.insert(key);
+            pending.services.insert(Arc::unwrap_or_clone(key));
         });
     }
 
-    fn slice_changed(&self, change: &Change<EndpointSlice>) {
-        let mut touched = BTreeSet::new();
+    fn slice_changed(&self, change: &Change<CachedSlice>) {
         let mut index = self.index.write();
         index.generation += 1;
+        let mut touched = BTreeSet::new();
         // An update may move the slice to another service.
         for old in change.old.iter() {
-            let Some(service) = service_of(old) else { continue };
-            if let Some(slices) = index.slices.get_mut(&service) {
-                slices.remove(&old.key());
-                if slices.is_empty() {
-                    index.slices.remove(&service);
-                }
-            }
-            addresses_of(old).for_each(|address| index.remove_address(address, &service));
-            touched.insert(service);
+            let Some(service) = old.service() else { continue };
+            old.addresses().for_each(|address| index.remove_address(address, service));
+            touched.insert(Key::clone(service));
         }
         for new in change.new.iter() {
-            let Some(service) = service_of(new) else { continue };
-            index.slices.entry(service.clone()).or_default().insert(new.key(), new.clone());
-            addresses_of(new).for_each(|address| index.insert_address(address, &service));
-            touched.insert(service);
+            let Some(service) = new.service() else { continue };
+            new.addresses().for_each(|address| index.insert_address(address, service));
+            touched.insert(Key::clone(service));
         }
         drop(index);
         if !touched.is_empty() {

@@ -8,13 +8,11 @@ use k8s_openapi::api::core::v1::Service;
 
 use super::names::QueryName;
 use super::zone::{Answer, Zone};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, IMPORT_NAME};
 use crate::services::cluster_addresses;
 
 const DOMAIN: &str = "clusterset.local";
 const VERSION: &str = "1.0.0";
-/// On a derived Service, the name of the ServiceImport whose ClusterSet IP it has.
-const IMPORT_NAME: &str = "multicluster.kubernetes.io/service-name";
 
 /// The zone of imported Services.
 #[derive(Debug)]

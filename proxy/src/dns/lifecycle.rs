@@ -198,7 +198,7 @@ impl DnsService {
         if resolver.is_synced() {
             let custom = resolver.custom().map(|custom| custom.source.clone()).unwrap_or_default();
             blocking("save the DNS snapshot", move || {
-                Snapshot::of(resolver.cluster(), custom).write(&directory)
+                Snapshot::write(resolver.cluster(), custom, &directory)
             })
             .await;
         }

@@ -9,40 +9,23 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use process::AtomicFile;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::cluster::Cluster;
 
 /// The file name in the state directory. Another format takes another name.
 pub(super) const FILE: &str = "snapshot.v1.json";
 
+/// The lists are vectors when read, and [`Lazy`] when written.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Snapshot {
-    pub services: Vec<Service>,
-    pub slices: Vec<EndpointSlice>,
+pub(super) struct Snapshot<Services = Vec<Service>, Slices = Vec<EndpointSlice>> {
+    pub services: Services,
+    pub slices: Slices,
     /// The data of the ConfigMap.
     pub custom: BTreeMap<String, String>,
 }
 
 impl Snapshot {
-    pub(super) fn of(cluster: &Cluster, custom: BTreeMap<String, String>) -> Self {
-        let (mut services, mut slices) = (Vec::new(), Vec::new());
-        for service in cluster.services.list() {
-            services.push(Service {
-                metadata: metadata(&service.metadata),
-                spec: service.spec.clone(),
-                status: None,
-            });
-            slices.extend(cluster.slices_of(&service.key()).iter().map(|slice| EndpointSlice {
-                metadata: metadata(&slice.metadata),
-                address_type: slice.address_type.clone(),
-                ports: slice.ports.clone(),
-                endpoints: Some(slice.endpoints.iter().flatten().map(endpoint).collect()),
-            }));
-        }
-        Self { services, slices, custom }
-    }
-
     /// `None` if there is no file. Blocks.
     pub(super) fn read(directory: &Path) -> io::Result<Option<Self>> {
         match std::fs::read(directory.join(FILE)) {
@@ -52,10 +35,41 @@ impl Snapshot {
     }
 
     /// Replaces the file, which a proxy and a standby may do at once. Blocks.
-    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+    pub(super) fn write(
+        cluster: &Cluster,
+        custom: BTreeMap<String, String>,
+        directory: &Path,
+    ) -> io::Result<()> {
+        let all = cluster.services.list();
+        let services = all.iter().map(|full| service(full));
+        let slices =
+            all.iter().flat_map(|service| cluster.slices_of(&service.key())).map(|full| slice(&full));
+        let snapshot = Snapshot { services: Lazy(services), slices: Lazy(slices), custom };
         let path = directory.join(FILE);
         let file = AtomicFile::new(&path).create_directories(0o755).mode(0o600).sync(false).concurrent();
-        Ok(file.write(serde_json::to_vec(self)?)?)
+        Ok(file.write(serde_json::to_vec(&snapshot)?)?)
+    }
+}
+
+/// A list whose items exist one at a time, while they are serialized.
+struct Lazy<I>(I);
+
+impl<I: Iterator<Item: Serialize> + Clone> Serialize for Lazy<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
+}
+
+fn service(full: &Service) -> Service {
+    Service { metadata: metadata(&full.metadata), spec: full.spec.clone(), status: None }
+}
+
+fn slice(full: &EndpointSlice) -> EndpointSlice {
+    EndpointSlice {
+        metadata: metadata(&full.metadata),
+        address_type: full.address_type.clone(),
+        ports: full.ports.clone(),
+        endpoints: Some(full.endpoints.iter().flatten().map(endpoint).collect()),
     }
 }
 

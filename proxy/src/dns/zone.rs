@@ -8,10 +8,9 @@ use client::{Key, Object};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use super::names::{QueryName, parse_dashed, to_dashed};
-use crate::cluster::Cluster;
+use crate::cluster::{CachedEndpoint, CachedSlice, Cluster};
 use crate::services::cluster_addresses;
 
 /// The TTL of records in seconds; CoreDNS's default.
@@ -139,7 +138,7 @@ impl Zone {
         }
         let Some(target) = self.service_name(key) else { return Answer::NoSuchName };
         if is_headless(service) {
-            return headless_records(name, &target, &cluster.slices_of(key), kind, port);
+            return headless_records(name, &target, &cluster.cached_slices_of(key), kind, port);
         }
         let ports = spec.ports.iter().flatten().map(|entry| (&entry.name, &entry.protocol, Some(entry.port)));
         let (port_numbers, addresses) =
@@ -179,7 +178,7 @@ impl Zone {
             Some(service) => self.service_name(&service.key()).into_iter().collect(),
             None => {
                 let host = |service: &Arc<Service>| {
-                    let slices = cluster.slices_of(&service.key());
+                    let slices = cluster.cached_slices_of(&service.key());
                     let found = slices
                         .iter()
                         .flat_map(|slice| ready_endpoints(slice))
@@ -207,15 +206,12 @@ fn is_headless(service: &Service) -> bool {
 fn headless_records(
     name: &Name,
     target: &Name,
-    slices: &[Arc<EndpointSlice>],
+    slices: &[Arc<CachedSlice>],
     kind: RecordType,
     port: Option<PortName<'_>>,
 ) -> Answer {
-    let ports = |slice: &EndpointSlice| {
-        port_numbers(
-            slice.ports.iter().flatten().map(|entry| (&entry.name, &entry.protocol, entry.port)),
-            port,
-        )
+    let ports = |slice: &CachedSlice| {
+        port_numbers(slice.ports.iter().map(|entry| (&entry.name, &entry.protocol, entry.port)), port)
     };
     let mut serving = slices.iter().filter(|slice| ready_endpoints(slice).next().is_some());
     if !serving.any(|slice| port.is_none() || !ports(slice).is_empty()) {
@@ -249,10 +245,10 @@ fn headless_records(
 
 fn endpoint(cluster: &Cluster, name: &Name, service: &Key, hostname: &str, kind: RecordType) -> Answer {
     let (slices, encoded_address) = (
-        cluster.slices_of(service),
+        cluster.cached_slices_of(service),
         parse_dashed(hostname).filter(|address| to_dashed(*address) == hostname),
     );
-    let is_named = |(address, endpoint): &(IpAddr, &Endpoint)| {
+    let is_named = |(address, endpoint): &(IpAddr, &CachedEndpoint)| {
         own_hostname(endpoint).map_or(encoded_address == Some(*address), |own| own == hostname)
     };
     let mut found = slices.iter().flat_map(|slice| ready_endpoints(slice)).filter(is_named).peekable();
@@ -263,20 +259,18 @@ fn endpoint(cluster: &Cluster, name: &Name, service: &Key, hostname: &str, kind:
 }
 
 /// The addresses of a slice's ready endpoints.
-fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (IpAddr, &Endpoint)> {
+fn ready_endpoints(slice: &CachedSlice) -> impl Iterator<Item = (IpAddr, &CachedEndpoint)> {
     let is_ready =
-        |endpoint: &&Endpoint| endpoint.conditions.as_ref().and_then(|all| all.ready) != Some(false);
-    let endpoints = slice.endpoints.iter().flatten().filter(is_ready);
-    endpoints.flat_map(|endpoint| {
-        endpoint.addresses.iter().filter_map(move |text| Some((text.parse().ok()?, endpoint)))
-    })
+        |endpoint: &&CachedEndpoint| endpoint.conditions.as_ref().and_then(|all| all.ready) != Some(false);
+    let endpoints = slice.endpoints.iter().filter(is_ready);
+    endpoints.flat_map(|endpoint| endpoint.addresses.iter().map(move |address| (*address, endpoint)))
 }
 
-fn own_hostname(endpoint: &Endpoint) -> Option<&str> {
+fn own_hostname(endpoint: &CachedEndpoint) -> Option<&str> {
     endpoint.hostname.as_deref().filter(|name| !name.is_empty())
 }
 
-fn host_name(service: &Name, (address, endpoint): (IpAddr, &Endpoint)) -> Option<Name> {
+fn host_name(service: &Name, (address, endpoint): (IpAddr, &CachedEndpoint)) -> Option<Name> {
     service
         .prepend_label(own_hostname(endpoint).map_or_else(|| to_dashed(address), str::to_owned).as_str())
         .ok()

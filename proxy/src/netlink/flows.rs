@@ -56,8 +56,12 @@ fn tuple(bytes: &[u8]) -> Option<Tuple> {
 impl Socket {
     /// Lists the conntrack entries in the address family of `of`.
     pub fn flows(&mut self, of: IpAddr) -> io::Result<Vec<Flow>> {
-        let responses = self.request(&Message::new(GET, DUMP, &nfgenmsg(of)))?;
-        let flows = responses.iter().filter_map(|(_, body)| {
+        self.flows_where(of, |_| true)
+    }
+
+    /// Keeps only the wanted entries: the table may have millions.
+    fn flows_where(&mut self, of: IpAddr, is_wanted: impl Fn(&Flow) -> bool) -> io::Result<Vec<Flow>> {
+        let decode = |body: &[u8]| {
             let rest = body.get(4..)?;
             let original = attribute(rest, ORIGINAL)?;
             let (sent, reply) = (tuple(original)?, tuple(attribute(rest, REPLY)?)?);
@@ -69,15 +73,19 @@ impl Socket {
                 original: original.to_vec(),
                 zone: attribute(rest, ZONE).map(<[u8]>::to_vec),
             })
-        });
-        Ok(flows.collect())
+        };
+        let mut flows = Vec::new();
+        self.request_each(&Message::new(GET, DUMP, &nfgenmsg(of)), |_, body| {
+            flows.extend(decode(body).filter(&is_wanted))
+        })?;
+        Ok(flows)
     }
 
     /// Deletes the stale conntrack entries of both families, and returns their number.
     pub(crate) fn delete_stale_flows(&mut self, is_stale: impl Fn(&Flow) -> bool) -> io::Result<u64> {
         let mut count = 0;
         for of in [IpAddr::from([0; 4]), IpAddr::from([0; 16])] {
-            for flow in self.flows(of)?.iter().filter(|flow| is_stale(flow)) {
+            for flow in &self.flows_where(of, &is_stale)? {
                 self.delete_flow(flow)?;
                 count += 1;
             }

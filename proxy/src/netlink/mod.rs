@@ -23,7 +23,7 @@ pub use addresses::{AddressEntry, Link};
 pub use flows::Flow;
 pub(crate) use mark_rule::MarkRule;
 pub use message::{Message, attribute, attributes, encode, nested};
-pub(crate) use nftables::generation_of;
+pub(crate) use nftables::{GET_TABLE, generation_of};
 pub use routes::{Route, Target};
 pub(crate) use vxlan::{Neighbour, NeighbourTable, Vxlan};
 
@@ -88,22 +88,32 @@ impl Socket {
 
     /// Sends a request and collects its responses. An error number in a response becomes an error.
     pub fn request(&mut self, message: &Message) -> io::Result<Vec<Response>> {
+        let mut responses = Vec::new();
+        self.request_each(message, |kind, body| responses.push((kind, body.to_vec())))?;
+        Ok(responses)
+    }
+
+    /// Sends a request, and passes each response's type and payload to `visit` without keeping it.
+    pub(crate) fn request_each(
+        &mut self,
+        message: &Message,
+        visit: impl FnMut(u16, &[u8]),
+    ) -> io::Result<()> {
         self.sequence = self.sequence.wrapping_add(1);
         self.first = self.sequence;
         let dump = message.flags & DUMP == DUMP && message.flags & CREATE == 0;
         let flags = if dump { REQUEST } else { REQUEST | ACKNOWLEDGE };
-        self.exchange(&message.encode(flags, self.sequence))
+        self.exchange(&message.encode(flags, self.sequence), visit)
     }
 
     /// Sends a request and reads until its last response.
-    fn exchange(&self, bytes: &[u8]) -> io::Result<Vec<Response>> {
+    fn exchange(&self, bytes: &[u8], mut visit: impl FnMut(u16, &[u8])) -> io::Result<()> {
         sendto(self.descriptor.as_raw_fd(), bytes, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
-        let mut responses = Vec::new();
         let mut buffer = vec![0; RECEIVE_BUFFER_BYTES];
         loop {
             let length = recv(self.descriptor.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-            if self.collect(&buffer[..length], &mut responses)? {
-                return Ok(responses);
+            if self.dispatch(&buffer[..length], &mut visit)? {
+                return Ok(());
             }
         }
     }
@@ -126,11 +136,11 @@ impl Socket {
             bytes.extend(message.encode(flags, self.sequence));
         }
         bytes.extend(frame(BATCH_END).encode(REQUEST, self.sequence.wrapping_add(1)));
-        self.exchange(&bytes).map(drop)
+        self.exchange(&bytes, |_, _| ())
     }
 
-    /// Appends the messages of one datagram to `responses`. Returns true after the last one.
-    fn collect(&self, mut packet: &[u8], responses: &mut Vec<Response>) -> io::Result<bool> {
+    /// Passes the messages of one datagram to `visit`. Returns true after the last one.
+    fn dispatch(&self, mut packet: &[u8], visit: &mut impl FnMut(u16, &[u8])) -> io::Result<bool> {
         while packet.len() >= HEADER_BYTES {
             let word = |at: usize| u32::from_ne_bytes(packet[at..at + 4].try_into().expect("four bytes"));
             let (length, sequence) = (word(0) as usize, word(8));
@@ -151,7 +161,7 @@ impl Socket {
                             Err(io::Error::from_raw_os_error(number))
                         };
                     }
-                    _ => responses.push((kind, body.to_vec())),
+                    _ => visit(kind, body),
                 }
             }
             packet = packet.get(length.next_multiple_of(4)..).unwrap_or_default();

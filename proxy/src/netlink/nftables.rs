@@ -5,7 +5,7 @@ use std::io;
 use super::{Message, Socket, attribute};
 
 /// `NFNL_SUBSYS_NFTABLES << 8` and its requests.
-const GET_TABLE: u16 = 10 << 8 | 1;
+pub(crate) const GET_TABLE: u16 = 10 << 8 | 1;
 const GET_GENERATION: u16 = 10 << 8 | 16;
 const TABLE_NAME: u16 = 1;
 const TABLE_HANDLE: u16 = 4;

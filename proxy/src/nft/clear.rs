@@ -3,6 +3,7 @@
 use std::io;
 
 use super::Family;
+use super::wire::{GET_CHAIN, GET_SET, SET, TABLE};
 use crate::netlink::{DUMP, Message, Socket, attribute};
 
 /// The map that is kept.
@@ -10,8 +11,7 @@ pub(super) const AFFINITY: &str = "affinity";
 
 /// `NFT_MSG_GETSET` and `NFT_MSG_GETCHAIN`, each with the attribute that holds the name. Sets come
 /// first, because their elements refer to chains.
-const CONTENTS: [(&str, u16, u16); 2] = [("set", 10 << 8 | 10, 2), ("chain", 10 << 8 | 4, 3)];
-const TABLE: u16 = 1;
+const CONTENTS: [(&str, u16, u16); 2] = [("set", GET_SET, SET), ("chain", GET_CHAIN, 3)];
 
 /// The commands that delete everything else that the kernel's copy of the table has.
 pub(super) fn commands(socket: &mut Socket, family: Family, table: &str) -> io::Result<String> {

@@ -1,6 +1,6 @@
 //! The desired elements of a table's sets and maps, by owner, and their changes since the last transaction.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -33,12 +33,22 @@ impl Element {
     }
 }
 
+/// An element that one owner wants.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    set: &'static str,
+    key: Box<str>,
+    /// `None` only in the lower bound of a search.
+    owner: Option<Arc<Owner>>,
+    value: Box<str>,
+}
+
 /// The desired elements of one table. If several owners want the same key, the first by name has it until it lets go.
 #[derive(Debug, Default)]
 pub(super) struct Elements {
-    owned: HashMap<Owner, Vec<ElementId>>,
-    /// The values by owner, sorted. Nearly every key has one owner.
-    desired: BTreeMap<ElementId, Vec<(Arc<Owner>, String)>>,
+    /// Each owner's claims, sorted.
+    owned: HashMap<Arc<Owner>, Box<[Arc<Claim>]>>,
+    desired: BTreeSet<Arc<Claim>>,
     /// The kernel's value of each key that was touched since the last commit.
     before: BTreeMap<ElementId, Option<String>>,
 }
@@ -46,55 +56,66 @@ pub(super) struct Elements {
 impl Elements {
     /// Replaces everything that `owner` wants.
     pub(super) fn set(&mut self, owner: &Owner, elements: Vec<Element>) {
-        let new: BTreeMap<ElementId, String> =
-            elements.into_iter().map(|one| ((one.set, one.key), one.value)).collect();
-        let position =
-            |claims: &[(Arc<Owner>, String)]| claims.binary_search_by(|(one, _)| (**one).cmp(owner));
-        for id in self.owned.remove(owner).into_iter().flatten().filter(|id| !new.contains_key(id)) {
-            self.touch(&id);
-            if let Some(claims) = self.desired.get_mut(&id)
-                && let Ok(at) = position(claims)
-            {
-                claims.remove(at);
-                if claims.is_empty() {
-                    self.desired.remove(&id);
-                }
+        let new: BTreeMap<_, _> = elements.iter().map(|one| ((one.set, &*one.key), &*one.value)).collect();
+        let (owner, old) =
+            self.owned.remove_entry(owner).unwrap_or_else(|| (Arc::new(owner.clone()), Box::default()));
+        let (mut old, mut claims) = (old.into_iter().peekable(), Vec::with_capacity(new.len()));
+        for ((set, key), value) in new {
+            let compare =
+                |claim: &Arc<Claim>| (claim.set, &*claim.key, &*claim.value).cmp(&(set, key, value));
+            while let Some(claim) = old.next_if(|claim| compare(claim).is_lt()) {
+                self.remove(&claim);
             }
+            claims.push(old.next_if(|claim| compare(claim).is_eq()).unwrap_or_else(|| {
+                self.insert(Claim { set, key: key.into(), owner: Some(owner.clone()), value: value.into() })
+            }));
         }
-        if new.is_empty() {
-            return;
+        old.for_each(|claim| self.remove(&claim));
+        if !claims.is_empty() {
+            self.owned.insert(owner, claims.into());
         }
-        let (shared, mut ids) = (Arc::new(owner.clone()), Vec::with_capacity(new.len()));
-        for (id, value) in new {
-            let known = self.desired.get(&id).and_then(|claims| Some(&claims[position(claims).ok()?].1));
-            if known != Some(&value) {
-                self.touch(&id);
-                let claims = self.desired.entry(id.clone()).or_insert_with(|| Vec::with_capacity(1));
-                match position(claims) {
-                    Ok(at) => claims[at].1 = value,
-                    Err(at) => claims.insert(at, (shared.clone(), value)),
-                }
-            }
-            ids.push(id);
-        }
-        self.owned.insert(owner.clone(), ids);
     }
 
-    fn effective(&self, id: &ElementId) -> Option<&String> {
-        self.desired.get(id)?.first().map(|(_, value)| value)
+    fn insert(&mut self, claim: Claim) -> Arc<Claim> {
+        let claim = Arc::new(claim);
+        self.touch(&claim);
+        self.desired.insert(claim.clone());
+        claim
     }
 
-    fn touch(&mut self, id: &ElementId) {
-        if !self.before.contains_key(id) {
-            let now = self.effective(id).cloned();
-            self.before.insert(id.clone(), now);
+    fn remove(&mut self, claim: &Claim) {
+        self.touch(claim);
+        self.desired.remove(claim);
+    }
+
+    /// The claims in a set, from `key` on.
+    fn claims_from(&self, set: &'static str, key: &str) -> impl Iterator<Item = &Arc<Claim>> + use<'_> {
+        let first = Claim { set, key: key.into(), ..Claim::default() };
+        self.desired.range(first..).take_while(move |claim| claim.set == set)
+    }
+
+    fn effective(&self, (set, key): &ElementId) -> Option<&str> {
+        self.claims_from(set, key).next().filter(|claim| *claim.key == **key).map(|claim| &*claim.value)
+    }
+
+    fn touch(&mut self, claim: &Claim) {
+        let id = (claim.set, claim.key.to_string());
+        if !self.before.contains_key(&id) {
+            let now = self.effective(&id).map(str::to_owned);
+            self.before.insert(id, now);
         }
     }
 
     /// The key and value of each desired element of one set.
-    pub(super) fn of(&self, set: &'static str) -> impl Iterator<Item = (&String, &String)> {
-        let own = self.desired.range((set, String::new())..).take_while(move |(id, _)| id.0 == set);
-        own.filter_map(|((_, key), claims)| Some((key, &claims.first()?.1)))
+    pub(super) fn of(&self, set: &'static str) -> impl Iterator<Item = (&str, &str)> {
+        let mut previous = None;
+        let all = self.claims_from(set, "").map(|claim| (&*claim.key, &*claim.value));
+        all.filter(move |(key, _)| previous.replace(*key) != Some(*key))
+    }
+
+    /// Discards the difference to the kernel's state, for a table that will be replaced.
+    pub(super) fn forget_changes(&mut self) {
+        self.before.clear();
     }
 
     /// The difference to the kernel's state, as removals and additions by set. The changes count as applied, so a
@@ -103,7 +124,7 @@ impl Elements {
         let mut changes = Changes::default();
         for (id, before) in std::mem::take(&mut self.before) {
             let now = self.effective(&id);
-            if before.as_ref() == now {
+            if before.as_deref() == now {
                 continue;
             }
             let (set, key) = (id.0, &id.1);
@@ -111,7 +132,7 @@ impl Elements {
                 changes.removed.entry(set).or_default().push((key.clone(), value.clone()));
             }
             if let Some(value) = now {
-                changes.added.entry(set).or_default().push((key.clone(), value.clone()));
+                changes.added.entry(set).or_default().push((key.clone(), value.to_owned()));
             }
         }
         changes
@@ -144,9 +165,10 @@ impl Changes {
 }
 
 /// Writes `head { a, b : c }`.
-pub(super) fn write_elements(text: &mut String, head: &str, elements: &[(String, String)]) {
+pub(super) fn write_elements<T: AsRef<str>>(text: &mut String, head: &str, elements: &[(T, T)]) {
     let _ = write!(text, "{head} {{ ");
     for (index, (key, value)) in elements.iter().enumerate() {
+        let (key, value) = (key.as_ref(), value.as_ref());
         let colon = if value.is_empty() { "" } else { " : " };
         text.extend([if index == 0 { "" } else { ", " }, key, colon, value]);
     }
@@ -175,6 +197,21 @@ mod tests {
             elements.take_changes().commands("ip t"),
             "delete element ip t services { 10.0.0.1 : goto a }\nadd element ip t services { 10.0.0.1 : goto b }\n"
         );
+    }
+
+    #[test]
+    fn only_the_elements_that_differ_are_changed() {
+        let mut elements = Elements::default();
+        let [_, commands] = [["a1", "b2", "c2", "d1", "f1"], ["e1", "d1", "c3", "b3", "b1"]].map(|pairs| {
+            elements.set(&owner("a"), pairs.map(|pair| Element::new("m", &pair[..1], &pair[1..])).into());
+            elements.take_changes().commands("ip t")
+        });
+        assert_eq!(
+            commands,
+            "delete element ip t m { a : 1, b : 2, c : 2, f : 1 }\nadd element ip t m { b : 1, c : 3, e : 1 }\n"
+        );
+        elements.set(&owner("b"), vec![Element::new("m", "c", "0")]);
+        assert_eq!(Vec::from_iter(elements.of("m")), [("b", "1"), ("c", "3"), ("d", "1"), ("e", "1")]);
     }
 
     #[test]

@@ -1,21 +1,18 @@
 //! Applies nftables transactions, and detects changes that other software makes to the proxy's tables.
 
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
 
 use super::monitor::Monitor;
-use super::{Library, NftError, Table, Transaction, clear};
+use super::{Family, Library, NftError, Table, Transaction, clear, digest};
 use crate::netlink::Socket;
 
 /// The quiet period after which the tables are listed as a baseline, for when the notifications of a foreign
 /// transaction are lost. Listing is slow with many Services.
 const BASELINE_DELAY: Duration = Duration::from_secs(30);
-/// The map that packets update, whose contents are not drift.
-const AFFINITY_MAP_START: &str = "\tmap affinity {";
 
 /// nftables of the current network namespace.
 #[derive(Debug)]
@@ -91,6 +88,11 @@ impl Kernel {
         self.library.run(commands)
     }
 
+    /// Validates commands like [`Library::check`], but opens no socket.
+    pub(crate) fn check(&mut self, commands: &str) -> Result<(), NftError> {
+        self.library.dry_run(commands)
+    }
+
     /// Whether the tables are as the proxy left them. Costs one small request unless the ruleset's generation has
     /// changed. After `false` the caller must replace all tables.
     pub fn is_intact(&mut self, tables: &[String]) -> bool {
@@ -116,17 +118,9 @@ impl Kernel {
     }
 
     fn digest(&mut self, table: &str) -> Option<u64> {
-        let listing = self.library.run(&format!("list table {table}")).ok()?;
-        let mut hasher = DefaultHasher::new();
-        let mut skipped = false;
-        for line in listing.lines() {
-            skipped |= line == AFFINITY_MAP_START;
-            if !skipped {
-                line.hash(&mut hasher);
-            }
-            skipped &= line != "\t}";
-        }
-        Some(hasher.finish())
+        let (word, name) = table.split_once(' ')?;
+        let family = Family::ALL.into_iter().find(|family| family.word() == word)?;
+        digest::of(&mut self.socket, family, name).ok()
     }
 
     /// Returns the current generation, after advancing `generation` over the transactions that spared the tables.

@@ -4,12 +4,16 @@
 #![allow(unsafe_code, reason = "libnftables is called through its C interface")]
 
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
+use std::os::fd::AsRawFd;
 
 use thiserror::Error;
 
 const LIBRARY_NAMES: [&CStr; 2] = [c"libnftables.so.1", c"libnftables.so"];
 /// `NFT_CTX_OUTPUT_STATELESS`: listings without counters, which change by themselves.
 const STATELESS_OUTPUT: c_uint = 1 << 2;
+/// libnftables has no call that frees its cache, but does so after any error. The cache keeps kilobytes for each element
+/// that was listed, and in 1.0 also what was only checked.
+const SYNTAX_ERROR: &CStr = c"}";
 
 /// Why nftables could not be programmed.
 #[derive(Debug, Error)]
@@ -56,8 +60,10 @@ pub struct Library {
 unsafe impl Send for Library {}
 
 impl Library {
-    /// Opens the library and prepares a context that buffers its output.
+    /// Opens the library and prepares a context that buffers its output. A daemon must do so before it serves clients:
+    /// it fails once the first 1,024 descriptors are in use.
     pub fn open() -> Result<Self, NftError> {
+        ensure_selectable()?;
         let handle = LIBRARY_NAMES
             .iter()
             // SAFETY: a NUL-terminated name; libnftables has no constructor that could disturb us.
@@ -92,23 +98,35 @@ impl Library {
     /// Has the kernel validate commands without committing them, as `nft --check` does. Checks that the kernel makes
     /// only at commit, such as at which hook a statement is valid, are not included.
     pub fn check(commands: &str) -> Result<(), NftError> {
-        // A context of its own: libnftables 1.0 keeps what it has only checked in its cache.
-        let mut library = Self::open()?;
+        Self::open()?.dry_run(commands)
+    }
+
+    /// Validates commands like [`Self::check`], in this context.
+    pub(super) fn dry_run(&mut self, commands: &str) -> Result<(), NftError> {
         // SAFETY: the context lives until drop.
-        unsafe { (library.set_dry_run)(library.context, true) };
-        library.run(commands).map(drop)
+        unsafe { (self.set_dry_run)(self.context, true) };
+        let result = self.run(commands);
+        // SAFETY: the context lives until drop.
+        unsafe { (self.set_dry_run)(self.context, false) };
+        result.map(drop)
     }
 
     /// Runs commands in nft's language as one transaction, and returns their output.
     pub fn run(&mut self, commands: &str) -> Result<String, NftError> {
         let text =
             CString::new(commands).map_err(|_| NftError::Refused("a NUL byte in the commands".to_owned()))?;
+        let result = self.execute(&text);
+        let _ = self.execute(SYNTAX_ERROR);
+        // The library has freed megabytes of small blocks, which glibc would keep.
+        process::trim_heap();
+        result
+    }
+
+    fn execute(&mut self, text: &CStr) -> Result<String, NftError> {
         // SAFETY: the context lives until drop, the text outlives the call, and both buffers are
         // NUL-terminated strings owned by the context until its next run.
         unsafe {
             let status = (self.run)(self.context, text.as_ptr());
-            // The library frees megabytes of small blocks after a run, which glibc would keep.
-            process::trim_heap();
             let errors = (self.errors)(self.context);
             let output = (self.output)(self.context);
             if status != 0 {
@@ -124,6 +142,15 @@ impl Drop for Library {
         // SAFETY: made by nft_ctx_new and not used after this.
         unsafe { (self.free)(self.context) }
     }
+}
+
+/// libnftables passes its socket to `select`, which aborts the process for a descriptor of `FD_SETSIZE` or more.
+fn ensure_selectable() -> Result<(), NftError> {
+    let next = std::fs::File::open("/").map_err(|error| NftError::Refused(error.to_string()))?.as_raw_fd();
+    if usize::try_from(next).is_ok_and(|next| next < libc::FD_SETSIZE) {
+        return Ok(());
+    }
+    Err(NftError::Refused(format!("libnftables needs a free file descriptor below {}", libc::FD_SETSIZE)))
 }
 
 /// Keeps the context's netlink socket from child processes. libnftables opens it without `SOCK_CLOEXEC` and does not
@@ -163,6 +190,21 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+
+    #[test]
+    fn a_dry_run_leaves_nothing_in_the_kernel_or_the_context() {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let mut library = Library::open().unwrap();
+        let table =
+            |kind, key| format!("table ip t {{ set s {{ type {kind}; }}; }}\nadd element ip t s {{ {key} }}");
+        library.dry_run(&table("ipv4_addr", "10.0.0.1")).unwrap();
+        library.dry_run(&table("ipv6_addr", "fd00::1")).unwrap();
+        assert_eq!(library.run("list tables").unwrap(), "");
+        let error = library.dry_run("delete table ip t").unwrap_err().to_string();
+        assert!(error.contains("No such file") && !error.contains("syntax"), "{error}");
+        library.run(&table("inet_service", "80")).unwrap();
+        assert_eq!(library.run("list tables").unwrap(), "table ip t\n");
+    }
 
     #[test]
     fn a_child_process_does_not_inherit_the_netlink_socket() {

@@ -1,6 +1,7 @@
 //! Programs nftables in-process (compare knftables): tables are data, and their differences one transaction.
 
 mod clear;
+mod digest;
 mod elements;
 mod family;
 mod kernel;

@@ -81,6 +81,9 @@ impl Table {
             self.needs_replacement = true;
         }
         self.elements.set(owner, elements);
+        if self.needs_replacement {
+            self.elements.forget_changes();
+        }
     }
 
     /// Marks the kernel's copy as unknown, so that the next transaction replaces it.
@@ -161,8 +164,7 @@ impl Table {
         }
         text.push_str("}\n");
         for set in sets {
-            let elements: Vec<_> =
-                self.elements.of(set).map(|(key, value)| (key.clone(), value.clone())).collect();
+            let elements: Vec<_> = self.elements.of(set).collect();
             if !elements.is_empty() {
                 write_elements(&mut text, &format!("add element {} {set}", self.full_name()), &elements);
             }

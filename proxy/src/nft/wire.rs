@@ -8,11 +8,15 @@ use super::elements::Changes;
 use crate::netlink::{CREATE, Message, nested};
 
 /// `NFNL_SUBSYS_NFTABLES << 8` and its messages.
+pub(super) const GET_CHAIN: u16 = 10 << 8 | 4;
+pub(super) const GET_RULE: u16 = 10 << 8 | 7;
+pub(super) const GET_SET: u16 = 10 << 8 | 10;
+pub(super) const GET_ELEMENT: u16 = 10 << 8 | 13;
 const ADD: u16 = 10 << 8 | 12;
 const DELETE: u16 = 10 << 8 | 14;
-const TABLE: u16 = 1;
-const SET: u16 = 2;
-const ELEMENTS: u16 = 3;
+pub(super) const TABLE: u16 = 1;
+pub(super) const SET: u16 = 2;
+pub(super) const ELEMENTS: u16 = 3;
 const ELEMENT: u16 = 1;
 const KEY: u16 = 1;
 const DATA: u16 = 2;
@@ -45,7 +49,7 @@ pub(super) fn messages(family: Family, table: &str, changes: &Changes) -> Option
     Some(messages)
 }
 
-fn text(name: &str) -> Vec<u8> {
+pub(super) fn text(name: &str) -> Vec<u8> {
     [name.as_bytes(), b"\0"].concat()
 }
 

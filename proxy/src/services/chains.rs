@@ -9,7 +9,7 @@
 use std::fmt;
 
 use super::source_ranges;
-use crate::nft::{Family, Library, pod_sets};
+use crate::nft::{Family, Kernel, pod_sets};
 
 /// Name of the table in both families.
 pub const TABLE: &str = "windlass-services";
@@ -30,9 +30,9 @@ pub(crate) enum Draw {
 
 impl Draw {
     /// The best form that the host's libnftables accepts.
-    pub(crate) fn supported() -> Self {
+    pub(crate) fn supported(kernel: &mut Kernel) -> Self {
         let table = "table ip windlass-probe { set probe { typeof ip daddr . numgen random mod 2; }; }\n";
-        if Library::check(table).is_ok() { Self::InKey } else { Self::InPriority }
+        if kernel.check(table).is_ok() { Self::InKey } else { Self::InPriority }
     }
 
     /// The statement that draws a number below `count`, if it takes one, and the expression for the number.

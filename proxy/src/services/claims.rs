@@ -21,7 +21,6 @@ struct Request {
     /// Whether the load balancer's status lists ports, and lacks one that was added since.
     is_unconfirmed: bool,
     created: Option<Timestamp>,
-    cluster: Vec<IpAddr>,
     exposure: Exposure,
     /// Empty if `exposure` has no address.
     ports: Vec<ProtocolPort>,
@@ -45,6 +44,10 @@ struct Denial {
 /// The claims of all Services.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
+    cluster_ips: HashMap<Key, Box<[IpAddr]>>,
+    /// How many Services have each cluster IP: two, while it passes from one to another.
+    cluster_ip_users: HashMap<IpAddr, u32>,
+    /// Only of the Services that request more than their cluster IPs.
     requests: HashMap<Key, Request>,
     addresses: HashMap<IpAddr, BTreeMap<Key, Claim>>,
     undecided: BTreeSet<IpAddr>,
@@ -53,6 +56,7 @@ pub(crate) struct Claims {
 impl Claims {
     /// Records the current state of a Service; [`Claims::decide`] must follow.
     pub(crate) fn update(&mut self, key: &Key, service: Option<&Service>) {
+        self.update_cluster_ips(key, service);
         let request = service.and_then(Request::of);
         if self.requests.get(key) == request.as_ref() {
             return;
@@ -67,6 +71,25 @@ impl Claims {
             self.undecided.insert(address);
         }
         self.requests.insert(key.clone(), request);
+    }
+
+    fn update_cluster_ips(&mut self, key: &Key, service: Option<&Service>) {
+        let new: Vec<_> =
+            service.iter().flat_map(|service| &service.spec).flat_map(cluster_addresses).collect();
+        if self.cluster_ips.get(key).is_some_and(|known| **known == new) {
+            return;
+        }
+        let old = self.cluster_ips.remove(key).unwrap_or_default();
+        for address in &old {
+            if let Some(users @ 2..) = self.cluster_ip_users.remove(address) {
+                self.cluster_ip_users.insert(*address, users - 1);
+            }
+        }
+        new.iter().for_each(|address| *self.cluster_ip_users.entry(*address).or_default() += 1);
+        self.undecided.extend(old.iter().chain(&new).filter(|address| self.addresses.contains_key(address)));
+        if !new.is_empty() {
+            self.cluster_ips.insert(key.clone(), new.as_slice().into());
+        }
     }
 
     /// Marks all addresses as undecided, after the reserved ones have changed.
@@ -86,7 +109,8 @@ impl Claims {
             let mut claims: Vec<_> =
                 claims.iter_mut().map(|(key, claim)| (key, claim, &self.requests[key])).collect();
             claims.sort_by_key(|(_, claim, request)| (claim.origin, request.is_unconfirmed, request.created));
-            let mut taken = Granted::default();
+            let is_cluster_ip = self.cluster_ip_users.contains_key(&address);
+            let mut taken = Granted { is_cluster_ip, ..Granted::default() };
             for (key, claim, request) in claims {
                 let is_pod =
                     reserved.is_pod(address) && (owns_pod_ranges || claim.origin == Origin::External);
@@ -133,6 +157,9 @@ impl Claims {
 impl Request {
     fn of(service: &Service) -> Option<Self> {
         let (spec, exposure) = (service.spec.as_ref()?, Exposure::requested(service));
+        if exposure == Exposure::default() {
+            return None;
+        }
         let ports = if exposure.addresses.is_empty() { Vec::new() } else { ports(spec) };
         let entry = service
             .status
@@ -145,15 +172,13 @@ impl Request {
         Some(Self {
             is_unconfirmed: !confirmed.is_empty() && wanted.any(|port| !confirmed.contains(&port)),
             created: service.metadata.creation_timestamp.as_ref().map(|time| time.0),
-            cluster: cluster_addresses(spec).collect(),
             ports: ports.iter().map(|port| port.number).collect(),
             exposure,
         })
     }
 
     fn addresses(&self) -> impl Iterator<Item = (IpAddr, Origin)> {
-        let exposed = self.exposure.addresses.iter().map(|(address, (origin, _))| (*address, *origin));
-        self.cluster.iter().map(|address| (*address, Origin::Cluster)).chain(exposed)
+        self.exposure.addresses.iter().map(|(address, (origin, _))| (*address, *origin))
     }
 }
 
@@ -176,13 +201,8 @@ impl<'a> Granted<'a> {
         ports: &[ProtocolPort],
         reserved: &Reserved,
     ) -> Option<Denial> {
-        match origin {
-            Origin::Cluster => {
-                self.is_cluster_ip = true;
-                return None;
-            }
-            Origin::Balancer => _ = self.balancers.insert(&key.namespace),
-            Origin::External => {}
+        if origin == Origin::Balancer {
+            self.balancers.insert(&key.namespace);
         }
         // Some load balancers publish the nodes' addresses, which all may share.
         let is_foreign = !self.balancers.is_empty()

@@ -11,7 +11,7 @@ use super::exposure::Port;
 use crate::nft::{self, Family};
 
 /// Slices with this label are used only by DNS.
-const HEADLESS: &str = "service.kubernetes.io/headless";
+pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Endpoints times ports of one Service that are read, in each family.
 const MAX_READ: usize = 131_072;
 

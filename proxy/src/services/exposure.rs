@@ -9,7 +9,7 @@ use crate::nft::{self, Family};
 use crate::problems::Problem;
 
 /// Services with this label belong to another proxy.
-const SERVICE_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+pub(crate) const SERVICE_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 /// Services with this condition are a federation's templates, which only member clusters serve.
 const TEMPLATE: &str = "federation.windlass.dev/Template";
 /// Ports of one Service that are served.
@@ -33,7 +33,6 @@ pub(super) struct Port<'a> {
 /// The field in which a Service names an address. In a conflict the earlier variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Origin {
-    Cluster,
     Balancer,
     External,
 }

@@ -19,10 +19,12 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 pub use chains::TABLE;
 pub(crate) use chains::{Draw, MASQUERADE_MARK};
 pub(crate) use claims::Claims;
+pub(crate) use endpoints::HEADLESS;
 pub use endpoints::LocalNode;
-pub(crate) use exposure::Exposure;
+pub(crate) use exposure::{Exposure, SERVICE_PROXY_NAME};
 pub use exposure::{balancer_addresses, cluster_addresses, is_proxied};
 pub use health::HealthPorts;
+pub(crate) use source_ranges::SOURCE_RANGES_ANNOTATION;
 pub use stale::{FrontendDigests, Frontends};
 
 use self::chains::{Chain, NodePods};

@@ -12,7 +12,7 @@ use crate::nft::{Element, Family};
 use crate::problems::Problem;
 
 /// The annotation that preceded `spec.loadBalancerSourceRanges`.
-const ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+pub(crate) const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Source ranges times ports times load-balancer addresses of one Service, in each family.
 const MAX_SOURCE_RANGES: usize = 16_384;
 
@@ -20,7 +20,7 @@ pub(super) fn of<'a>(service: &'a Service, spec: &'a ServiceSpec) -> Vec<&'a str
     if let Some(ranges) = spec.load_balancer_source_ranges.as_ref().filter(|all| !all.is_empty()) {
         return ranges.iter().map(String::as_str).collect();
     }
-    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
+    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES_ANNOTATION));
     annotation.into_iter().flat_map(|text| text.trim().split_terminator(',')).collect()
 }
 

@@ -27,7 +27,7 @@ use crate::conntrack::ConntrackArgs;
 use crate::firewall::{self, Accepted};
 use crate::metrics::Metrics;
 use crate::netlink::{Flow, Socket};
-use crate::nft::{Family, Kernel, Library, NftError};
+use crate::nft::{Family, Kernel, NftError};
 use crate::pods::fallback::{self, Paths, Probes};
 use crate::pods::host_ports::UdpHostPorts;
 use crate::pods::links::Links;
@@ -320,7 +320,7 @@ impl NodeNetwork {
         let is_first = self.first_sync.is_none();
         if is_first {
             self.rules.reserve(self.reserved.clone());
-            self.rules.configure(Draw::supported(), self.translates_dns);
+            self.rules.configure(Draw::supported(&mut self.kernel.lock()), self.translates_dns);
             self.adopt_fallbacks();
             self.remove_unused_wireguard();
         }
@@ -383,8 +383,9 @@ impl NodeNetwork {
 
     /// After a rejected transaction, leaves out the objects that caused it. Returns whether it found any.
     async fn quarantine_culprits(&mut self, cluster: &Cluster) -> bool {
-        let suspects = self.rules.suspects(cluster);
-        let search = tokio::task::spawn_blocking(move || suspects.culprits(Library::check));
+        let (suspects, kernel) = (self.rules.suspects(cluster), self.kernel.clone());
+        let search =
+            tokio::task::spawn_blocking(move || suspects.culprits(|commands| kernel.lock().check(commands)));
         let culprits = search.await.unwrap_or_default();
         if culprits.is_empty() {
             return false;
@@ -440,7 +441,7 @@ impl NodeNetwork {
     async fn delete_stale_entries(&mut self, cluster: &Cluster, pending: &Pending, metrics: &Metrics) {
         let (local_node, mut changed) = (self.nodes.local_node(), Frontends::default());
         for key in &pending.services {
-            let (service, slices) = (cluster.services.get(key), cluster.slices_of(key));
+            let (service, slices) = cluster.service_with_slices(key);
             let exposure = self.rules.exposure(key);
             let service = service.as_deref();
             let exposed = service.map(|service| (service, &exposure));

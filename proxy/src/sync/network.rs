@@ -82,8 +82,8 @@ impl NodeNetwork {
     pub(super) fn update_network(&mut self, cluster: &Cluster, pending: &Pending) {
         let mut is_changed = pending.nodes;
         for key in &pending.services {
-            let service = cluster.services.get(key);
-            is_changed |= self.balancers.update(key, service.as_deref(), &cluster.slices_of(key));
+            let (service, slices) = cluster.service_with_slices(key);
+            is_changed |= self.balancers.update(key, service.as_deref(), &slices);
         }
         if !is_changed {
             return;

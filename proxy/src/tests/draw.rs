@@ -17,7 +17,7 @@ const CONNECTIONS: usize = 100;
 
 #[test]
 fn connections_reach_every_endpoint_with_the_rules_for_nftables_1_0_2_too() {
-    for draw in [Draw::InPriority, Draw::supported()] {
+    for draw in [Draw::InPriority, Draw::supported(&mut Kernel::open().unwrap())] {
         let reached = std::thread::spawn(move || reached_in_new_namespace(draw)).join().unwrap();
         assert_eq!(Vec::from_iter(reached), ENDPOINTS, "{draw:?}");
     }

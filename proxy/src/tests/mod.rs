@@ -3,3 +3,4 @@
 mod draw;
 mod extreme;
 pub(crate) mod guards;
+mod memory;

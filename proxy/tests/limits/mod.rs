@@ -1,5 +1,10 @@
 //! Large, odd and overlapping objects in a real kernel: the transaction goes through, and packets go where they should.
 
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::process::Command;
+
+use nix::sched::{CloneFlags, unshare};
 use windlass_proxy::balancer;
 use windlass_proxy::netlink::Socket;
 use windlass_proxy::nft::Library;
@@ -100,6 +105,28 @@ fn a_dry_run_is_validated_by_the_kernel_and_changes_nothing() {
     // Only the kernel detects that concatenated intervals overlap.
     assert_eq!(["192.0.2.0/24", "10.0.0.0/24"].map(check), [true, false]);
     assert_eq!(lab.output("nft list tables"), "");
+}
+
+#[test]
+fn rules_are_checked_and_applied_with_more_descriptors_than_select_takes() {
+    // Other tests in this process keep their free descriptors.
+    unshare(CloneFlags::CLONE_FILES).unwrap();
+    let pid = format!("--pid={}", std::process::id());
+    assert!(Command::new("prlimit").args([&pid, "--nofile=4096:"]).status().unwrap().success());
+    let lab = Lab::new("select");
+    let (mut network, mut owner) = (lab.network(), lab.within("node", || Library::open().unwrap()));
+    let files = std::iter::repeat_with(|| File::open("/").unwrap());
+    let _files: Vec<_> = files.take_while(|file| file.as_raw_fd() < 1_100).collect();
+    assert!(Library::open().unwrap_err().to_string().contains("descriptor below 1024"));
+
+    // The rejected transaction starts a search for culprits.
+    let cluster = cluster("kind: Service\nmetadata: {name: web, namespace: default}");
+    owner.run("add table ip windlass-policy { flags owner; }").unwrap();
+    assert!(lab.try_sync(&mut network, &cluster, &METRICS).is_err());
+    owner.run("delete table ip windlass-policy").unwrap();
+    network.invalidate();
+    lab.sync(&mut network, &cluster, &METRICS);
+    assert!(lab.output("nft list tables").contains("windlass-services"));
 }
 
 #[test]
