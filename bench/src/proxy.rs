@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -25,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(1_200);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(5);
 /// The interval between probe connections while a change is awaited.
 const POLL: Duration = Duration::from_micros(200);
+/// The interval between samples of the memory of child processes, such as kube-proxy's nft.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args, Clone, Debug)]
 #[group(skip)]
@@ -40,11 +43,15 @@ pub(crate) struct Flags {
     /// Number of endpoint changes in each run; the median is reported.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     changes: u32,
+    /// Idle time before memory is read. The default includes the periodic work that both proxies do after 30s.
+    #[arg(long, default_value = "40s", value_parser = process::flags::duration)]
+    settle: Duration,
 }
 
 /// Measures both proxies in turns, and prints a table.
 pub(crate) async fn run(flags: &Flags) -> Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "run it as root: transactions this large need CAP_NET_ADMIN");
+    ensure!(std::fs::exists("/proc/thread-self/children")?, "it needs a kernel with CONFIG_PROC_CHILDREN");
     isolation::enter(&[])?;
     isolation::run("ip address add 192.0.2.1/32 dev lo")?;
     isolation::run("ip route add 10.96.0.0/16 dev lo src 192.0.2.1")?;
@@ -71,6 +78,8 @@ async fn turn(flags: &Flags, side: Side, backend: &Backend) -> Result<Values> {
 
     let started_at = Instant::now();
     let mut proxy = Daemon::start(command(flags, side, &servers)?, servers.directory(), "proxy")?;
+    let (pid, (sampling, stopped)) = (proxy.pid(), channel());
+    let sampler = tokio::task::spawn_blocking(move || sample_peak(pid, &stopped));
     let last = flags.services - 1;
     backend.wait_for(last, &addresses(last).collect::<Vec<_>>(), &mut proxy, flags).await?;
     let cold = started_at.elapsed();
@@ -93,11 +102,37 @@ async fn turn(flags: &Flags, side: Side, backend: &Backend) -> Result<Values> {
         changes.push(started_at.elapsed());
     }
     changes.sort_unstable();
+    tokio::time::sleep(flags.settle).await;
+    proxy.check()?;
+    drop(sampling);
     Ok(vec![
         ("cold sync in ms", cold.as_secs_f64() * 1e3),
         ("one endpoint change in ms", changes[changes.len() / 2].as_secs_f64() * 1e3),
-        ("resident MiB", cost::memory(proxy.pid())?),
+        ("resident MiB", with_children(pid, cost::memory)?),
+        ("of which anonymous", with_children(pid, cost::anonymous)?),
+        ("peak resident MiB", sampler.await??.max(cost::peak(pid)?)),
     ])
+}
+
+/// The most resident memory that a process and its children had at once, until the channel closes.
+fn sample_peak(pid: u32, stopped: &Receiver<()>) -> Result<f64> {
+    let mut peak = 0.0;
+    while stopped.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        peak = with_children(pid, cost::memory)?.max(peak);
+    }
+    Ok(peak)
+}
+
+/// The sum of a measure over a process and its children. Threads and children may end meanwhile.
+fn with_children(pid: u32, measure: fn(u32) -> Result<f64>) -> Result<f64> {
+    let command = |pid: u32| std::fs::read(format!("/proc/{pid}/cmdline")).ok();
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    let lists: String =
+        threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("children"))).collect();
+    // Until its exec, a child shares its parent's memory.
+    let children =
+        lists.split_whitespace().flat_map(str::parse).filter(|child| command(*child) != command(pid));
+    Ok(measure(pid)? + children.flat_map(measure).sum::<f64>())
 }
 
 fn command(flags: &Flags, side: Side, servers: &Servers) -> Result<Command> {
