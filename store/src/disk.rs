@@ -6,6 +6,16 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::sys::statfs::{EXT4_SUPER_MAGIC, FsType, fstatfs};
+
+/// What a disk writes wholly or not at all.
+pub(crate) const SECTOR: usize = 512;
+/// The alignment of a buffer for direct I/O.
+const BUFFER_ALIGNMENT: usize = 4_096;
+/// The file systems that write single sectors in place, and keep the page cache coherent with direct I/O: ext4 and XFS.
+const DIRECT_FILE_SYSTEMS: [FsType; 2] = [EXT4_SUPER_MAGIC, FsType(0x5846_5342)];
+
 /// The remedy for a member that has lost durable state. Under its old ID it could vote twice in a term.
 pub(crate) const REPLACE_MEMBER: &str = "Replace this member. On a host that wladm manages, run `wladm store rebuild`. \
     Otherwise remove the member, add it again, and start it with empty directories and \
@@ -32,6 +42,9 @@ pub(crate) trait Disk: Debug + Send + Sync {
 /// An open file.
 pub(crate) trait DiskFile: Debug + Send + Sync {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Writes whole sectors, if possible without the page cache, which would write whole pages. They are durable only
+    /// after [`DiskFile::sync`], and after an error any of them may have been written.
+    fn write_sectors_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Returns once all that was written would survive a power cut. After an error, what was written since
     /// the last time must be written again.
     fn sync(&self) -> io::Result<()>;
@@ -94,6 +107,17 @@ impl DiskFile for File {
         self.write_all_at(bytes, offset)
     }
 
+    fn write_sectors_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if fstatfs(self).is_ok_and(|found| DIRECT_FILE_SYSTEMS.contains(&found.filesystem_type())) {
+            match write_direct(self, bytes, offset) {
+                // The device has larger sectors, or the file does not support direct I/O.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                written => return written,
+            }
+        }
+        self.write_all_at(bytes, offset)
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
@@ -104,6 +128,17 @@ impl DiskFile for File {
         reserve(self, size.max(offset))?;
         self.sync_all()
     }
+}
+
+fn write_direct(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    let mut buffer = vec![0_u8; bytes.len() + BUFFER_ALIGNMENT];
+    let start = buffer.as_ptr().align_offset(BUFFER_ALIGNMENT);
+    let aligned = &mut buffer[start..start + bytes.len()];
+    aligned.copy_from_slice(bytes);
+    fcntl(file, FcntlArg::F_SETFL(OFlag::O_DIRECT))?;
+    let written = file.write_all_at(aligned, offset);
+    fcntl(file, FcntlArg::F_SETFL(OFlag::empty()))?;
+    written
 }
 
 fn reserve(file: &File, size: u64) -> io::Result<()> {

@@ -14,6 +14,8 @@ pub(crate) enum Bug {
     NameNotSynced,
     /// Whatever cannot be read at the end of the log is taken for a torn write.
     DamageCutOff,
+    /// After a restart, a write of whole sectors erases the frames that share its first one.
+    TailForgotten,
     /// A member forgets whom it voted for when it restarts.
     VoteForgotten,
     /// Followers carry out the commands of an entry in another order.

@@ -25,7 +25,7 @@ use crate::raft::{
 };
 use crate::shared::Shared;
 use crate::state::State;
-use crate::wal::{Wal, WalError};
+use crate::wal::{Load, Wal, WalError};
 use reads::ReadIndexQueue;
 pub(crate) use thread::run;
 
@@ -35,6 +35,8 @@ const MAX_ENTRY_SIZE: usize = 1 << 20;
 const LARGE_REPLAY: usize = 16 << 20;
 /// Interval between attempts to reclaim space on a full disk.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
+/// A WAL write that begins this long after the previous one counts as [`Load::Idle`].
+const IDLE_AFTER: Duration = Duration::from_millis(50);
 
 /// Why the raft loop failed.
 #[derive(Debug, Error)]
@@ -56,6 +58,7 @@ pub(crate) struct Driver {
     tick: Duration,
     now: Instant,
     next_tick: Instant,
+    last_write: Instant,
     /// The proposers of commands that are not applied yet, by command ID.
     waiting: HashMap<u64, Waiter>,
     next_id: u64,
@@ -105,6 +108,7 @@ impl Driver {
             tick,
             now,
             next_tick: now + tick,
+            last_write: now,
             waiting: HashMap::new(),
             next_id: seed,
             unproposed: Vec::new(),
@@ -276,7 +280,9 @@ impl Driver {
 
     fn persist(&mut self, batch: &ReadyBatch) -> Result<(), WalError> {
         if let Some(frame) = &batch.persist {
-            time(&METRICS.commit, || self.wal.append(frame.index(), |buffer| frame.encode(buffer)))?;
+            let load = if self.now >= self.last_write + IDLE_AFTER { Load::Idle } else { Load::Busy };
+            self.last_write = self.now;
+            time(&METRICS.commit, || self.wal.append(frame.index(), load, |buffer| frame.encode(buffer)))?;
             if self.shared.disk_failure.lock().take().is_some() {
                 info!("WAL writes succeed again");
             }

@@ -59,6 +59,15 @@ impl WalError {
     }
 }
 
+/// Whether a write should cost the least time or the fewest bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// Whole pages are written, since many disks are slower at parts of one.
+    Busy,
+    /// Only the frame's sectors are written.
+    Idle,
+}
+
 /// An open log, at its end.
 #[derive(Debug)]
 pub(crate) struct Wal {
@@ -125,11 +134,16 @@ impl Wal {
     /// Writes a frame, whose payload `fill` appends to a buffer, and returns once it is durable. `position` is its last
     /// raft index, for [`Wal::release`]. After an error only the same frame may follow: it overwrites what may have
     /// arrived.
-    pub(crate) fn append(&mut self, position: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), WalError> {
+    pub(crate) fn append(
+        &mut self,
+        position: u64,
+        load: Load,
+        fill: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), WalError> {
         if self.current.end() >= self.segment_size {
             self.rotate()?;
         }
-        self.current.append(position, fill)?;
+        self.current.append(position, load, fill)?;
         self.position = self.position.max(position);
         if self.next.is_none() && self.current.end() > self.segment_size / 2 {
             self.prepare_next();

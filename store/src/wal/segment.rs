@@ -1,19 +1,22 @@
 //! One segment file of the WAL, and how a torn write is distinguished from corruption.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use super::WalError;
-use crate::disk::{Disk, DiskFile};
+use super::{Load, WalError};
+use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::metrics::{METRICS, time};
 use crate::planted::{Bug, planted};
 
 /// Length, CRC of the payload, position, CRC of these three and the file's number.
 const HEADER: usize = 4 + 4 + 8 + 4;
-/// What a disk writes wholly or not at all.
-const SECTOR: usize = 512;
+/// The longest frame that an idle member writes as sectors. Whole pages add little to a longer one.
+const MAX_IDLE_FRAME: usize = 16 << 10;
+/// How far an idle member writes zeros ahead. The first write to a preallocated block costs a commit of the file system's
+/// journal, several times the size of the block.
+const ZERO_AHEAD: u64 = 64 << 10;
 /// No frame is longer: a length above it is damage.
 const MAX_FRAME: usize = 1 << 30;
 /// A buffer that has grown beyond this is given back.
@@ -26,14 +29,28 @@ pub(super) struct Segment {
     path: PathBuf,
     number: u64,
     end: u64,
+    /// The bytes from the last sector boundary to `end`.
+    tail: Vec<u8>,
+    /// The preallocated length, and the offset up to which zeros were written ahead.
+    size: u64,
+    zeroed: u64,
     buffer: Vec<u8>,
 }
 
 impl Segment {
-    /// Makes an empty file with its space reserved, so that appending changes no metadata.
+    /// Makes an empty file with its space reserved, so that appending does not change its size.
     pub(super) fn create(disk: &dyn Disk, path: &Path, number: u64, size: u64) -> Result<Self, WalError> {
         let file = disk.create(path, size).map_err(WalError::io("create", path))?;
-        Ok(Self { file, path: path.to_owned(), number, end: 0, buffer: Vec::new() })
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            number,
+            end: 0,
+            tail: Vec::new(),
+            size,
+            zeroed: 0,
+            buffer: Vec::new(),
+        })
     }
 
     /// Reopens the last segment for appending after its last whole frame.
@@ -48,7 +65,12 @@ impl Segment {
         // durable before the member relies on it.
         file.write_at(&bytes[last..offset], last as u64).map_err(WalError::io("write", &path))?;
         file.sync().map_err(WalError::io("sync", &path))?;
-        Ok(Self { file, path, number, end: offset as u64, buffer: Vec::new() })
+        let mut tail = bytes[offset - offset % SECTOR..offset].to_vec();
+        if planted(Bug::TailForgotten) {
+            tail.fill(0);
+        }
+        let (end, size) = (offset as u64, bytes.len() as u64);
+        Ok(Self { file, path, number, end, tail, size, zeroed: 0, buffer: Vec::new() })
     }
 
     /// Gives the file another name in the same directory.
@@ -67,7 +89,12 @@ impl Segment {
     }
 
     /// Writes a frame and waits until it is on disk.
-    pub(super) fn append(&mut self, position: u64, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), WalError> {
+    pub(super) fn append(
+        &mut self,
+        position: u64,
+        load: Load,
+        fill: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), WalError> {
         self.buffer.clear();
         self.buffer.resize(HEADER, 0);
         fill(&mut self.buffer);
@@ -77,8 +104,7 @@ impl Segment {
         header[8..16].copy_from_slice(&position.to_le_bytes());
         let check = header_check(self.number, &header[..16]);
         header[16..].copy_from_slice(&check);
-        time(&METRICS.wal_write, || self.file.write_at(&self.buffer, self.end))
-            .map_err(WalError::io("write", &self.path))?;
+        time(&METRICS.wal_write, || self.write(load)).map_err(WalError::io("write", &self.path))?;
         let synced = if planted(Bug::EntriesNotSynced) {
             Ok(())
         } else {
@@ -88,10 +114,28 @@ impl Segment {
             synced.map_err(WalError::io("sync", &self.path))?;
         }
         self.end += self.buffer.len() as u64;
+        self.tail.extend_from_slice(&self.buffer[self.buffer.len().saturating_sub(SECTOR)..]);
+        self.tail.drain(..self.tail.len() - self.end as usize % SECTOR);
         if self.buffer.capacity() > BUFFER {
             self.buffer = Vec::new();
         }
         Ok(())
+    }
+
+    /// Writes the frame in the buffer. The file has the same contents afterwards under either load.
+    fn write(&mut self, load: Load) -> io::Result<()> {
+        let mut end = (self.end + self.buffer.len() as u64).next_multiple_of(SECTOR as u64);
+        if load == Load::Busy || self.buffer.len() > MAX_IDLE_FRAME || end > self.size {
+            return self.file.write_at(&self.buffer, self.end);
+        }
+        if end > self.zeroed {
+            end = end.next_multiple_of(ZERO_AHEAD).min(self.size - self.size % SECTOR as u64);
+            self.zeroed = end;
+        }
+        let start = self.end - self.tail.len() as u64;
+        let mut sectors = [&self.tail[..], &self.buffer].concat();
+        sectors.resize((end - start) as usize, 0);
+        self.file.write_sectors_at(&sectors, start)
     }
 }
 

@@ -3,9 +3,14 @@
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
-use super::{Wal, WalError, segment_path};
+use nix::sched::{CloneFlags, unshare};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::{Load, Wal, WalError, segment_path};
 use crate::disk::RealDisk;
 
 /// A log with its frames and their positions.
@@ -30,7 +35,7 @@ fn frame(number: u64) -> Vec<u8> {
 }
 
 fn append(wal: &mut Wal, number: u64) {
-    wal.append(number, |buffer| buffer.extend(frame(number))).unwrap();
+    wal.append(number, Load::Idle, |buffer| buffer.extend(frame(number))).unwrap();
 }
 
 /// A log of five frames, and where each begins.
@@ -123,4 +128,54 @@ fn released_segments_are_deleted_and_a_missing_one_is_noticed() {
     assert!(
         matches!(open(directory.path()), Err(WalError::Missing(path)) if path == segment_path(directory.path(), 3))
     );
+}
+
+/// Earlier releases write as under [`Load::Busy`], and must be able to read the log after a rollback.
+#[test]
+fn the_files_do_not_depend_on_the_load() {
+    let [busy, mixed] = [Load::Busy, Load::Idle].map(|mostly| {
+        let (directory, mut random) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(0));
+        for _restart in 0..10 {
+            let (mut wal, _) = open(directory.path()).unwrap();
+            for number in 1..=12 {
+                let load = if random.random_bool(0.7) { mostly } else { Load::Busy };
+                let length = [1, 100, 492, 1_500, 5_000, 17_000][random.random_range(0..6)];
+                wal.append(1, load, |buffer| buffer.extend(vec![number; length])).unwrap();
+            }
+            wal.drop_preallocated();
+        }
+        Vec::from_iter((1..).map_while(|number| std::fs::read(segment_path(directory.path(), number)).ok()))
+    });
+    assert!(busy.len() > 1 && busy == mixed);
+}
+
+/// Needs root.
+#[test]
+fn an_idle_member_writes_less_than_a_page_for_a_small_frame() {
+    const FRAMES: u64 = 200;
+    let directory = tempfile::tempdir().unwrap();
+    let shell = |script: &str| {
+        let output = Command::new("sh").args(["-ec", script]).current_dir(&directory).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let written = || {
+        let stat = shell("cat /sys/dev/block/$(mountpoint -d disk)/stat");
+        stat.split_whitespace().nth(6).unwrap().parse::<u64>().unwrap() * 512
+    };
+    // The mount and its loop device end with this thread. No timer commits the journal.
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
+    shell("mount --make-rprivate /; mkdir disk; mkfs.ext4 -q -b 4096 image 32m");
+    shell("mount -o loop,noinit_itable,commit=3600 image disk");
+    let disk = directory.path().join("disk");
+    let (mut wal, _) = open_sized(&disk, 4 << 20).unwrap();
+    let before = written();
+    (0..FRAMES).for_each(|_| wal.append(1, Load::Idle, |buffer| buffer.extend([1; 900])).unwrap());
+    let bytes = (written() - before) / FRAMES;
+    drop(wal);
+    // The copy is what a power cut would leave.
+    shell("cp image copy; umount -l disk; mount -o loop copy disk");
+    let frames = open(&disk).unwrap().1.len() as u64;
+    shell("umount -l disk");
+    assert!(bytes < 4_096 && frames == FRAMES, "{frames} frames of {bytes} bytes");
 }

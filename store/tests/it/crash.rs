@@ -143,7 +143,7 @@ async fn a_write_is_synced_before_it_is_acknowledged() {
     let between = eventually(async || {
         let trace = std::fs::read_to_string(&trace).unwrap();
         let between =
-            trace.split_once("in the log").and_then(|(_, after)| after.split_once("in the response"));
+            trace.rsplit_once("in the log").and_then(|(_, after)| after.split_once("in the response"));
         between.map(|(between, _)| between.to_owned()).ok_or(trace.clone())
     })
     .await;

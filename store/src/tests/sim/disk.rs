@@ -11,9 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, SECTOR};
 
-const SECTOR: usize = 512;
 /// What the system copies at a time.
 const PAGE: usize = 4_096;
 
@@ -258,6 +257,21 @@ impl DiskFile for SimFile {
         file.bytes[start..end].copy_from_slice(&bytes[..length]);
         file.unsynced.extend(start / SECTOR..end.div_ceil(SECTOR));
         if survives { Ok(()) } else { Err(io::Error::other("the machine is dead")) }
+    }
+
+    fn write_sectors_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let contents = &mut *self.contents();
+        let (start, result) = (offset as usize, contents.change());
+        assert!(start.is_multiple_of(SECTOR) && bytes.len().is_multiple_of(SECTOR), "unaligned direct I/O");
+        let file = contents.files.get_mut(&self.number).expect("files outlive their names");
+        // The sectors arrive in any order, and only in the disk's volatile cache.
+        for (sector, bytes) in (start / SECTOR..).zip(bytes.chunks(SECTOR)) {
+            if result.is_ok() || contents.random.random_bool(0.5) {
+                file.bytes[sector * SECTOR..][..SECTOR].copy_from_slice(bytes);
+                file.unsynced.insert(sector);
+            }
+        }
+        result
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -80,21 +80,22 @@ fn the_only_member_can_be_replaced_over_a_bad_network() {
 }
 
 /// Bugs, each with a seed that showed it when this was written. Another one does as well.
-const BUGS: [(Bug, u64); 16] = [
-    (Bug::EntriesNotSynced, 0),
-    (Bug::VoteNotSynced, 34),
+const BUGS: [(Bug, u64); 17] = [
+    (Bug::EntriesNotSynced, 2),
+    (Bug::VoteNotSynced, 18),
     (Bug::SyncBelieved, 147),
     (Bug::NameNotSynced, 1),
     (Bug::DamageCutOff, 252),
-    (Bug::VoteForgotten, 66),
+    (Bug::TailForgotten, 1),
+    (Bug::VoteForgotten, 30),
     (Bug::AppliedOutOfOrder, 0),
-    (Bug::StaleRead, 31),
+    (Bug::StaleRead, 9),
     (Bug::ProposedTwice, 0),
     (Bug::WatchSkipsCompacted, 2),
     (Bug::WatchStartsLate, 0),
     (Bug::ProgressAhead, 0),
-    (Bug::TakeoverUnannounced, 0),
-    (Bug::LeaseExpiredByFollower, 9),
+    (Bug::TakeoverUnannounced, 1),
+    (Bug::LeaseExpiredByFollower, 10),
     (Bug::LeaseClockNotRestarted, 1),
     (Bug::CheckpointWithoutLeases, 1),
 ];
