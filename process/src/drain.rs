@@ -102,6 +102,7 @@ impl Drain {
 
     /// Waits for SIGTERM, SIGINT or [`Drain::begin`], then for the tasks to finish, at most `limit`.
     pub async fn until_signal(self, limit: Duration) -> std::io::Result<()> {
+        crate::count_tasks("main", &tokio::runtime::Handle::current());
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         tokio::select! {

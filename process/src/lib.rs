@@ -30,6 +30,7 @@ mod reloading;
 mod remove;
 mod stalls;
 mod streams;
+mod tasks;
 
 pub use atomic_file::{AtomicFile, WriteError};
 pub use backoff::Backoff;
@@ -43,3 +44,4 @@ pub use reloading::Reloading;
 pub use remove::remove_tree;
 pub use stalls::{ObjectFailure, contain_object, contained_object, quarantine_stalls};
 pub use streams::after_others;
+pub use tasks::count_tasks;
