@@ -233,18 +233,47 @@ pub(crate) fn all(counts: impl FnOnce() -> Vec<(Arc<Resource>, usize)>) -> Respo
 
 /// Drops the request series of resources that are gone. `is_served` takes group, version and resource.
 pub(crate) fn retain_resources(is_served: &dyn Fn(&str, &str, &str) -> bool) {
-    retain(&REQUESTS, is_served);
-    retain(&TERMINATIONS, is_served);
-    retain(&DURATIONS, is_served);
-    retain(&SLI_DURATIONS, is_served);
-    retain(&LONG_RUNNING, is_served);
+    let keep = |labels: &Labels<'_>| {
+        labels["group"].is_empty() || is_served(labels["group"], labels["version"], labels["resource"])
+    };
+    retain(&REQUESTS, &keep);
+    retain(&TERMINATIONS, &keep);
+    retain(&DURATIONS, &keep);
+    retain(&SLI_DURATIONS, &keep);
+    retain(&LONG_RUNNING, &keep);
 }
 
-fn retain<T: MetricVecBuilder>(metric: &MetricVec<T>, is_served: &dyn Fn(&str, &str, &str) -> bool) {
+/// Drops the series of FlowSchemas that are gone or have another priority level. `exists` takes both names.
+pub(crate) fn retain_flows(exists: impl Fn(&str, &str) -> bool) {
+    let keep = |labels: &Labels<'_>| exists(labels["flow_schema"], labels["priority_level"]);
+    retain(&DISPATCHED, &keep);
+    retain(&REJECTED, &keep);
+    retain(&QUEUED, &keep);
+    retain(&QUEUE_SECONDS, &keep);
+}
+
+/// Drops the series of admission webhooks that are gone.
+pub(crate) fn retain_webhooks(exists: impl Fn(&str) -> bool) {
+    let keep = |labels: &Labels<'_>| exists(labels["name"]);
+    retain(&WEBHOOK_SECONDS, &keep);
+    retain(&WEBHOOK_REJECTIONS, &keep);
+    retain(&WEBHOOK_FAIL_OPEN, &keep);
+}
+
+/// Drops the series of APIServices that are gone.
+pub(crate) fn retain_api_services(exists: impl Fn(&str) -> bool) {
+    let keep = |labels: &Labels<'_>| exists(labels["name"]);
+    retain(&UNAVAILABLE_API_SERVICES, &keep);
+    retain(&UNAVAILABLE_API_SERVICES_TOTAL, &keep);
+}
+
+type Labels<'a> = HashMap<&'a str, &'a str>;
+
+fn retain<T: MetricVecBuilder>(metric: &MetricVec<T>, keep: &dyn Fn(&Labels<'_>) -> bool) {
     for series in metric.collect().iter().flat_map(|family| family.get_metric()) {
         let labels: HashMap<_, _> =
             series.get_label().iter().map(|label| (label.name(), label.value())).collect();
-        if !labels["group"].is_empty() && !is_served(labels["group"], labels["version"], labels["resource"]) {
+        if !keep(&labels) {
             let _ = metric.remove(&labels);
         }
     }
@@ -311,6 +340,26 @@ pub(crate) fn request(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_series_of_deleted_webhooks_flow_schemas_and_api_services_are_dropped() {
+        for name in ["still-there", "long-deleted"] {
+            DISPATCHED.with_label_values(&[name, "level"]).inc();
+            REJECTED.with_label_values(&[name, "level", "time-out"]).inc();
+            QUEUED.with_label_values(&[name, "level"]).inc();
+            QUEUE_SECONDS.with_label_values(&["true", name, "level"]).observe(1.0);
+            WEBHOOK_SECONDS.with_label_values(&[name, "CREATE", "true", "admit"]).observe(1.0);
+            WEBHOOK_REJECTIONS.with_label_values(&["no_error", name, "CREATE", "400", "admit"]).inc();
+            WEBHOOK_FAIL_OPEN.with_label_values(&[name, "admit"]).inc();
+            UNAVAILABLE_API_SERVICES.with_label_values(&[name]).inc();
+            UNAVAILABLE_API_SERVICES_TOTAL.with_label_values(&[name, "MissingEndpoints"]).inc();
+        }
+        retain_flows(|name, _| name != "long-deleted");
+        retain_webhooks(|name| name != "long-deleted");
+        retain_api_services(|name| name != "long-deleted");
+        let all = format!("{:?}", prometheus::gather());
+        assert_eq!(["still-there", "long-deleted"].map(|name| all.matches(name).count()), [9, 0]);
+    }
 
     #[test]
     fn the_series_of_a_removed_resource_are_dropped() {

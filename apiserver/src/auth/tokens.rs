@@ -21,6 +21,9 @@ use crate::storage::{Caches, Object, Store};
 
 /// Size of the cache of verified tokens, which is cleared when full.
 const CACHE_CAPACITY: usize = 20_000;
+/// The cache is also cleared after this many seconds. Expiry is no guide: a pod's token may last a year, and is
+/// replaced every hour.
+const CACHE_SECONDS: u64 = 3_600;
 /// Longer tokens are verified at each use: a TokenRequest can make one as large as a request body.
 const MAX_CACHED_TOKEN_BYTES: usize = 4 << 10;
 /// Clocks of signer and verifier may differ by this many seconds.
@@ -101,7 +104,23 @@ struct Keys {
     verifiers: Vec<Verifier>,
     signer: Option<Signer>,
     /// Dropped with the keys, so that removing a key invalidates its tokens.
-    verified: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
+    verified: Mutex<VerifiedTokens>,
+}
+
+/// The claims of the tokens whose signature was checked, by the token's digest.
+#[derive(Default)]
+struct VerifiedTokens {
+    claims: HashMap<[u8; 32], Arc<Claims>>,
+    cleared_at: i64,
+}
+
+impl VerifiedTokens {
+    fn insert(&mut self, digest: [u8; 32], claims: Arc<Claims>, now: i64) {
+        if self.claims.len() >= CACHE_CAPACITY || now.abs_diff(self.cleared_at) >= CACHE_SECONDS {
+            *self = Self { claims: HashMap::new(), cleared_at: now };
+        }
+        self.claims.insert(digest, claims);
+    }
 }
 
 impl Keys {
@@ -162,7 +181,7 @@ impl Tokens {
         }
         let keys = self.keys.current();
         let digest = Sha256::digest(token).into();
-        if let Some(known) = keys.verified.lock().get(&digest) {
+        if let Some(known) = keys.verified.lock().claims.get(&digest) {
             return Some(known.clone());
         }
         let parsed = Token::parse(token).ok()?;
@@ -171,11 +190,7 @@ impl Tokens {
         if token.len() > MAX_CACHED_TOKEN_BYTES {
             return Some(claims);
         }
-        let mut verified = keys.verified.lock();
-        if verified.len() >= CACHE_CAPACITY {
-            verified.clear();
-        }
-        verified.insert(digest, claims.clone());
+        keys.verified.lock().insert(digest, claims.clone(), Timestamp::now().as_second());
         Some(claims)
     }
 
@@ -347,6 +362,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn replaced_tokens_do_not_accumulate() {
+        let mut cache = VerifiedTokens::default();
+        let sizes = [0, 1, 2, 3].map(|half_hours| {
+            cache.insert([half_hours; 32], Arc::default(), i64::from(half_hours) * 1_800);
+            cache.claims.len()
+        });
+        assert_eq!(sizes, [1, 2, 1, 2]);
+    }
 
     #[test]
     fn a_token_from_the_future_is_rejected() {

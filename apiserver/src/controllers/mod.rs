@@ -16,6 +16,7 @@ mod service_ranges;
 mod store_check;
 mod supervise;
 mod system_objects;
+mod webhook_metrics;
 
 pub(crate) use loopback::Loopback;
 
@@ -95,6 +96,8 @@ impl Controllers {
             "priority and fairness defaults",
             flow_schemas::ensure_defaults(client.clone()),
         );
+        let own = client.clone();
+        supervise::spawn(&drain, "webhook metrics", move || webhook_metrics::run(own.clone()));
         let (own, flags) = (client.clone(), settings.aggregation);
         supervise::spawn(&drain, "aggregation", move || {
             apiservices::run(own.clone(), egress.clone(), flags.clone(), api_services_synced.clone())

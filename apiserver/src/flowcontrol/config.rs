@@ -8,7 +8,7 @@ use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 use super::FlowController;
 use super::classify::Schema;
 use super::seats::{LevelConfig, Limits};
-use crate::metrics::NOMINAL_SEATS;
+use crate::metrics::{self, NOMINAL_SEATS};
 use crate::storage::Object;
 
 /// Validation allows ten million, and every request looks at each queue of its level.
@@ -35,6 +35,8 @@ pub(crate) fn configure(
         })
         .collect();
     all.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
+    let level_of: BTreeMap<_, _> = all.iter().map(|schema| (&*schema.name, &*schema.level)).collect();
+    metrics::retain_flows(|schema, level| level_of.get(schema).is_some_and(|own| *own == level));
     let mut seats = flows.seats.lock();
     for deleted in seats.nominal().keys().filter(|name| !configs.contains_key(*name)) {
         let _ = NOMINAL_SEATS.remove_label_values(&[&**deleted]);

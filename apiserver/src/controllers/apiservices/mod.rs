@@ -25,7 +25,7 @@ use crate::clock;
 use crate::egress::Egress;
 use crate::egress::endpoints::belongs_to;
 use crate::error::Error;
-use crate::metrics::{UNAVAILABLE_API_SERVICES, UNAVAILABLE_API_SERVICES_TOTAL};
+use crate::metrics::{self, UNAVAILABLE_API_SERVICES, UNAVAILABLE_API_SERVICES_TOTAL};
 use crate::registry::crd::set_condition;
 use crate::request::{Request, Verb};
 use crate::settings::AggregationArgs;
@@ -100,10 +100,8 @@ async fn sync(
     let checks: Vec<_> = checks.collect();
     let checks = join_all(checks).await;
 
-    for deleted in checked.keys() {
-        let _ = UNAVAILABLE_API_SERVICES.remove_label_values(&[deleted]);
-    }
     *checked = checks.into_iter().flatten().collect();
+    metrics::retain_api_services(|name| checked.contains_key(name));
     for (name, checked) in &*checked {
         UNAVAILABLE_API_SERVICES.with_label_values(&[name]).set(checked.result.is_err().into());
     }
