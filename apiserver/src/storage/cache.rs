@@ -44,7 +44,7 @@ pub(crate) struct Event {
 pub(crate) struct Page {
     pub(crate) objects: Vec<Arc<Object>>,
     pub(crate) revision: i64,
-    /// How many more there are after these.
+    /// How many more there are after these. With selectors it is a lower bound, and zero only at the end.
     pub(crate) remaining: usize,
 }
 
@@ -135,8 +135,9 @@ impl Cache {
             Some(at) => contents.past(at)?,
             None => Undo::new(),
         };
-        let (objects, remaining) = contents.page(selection, after, limit, past);
-        Some(Page { objects, revision: at.unwrap_or(known.max(contents.revision)), remaining })
+        let revision = at.unwrap_or(known.max(contents.revision));
+        let (objects, remaining) = contents.page(selection, after, limit, past, revision);
+        Some(Page { objects, revision, remaining })
     }
 
     /// The number of the first event after `revision`; `None` if it is no longer kept.
@@ -172,6 +173,23 @@ impl Cache {
     pub(super) fn events(&self, topic: Option<Topic>, next: u64, limit: usize) -> Option<(Vec<Event>, u64)> {
         let contents = self.contents.read();
         contents.history.read(topic, next, limit).filter(|_| contents.waiting.is_none())
+    }
+
+    /// Changes whenever all watchers are due a bookmark.
+    pub(super) fn bookmark_round(&self) -> u64 {
+        self.contents.read().history.bookmark_round()
+    }
+
+    pub(super) fn request_bookmarks(&self) {
+        let mut notifiers = vec![self.notifier.clone()];
+        self.contents.write().history.request_bookmarks(&mut notifiers);
+        notifiers.iter().for_each(Notifier::notify);
+    }
+
+    /// Drops old events, which the last burst of writes would else leave behind.
+    pub(super) fn trim_history(&self, now: Instant) {
+        let Contents { history, objects, .. } = &mut *self.contents.write();
+        history.trim(&self.resource, objects.len(), now);
     }
 
     pub(super) fn can_backfill(&self, revision: i64) -> bool {

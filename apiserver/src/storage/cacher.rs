@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::Resource;
 use bytes::Bytes;
@@ -30,8 +30,8 @@ use crate::offload;
 const MAX_REVISION_WAIT: Duration = Duration::from_secs(3);
 /// The timeout of a KMS plugin for the seed of a change. All caches wait meanwhile, so it is below [`MAX_REVISION_WAIT`].
 const KMS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often records that could not be read are tried again.
-const UNREADABLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often old events are dropped, and records that could not be read are tried again.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 /// Reads waiting for the store's revision at once.
 const MAX_READERS: usize = 10_000;
 /// How long a request waits for a cache to be filled.
@@ -48,8 +48,8 @@ pub(crate) struct Cacher {
     by_prefix: RwLock<BTreeMap<String, Arc<Cache>>>,
     /// Every change up to this revision is in the caches.
     applied: watch::Sender<i64>,
-    /// The ID of the store cluster that `applied` belongs to; `None` from a restore until the caches are refilled.
-    cluster: Mutex<Option<u64>>,
+    /// The store cluster that `applied` belongs to; `None` from a restore until the caches are refilled.
+    cluster: Mutex<Option<Cluster>>,
     /// The store's compacted revision. Lists at an earlier one expire, as they would in the store.
     compacted: AtomicI64,
     /// No history is backfilled from before this revision. After a restore, earlier ones may be of the lost history.
@@ -58,6 +58,13 @@ pub(crate) struct Cacher {
     /// Asks the watch loop to request a progress notification.
     progress_wanted: Notify,
     readers: mpsc::Sender<oneshot::Sender<Result<i64, String>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Cluster {
+    id: u64,
+    /// It has not been restored since then: a restore restarts all members, and a running server notices one.
+    since: Instant,
 }
 
 impl Cacher {
@@ -160,6 +167,11 @@ impl Cacher {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
+    /// The store's cluster ID, and for how long it is known not to have been restored.
+    pub(crate) fn store_uptime(&self) -> Option<(u64, Duration)> {
+        self.cluster.lock().map(|cluster| (cluster.id, cluster.since.elapsed()))
+    }
+
     /// The revision that all caches have reached.
     pub(crate) fn applied(&self) -> i64 {
         *self.applied.borrow()
@@ -208,8 +220,8 @@ impl Cacher {
         // Taken first: a linearizable read is at least as new as all that was seen before it began.
         let applied = self.applied();
         let header = self.kv.header().await?;
-        let is_restored =
-            applied > 0 && (header.revision < applied || *self.cluster.lock() != Some(header.cluster_id));
+        let cluster = self.cluster.lock().map(|cluster| cluster.id);
+        let is_restored = applied > 0 && (header.revision < applied || cluster != Some(header.cluster_id));
         Ok((header, is_restored))
     }
 
@@ -223,7 +235,7 @@ impl Cacher {
         self.compacted.store(0, Ordering::Relaxed);
         self.kv.forget_lease().await;
         self.refill().await?;
-        *self.cluster.lock() = Some(header.cluster_id);
+        *self.cluster.lock() = Some(Cluster { id: header.cluster_id, since: Instant::now() });
         Ok(())
     }
 
@@ -264,7 +276,9 @@ impl Cacher {
     async fn watch_once(&self) -> Result<(), KvError> {
         if self.applied() == 0 {
             let header = self.kv.header().await?;
-            *self.cluster.lock() = Some(header.cluster_id);
+            let (uptime, now) = (self.kv.uptime().await?, Instant::now());
+            let since = now.checked_sub(uptime).unwrap_or(now);
+            *self.cluster.lock() = Some(Cluster { id: header.cluster_id, since });
             self.applied.send_replace(header.revision);
         }
         let everything = format!("{}/", self.store.prefix);
@@ -280,10 +294,13 @@ impl Cacher {
         if let (header, true) = self.probe().await? {
             return self.reset(header).await;
         }
-        let mut retry = tokio::time::interval(UNREADABLE_RETRY_INTERVAL);
+        let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
         loop {
             tokio::select! {
-                _ = retry.tick() => self.refill_unreadable().await?,
+                _ = housekeeping.tick() => {
+                    self.all().iter().for_each(|cache| cache.trim_history(Instant::now()));
+                    self.refill_unreadable().await?;
+                }
                 changes = watch.next() => self.apply(changes?).await,
                 () = self.progress_wanted.notified() => watch.request_progress(),
             }
@@ -294,7 +311,7 @@ impl Cacher {
         let records = events.iter().filter_map(|event| event.kv.as_ref());
         let bytes: usize =
             records.map(|record| record.key.len() + record.value.len() + RECORD_OVERHEAD).sum();
-        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let written_before = self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let mut records = events.into_iter().filter_map(|event| event.kv).peekable();
         while let Some(first) = records.next() {
             let Some(cache) = self.cache_for_key(&first.key) else { continue };
@@ -314,6 +331,11 @@ impl Cacher {
             *applied = reached.max(*applied);
             has_advanced
         });
+        // A compaction keeps half of the limit, which fast writes use up between two periodic bookmarks.
+        let round = |written: u64| written.checked_div(self.store.max_history_bytes / 4);
+        if round(written_before) != round(self.written_bytes()) {
+            self.all().iter().for_each(|cache| cache.request_bookmarks());
+        }
     }
 
     fn cache_for_key(&self, key: &Bytes) -> Option<Arc<Cache>> {

@@ -7,6 +7,7 @@ use process::Drain;
 
 use super::cache::Cache;
 use super::cacher::Cacher;
+use super::object::Object;
 use super::store::Store;
 use crate::error::Error;
 
@@ -81,8 +82,12 @@ impl Caches {
 
     /// The size of an object, if its cache is in use.
     pub(crate) fn size(&self, resource: &Resource, namespace: &str, name: &str) -> usize {
-        let cache = self.cacher(resource).existing(resource);
-        cache.and_then(|cache| cache.get(namespace, name)).map_or(0, |object| object.size())
+        self.peek(resource, namespace, name).map_or(0, |object| object.size())
+    }
+
+    /// An object, possibly stale, if its cache is in use.
+    pub(crate) fn peek(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        self.cacher(resource).existing(resource)?.get(namespace, name)
     }
 
     /// The resources whose caches are in use, and how many objects each has.

@@ -12,6 +12,7 @@ use super::history::History;
 use super::node_index::NodeIndex;
 use super::notify::Notifier;
 use super::object::Object;
+use super::remaining::RemainingCounts;
 use super::select::{Scope, Selection};
 
 /// Objects by key: `namespace/name`, or `name`.
@@ -32,6 +33,7 @@ pub(super) struct Contents {
     /// The index by node; `None` for kinds without `spec.nodeName`.
     pub(super) nodes: Option<NodeIndex>,
     pub(super) history: History,
+    pub(super) remaining: RemainingCounts,
     /// The objects were read from the store as of this revision.
     pub(super) loaded: i64,
     /// The revision of the last change.
@@ -85,13 +87,14 @@ impl Contents {
         }
     }
 
-    /// The first `limit` candidates with the changes in `past` undone, and how many more there are.
+    /// The first `limit` candidates at `revision`, which undoing `past` leads to, and [`super::Page::remaining`].
     pub(super) fn page(
         &self,
         selection: &Selection,
         after: Option<&str>,
         limit: usize,
         mut past: Undo<'_>,
+        revision: i64,
     ) -> (Vec<Arc<Object>>, usize) {
         past.retain(|key, _| selection.scope.has(key, after));
         let mut present = self.candidates(selection, after).peekable();
@@ -107,10 +110,24 @@ impl Contents {
                 break;
             }
         }
-        let mut remaining = present.count();
-        for (key, old) in changed {
-            let is_counted = self.objects.get(key).is_some_and(|object| selection.is_candidate(key, object));
-            remaining = remaining + usize::from(old.is_some()) - usize::from(is_counted);
+        let count = |max: usize| {
+            changed.fold(present.take(max).count(), |count, (key, old)| {
+                let is_counted =
+                    self.objects.get(key).is_some_and(|object| selection.is_candidate(key, object));
+                count + usize::from(old.is_some()) - usize::from(is_counted)
+            })
+        };
+        if selection.is_filter() {
+            // Enough to tell whether any remain: undoing a change removes at most one.
+            return (objects, count(past.len() + 1));
+        }
+        let known = after.and_then(|after| self.remaining.take(revision, &selection.scope, after));
+        let remaining = match known {
+            Some(known) if objects.len() == limit && known > limit => known - limit,
+            _ => count(usize::MAX),
+        };
+        if let Some(last) = objects.last().filter(|_| remaining > 0) {
+            self.remaining.insert(revision, &selection.scope, last.key(), remaining);
         }
         (objects, remaining)
     }
@@ -123,6 +140,7 @@ impl Contents {
 
     /// Drops the event history, so that watchers expire and relist.
     pub(super) fn expire_watchers(&mut self, notifiers: &mut Vec<Arc<Notifier>>) {
+        self.remaining = RemainingCounts::default();
         self.history.reset(self.revision, notifiers);
     }
 

@@ -10,8 +10,9 @@ use super::cache::Event;
 use super::notify::Notifier;
 use super::topics::{Topic, Topics};
 
-/// This many events are kept however old they are, so that quiet kinds never make their watchers list again.
+/// This many events and bytes are kept however old they are, so that quiet kinds never make their watchers list again.
 const EVENTS_KEPT: usize = 100;
+const EVENT_BYTES_KEPT: usize = 512 << 10;
 /// Younger events are kept beyond that, for watchers that reconnect.
 const EVENT_AGE: Duration = Duration::from_secs(75);
 /// Hard limits on the number and the bytes of kept events.
@@ -34,6 +35,17 @@ pub(super) struct History {
     from: i64,
     /// No backfill from an earlier revision can succeed.
     floor: i64,
+    bookmarks: BookmarkRound,
+}
+
+/// Watchers get a bookmark whenever half of the history's capacity was written. Else, while writes are fast, an idle
+/// one's resourceVersion would expire before its next periodic bookmark.
+#[derive(Default)]
+struct BookmarkRound {
+    number: u64,
+    /// The events since the round began, and their size.
+    events: usize,
+    bytes: usize,
 }
 
 /// The events that a history lacks.
@@ -106,16 +118,42 @@ impl History {
     ) {
         self.topics.insert(&event, resource, self.end(), |notifier| notifiers.push(notifier.clone()));
         self.bytes += event.object.size();
+        self.bookmarks.events += 1;
+        self.bookmarks.bytes += event.object.size();
+        if is_too_large(2 * self.bookmarks.events, 2 * self.bookmarks.bytes, objects) {
+            self.request_bookmarks(notifiers);
+        }
         let now = event.at;
         self.events.push_back(event);
+        self.trim(resource, objects, now);
+    }
+
+    /// Drops the events that are too many or too old.
+    pub(super) fn trim(&mut self, resource: &Resource, objects: usize, now: Instant) {
         while let Some(oldest) = self.events.front() {
             if is_too_large(self.events.len(), self.bytes, objects) {
                 self.floor = oldest.object.revision;
-            } else if self.events.len() <= EVENTS_KEPT || now - oldest.at < EVENT_AGE {
-                return;
+            } else if self.events.len() <= EVENTS_KEPT && self.bytes <= EVENT_BYTES_KEPT
+                || now - oldest.at < EVENT_AGE
+            {
+                break;
             }
             self.pop(resource);
         }
+        let needed = self.events.len().max(EVENTS_KEPT);
+        if self.events.capacity() > 4 * needed {
+            self.events.shrink_to(2 * needed);
+        }
+    }
+
+    /// Changes whenever all watchers are due a bookmark.
+    pub(super) fn bookmark_round(&self) -> u64 {
+        self.bookmarks.number
+    }
+
+    pub(super) fn request_bookmarks(&mut self, notifiers: &mut Vec<Arc<Notifier>>) {
+        self.bookmarks = BookmarkRound { number: self.bookmarks.number + 1, ..BookmarkRound::default() };
+        notifiers.extend(self.topics.notifiers());
     }
 
     /// Whether events after `revision` are missing that the store may still have.
@@ -200,6 +238,19 @@ mod tests {
     fn names(history: &History, fields: &str, next: u64) -> Option<String> {
         let topic = Topic::of(nodes(), &Scope::default(), &Fields::parse(fields).unwrap());
         Some(history.read(topic, next, 99)?.0.iter().map(|event| &*event.object.name).collect())
+    }
+
+    #[test]
+    fn a_burst_ages_out_without_further_writes() {
+        for (name, kept) in [("a".to_owned(), EVENTS_KEPT), ("a".repeat(EVENT_BYTES_KEPT / 20), 19)] {
+            let (mut history, began) = (history(1), Instant::now());
+            (2..1_002).for_each(|revision| history.push(event(&name, revision), nodes(), 0, &mut Vec::new()));
+            history.trim(nodes(), 0, began + EVENT_AGE / 2);
+            assert_eq!(history.events.len(), 1_000);
+            history.trim(nodes(), 0, Instant::now() + EVENT_AGE);
+            assert_eq!(history.events.len(), kept);
+            assert!(history.events.capacity() < 1_000 && history.can_backfill(2));
+        }
     }
 
     #[test]

@@ -13,21 +13,24 @@ use proto::etcd::response_op::Response as Done;
 use proto::etcd::watch_client::WatchClient;
 use proto::etcd::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, ResponseHeader, StatusRequest, TxnRequest, WatchRequest,
-    WatchResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, StatusRequest, StatusResponse, TxnRequest,
+    WatchRequest, WatchResponse,
 };
 use proto::kv::KeyValue;
 use thiserror::Error as ThisError;
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use super::channel::Channel;
 use super::connection::Probe;
 use crate::offload;
 use crate::settings::StoreArgs;
 use crate::tls;
+
+/// The gRPC metadata in which `windlass-store` reports its uptime, and in which a watch passes that on.
+pub(crate) const STORE_UPTIME_KEY: &str = "windlass-store-uptime-ms";
 
 /// Attempts of a read whose member does not respond; each goes to another member.
 const MAX_READ_ATTEMPTS: u32 = 4;
@@ -182,11 +185,23 @@ impl Kv {
 
     /// Whether the store's progress notifications never overtake the events of a watch that is behind.
     pub(super) async fn has_ordered_progress(&self) -> Result<bool, KvError> {
+        Ok(self.status().await?.is_some_and(|status| orders_progress(&status.get_ref().version)))
+    }
+
+    /// How long the member in use has been running; zero for etcd, which does not report it.
+    pub(super) async fn uptime(&self) -> Result<Duration, KvError> {
+        let status = self.status().await?;
+        let millis =
+            status.and_then(|status| status.metadata().get(STORE_UPTIME_KEY)?.to_str().ok()?.parse().ok());
+        Ok(Duration::from_millis(millis.unwrap_or(0)))
+    }
+
+    async fn status(&self) -> Result<Option<Response<StatusResponse>>, KvError> {
         match MaintenanceClient::new(self.channel.current()).status(StatusRequest {}).await {
-            Ok(status) => Ok(orders_progress(&status.get_ref().version)),
+            Ok(status) => Ok(Some(status)),
             Err(status) if status.code() == Code::Unavailable => Err(status.into()),
             // etcd's authentication may reserve the call for administrators.
-            Err(_) => Ok(false),
+            Err(_) => Ok(None),
         }
     }
 

@@ -33,6 +33,8 @@ pub(crate) struct Store {
     pub(crate) encryption: Arc<DynamicEncryption>,
     /// `--event-ttl`; zero if Events do not expire.
     pub(crate) event_ttl: Duration,
+    /// `--etcd-max-history-bytes`; zero if there is no limit.
+    pub(super) max_history_bytes: u64,
 }
 
 /// Deeper JSON could not be parsed again.
@@ -62,6 +64,7 @@ impl Store {
             prefix: flags.etcd_prefix.trim_end_matches('/').to_owned(),
             encryption: Arc::new(encryption),
             event_ttl: flags.event_ttl,
+            max_history_bytes: flags.etcd_max_history_bytes,
         })
     }
 
@@ -338,7 +341,7 @@ impl From<KvError> for Error {
                 Self::Expired("The resourceVersion for the provided list is too old.".to_owned())
             }
             KvError::TooLarge => Self::TooLarge("etcdserver: request is too large: limit is the store's --max-request-bytes (1572864 by default), less 16384 for status and deletion".to_owned()),
-KvError::Rejected(why) => Self::internal(why),
+            KvError::Rejected(why) => Self::internal(why),
         }
     }
 }

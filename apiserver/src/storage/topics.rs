@@ -135,6 +135,11 @@ impl Topics {
         }
     }
 
+    /// The notifiers of all watched topics.
+    pub(super) fn notifiers(&self) -> impl Iterator<Item = Arc<Notifier>> {
+        self.watched.values().map(|watched| watched.notifier.clone())
+    }
+
     /// Whether all events of a watched topic from number `next` on are known to be kept.
     pub(super) fn is_complete(&self, topic: Topic, next: u64) -> bool {
         self.watched.get(&topic).is_some_and(|watched| watched.complete_from <= next)

@@ -25,6 +25,8 @@ pub(crate) struct Watcher {
     since: i64,
     /// Everything up to this revision was seen.
     revision: i64,
+    /// The last round of bookmarks that was reported.
+    bookmark_round: u64,
     notifier: Listener,
 }
 
@@ -55,7 +57,8 @@ impl Watcher {
     fn join(cache: Arc<Cache>, selection: Selection) -> Self {
         let topic = selection.topic(&cache.resource);
         let notifier = Listener::new(topic.map_or_else(|| cache.notifier.clone(), |topic| cache.join(topic)));
-        Self { cache, selection, topic, next: 0, since: 0, revision: 0, notifier }
+        let bookmark_round = cache.bookmark_round();
+        Self { cache, selection, topic, next: 0, since: 0, revision: 0, bookmark_round, notifier }
     }
 
     /// The watcher's selection.
@@ -80,7 +83,7 @@ impl Watcher {
         }
     }
 
-    /// Waits for events that may match; `None` if the watcher has expired. Cancel safe.
+    /// Waits for events that may match. Empty if a bookmark is due, and `None` if the watcher has expired. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Vec<Event>> {
         loop {
             // Subscribes before reading, so that no event is missed.
@@ -101,6 +104,10 @@ impl Watcher {
                 return Some(events);
             }
             if is_last {
+                let round = self.cache.bookmark_round();
+                if std::mem::replace(&mut self.bookmark_round, round) != round {
+                    return Some(Vec::new());
+                }
                 notified.await;
             }
         }
@@ -121,6 +128,7 @@ mod tests {
     use std::time::Duration;
 
     use api::selector::Fields;
+    use futures_util::FutureExt;
     use proto::kv::KeyValue;
     use rand::prelude::{IndexedRandom, SeedableRng, StdRng};
     use serde_json::json;
@@ -218,6 +226,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_idle_watcher_gets_bookmarks_before_its_revision_expires() {
+        let (cache, large) = (pods(), "n2".repeat(1 << 20));
+        let mut idle = Watcher::from_revision(cache.clone(), selection("", "spec.nodeName=n1"), 1).unwrap();
+        let mut bookmarks = 0;
+        for revision in 2..40 {
+            let mut next = Box::pin(idle.next());
+            assert!(next.as_mut().now_or_never().is_none());
+            cache.change(record("c/z", revision, Some(&large)));
+            if next.now_or_never().flatten().is_some_and(|events| events.is_empty()) {
+                idle.advance(revision);
+                bookmarks += 1;
+            }
+            assert!(cache.position(idle.revision()).is_some(), "at {revision}");
+        }
+        assert_eq!((bookmarks, cache.position(1)), (2, None));
+    }
+
+    #[tokio::test]
     async fn the_keys_of_one_revision_appear_together() {
         let cache = pods();
         let mut watcher = Watcher::from_revision(cache.clone(), selection("", ""), 1).unwrap();
@@ -258,7 +284,9 @@ mod tests {
                 let page = cache.page(&selection, after.as_deref(), 2, Some(*at), 0).unwrap();
                 assert_eq!(page.objects.len(), (all - objects.len()).min(2));
                 objects.extend(page.objects);
-                assert_eq!(page.remaining, all - objects.len(), "{fields} at {at}");
+                let rest = all - objects.len();
+                let least = if selection.is_filter() { rest.min(1) } else { rest };
+                assert!((least..=rest).contains(&page.remaining), "{fields} at {at}");
             }
             let found: Vec<_> =
                 objects.iter().filter(|one| selection.matches(one)).map(|one| one.revision).collect();
