@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::catch_up::CatchUp;
+use crate::continuity::{Continuity, OpenWatch};
 use crate::projection::PartialMetadata;
 use crate::retry::jitter;
-use crate::transport::EventStream;
 use crate::{Client, Error, ListOptions, Raw, RawEvent, RawKind, Target, View};
 
 /// Objects in each page of a list.
@@ -21,11 +21,10 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// A longer `Retry-After` is cut to this: the cache is stale meanwhile.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// A watch is resumed after an outage up to this long. A longer one may have been a restore without a revision bump,
-/// after which other writes reach our resourceVersion again.
-const MAX_RESUMABLE_OUTAGE: Duration = Duration::from_secs(120);
 /// The longest back-off while an unreachable server's watch can still be resumed, which costs it little.
 const MAX_RESUME_DELAY: Duration = Duration::from_secs(2);
+/// This long after the last event or bookmark the outage is no mere restart, and the usual back-off applies.
+const FAST_RESUME_WINDOW: Duration = Duration::from_secs(180);
 
 /// Opening a watch has no deadline. One that takes longer than this releases the reconnect lock to the next.
 const MAX_RECONNECT_LOCK_TIME: Duration = Duration::from_secs(60);
@@ -120,14 +119,11 @@ pub(crate) async fn list_and_watch_with_fallback(
     };
     let catch_up = CatchUp::new(client);
     let (mut state, mut target) = (State::NeedsList, fallback);
-    let (mut failures, mut last_success) = (0, Instant::now());
+    let (mut failures, mut continuity) = (0, Continuity::new(Instant::now()));
     let (is_single, mut reconnect_guard) = (options.fields.starts_with("metadata.name="), None);
     loop {
         if is_single && failures > 0 && reconnect_guard.is_none() {
             reconnect_guard = Some(client.reconnect_lock.lock().await);
-        }
-        if failures > 0 && last_success.elapsed() > MAX_RESUMABLE_OUTAGE {
-            state = State::NeedsList;
         }
         let result = match state.clone() {
             State::NeedsList => {
@@ -139,7 +135,7 @@ pub(crate) async fn list_and_watch_with_fallback(
                 }
                 listed.map(|version| {
                     on_event(Delta::ListEnds(version.clone()));
-                    (state, last_success) = (State::Watching(version), Instant::now());
+                    (state, continuity) = (State::Watching(version), Continuity::new(Instant::now()));
                 })
             }
             State::Watching(version) => {
@@ -147,12 +143,11 @@ pub(crate) async fn list_and_watch_with_fallback(
                 let options = ListOptions { resource_version: version.clone(), ..options.clone() };
                 let opening = Box::pin(catch_up.watch(client, target, &options, view));
                 let (reached, result) = match open(opening, &mut reconnect_guard).await {
-                    Ok(events) => {
-                        let ended = watch(events, version, &mut on_event).await;
-                        last_success = Instant::now();
-                        ended
+                    Ok(opened) => watch(opened, version, &mut continuity, &mut on_event).await,
+                    Err(error) if error.code() == Some(429) => (state.clone(), Err(error)),
+                    Err(error) if is_outage(&error) && continuity.is_verifiable() => {
+                        (state.clone(), Err(error))
                     }
-                    Err(error) if is_outage(&error) => (state.clone(), Err(error)),
                     Err(error) => (State::NeedsList, Err(error)),
                 };
                 // A list alone is no recovery: else a watch that always fails would cause a flood of lists.
@@ -180,7 +175,9 @@ pub(crate) async fn list_and_watch_with_fallback(
                 warn!(resource = target.resource, %error, failures, "watch failed; retrying");
             }
             let retry_after = error.retry_after().unwrap_or_default().min(MAX_RETRY_AFTER);
-            let resumes = state != State::NeedsList && matches!(error, Error::Unreachable(_));
+            let resumes = state != State::NeedsList
+                && matches!(error, Error::Unreachable(_))
+                && continuity.confirmed.elapsed() < FAST_RESUME_WINDOW;
             let delay = BACKOFF.delay(failures).min(if resumes { MAX_RESUME_DELAY } else { BACKOFF.max });
             catch_up.sleep(jitter(delay.max(retry_after))).await;
         }
@@ -223,9 +220,9 @@ async fn list(
 
 /// Opens a watch, and releases `reconnect_guard` once it is open.
 async fn open(
-    mut opening: impl Future<Output = Result<EventStream, Error>> + Unpin,
+    mut opening: impl Future<Output = Result<OpenWatch, Error>> + Unpin,
     reconnect_guard: &mut Option<MutexGuard<'_, ()>>,
-) -> Result<EventStream, Error> {
+) -> Result<OpenWatch, Error> {
     let in_time = tokio::time::timeout(MAX_RECONNECT_LOCK_TIME, &mut opening).await;
     let opened = match in_time {
         Ok(opened) => opened,
@@ -239,10 +236,15 @@ async fn open(
 
 /// Delivers events until the stream ends; returns the state reached and why it ended.
 async fn watch(
-    mut events: EventStream,
+    OpenWatch { mut events, store }: OpenWatch,
     version: String,
+    continuity: &mut Continuity,
     on_event: &mut impl FnMut(Delta),
 ) -> (State, Result<(), Error>) {
+    if !continuity.resume(store, Instant::now()) {
+        debug!(version, "the store may have been restored; relisting");
+        return (State::NeedsList, Ok(()));
+    }
     // Only the last event's version counts, so the others are not parsed here.
     let mut last = None;
     let result = loop {
@@ -251,7 +253,7 @@ async fn watch(
             Some(Err(error)) => break Err(error),
             None => break Ok(()),
         };
-        last = Some(event.object.clone());
+        (last, continuity.confirmed) = (Some(event.object.clone()), Instant::now());
         if event.kind != RawKind::Bookmark {
             on_event(Delta::Changed(event));
         }

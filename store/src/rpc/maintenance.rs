@@ -1,5 +1,8 @@
 //! The Maintenance service: alarms, status, hashes, snapshots and leadership transfer.
 
+use std::sync::LazyLock;
+use std::time::Instant;
+
 use proto::etcd::alarm_request::AlarmAction;
 use proto::etcd::downgrade_request::DowngradeAction;
 use proto::etcd::maintenance_server::Maintenance;
@@ -22,6 +25,9 @@ use crate::state::Reply;
 
 /// The etcd version that the store reports, from which clients infer the supported features.
 pub(crate) const ETCD_VERSION: &str = "3.6.5";
+
+/// When this process began to serve clients.
+pub(super) static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[async_trait]
 impl Maintenance for Api {
@@ -56,7 +62,7 @@ impl Maintenance for Api {
             .collect();
         errors.extend(self.shared.disk_failure.lock().clone());
         errors.extend((status.leader == 0).then(|| "etcdserver: no leader".to_owned()));
-        Ok(Response::new(StatusResponse {
+        let mut response = Response::new(StatusResponse {
             header: self.shared.header(state.kv.revision()),
             version: ETCD_VERSION.to_owned(),
             db_size: size,
@@ -73,7 +79,11 @@ impl Maintenance for Api {
             storage_version: "3.6.0".to_owned(),
             db_size_quota: self.shared.quota as i64,
             downgrade_info: Some(Default::default()),
-        }))
+        });
+        // A restore restarts every member, so a new API server can tell its clients since when there was none.
+        let uptime = STARTED.elapsed().as_millis() as u64;
+        response.metadata_mut().insert("windlass-store-uptime-ms", uptime.into());
+        Ok(response)
     }
 
     /// Waits until the compacted revisions are freed, which happens in the background in any case.

@@ -18,7 +18,7 @@ mod quorum;
 mod raw;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -77,6 +77,7 @@ pub(crate) struct Api {
 
 /// The routes of the client URLs.
 pub(crate) fn client_routes(api: &Api) -> Router {
+    LazyLock::force(&maintenance::STARTED);
     let kv = KvServer::new(api.clone()).max_decoding_message_size(api.max_request + OVERHEAD);
     Routes::new(Counted::new(kv, api))
         .add_service(Counted::new(WatchServer::new(api.clone()), api))

@@ -117,42 +117,111 @@ fn history_ends_at_what_cannot_be_decrypted() -> Result<()> {
     Ok(())
 }
 
+/// Starts a reflector of ConfigMaps for each protocol. The function returns the next event of each, `None` for a list.
+fn reflect(fixture: &Fixture, server: &ApiServer) -> Result<impl Fn() -> Vec<Option<RawKind>>> {
+    let (_entered, mut receivers) = (fixture.runtime.enter(), Vec::new());
+    for api_protocol in PROTOCOLS {
+        let client = KubeconfigArgs { kubeconfig: server.kubeconfig()?, api_protocol }.client("test")?;
+        let (sender, receiver) = channel();
+        receivers.push(receiver);
+        let send = move |event| {
+            let _ = sender.send(match event {
+                ReflectorEvent::Replaced(..) => None,
+                ReflectorEvent::Changed(event) => Some(event.kind),
+            });
+        };
+        tokio::spawn(
+            async move { client::list_and_watch(&client, &maps(), &ListOptions::default(), send).await },
+        );
+    }
+    Ok(move || receivers.iter().map(|events| events.recv_timeout(Duration::from_secs(60)).unwrap()).collect())
+}
+
+/// The command that starts an API server, or a store without one, again.
+fn command_of(server: &ApiServer) -> Result<Command> {
+    let line = fs::read_to_string(format!("/proc/{}/cmdline", server.pid()?))?;
+    let mut words = line.split_terminator('\0');
+    let mut command = Command::new(words.next().context("it has exited")?);
+    command
+        .args(words)
+        .current_dir(fs::read_link(format!("/proc/{}/cwd", server.pid()?))?)
+        .stderr(Stdio::null());
+    Ok(command)
+}
+
+/// Kills a server, and waits until its ports and locks are free.
+fn kill(server: &ApiServer) -> Result<()> {
+    server.signal("-KILL")?;
+    eventually("an exit", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", server.pid()?))?;
+        ensure!(status.contains("zombie") && status.contains("Threads:\t1\n"), "it runs");
+        Ok(())
+    })
+}
+
 #[test]
-fn reflectors_outlive_a_killed_server_without_a_list() -> Result<()> {
+fn a_grpc_reflector_outlives_a_killed_server_without_a_list() -> Result<()> {
     let fixture = Fixture::new()?;
     let other = ApiServer::start(Store::Windlass)?;
     let server = other.start_replica(&[])?.ready()?;
-    let (_entered, (sender, events)) = (fixture.runtime.enter(), channel());
-    for api_protocol in PROTOCOLS {
-        let client = KubeconfigArgs { kubeconfig: server.kubeconfig()?, api_protocol }.client("test")?;
-        let sender = sender.clone();
-        tokio::spawn(async move {
-            client::list_and_watch(&client, &maps(), &ListOptions::default(), |event| {
-                drop(sender.send(event))
-            })
-            .await;
-        });
-    }
-    let next = || {
-        PROTOCOLS.map(|_| match events.recv_timeout(Duration::from_secs(60)).unwrap() {
-            ReflectorEvent::Replaced(..) => None,
-            ReflectorEvent::Changed(event) => Some(event.kind),
-        })
-    };
+    let (next, mut restart) = (reflect(&fixture, &server)?, command_of(&server)?);
     assert_eq!(next(), [None; 2]);
     create(&other, "a")?;
     assert_eq!(next(), [Some(RawKind::Added); 2]);
 
-    let line = fs::read_to_string(format!("/proc/{}/cmdline", server.pid()?))?;
-    let line: Vec<_> = line.split_terminator('\0').collect();
-    let directory = fs::read_link(format!("/proc/{}/cwd", server.pid()?))?;
-    server.signal("-KILL")?;
-    eventually("a closed port", || server.curl("/livez", &[]).err().context("it responds"))?;
+    kill(&server)?;
     other.request("admin", &format!("DELETE {MAPS}/a"), NONE, 200)?;
-    let _restarted =
-        Process(Command::new(line[0]).args(&line[1..]).current_dir(directory).stderr(Stdio::null()).spawn()?);
-    assert_eq!(next(), [Some(RawKind::Deleted); 2]);
+    let _restarted = Process(restart.spawn()?);
+    assert_eq!(next()[0], Some(RawKind::Deleted));
     Ok(())
+}
+
+#[test]
+fn reflectors_relist_after_a_restore_that_has_passed_their_revision() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let store = ApiServer::store_alone(Store::Windlass, &[])?;
+    let server = store.start_replica(&[])?.ready()?;
+    let next = reflect(&fixture, &server)?;
+    assert_eq!(next(), [None; 2]);
+    let lost = create(&server, "lost")?;
+    assert_eq!(next(), [Some(RawKind::Added); 2]);
+
+    // With the same flags, an emptied store has the same cluster ID, as a copy of older data would.
+    let (mut start_store, mut start_server) = (command_of(&store)?, command_of(&server)?);
+    kill(&server)?;
+    kill(&store)?;
+    let data = start_store.get_args().skip_while(|word| *word != "--data-dir").nth(1);
+    fs::remove_dir_all(data.context("no --data-dir")?)?;
+    let _store = Process(start_store.spawn()?);
+    let other = store.start_replica(&[])?.ready()?;
+    let mut revision = 0;
+    while revision <= lost {
+        revision = create(&other, &format!("after-{revision}"))?;
+    }
+    let _server = Process(start_server.spawn()?);
+    assert_eq!(next(), [None; 2]);
+    Ok(())
+}
+
+#[test]
+fn writes_that_hasten_a_compaction_hasten_the_bookmarks_of_other_resources() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let server = ApiServer::start_with(Store::Windlass, &["--etcd-max-history-bytes=200000"])?;
+    let _entered = fixture.runtime.enter();
+    let client = KubeconfigArgs { kubeconfig: server.kubeconfig()?, api_protocol: ProtocolArg::Rest }
+        .client("test")?;
+    let quiet = Target { resource: "podtemplates".into(), ..maps() };
+    let mut watch = fixture.runtime.block_on(client.watch(&quiet, &ListOptions::default()))?;
+    let large = json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(50_000)}});
+    let written = version(&server.request("admin", &format!("POST {MAPS}"), &large, 201)?)?;
+    let reached = async {
+        while version(&serde_json::from_slice(&watch.next().await.context("no bookmark")??.object)?)?
+            < written
+        {}
+        anyhow::Ok(())
+    };
+    // The periodic bookmark takes a minute.
+    fixture.runtime.block_on(tokio::time::timeout(Duration::from_secs(45), reached))?
 }
 
 #[test]
