@@ -1,4 +1,4 @@
-//! `cargo xtask soak`: creates an HA lab, runs the driver in `tests/tests/soak` on it, and keeps the logs of a failure.
+//! `cargo xtask soak`: creates an HA lab, runs the driver in `tests/tests/soak` on it, and keeps the daemons' logs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,9 +67,7 @@ pub(crate) fn run(root: &Path, args: &SoakArgs) -> Result<()> {
         ensure!(status.success(), "the driver failed ({status})");
         Ok(())
     });
-    if result.is_err()
-        && let Err(error) = save_logs(&lab, &results.join("logs"))
-    {
+    if let Err(error) = save_logs(&lab, &results.join("logs")) {
         eprintln!("cannot save the daemons' logs: {error:#}");
     }
     result.with_context(|| format!("the soak failed with seed {seed}; see {}", results.display()))?;

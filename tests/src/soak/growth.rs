@@ -1,13 +1,15 @@
 //! Decides whether the use of a resource grows in the second half of a run.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 /// In a shorter run, bounded caches still fill during the second half.
 pub const MIN_DURATION: Duration = Duration::from_secs(30 * 60);
 const MIN_SAMPLES_PER_WINDOW: usize = 8;
 const MIB: u64 = 1 << 20;
-/// Two checkpoint intervals of 128 MiB, a partly obsolete and a preallocated segment of 64 MiB, and the checkpoints.
-const MAX_STORE_DISK_BYTES: u64 = 448 * MIB;
+/// Two checkpoint intervals of 128 MiB, which with their framing touch up to six segments of 64 MiB; a preallocated
+/// segment; and the checkpoints.
+const MAX_STORE_DISK_BYTES: u64 = 512 * MIB;
 
 /// What is sampled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,11 +18,15 @@ pub enum Resource {
     MemoryBytes,
     /// Open file descriptors.
     Descriptors,
+    /// containerd's descriptors, of which each running pod has a dozen.
+    RuntimeDescriptors,
     /// Kernel tasks.
     Threads,
-    /// Series in `/metrics`, without histogram buckets.
-    MetricSeries,
-    /// Open watches on all API servers. Each stands for an async task in its client.
+    /// Async tasks.
+    Tasks,
+    /// The result of [`label_values`].
+    LabelValues,
+    /// Open watches on all API servers.
     Watches,
     /// Keys and values in the store, with their history.
     StoredBytes,
@@ -78,9 +84,11 @@ pub fn judge(resource: Resource, samples: &[Sample], duration: Duration) -> Verd
     let noise = match resource {
         Resource::MemoryBytes | Resource::StoredBytes => 2 * MIB,
         Resource::DiskBytes => MIB,
-        Resource::Descriptors | Resource::Watches => 8,
+        Resource::Descriptors => 8,
+        // The floor moves by what a few pods, or a host that is away, account for.
+        Resource::RuntimeDescriptors | Resource::Tasks | Resource::Watches => 48,
         Resource::Threads => 4,
-        Resource::MetricSeries => 40,
+        Resource::LabelValues => 40,
         Resource::StoreDiskBytes => {
             let peak = samples.iter().filter_map(|sample| sample.value).max();
             return peak
@@ -91,6 +99,14 @@ pub fn judge(resource: Resource, samples: &[Sample], duration: Duration) -> Verd
     let tolerance = noise.max(first / 20);
     let rises = floors.windows(2).all(|pair| pair[1] > pair[0] + tolerance / 4);
     if rises && third > first + tolerance { Verdict::Grows(floors) } else { Verdict::Steady(floors) }
+}
+
+/// Counts the distinct label values in `/metrics`. Series would be no measure: they multiply whenever a fault brings an
+/// API server another client or status code, but grow without bound only if a label's values do.
+pub fn label_values(metrics: &str) -> u64 {
+    let series = metrics.lines().filter(|line| !line.starts_with('#') && !line.contains("_bucket{"));
+    let labels = series.filter_map(|line| Some(line.split_once('{')?.1.rsplit_once("\"}")?.0));
+    labels.flat_map(|labels| labels.split("\",")).collect::<HashSet<_>>().len() as u64
 }
 
 fn floor(mut values: Vec<u64>) -> Option<u64> {
@@ -121,8 +137,10 @@ mod tests {
         for (resource, per_minute) in [
             (Resource::Descriptors, 1),
             (Resource::Threads, 1),
-            (Resource::Watches, 1),
-            (Resource::MetricSeries, 3),
+            (Resource::RuntimeDescriptors, 3),
+            (Resource::Tasks, 3),
+            (Resource::Watches, 3),
+            (Resource::LabelValues, 3),
             (Resource::StoredBytes, MIB / 8),
             (Resource::DiskBytes, MIB / 16),
         ] {
@@ -145,6 +163,14 @@ mod tests {
     }
 
     #[test]
+    fn a_new_name_counts_but_a_new_combination_does_not() {
+        let series = |code, group| format!("total{{code=\"{code}\",group=\"{group}\"}} 1\n");
+        let known = format!("up 1\n{}{}", series(200, "a"), series(504, "b"));
+        assert_eq!(label_values(&(series(504, "a") + &known)), 4);
+        assert_eq!(label_values(&(series(200, "c") + &known)), 5);
+    }
+
+    #[test]
     fn restarts_and_missing_samples_hide_no_leak() {
         let mut samples = series(|second| second % 600);
         samples[..100].iter_mut().for_each(|sample| sample.pid = Some(2));
@@ -160,7 +186,7 @@ mod tests {
     fn the_wal_may_rise_but_must_be_trimmed() {
         let wal =
             |peak: u64| judge(Resource::StoreDiskBytes, &series(|second| second * peak * MIB / 3600), HOUR);
-        assert!(matches!(wal(400), Verdict::Steady(_)));
-        assert!(matches!(wal(500), Verdict::OverLimit(_)));
+        assert!(matches!(wal(470), Verdict::Steady(_)));
+        assert!(matches!(wal(580), Verdict::OverLimit(_)));
     }
 }

@@ -39,6 +39,11 @@ impl Register {
 pub struct Watched(HashMap<String, u64>);
 
 impl Watched {
+    /// Whether the write of `value`, or a later one, was delivered.
+    pub fn has_reached(&self, name: &str, value: u64) -> bool {
+        self.0.get(name).copied().unwrap_or(0) >= value
+    }
+
     /// Fails if an event was skipped, repeated or reordered. Each write names the value that it replaced.
     pub fn event(&mut self, name: &str, previous: u64, value: u64) -> Result<()> {
         let last = self.0.insert(name.to_owned(), value).unwrap_or(0);
@@ -75,5 +80,7 @@ mod tests {
         let events = [("a", 0, 1), ("b", 0, 2), ("a", 1, 3), ("a", 1, 3), ("b", 4, 5)];
         let results = events.map(|(name, previous, value)| watched.event(name, previous, value).is_ok());
         assert_eq!(results, [true, true, true, false, false]);
+        let last = [("a", 3), ("a", 4), ("c", 0), ("c", 1)];
+        assert_eq!(last.map(|(name, value)| watched.has_reached(name, value)), [true, false, true, false]);
     }
 }

@@ -13,16 +13,16 @@ use crate::site::Site;
 
 const STORAGE_CLASSES: [&str; 2] = ["windlass-local", "windlass-sized"];
 
-pub(crate) fn tenant(api: &Api, run: &Run, tenant: usize, interval: Duration) -> Result<()> {
+/// Passes the result of each site to `check`. A site that failed stays for inspection.
+pub(crate) fn tenant(api: &Api, run: &Run, tenant: usize, interval: Duration, check: impl Fn(Result<()>)) {
     let mut cycles = 0;
     while run.pause(interval) {
         let name = format!("churn-{tenant}-{cycles}");
         run.log(format!("creating {name}"));
-        cycle(api, &name, cycles)?;
+        check(cycle(api, &name, cycles));
         cycles += 1;
     }
-    run.print(format!("tenant {tenant} created and deleted {cycles} sites"));
-    Ok(())
+    run.print(format!("tenant {tenant} went through {cycles} sites"));
 }
 
 fn cycle(api: &Api, name: &str, number: usize) -> Result<()> {

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sched::{CloneFlags, setns};
 use serde::Deserialize;
 use serde_json::Value;
-use windlass_tests::lab::{Lab, call};
+use windlass_tests::lab::{Lab, call, eventually};
 use windlass_tests::soak::leftovers;
 use windlass_tests::soak::restarts::{Daemon, Daemons};
 use windlass_tests::soak::schedule::{HOSTS, is_control_plane, services};
@@ -16,6 +17,7 @@ use windlass_tests::soak::schedule::{HOSTS, is_control_plane, services};
 use crate::api::{Api, metadata};
 use crate::http;
 
+const SETTLE_PERIOD: Duration = Duration::from_secs(10);
 /// The collections in which churn can leave objects.
 const COLLECTIONS: [&str; 11] = [
     "/api/v1/namespaces",
@@ -106,13 +108,26 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lists the API objects and what the hosts have. Fails while anything of a pod or a volume exists.
+    /// Waits for an inventory without pods that has stopped changing. Routes and rules follow a deletion with a delay.
+    pub(crate) fn baseline(&self) -> Result<Vec<String>> {
+        eventually("the warm-up to leave nothing", || {
+            let first = self.inventory()?;
+            let of_pods: Vec<_> = first.iter().filter(|item| item.contains(": pod ")).collect();
+            ensure!(of_pods.is_empty(), "left behind: {of_pods:#?}");
+            std::thread::sleep(SETTLE_PERIOD);
+            let second = self.inventory()?;
+            let changes =
+                [leftovers::added(&first, second.clone()), leftovers::added(&second, first)].concat();
+            ensure!(changes.is_empty(), "still changing: {changes:#?}");
+            Ok(second)
+        })
+    }
+
+    /// Lists the API objects and what the hosts have.
     pub(crate) fn inventory(&self) -> Result<Vec<String>> {
         let mut items = Vec::new();
         for host in HOSTS.into_iter().rev() {
             let listed = call("wladm", &["lab", "exec", host, "--", "bash"], include_str!("inventory.sh"))?;
-            let of_pods: Vec<_> = listed.lines().filter(|item| item.starts_with("pod ")).collect();
-            ensure!(of_pods.is_empty(), "left behind on {host}: {of_pods:#?}");
             let rules =
                 leftovers::nftables(&self.lab.wladm(&format!("exec {host} -- nft --json list ruleset"))?)?;
             for item in listed.lines().map(str::to_owned).chain(rules) {

@@ -20,7 +20,7 @@ const STABLE_PERIOD: Duration = Duration::from_secs(5);
 /// The default of `wladm lab up --node-monitor-grace-period`.
 const NODE_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Runs the schedule for `duration`. A fault that is overdue by then is left out.
+/// Runs the schedule for `duration`. A fault that is overdue by then is left out, but at least half must happen.
 pub(crate) fn run(
     cluster: &Cluster,
     run: &Run,
@@ -35,20 +35,24 @@ pub(crate) fn run(
         anyhow::Ok(())
     };
     let (plan, mut injected) = (schedule::plan(seed, duration), 0);
+    // A leader may notice that it has lost its Lease after convergence, so a fault explains restarts until the next.
+    let mut last = None;
     for &(at, fault) in &plan {
         if !run.pause(at.saturating_sub(run.now()).max(MIN_PAUSE)) || run.now() > duration {
             break;
         }
-        check_restarts(None)?;
+        check_restarts(last.replace(fault))?;
         run.print(format!("{fault:?}"));
         let work = || inject(cluster, run, fault).and_then(|()| converge(cluster, run, steady, fault));
         run.during(fault, work).with_context(|| format!("{fault:?}"))?;
-        check_restarts(Some(fault))?;
         injected += 1;
     }
     run.pause(duration.saturating_sub(run.now()));
     run.print(format!("injected {injected} of {} faults", plan.len()));
-    check_restarts(None)
+    if run.now() >= duration && injected < plan.len() / 2 {
+        run.fail("the cluster converged too slowly for half of the faults");
+    }
+    check_restarts(last)
 }
 
 fn inject(cluster: &Cluster, run: &Run, fault: Fault) -> Result<()> {

@@ -13,6 +13,7 @@ mod writer;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -55,10 +56,11 @@ fn soak(cluster: &Cluster, options: &Options) -> Result<()> {
     // The first site creates what is meant to stay, such as the pod bridge and the ingress's Service.
     site::install_gateway(&cluster.api)?;
     Site::create(&cluster.api, "warm-up")?.delete()?;
-    let before = eventually("the warm-up to leave nothing", || cluster.inventory())?;
+    let before = cluster.baseline()?;
     std::fs::write(options.output.join("inventory.txt"), before.join("\n"))?;
     let steady = Site::create(&cluster.api, "steady")?;
     let resource_version = writer::create_registers(cluster)?;
+    sampler::preflight(cluster)?;
 
     let run = Run::start(&options.output.join("soak.log"))?;
     let is_complete = run_threads(cluster, &run, options, &steady, &resource_version);
@@ -74,7 +76,8 @@ fn soak(cluster: &Cluster, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Runs the load beside the faults. An error in any thread stops all, and the result is then `false`.
+/// Runs the load beside the faults. Returns `false` if it ended early, because a writer failed or the cluster did not
+/// converge. After any other failure the remaining checks still mean something.
 fn run_threads(
     cluster: &Cluster,
     run: &Run,
@@ -84,32 +87,38 @@ fn run_threads(
 ) -> bool {
     let (tenants, interval) =
         if options.is_light { (1, Duration::from_secs(1)) } else { (3, Duration::from_millis(250)) };
-    let aborted = Once::new();
+    let (dumped, is_complete) = (Once::new(), AtomicBool::new(true));
     let check = &|result: Result<()>| {
         let Err(error) = result else { return };
         run.fail(error);
-        run.stop();
-        aborted.call_once(|| {
+        dumped.call_once(|| {
             cluster.dump(&options.output.join("objects")).unwrap_or_else(|error| run.fail(error))
         });
+    };
+    let require = &|result: Result<()>| {
+        if result.is_err() {
+            is_complete.store(false, Ordering::Relaxed);
+            run.stop();
+        }
+        check(result);
     };
     std::thread::scope(|scope| {
         let hosts = || cluster.servers.keys().copied();
         for pair in hosts().zip(hosts().cycle().skip(1)) {
-            scope.spawn(move || check(writer::write(cluster, run, pair.into(), interval)));
+            scope.spawn(move || require(writer::write(cluster, run, pair.into(), interval)));
         }
         for route in &steady.routes {
             scope.spawn(move || steady.probe(run, *route, interval));
         }
         for tenant in 0..tenants {
-            scope.spawn(move || check(churn::tenant(&cluster.api, run, tenant, interval * 10)));
+            scope.spawn(move || churn::tenant(&cluster.api, run, tenant, interval * 10, check));
         }
         scope.spawn(move || check(writer::watch(cluster, run, resource_version)));
         scope.spawn(move || check(sampler::run(cluster, run, options.duration, &options.output)));
-        check(faults::run(cluster, run, steady, options.seed, options.duration));
+        require(faults::run(cluster, run, steady, options.seed, options.duration));
         run.stop();
     });
-    !aborted.is_completed()
+    is_complete.into_inner()
 }
 
 fn check_leftovers(cluster: &Cluster, steady: &Site<'_>, before: &[String]) -> Result<()> {

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use windlass_tests::lab::eventually;
 use windlass_tests::soak::growth::{self, Resource, Sample, Verdict};
 use windlass_tests::soak::restarts::Daemons;
 use windlass_tests::soak::schedule::{HOSTS, LONG_LIVED, is_control_plane};
@@ -24,13 +25,23 @@ const EXCLUDED: [&str; 3] = [STORE, "/var/lib/windlass/volumes", "/var/log/windl
 /// A host, a daemon or directory, and a resource.
 type Key = (&'static str, &'static str, Resource);
 
+/// Fails unless every resource can be read, which the verdicts would reveal only at the end.
+pub(crate) fn preflight(cluster: &Cluster) -> Result<()> {
+    eventually("a sample of every resource", || {
+        let mut missing = measure(cluster, &cluster.daemons()?);
+        missing.retain(|_, value| value.is_none());
+        ensure!(missing.is_empty(), "cannot read {:?}: are the binaries of this commit?", missing.keys());
+        Ok(())
+    })
+}
+
 /// Writes `samples.csv` during the run, and `growth.txt` after it.
 pub(crate) fn run(cluster: &Cluster, run: &Run, duration: Duration, output: &Path) -> Result<()> {
     let mut file = File::create(output.join("samples.csv"))?;
     writeln!(file, "seconds,host,subject,resource,pid,value")?;
     let mut series = BTreeMap::<Key, Vec<Sample>>::new();
     while run.pause(INTERVAL) {
-        let (at, daemons) = (run.now(), cluster.daemons()?);
+        let (at, daemons) = (run.now(), eventually("the lab's status", || cluster.daemons())?);
         for (key @ (host, subject, resource), value) in measure(cluster, &daemons) {
             let pid = daemons.get(&(host, subject)).and_then(|daemon| daemon.pid);
             series.entry(key).or_default().push(Sample { at, pid, value });
@@ -55,43 +66,49 @@ pub(crate) fn run(cluster: &Cluster, run: &Run, duration: Duration, output: &Pat
     Ok(())
 }
 
-fn measure(cluster: &Cluster, daemons: &Daemons) -> Vec<(Key, Option<u64>)> {
-    let mut values = Vec::new();
-    let mut watches = Vec::new();
+fn measure(cluster: &Cluster, daemons: &Daemons) -> BTreeMap<Key, Option<u64>> {
+    let mut values = BTreeMap::new();
     for (&(host, service), daemon) in daemons {
-        let is_long_lived = LONG_LIVED.contains(&host);
-        let scraped = daemon.pid.filter(|_| is_long_lived || service == "apiserver");
-        let metrics = scraped.and_then(|pid| cluster.metrics(host, service, pid).ok());
-        let gauge = |name| metric(metrics.as_ref()?, name);
-        if service == "apiserver" {
-            watches.push(metrics.as_ref().map(|_| gauge("apiserver_longrunning_requests").unwrap_or(0)));
-        }
-        if !is_long_lived {
+        let (is_long_lived, is_api_server) = (LONG_LIVED.contains(&host), service == "apiserver");
+        if !is_long_lived && !is_api_server {
             continue;
         }
-        let mut record = |resource, value| values.push(((host, service, resource), value));
-        record(Resource::Descriptors, daemon.pid.and_then(descriptors));
+        let mut add = |host, resource, value: Option<u64>| {
+            let sum = values.entry((host, service, resource)).or_insert(Some(0_u64));
+            *sum = sum.zip(value).map(|(sum, value)| sum + value);
+        };
         // The kubelet can leak containerd's descriptors, but the rest is up to Go's runtime.
         if service == "containerd" {
+            add(host, Resource::RuntimeDescriptors, daemon.pid.and_then(descriptors));
             continue;
         }
-        let status = |fields| process_status(daemon.pid?, fields);
-        record(Resource::MemoryBytes, status(&["RssAnon:", "VmSwap:"][..]).map(|kib| kib << 10));
-        record(Resource::Threads, status(&["Threads:"][..]));
-        record(Resource::MetricSeries, metrics.as_deref().map(count_series));
+        let metrics = daemon.pid.and_then(|pid| cluster.metrics(host, service, pid).ok());
+        let gauge = |name| metric(metrics.as_ref()?, name);
+        // Faults move clients between API servers, so what a connection holds is summed.
+        let holder = if is_api_server { "all" } else { host };
+        add(holder, Resource::Descriptors, daemon.pid.and_then(descriptors));
+        add(holder, Resource::Tasks, gauge("windlass_async_tasks"));
+        if is_api_server {
+            let watches = metrics.as_ref().map(|_| gauge("apiserver_longrunning_requests").unwrap_or(0));
+            add(holder, Resource::Watches, watches);
+        }
+        if is_long_lived {
+            let status = |fields| process_status(daemon.pid?, fields);
+            add(host, Resource::MemoryBytes, status(&["RssAnon:", "VmSwap:"][..]).map(|kib| kib << 10));
+            add(host, Resource::Threads, status(&["Threads:"][..]));
+            add(host, Resource::LabelValues, metrics.as_deref().map(growth::label_values));
+        }
         if service == "store" {
-            record(Resource::StoredBytes, gauge("etcd_mvcc_db_total_size_in_bytes"));
+            add(host, Resource::StoredBytes, gauge("etcd_mvcc_db_total_size_in_bytes"));
         }
     }
-    // Summed, because faults move clients between API servers.
-    values.push((("all", "apiserver", Resource::Watches), watches.into_iter().sum()));
     for host in HOSTS {
         let store = is_control_plane(host).then_some((STORE, Resource::StoreDiskBytes));
         for (directory, resource) in
             DIRECTORIES.map(|one| (one, Resource::DiskBytes)).into_iter().chain(store)
         {
             let bytes = daemons[&(host, "agent")].pid.and_then(|pid| disk_use(pid, directory));
-            values.push(((host, directory, resource), bytes));
+            values.insert((host, directory, resource), bytes);
         }
     }
     values
@@ -105,10 +122,6 @@ fn descriptors(pid: u32) -> Option<u64> {
 fn process_status(pid: u32, fields: &[&str]) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     fields.iter().map(|field| first_number(status.split_once(field)?.1)).sum()
-}
-
-fn count_series(metrics: &str) -> u64 {
-    metrics.lines().filter(|line| !line.starts_with('#') && !line.contains("_bucket{")).count() as u64
 }
 
 /// The bytes in a directory of the host on which `pid` runs.

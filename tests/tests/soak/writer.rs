@@ -1,9 +1,10 @@
 //! Writes ConfigMaps through each API server, and checks every write with reads and a watch.
 
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{ListOptions, RawKind, Target, WriteOptions};
+use client::{Client, ListOptions, RawKind, Target, WriteOptions};
 use futures_util::TryStreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use crate::run::Run;
 
 const REGISTERS_PER_SERVER: usize = 16;
 /// Large enough that in an hour the store writes checkpoints, and would pass its disk limit if it kept its WAL.
-const PADDING_BYTES: usize = 16 << 10;
+const PADDING_BYTES: usize = 24 << 10;
 
 /// Creates the registers, and returns the resourceVersion of the last.
 pub(crate) fn create_registers(cluster: &Cluster) -> Result<String> {
@@ -58,6 +59,8 @@ pub(crate) fn write(
         if let Some(found) = run.request(Destination::Api(other), || read(other, index)) {
             check(register, found, other)?;
         }
+        let was_created = run.request(Destination::Api(host), || create_again(client, host, index));
+        ensure!(was_created != Some(true), "{host} created the existing ConfigMap {host}-{index}");
     }
     for server in cluster.servers.keys() {
         for (index, register) in registers.iter_mut().enumerate() {
@@ -68,7 +71,8 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// Watches the registers. A watch that ends or is silent resumes on the next API server, without a list.
+/// Watches the registers. A watch that ends or is silent resumes on the next API server, without a list. Once the
+/// run has stopped, it must catch up with the stored values.
 pub(crate) fn watch(cluster: &Cluster, run: &Run, resource_version: &str) -> Result<()> {
     let target = Target::of::<ConfigMap>().in_namespace("default");
     let mut options = ListOptions {
@@ -77,11 +81,14 @@ pub(crate) fn watch(cluster: &Cluster, run: &Run, resource_version: &str) -> Res
         ..Default::default()
     };
     let (mut watched, mut count, mut last_event) = (Watched::default(), 0, run.now());
-    for (host, server) in cluster.servers.iter().cycle().take_while(|_| run.pause(Duration::from_millis(200)))
-    {
+    for (host, server) in cluster.servers.iter().cycle() {
+        sleep(Duration::from_millis(200));
+        if !run.pause(Duration::ZERO) && has_caught_up(cluster, &watched)? {
+            break;
+        }
         ensure!(
             run.now() < last_event + TIMEOUT,
-            "no API server resumes the watch at {}",
+            "no API server delivers the writes after resourceVersion {}",
             options.resource_version
         );
         let Ok(mut events) = call(server.0.watch(&target, &options)) else { continue };
@@ -106,6 +113,29 @@ pub(crate) fn watch(cluster: &Cluster, run: &Run, resource_version: &str) -> Res
     Ok(())
 }
 
+/// Creates a register that exists, and returns whether that succeeded. The rejected transaction fills the WAL but no
+/// history: large stored values would make memory vary with each fault, by more than a leak adds.
+fn create_again(client: &Client, host: &str, index: usize) -> Result<bool> {
+    let mut object = config_map(host, index, 0, 0);
+    object["data"]["padding"] = "x".repeat(PADDING_BYTES).into();
+    let collection = Target::of::<ConfigMap>().in_namespace("default");
+    match call(client.create(&collection, object.to_string().into(), &WriteOptions::default())) {
+        Ok(_) => Ok(true),
+        Err(error) if error.is_already_exists() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn has_caught_up(cluster: &Cluster, watched: &Watched) -> Result<bool> {
+    let path = "/api/v1/namespaces/default/configmaps?labelSelector=register";
+    for object in eventually("the registers", || cluster.api.list(path))? {
+        if !watched.has_reached(metadata(&object, "name"), number(&object, "value")?) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 fn check(register: &mut Register, found: Option<Value>, server: &str) -> Result<Value> {
     let object = found.with_context(|| format!("a ConfigMap is missing on {server}"))?;
     register
@@ -118,7 +148,7 @@ fn config_map(host: &str, index: usize, previous: u64, value: u64) -> Value {
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"namespace": "default", "name": format!("{host}-{index}"), "labels": {"register": ""}},
-        "data": {"previous": previous.to_string(), "value": value.to_string(), "padding": "x".repeat(PADDING_BYTES)},
+        "data": {"previous": previous.to_string(), "value": value.to_string()},
     })
 }
 
