@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use clap::Args;
 
-const BUILD: &str = "build --release --locked -p wladm -p windlass-store -p windlass-apiserver \
-    -p windlass-scheduler -p windlass-controller-manager -p windlass-kubelet -p windlass-proxy -p windlass-ingress";
+use crate::dist::BINARIES;
 
 /// The `--binaries` flag.
 #[derive(Args, Debug)]
@@ -22,7 +21,7 @@ impl BinariesArgs {
         match &self.binaries {
             Some(directory) => prebuilt(directory),
             None => {
-                crate::cargo(root, BUILD)?;
+                crate::cargo(root, &format!("build --release --locked -p {}", needed().join(" -p ")))?;
                 prebuilt(&crate::target_directory(root).join("release"))
             }
         }
@@ -32,6 +31,12 @@ impl BinariesArgs {
 /// Checks a directory of binaries, and returns its absolute path.
 pub(crate) fn prebuilt(directory: &Path) -> Result<PathBuf> {
     let binaries = std::path::absolute(directory)?;
-    ensure!(binaries.join("wladm").is_file(), "{} has no wladm", binaries.display());
+    let missing: Vec<_> = needed().into_iter().filter(|name| !binaries.join(name).is_file()).collect();
+    ensure!(missing.is_empty(), "{} lacks {}", binaries.display(), missing.join(", "));
     Ok(binaries)
+}
+
+/// The binaries of a lab. One would start without the ingress, and fail only much later.
+fn needed() -> Vec<&'static str> {
+    BINARIES.into_iter().filter(|name| *name != "wlctl").collect()
 }

@@ -4,6 +4,7 @@ mod results;
 mod steps;
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -73,12 +74,18 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Returns whether the step passed.
-    fn run(&self, step: &Step, log: &File) -> Result<bool> {
+    fn run(&self, step: &Step, mut log: &File) -> Result<bool> {
         let mut task = self.task(&step.task);
         match step.input {
             Input::Source => &mut task,
             Input::Binaries => task.arg("--binaries").arg(self.binaries()?),
-            Input::Package => task.arg("--deb").arg(self.package()?),
+            Input::Package => match self.package(&self.binaries()?) {
+                Ok(package) => task.arg("--deb").arg(package),
+                Err(error) => {
+                    writeln!(log, "cannot build the package: {error:#}")?;
+                    return Ok(false);
+                }
+            },
         };
         let status =
             task.stdout(log.try_clone()?).stderr(log.try_clone()?).status().context("cannot run xtask")?;
@@ -100,10 +107,10 @@ impl Check<'_> {
         })
     }
 
-    fn package(&self) -> Result<PathBuf> {
+    fn package(&self, binaries: &Path) -> Result<PathBuf> {
         let directory = self.build_once("dist", |directory| {
             let mut task = self.task("dist --xz-level=0 --binaries");
-            output(task.arg(self.binaries()?).arg("--output").arg(directory)).map(drop)
+            output(task.arg(binaries).arg("--output").arg(directory)).map(drop)
         })?;
         Ok(directory.join(dist::deb_name(Architecture::Amd64)))
     }
