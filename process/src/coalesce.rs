@@ -15,7 +15,7 @@ const MAX_BUFFERED_BYTES: usize = 16 << 10;
 ///
 /// HTTP/2 flushes after every frame that is not small, and each flush takes a TLS record and a system call.
 #[derive(Debug)]
-pub(crate) struct Coalescing<S>(Arc<Mutex<State<S>>>);
+pub struct Coalescing<S>(Arc<Mutex<State<S>>>);
 
 #[derive(Debug)]
 struct State<S> {
@@ -34,17 +34,18 @@ impl<S> Clone for Coalescing<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Coalescing<S> {
-    pub(crate) fn new(stream: S) -> Self {
+    /// Wraps a stream, uncorked. Clones share it.
+    pub fn new(stream: S) -> Self {
         Self(Arc::new(Mutex::new(State { stream, is_corked: false, buffer: Vec::new(), written: 0 })))
     }
 
     /// Defers flushes until [`Coalescing::uncork`].
-    pub(crate) fn cork(&self) {
+    pub fn cork(&self) {
         self.0.lock().is_corked = true;
     }
 
     /// Writes the buffered data and stops deferring flushes.
-    pub(crate) fn uncork(&self, context: &mut Context<'_>) {
+    pub fn uncork(&self, context: &mut Context<'_>) {
         let mut state = self.0.lock();
         state.is_corked = false;
         // A slow peer wakes the task later. An error recurs on the next read or write.

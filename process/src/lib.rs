@@ -34,6 +34,7 @@ mod tasks;
 
 pub use atomic_file::{AtomicFile, WriteError};
 pub use backoff::Backoff;
+pub use coalesce::Coalescing;
 pub use drain::Drain;
 pub use error_chain::error_chain;
 pub use health::Health;
