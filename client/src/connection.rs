@@ -8,12 +8,13 @@ use process::Reloading;
 use process::https::Proxy;
 use tokio::sync::Mutex;
 
+use crate::continuity::{OpenWatch, StoreUptime};
 use crate::fence::Fence;
 use crate::grpc::Grpc;
 use crate::rest::{Http, Pools, Rest};
 use crate::retry::{Effect, retry};
 use crate::standby::Standby;
-use crate::transport::{EventStream, Transport, Write};
+use crate::transport::{Transport, Write};
 use crate::{
     Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Protocol, Raw, RawEvent, Target,
     View, WriteOptions,
@@ -209,7 +210,7 @@ impl Client {
         options: &ListOptions,
         view: View,
     ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
-        self.watch_for(target, options, view, 0).await
+        Ok(self.watch_for(target, options, view, 0).await?.events)
     }
 
     /// Opens a watch that the server ends after `seconds`; 0 leaves the time to the server.
@@ -219,11 +220,16 @@ impl Client {
         options: &ListOptions,
         view: View,
         seconds: u32,
-    ) -> Result<EventStream, Error> {
+    ) -> Result<OpenWatch, Error> {
         match self.route(target) {
             Route::Grpc(transport) => transport.watch(target, options, view, seconds).await,
-            Route::Rest => self.rest.watch(target, options, view, seconds).await,
-            Route::Transport(transport) => transport.watch(target, options).await,
+            Route::Rest => {
+                Ok(OpenWatch { events: self.rest.watch(target, options, view, seconds).await?, store: None })
+            }
+            Route::Transport(transport) => Ok(OpenWatch {
+                events: transport.watch(target, options).await?,
+                store: Some(StoreUptime::SIMULATED),
+            }),
         }
     }
 

@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
 use proto::windlass as pb;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
+use crate::continuity::{OpenWatch, StoreUptime};
 use crate::request_metrics::RequestMetrics;
 use crate::rest::{CALL_TIMEOUT, CONNECT_TIMEOUT, KEEP_ALIVE, KEEP_ALIVE_TIMEOUT};
 use crate::transport::Write;
@@ -128,7 +128,7 @@ impl Grpc {
         options: &ListOptions,
         view: View,
         seconds: u32,
-    ) -> Result<BoxStream<'static, Result<RawEvent, Error>>, Error> {
+    ) -> Result<OpenWatch, Error> {
         let request = self.request(pb::WatchRequest {
             target: Some(to_proto(target)),
             label_selector: options.labels.clone(),
@@ -138,12 +138,11 @@ impl Grpc {
             timeout_seconds: seconds.into(),
             ..Default::default()
         })?;
-        let events = self.record(
-            "GET",
-            Instant::now(),
-            self.calls.clone().watch(with_view(request, view, false)).await,
-        )?;
-        Ok(events.map(|event| from_proto(event.map_err(from_status)?)).boxed())
+        let started = Instant::now();
+        let response = self.calls.clone().watch(with_view(request, view, false)).await;
+        let store = response.as_ref().ok().and_then(|response| StoreUptime::parse(response.metadata()));
+        let events = self.record("GET", started, response)?;
+        Ok(OpenWatch { events: events.map(|event| from_proto(event.map_err(from_status)?)).boxed(), store })
     }
 
     pub(crate) async fn write(

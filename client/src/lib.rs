@@ -15,6 +15,7 @@ mod cached;
 mod catch_up;
 mod config;
 mod connection;
+mod continuity;
 mod decode;
 mod error;
 mod events;

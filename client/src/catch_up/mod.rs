@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::continuity::OpenWatch;
 use crate::projection::PartialMetadata;
 use crate::standby::{Hold, Standby};
 use crate::transport::EventStream;
@@ -60,12 +61,16 @@ impl CatchUp {
         target: &Target,
         options: &ListOptions,
         view: View,
-    ) -> Result<EventStream, Error> {
+    ) -> Result<OpenWatch, Error> {
         if let Some(standby) = self.waiting() {
-            let opened =
-                standby.elected.run_until_cancelled(Box::pin(client.watch_as(target, options, view))).await;
-            if let Some(events) = opened {
-                return Ok(events?.take_until(standby.elected.clone().cancelled_owned()).boxed());
+            let opened = standby
+                .elected
+                .run_until_cancelled(Box::pin(client.watch_for(target, options, view, 0)))
+                .await;
+            if let Some(watch) = opened {
+                return Ok(
+                    watch?.map(|events| events.take_until(standby.elected.clone().cancelled_owned()).boxed())
+                );
             }
         }
         if self.behind.lock().is_some() && !self.is_relisted.load(Ordering::Relaxed) {
@@ -77,14 +82,14 @@ impl CatchUp {
             match [&options.resource_version, &newest].map(|version| version.parse::<u64>()) {
                 [Ok(reached), Ok(newest)] if reached == newest => {}
                 [Ok(reached), Ok(newest)] if reached < newest => {
-                    let events = Box::pin(client.watch_for(target, options, view, CATCH_UP_SECONDS)).await?;
-                    return Ok(self.until_reached(events, newest));
+                    let watch = Box::pin(client.watch_for(target, options, view, CATCH_UP_SECONDS)).await?;
+                    return Ok(watch.map(|events| self.until_reached(events, newest)));
                 }
                 _ => return Err(expired()),
             }
         }
         *self.behind.lock() = None;
-        client.watch_as(target, options, view).await
+        client.watch_for(target, options, view, 0).await
     }
 
     /// Waits out a back-off, which the election cuts short.
