@@ -29,10 +29,12 @@ impl Fence {
         self.0.lock().deadline = None;
     }
 
-    /// Whether the outcome of every write of the last `period` is known.
-    pub(crate) fn is_settled(&self, period: Duration) -> bool {
+    /// How long a write without a definite response can still arrive, if none is delayed by more than `max_delay`.
+    /// `None` while a write is in flight.
+    pub(crate) fn settles_in(&self, max_delay: Duration) -> Option<Duration> {
         let state = self.0.lock();
-        state.in_flight == 0 && state.unsettled.is_none_or(|when| when.elapsed() >= period)
+        let remaining = state.unsettled.map(|when| max_delay.saturating_sub(when.elapsed()));
+        (state.in_flight == 0).then_some(remaining.unwrap_or_default())
     }
 
     /// Runs `write` if the lease is held.

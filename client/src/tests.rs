@@ -1,4 +1,5 @@
-//! An API server for this crate's tests: one object, scripted lists, no watches. Writes to `slow` hang.
+//! An API server for this crate's tests: one object, scripted lists, no watches. Writes to `slow` hang, and those to
+//! `late` are rejected after 3 s.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -74,6 +75,12 @@ impl Transport for Mock {
         state.writes += 1;
         if target.name == "slow" {
             return Box::pin(std::future::pending());
+        }
+        if target.name == "late" {
+            return Box::pin(async {
+                tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+                Err(status(409, "Conflict"))
+            });
         }
         if target.subresource == "token" {
             let token = state.writes.to_string();

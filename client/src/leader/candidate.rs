@@ -10,13 +10,15 @@ use prometheus::{IntGauge, IntGaugeVec};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-use super::{Fence, LeaderError, LeaseOptions};
+use super::{Fence, LeaderError, LeaseOptions, POLL_INTERVAL};
 use crate::retry::jitter;
 use crate::{Api, Client, Error, Key};
 
 /// One renewal that hangs, as in a store failover, must leave time for another: it gets this part of the deadline.
 const RENEW_SHARE: f64 = 0.4;
 const RETRY_FAILED_RENEWAL: Duration = Duration::from_millis(250);
+/// How long a leader that has stopped writing waits for its last responses.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 static LEADING: LazyLock<IntGaugeVec> = LazyLock::new(|| {
@@ -73,10 +75,12 @@ impl Candidate {
     /// Returns once this process holds the lease. Calls `on_standby` whenever another one does.
     pub(super) async fn acquire(&mut self, mut on_standby: impl FnMut()) {
         while timeout(self.renew_deadline, self.attempt(Claim::Acquire)).await != Ok(true) {
+            let mut delay = jitter(self.retry);
             if self.other_holder().is_some() {
                 on_standby();
+                delay = delay.min(self.expires_in());
             }
-            sleep(jitter(self.retry)).await;
+            sleep(delay).await;
         }
         self.leading.set(1);
         info!(lease = %self.key, identity = self.identity, "acquired the leader lease");
@@ -126,12 +130,22 @@ impl Candidate {
         true
     }
 
-    /// Releases the lease, so that the next leader need not wait for it to expire.
+    /// Releases the lease, so that the next leader need not wait for it to expire. If a write has just lost its
+    /// response, the lease is only shortened to the time in which that can still arrive.
     pub(super) async fn release(&self) {
         self.fence.close();
         self.leading.set(0);
-        if !self.fence.is_settled(self.duration) {
-            return warn!(lease = %self.key, "a write may still be in flight; leaving the lease to expire");
+        // A leader that misses its renew deadline leaves its last write the same time to arrive.
+        let (max_delay, closed) = (self.duration.saturating_sub(self.renew_deadline), Instant::now());
+        while self.fence.settles_in(max_delay).is_none() && closed.elapsed() < RESPONSE_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
+        }
+        let Some(remaining) = self.fence.settles_in(max_delay) else {
+            return warn!(lease = %self.key, "a write is still in flight; leaving the lease to expire");
+        };
+        let seconds = i32::try_from(remaining.as_millis().div_ceil(1_000)).unwrap_or(i32::MAX);
+        if seconds > 0 {
+            info!(lease = %self.key, seconds, "a write has lost its response; shortening the lease");
         }
         let released = async {
             while let Some(mut lease) = self.leases.get(&self.key).await? {
@@ -139,8 +153,11 @@ impl Candidate {
                 if spec.holder_identity.as_ref() != Some(&self.identity) {
                     break;
                 }
-                spec.holder_identity = Some(String::new());
-                spec.lease_duration_seconds = Some(1);
+                if seconds == 0 {
+                    spec.holder_identity = Some(String::new());
+                }
+                spec.lease_duration_seconds = Some(seconds.max(1));
+                spec.renew_time = Some(MicroTime(Timestamp::now()));
                 match self.leases.update(&lease).await {
                     // Our last renewal may still have been under way.
                     Err(error) if error.is_conflict() => {}
@@ -158,12 +175,18 @@ impl Candidate {
         lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_ref()) == Some(&self.identity)
     }
 
-    /// Another holder whose own `leaseDurationSeconds` have not run out.
-    fn other_holder(&self) -> Option<&str> {
+    /// What is left of the observed lease's own `leaseDurationSeconds`.
+    fn expires_in(&self) -> Duration {
         let (lease, since) = &self.observed;
-        let spec = lease.as_ref()?.spec.as_ref()?;
-        let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let is_valid = since.elapsed() < seconds.map_or(self.duration, Duration::from_secs);
+        let spec = lease.as_ref().and_then(|lease| lease.spec.as_ref());
+        let seconds = spec.and_then(|spec| u64::try_from(spec.lease_duration_seconds?).ok());
+        seconds.map_or(self.duration, Duration::from_secs).saturating_sub(since.elapsed())
+    }
+
+    /// Another holder whose lease has not expired.
+    fn other_holder(&self) -> Option<&str> {
+        let spec = self.observed.0.as_ref()?.spec.as_ref()?;
+        let is_valid = !self.expires_in().is_zero();
         spec.holder_identity
             .as_deref()
             .filter(|holder| is_valid && !holder.is_empty() && *holder != self.identity)

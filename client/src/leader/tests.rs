@@ -48,14 +48,16 @@ async fn the_holders_own_duration_counts_even_if_the_lease_is_deleted() {
             mock.state().object.take_if(|_| is_deleted);
         };
         tokio::join!(elect(&mock), delete);
-        assert_elapsed(started, 137..=143);
+        assert_elapsed(started, 137..=140);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_lease_is_released_only_if_no_write_can_still_arrive() {
-    // A write that gets its response, one that is cancelled, and one that is still in flight.
-    for (name, timeout, takeover) in [("quick", 1, 2..=6), ("slow", 1, 15..=23), ("slow", 50, 15..=23)] {
+    // Writes with a response within and after the grace period, one that is cancelled, and one that stays in flight.
+    for (name, timeout, takeover) in
+        [("quick", 1, 2..=6), ("late", 50, 3..=6), ("slow", 1, 6..=9), ("slow", 50, 15..=20)]
+    {
         let (mock, started) = (Mock::default(), Instant::now());
         let first = elect(&mock).await;
         let (pods, key) = (first.client.api::<Pod>(), Key::new("a", name));
@@ -69,6 +71,18 @@ async fn the_lease_is_released_only_if_no_write_can_still_arrive() {
         assert!(matches!(first.client.api().create(&Pod::default()).await, Err(crate::Error::Config(_))));
         assert!(matches!(first.exit.await, Ok(Ok(()))));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_was_lost_five_seconds_ago_does_not_keep_the_lease() {
+    let mock = Mock::default();
+    let Leader { client, drain, exit } = elect(&mock).await;
+    tokio::time::timeout(SECOND, client.api::<Pod>().delete(&Key::new("a", "slow"), "")).await.unwrap_err();
+    drop(client);
+    sleep(5 * SECOND).await;
+    drain.begin();
+    exit.await.unwrap().unwrap();
+    assert_eq!(mock.state().object.as_ref().unwrap()["spec"]["holderIdentity"], "");
 }
 
 #[tokio::test(start_paused = true)]

@@ -217,6 +217,10 @@ impl Scheduler {
             },
         };
         let retry_delay = if by_extender.is_err() { EXTENDER_RETRY_DELAY } else { RETRY_DELAY };
+        // Once the leader stops writing, all waiting bindings fail. Reading their pods would only delay the handover.
+        if self.drain.is_draining() {
+            return BindOutcome::Rejected(error);
+        }
         // Even a conflict may be with an earlier attempt of our own.
         let Ok(live) = self.pods.get(&pod.key).await else { return BindOutcome::Unknown(error, retry_delay) };
         match live.as_ref().filter(|live| *live.uid() == *pod.uid).map(node_of) {
