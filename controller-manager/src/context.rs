@@ -9,12 +9,14 @@ use serde_json::{Value, json};
 use crate::caches::{Caches, Shared};
 use crate::live;
 use crate::object_meta::CachedObject;
+use crate::unconfirmed::UnconfirmedCreations;
 
 pub(crate) struct Context {
     /// Acts as the controller.
     pub(crate) client: Client,
     pub(crate) caches: Arc<Caches>,
     pub(crate) recorder: Recorder,
+    pub(crate) unconfirmed: UnconfirmedCreations,
 }
 
 impl Context {

@@ -22,6 +22,7 @@ mod template_hash;
 #[cfg(test)]
 mod tests;
 mod token_signer;
+mod unconfirmed;
 
 use std::ffi::OsString;
 use std::time::Duration;

@@ -1,24 +1,52 @@
 //! Creates and deletes pods for their owner, and records the events. Upstream: `RealPodControl`.
 
+use std::time::Duration;
+
+use api::selector::Labels;
 use client::{Cached, Error, Object, WriteOptions};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until};
 
 use crate::context::Context;
 use crate::live;
 use crate::pods::Pod;
 
-/// Creates a pod. Rejection by a terminating namespace counts as success.
+/// How long the store gets to commit a write whose connection has broken.
+const COMMIT_DELAY: Duration = Duration::from_secs(1);
+
+/// Creates a pod. Rejection by a terminating namespace counts as success. The owner's next sync must call
+/// [`confirm_creations`] before it counts pods.
 pub(crate) async fn create_for(ctx: &Context, owner: &impl Object, pod: &v1::Pod) -> Result<(), Error> {
     match create(ctx, pod).await {
         Ok(name) => ctx.normal(owner, "SuccessfulCreate", format!("Created pod: {name}")),
         Err(error) if error.is_namespace_terminating() => {}
         Err(error) => {
+            if error.is_outcome_unknown() {
+                ctx.unconfirmed.insert(owner.uid(), Instant::now());
+            }
             ctx.warn(owner, "FailedCreate", format!("Error creating: {error}"));
             return Err(error);
         }
     }
+    Ok(())
+}
+
+/// If a creation for this owner got no response, lists its pods and adds those that the cache lacks.
+pub(crate) async fn confirm_creations(
+    ctx: &Context,
+    owner: &impl Object,
+    selector: &Labels,
+) -> Result<(), Error> {
+    let Some(since) = ctx.unconfirmed.since(owner.uid()) else { return Ok(()) };
+    sleep_until(since + COMMIT_DELAY).await;
+    for pod in live::dependents_of::<_, Pod>(&ctx.client, owner, selector).await? {
+        if ctx.caches.pods.get(&pod.key()).is_none() {
+            ctx.caches.pods.observe(&pod);
+        }
+    }
+    ctx.unconfirmed.remove(owner.uid());
     Ok(())
 }
 

@@ -75,7 +75,12 @@ impl Setup {
     /// The context of the controller that is being added. `component` is the name that its events carry.
     pub(crate) fn context(&self, component: &str) -> Context {
         let recorder = Recorder::new(&self.client, component, "", &self.drain);
-        Context { client: self.client.clone(), caches: self.caches.clone(), recorder }
+        Context {
+            client: self.client.clone(),
+            caches: self.caches.clone(),
+            recorder,
+            unconfirmed: Default::default(),
+        }
     }
 
     /// Adds an event handler that feeds `queue` to the shared informer of a kind.

@@ -86,6 +86,7 @@ impl Controller {
             self.ctx.warn(&*set, "SelectingAll", message);
             return Ok(Next::Wait);
         };
+        pod_control::confirm_creations(&self.ctx, &*set, &selector).await?;
         let collisions = set.status.as_ref().and_then(|status| status.collision_count);
         let known = history::claim(&self.ctx, &*set, &selector).await?;
         let history = history::plan(&*set, &spec.template, collisions, HASH_LABEL, known);

@@ -120,6 +120,7 @@ async fn claim(ctx: &Context, job: &Job) -> Result<Option<Vec<Arc<Pod>>>, Error>
     let Some(selector) = selector.and_then(|selector| Labels::from_object(selector).ok()) else {
         return Ok(None);
     };
+    pod_control::confirm_creations(ctx, job, &selector).await?;
     let mut claims = controller_ref::plan_pods(ctx, job, &selector, pods::is_active);
     claims.finalizer = Some(TRACKING_FINALIZER);
     controller_ref::execute(ctx, job, claims).await.map(Some)

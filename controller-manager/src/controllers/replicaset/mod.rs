@@ -124,6 +124,7 @@ impl<O: PodReplicator> Controller<O> {
     async fn sync(self: Arc<Self>, owner: Arc<O>) -> Result<Next, Error> {
         // Validation rejects malformed selectors, and a retry would not help.
         let Ok(desired) = owner.desired() else { return Ok(Next::Wait) };
+        pod_control::confirm_creations(&self.ctx, &*owner, &desired.selector).await?;
         let mut candidates = self.ctx.caches.pods_of(&*owner);
         let is_terminating_pod =
             |pod: &&Arc<Pod>| pod.is_terminating() && !pods::is_finished(pod) && desired.selects(pod);

@@ -89,6 +89,12 @@ pub(super) async fn writes_after(
     run(Server { outage, ..Server::default() }, None, controller, &[], seconds, objects, objects).await
 }
 
+/// Runs a controller as [`writes`] does, but the response to its first creation of a pod is lost.
+pub(super) async fn writes_with_lost_response(controller: &str, cached: &[Value], live: &[Value]) -> String {
+    let server = Server { loses_response: Mutex::new(true), ..Server::default() };
+    run(server, None, controller, &[], 60, cached, live).await
+}
+
 /// Starts a controller for these pods that calls `sync` with each one's name. The result gives its writes so far.
 pub(super) async fn start_controller(
     pods: &[Value],
@@ -123,6 +129,8 @@ struct Server {
     unserved: Option<(&'static str, Instant)>,
     /// When lists fail, and whether they do so by hanging.
     outage: Option<(Range<Instant>, bool)>,
+    /// Whether the next creation of a pod gets no response.
+    loses_response: Mutex<bool>,
     objects: Mutex<Vec<Value>>,
     writes: Mutex<Vec<String>>,
 }
@@ -160,6 +168,9 @@ impl Server {
                     (target.resource == "events").then(|| serde_json::from_slice::<Value>(&body).unwrap());
                 let about = event.map(|it| format!(" {} {}", it["reason"], it["involvedObject"]["name"]));
                 self.writes.lock().push(format!("CREATE {}{}", target.resource, about.unwrap_or_default()));
+                if target.resource == "pods" && std::mem::take(&mut *self.loses_response.lock()) {
+                    return Err(Error::Unreachable(String::new()));
+                }
                 return Ok(body);
             }
             Write::Update(body) | Write::Patch(_, body) => {

@@ -20,6 +20,20 @@ async fn workloads_delete_no_pod_for_an_outdated_spec_or_owner() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pod_whose_response_was_lost_is_created_again_only_if_it_does_not_exist() {
+    for kind in ["ReplicaSet", "DaemonSet", "Job"] {
+        let stored = with(&pod("p", kind), "metadata.resourceVersion", json!("9"));
+        let spec = json!({"replicas": 1, "updateStrategy": {"type": "OnDelete"}});
+        let all = [workload(kind, spec), object("Node", "n", json!({})), stored];
+        for (live, is_repeated) in [(&all[..], false), (&all[..2], true)] {
+            let writes = server::writes_with_lost_response(&kind.to_lowercase(), &all[..2], live).await;
+            let created = writes.matches("CREATE pods").count();
+            assert_eq!(created.min(2), 1 + usize::from(is_repeated), "{kind}: {writes}");
+        }
+    }
+}
+
 /// No pod that this server is sent comes to exist, as in a namespace that is being deleted.
 #[tokio::test(start_paused = true)]
 async fn a_large_daemon_set_whose_pods_do_not_appear_waits_for_an_event() {
