@@ -1,6 +1,7 @@
 //! The host's local load balancer for the API servers: connections go to one server for as long as that is ready.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const HEAD_START: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// When a worker tries its first server again. Workers left it together, and must not reconnect together.
+const RETURN_DELAY: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(900);
 const MAX_CONNECTIONS: usize = 4096;
 
 /// Serves `listener` until the drain.
@@ -41,12 +44,52 @@ pub(super) fn spawn(listener: TcpListener, current: HostWatch, drain: &Drain) {
         own.or_else(any).unwrap_or(SocketAddr::new(host.machine.address, API_PORT))
     };
     let (choose, chosen) = watch::channel(first);
-    drain.spawn_until_drain("choose", track_readiness(current, choose));
+    drain.spawn_until_drain("choose", choose_server(current, first, choose));
     drain.spawn_until_drain("accept", accept(listener, chosen, drain.clone()));
 }
 
+/// Fails over, and later moves a worker back to its `first` server, which would else stay idle after a restart.
+/// Control planes are too few to matter, and a move would cut their leaders' writes.
+async fn choose_server(current: HostWatch, first: SocketAddr, choose: watch::Sender<SocketAddr>) {
+    let is_worker = !current.borrow().machine.control_plane;
+    let is_ready = || async {
+        let is_member = current.borrow().cluster.api_servers().contains(&first);
+        is_member && first_ready(&current, &[first]).await.is_ok()
+    };
+    loop {
+        tokio::select! {
+            () = track_readiness(current.clone(), &choose) => {}
+            () = return_to(first, &choose, is_ready), if is_worker => {}
+        }
+    }
+}
+
+/// Waits until `first` was left, and chooses it again once it is ready after a [`RETURN_DELAY`].
+async fn return_to<F: Future<Output = bool>>(
+    first: SocketAddr,
+    choose: &watch::Sender<SocketAddr>,
+    is_ready: impl Fn() -> F,
+) {
+    let mut chosen = choose.subscribe();
+    while chosen.wait_for(|chosen| *chosen != first).await.is_ok() {
+        sleep(rand::random_range(RETURN_DELAY)).await;
+        if is_ready().await {
+            return switch(choose, first);
+        }
+    }
+}
+
+/// Chooses `server`, which closes the connections to any other.
+fn switch(choose: &watch::Sender<SocketAddr>, server: SocketAddr) {
+    let from = *choose.borrow();
+    if from != server {
+        choose.send_replace(server);
+        info!(%from, to = %server, "switched to another API server");
+    }
+}
+
 /// Keeps `choose` at a ready server. While none is ready it stays, as a change would only break connections.
-async fn track_readiness(mut current: HostWatch, choose: watch::Sender<SocketAddr>) {
+async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAddr>) {
     let mut probing = None;
     loop {
         let chosen = *choose.borrow();
@@ -57,9 +100,7 @@ async fn track_readiness(mut current: HostWatch, choose: watch::Sender<SocketAdd
         } else {
             match select(&current, &servers, chosen, probing.take()).await {
                 Ok((server, client)) => {
-                    if choose.send_if_modified(|chosen| std::mem::replace(chosen, server) != server) {
-                        info!(from = %chosen, to = %server, "switched to another API server");
-                    }
+                    switch(choose, server);
                     probing = Some(client);
                 }
                 Err(error) => warn!("no API server is ready: {error:#}"),
@@ -140,5 +181,25 @@ async fn forward(mut client: TcpStream, mut chosen: watch::Receiver<SocketAddr>)
     tokio::select! {
         ended = copy_bidirectional(&mut client, &mut server) => debug!(?ended, "connection ended"),
         _ = chosen.changed() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_returns_minutes_after_it_left_and_only_to_a_ready_server() {
+        let [first, other] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], API_PORT)));
+        for (ready_at, expected) in [(0, 1_300..=1_900), (5_000, 5_000..=5_900)] {
+            let (choose, started) = (watch::Sender::new(first), Instant::now());
+            let is_ready = || async { started.elapsed().as_secs() >= ready_at };
+            let leave = sleep(Duration::from_secs(1_000)).map(|()| switch(&choose, other));
+            tokio::join!(return_to(first, &choose, is_ready), leave);
+            assert_eq!(*choose.borrow(), first);
+            assert!(expected.contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
+        }
     }
 }
