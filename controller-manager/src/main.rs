@@ -17,6 +17,7 @@ const OPS_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::L
 #[tokio::main(worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {
     let workers = Runtime::new()?;
+    process::count_tasks("workers", workers.handle());
     let result = run(workers.handle()).await;
     workers.shutdown_background();
     result

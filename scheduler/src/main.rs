@@ -29,6 +29,9 @@ struct Args {
     api: KubeconfigArgs,
     #[command(flatten)]
     leader: LeaderArgs,
+    /// Fill the caches only after winning the leader election. Overrides delayCacheUntilActive of --config.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    delay_cache_until_active: Option<bool>,
     #[command(flatten)]
     ops: OpsArgs,
     #[command(flatten)]
@@ -63,6 +66,7 @@ fn flags() -> ArgMatches {
 #[tokio::main(worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {
     let workers = tokio::runtime::Runtime::new()?;
+    process::count_tasks("workers", workers.handle());
     let result = run(workers.handle().clone()).await;
     workers.shutdown_background();
     result
@@ -80,7 +84,7 @@ async fn run(workers: tokio::runtime::Handle) -> anyhow::Result<()> {
         Some(config) => config.lease(&flags, windlass_scheduler::LEASE)?,
         None => args.leader.options(windlass_scheduler::LEASE)?,
     };
-    let config = args.config.unwrap_or_default();
+    let config = args.config.unwrap_or_default().with_delayed_cache(args.delay_cache_until_active);
     config.warnings().iter().for_each(|warning| warn!("--config: {warning}"));
     if let Some(path) = config.kubeconfig() {
         if flags.value_source("kubeconfig") == Some(ValueSource::CommandLine) && args.api.kubeconfig != path {

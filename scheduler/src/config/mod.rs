@@ -68,6 +68,11 @@ impl Config {
         self.kubeconfig.as_deref()
     }
 
+    /// Overrides `delayCacheUntilActive` with a flag's value, if it has one.
+    pub fn with_delayed_cache(self, flag: Option<bool>) -> Self {
+        Self { delays_cache: flag.unwrap_or(self.delays_cache), ..self }
+    }
+
     /// A sentence for each field that is valid and does not do here what it does in kube-scheduler.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
