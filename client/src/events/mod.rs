@@ -69,6 +69,7 @@ impl Shared {
 
 impl Recorder {
     /// Starts a recorder for `component`, such as `kubelet`. `host` is the node, or empty for a cluster component.
+    /// It writes at most 200 Events a second; [`Recorder::with_rate`] sets another limit.
     pub fn new(client: &Client, component: &str, host: &str, drain: &Drain) -> Self {
         Self::with_rate(client, component, host, DEFAULT_QPS, DEFAULT_QPS, drain)
     }
