@@ -25,7 +25,22 @@ const MAX_KEY_BYTES_SHOWN: usize = 1024;
 
 /// Checks an object that is about to be stored. If `old` is past a limit, the object may stay about as large.
 pub fn check(new: &Value, old: Option<&Value>) -> Result<(), FieldError> {
+    check_size(Size::of(new), new, old)
+}
+
+/// Like [`check`], and returns the object's [`length`] from the same pass.
+pub fn checked_length(new: &Value, old: Option<&Value>) -> Result<usize, FieldError> {
     let size = Size::of(new);
+    check_size(size, new, old).map(|()| size.bytes + size.punctuation)
+}
+
+/// The approximate length of a value's JSON.
+pub fn length(value: &Value) -> usize {
+    let size = Size::of(value);
+    size.bytes + size.punctuation
+}
+
+fn check_size(size: Size, new: &Value, old: Option<&Value>) -> Result<(), FieldError> {
     if size.depth <= MAX_DEPTH && size.excess().is_none() {
         return Ok(());
     }
@@ -59,6 +74,8 @@ pub(crate) struct Size {
     pub(crate) containers: usize,
     /// Bytes of strings and keys.
     pub(crate) bytes: usize,
+    /// The other bytes of its JSON, with one for each number, boolean and null.
+    pub(crate) punctuation: usize,
     pub(crate) depth: usize,
 }
 
@@ -77,11 +94,15 @@ impl Size {
     fn add_at(&mut self, value: &Value, depth: usize) {
         self.values += 1;
         let length = match value {
-            Value::String(text) => return self.bytes += text.len(),
+            Value::String(text) => {
+                self.punctuation += 2;
+                return self.bytes += text.len();
+            }
             Value::Array(items) => {
                 for item in items {
                     self.add_at(item, depth + 1);
                 }
+                self.punctuation += 2 + items.len();
                 items.len()
             }
             Value::Object(entries) => {
@@ -89,9 +110,10 @@ impl Size {
                     self.bytes += key.len();
                     self.add_at(value, depth + 1);
                 }
+                self.punctuation += 2 + 4 * entries.len();
                 entries.len()
             }
-            _ => return,
+            _ => return self.punctuation += 1,
         };
         self.containers += usize::from(length > 0);
         self.depth = self.depth.max(depth);

@@ -74,7 +74,7 @@ impl Time {
 }
 
 /// The fast path for a valid time in whole seconds of UTC, as nearly all are.
-fn canonical_seconds(text: &[u8]) -> Option<i64> {
+pub(crate) fn canonical_seconds(text: &[u8]) -> Option<i64> {
     let [_, _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', _, _, b':', _, _, b'Z'] = text else {
         return None;
     };

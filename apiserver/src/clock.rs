@@ -9,5 +9,13 @@ pub(crate) fn now() -> String {
 
 /// Formats a time in RFC 3339, in whole seconds.
 pub(crate) fn format(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    format!("{at:.0}")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn fractions_are_truncated() {
+        assert_eq!(super::format("2026-01-02T03:04:05.999Z".parse().unwrap()), "2026-01-02T03:04:05Z");
+    }
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::field_set::FieldSet;
 use crate::Schema;
-use crate::schema::{List, Shape, Type};
+use crate::schema::{List, Shape, StructRef, Type};
 
 /// The field paths that differ between two versions of an object.
 #[derive(Debug, Default)]
@@ -22,6 +22,17 @@ pub(super) struct Comparison {
 impl Comparison {
     pub(super) fn is_empty(&self) -> bool {
         self.changed.is_empty() && self.removed.is_empty()
+    }
+
+    /// Adds the differences below a path element.
+    fn insert(&mut self, element: impl Fn() -> String, inner: Self) {
+        self.has_keyless_item |= inner.has_keyless_item;
+        if !inner.changed.is_empty() {
+            self.changed.insert(element(), inner.changed);
+        }
+        if !inner.removed.is_empty() {
+            self.removed.insert(element(), inner.removed);
+        }
     }
 
     /// Drops the fields that a write to this subresource cannot change.
@@ -57,6 +68,12 @@ pub(super) fn element(list: &List, item: &Value) -> Option<String> {
     if list.keys.is_empty() {
         let is_scalar = !item.is_null() && !item.is_object() && !item.is_array();
         return is_scalar.then(|| format!("v:{item}"));
+    }
+    if let [key] = &*list.keys
+        && let Some(Value::String(text)) = item.get(key.name.as_ref())
+        && key.name.bytes().chain(text.bytes()).all(|byte| !matches!(byte, ..b' ' | b'"' | b'\\'))
+    {
+        return Some([r#"k:{""#, &key.name, r#"":""#, text, r#""}"#].concat());
     }
     let value = |key: &crate::schema::Key| {
         let value_or_default = item.get(key.name.as_ref()).or(key.default.as_ref()).cloned();
@@ -112,16 +129,19 @@ fn compare_maps(old: Option<&Value>, new: Option<&Value>, kind: &Type, differenc
     let (old, new) = (old.and_then(Value::as_object), new.and_then(Value::as_object));
     let mut record = |key: &str, old: Option<&Value>, new: Option<&Value>| {
         let inner = compare(old, new, kind.member(key).unwrap_or(&Type::RAW));
-        difference.has_keyless_item |= inner.has_keyless_item;
-        if !inner.is_empty() {
-            difference.changed.insert(format!("f:{key}"), inner.changed);
-            difference.removed.insert(format!("f:{key}"), inner.removed);
-        }
+        difference.insert(|| ["f:", key].concat(), inner);
     };
+    // Other types may be deep, and looking ahead at each level would take quadratic time.
+    let is_builtin = matches!(kind.shape, Shape::Struct(StructRef::BuiltIn(_)));
+    let mut common = 0;
     for (key, value) in new.into_iter().flatten() {
-        record(key, old.and_then(|old| old.get(key)), Some(value));
+        let before = old.and_then(|old| old.get(key));
+        common += usize::from(before.is_some());
+        if !is_builtin || before != Some(value) {
+            record(key, before, Some(value));
+        }
     }
-    for (key, value) in old.into_iter().flatten() {
+    for (key, value) in old.filter(|old| old.len() > common).into_iter().flatten() {
         if new.is_none_or(|new| !new.contains_key(key)) {
             record(key, Some(value), None);
         }
@@ -132,9 +152,9 @@ fn compare_lists(old: Option<&Value>, new: Option<&Value>, list: &List, differen
     if old == new {
         return;
     }
-    let has_keys = |item| element(list, item).is_some();
-    difference.has_keyless_item |= !new.and_then(Value::as_array).into_iter().flatten().all(has_keys);
+    let length = new.and_then(Value::as_array).map_or(0, Vec::len);
     let (mut old, new) = (index(old, list), index(new, list));
+    difference.has_keyless_item |= new.values().map(Vec::len).sum::<usize>() < length;
     let mut record = |element: String, old: &[&Value], new: &[&Value]| {
         let mut inner = match (old, new) {
             // Items with duplicate keys are owned as one.
@@ -146,11 +166,9 @@ fn compare_lists(old: Option<&Value>, new: Option<&Value>, list: &List, differen
             (old, [_, _, ..]) => compare(old.first().copied(), None, &list.item),
             (old, new) => compare(old.first().copied(), new.first().copied(), &list.item),
         };
-        difference.has_keyless_item |= inner.has_keyless_item;
         inner.removed.member |= old.len() > 1 && new.len() < 2;
         inner.changed.member |= new.len() > 1 && old.len() < 2;
-        difference.changed.insert(element.clone(), inner.changed);
-        difference.removed.insert(element, inner.removed);
+        difference.insert(|| element.clone(), inner);
     };
     for (element, items) in new {
         let before = old.remove(&element).unwrap_or_default();
@@ -170,4 +188,21 @@ fn index<'a>(value: Option<&'a Value>, list: &List) -> BTreeMap<String, Vec<&'a 
         }
     }
     items
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_key_of_an_item_is_json() {
+        let spec = crate::schema::named("core.v1", "PodSpec").unwrap();
+        let Shape::List(list) = &spec.root.member("containers").unwrap().shape else { panic!("not a list") };
+        for character in '\0'..='\u{100}' {
+            let item = json!({"name": character});
+            assert_eq!(element(list, &item), Some(format!("k:{item}")));
+        }
+    }
 }

@@ -224,7 +224,7 @@ impl FieldSet {
     /// Drops a field and its descendants.
     fn remove(&mut self, path: &[&str]) {
         let Some((name, rest)) = path.split_first() else { return };
-        let name = format!("f:{name}");
+        let name = ["f:", name].concat();
         let Some(inner) = self.children.get_mut(&name) else { return };
         inner.remove(rest);
         if rest.is_empty() || inner.is_empty() {

@@ -4,6 +4,7 @@
 //! times canonical, `omitempty` fields omitted and the others present.
 
 mod blanks;
+mod in_place;
 mod keys;
 mod lenient;
 mod path;
@@ -139,8 +140,8 @@ fn prune_with(
     schema: &Schema,
     mut state: State,
 ) -> Result<(Vec<String>, Blanks), DecodeError> {
-    let decoded = seed(schema, &mut state).deserialize(object.take());
-    let decoded = decoded
+    let mut decoded = object.take();
+    in_place::decode(&mut decoded, seed(schema, &mut state))
         .map_err(|error| DecodeError::Malformed(state.error.take().unwrap_or_else(|| error.to_string())))?;
     let finished = state.finish(decoded, FieldValidation::Warn)?;
     *object = finished.object;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::json::type_name;
 use crate::quantity;
 use crate::schema::Shape;
-use crate::time::Time;
+use crate::time::{Time, canonical_seconds};
 
 /// Accepts trailing bits after the last byte, as Go does.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
@@ -49,6 +49,7 @@ pub(super) fn convert(shape: &Shape, value: Value) -> Result<Value, ScalarError>
             Err(ScalarError::FatalType(format!("number {number}"), "int32"))
         }
         (Shape::IntOrString, _) => Err(ScalarError::FatalType(type_name(&value).to_owned(), "int32")),
+        (Shape::Time, Value::String(text)) if canonical_seconds(text.as_bytes()).is_some() => Ok(value),
         (Shape::Time | Shape::MicroTime, Value::String(text)) => {
             canonical_time(text, matches!(shape, Shape::MicroTime))
         }

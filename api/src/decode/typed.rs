@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Value};
 
 use super::keys::{Key, KeySeed, Name, NameSeed};
@@ -10,7 +11,7 @@ use super::path::{Path, Step, from_unstructured_error};
 use super::{Blanks, DecodeError, Decoded, FieldValidation, scalar};
 use crate::defaults;
 use crate::limits::{self, MAX_PARSED_DEPTH, Size, clipped};
-use crate::schema::{Shape, Struct, Type};
+use crate::schema::{Field, Shape, Struct, Type};
 
 /// Upstream reports no more unknown and duplicate fields than this.
 const MAX_STRICT_ERRORS: usize = 100;
@@ -69,7 +70,7 @@ impl State {
         }
     }
 
-    fn report(&mut self, what: &str, path: &Path<'_>, name: &str) {
+    pub(super) fn report(&mut self, what: &str, path: &Path<'_>, name: &str) {
         if self.quiet || self.strict_errors.len() >= MAX_STRICT_ERRORS || self.reports >= MAX_REPORTS {
             return;
         }
@@ -91,7 +92,7 @@ impl State {
     }
 
     /// Counts a value before it is read.
-    fn count<E: Error>(&mut self, path: &Path<'_>) -> Result<(), E> {
+    pub(super) fn count<E: Error>(&mut self, path: &Path<'_>) -> Result<(), E> {
         if self.depth >= MAX_PARSED_DEPTH {
             return Err(self.exceeded(path, &limits::too_deep()));
         }
@@ -116,6 +117,43 @@ impl State {
             return Err(self.exceeded(path, &message));
         }
         Ok(zero)
+    }
+
+    /// Whether the decoded value of the field at `path` stays in its struct. Records it if it is a blank.
+    pub(super) fn keeps(&mut self, fields: &Struct, field: &Field, path: &Path<'_>, value: &Value) -> bool {
+        if !fields.typed || !scalar::is_empty(&field.kind.shape, value) {
+            return true;
+        }
+        // Empty managedFields are meaningful only in the object's own metadata.
+        if !value.is_null() && field.optional && (field.name != "managedFields" || path.steps().len() == 3) {
+            return true;
+        }
+        if (value.is_array() || value.is_object()) && !defaults::is_disabled(fields, &field.name) {
+            self.blanks.add(path, value.clone());
+        }
+        // An empty list in a field without `omitempty` is kept, so that its writer owns it.
+        field.always && matches!(field.kind.shape, Shape::List(_)) && value.is_array()
+    }
+
+    /// Adds the absent fields without `omitempty`. `seen` has a bit for each field of the input.
+    pub(super) fn fill_absent<E: Error>(
+        &mut self,
+        fields: &Struct,
+        seen: u64,
+        path: &Path<'_>,
+        object: &mut Map<String, Value>,
+    ) -> Result<(), E> {
+        // Custom resources have no fields without `omitempty`, and may have very many others.
+        let always = if fields.typed { &fields.fields[..] } else { &[] };
+        for (at, field) in always.iter().enumerate().filter(|(_, field)| field.always) {
+            if !object.contains_key(field.name.as_ref()) {
+                // Stored objects hold empty strings and null times here; decoding them again adds nothing.
+                let is_free = seen & (1 << at) != 0 && !matches!(field.kind.shape, Shape::Struct(_));
+                let zero = if is_free { field.zero() } else { self.fill::<E>(field.zero(), path)? };
+                object.insert(field.name.to_string(), zero);
+            }
+        }
+        Ok(())
     }
 
     fn mismatch(&mut self, found: &str, kind: &Type, path: &Path<'_>) {
@@ -328,32 +366,13 @@ fn read_struct<'de, A: MapAccess<'de>>(
         seen |= bit;
         let inner = Path { parent: Some(path), step: Step::Field(fields, field) };
         let value = entries.next_value_seed(Seed { kind: &field.kind, path: &inner, state: &mut *state })?;
-        // An empty list in a field without `omitempty` is kept, so that its writer owns it.
-        let is_owned = field.always && matches!(field.kind.shape, Shape::List(_)) && value.is_array();
-        let is_empty = scalar::is_empty(&field.kind.shape, &value);
-        // Empty managedFields are meaningful only in the object's own metadata.
-        let is_optional = field.optional && (field.name != "managedFields" || path.steps().len() == 2);
-        let is_absent = value.is_null() || (!is_optional && is_empty);
-        let is_blank = is_absent && (value.is_array() || value.is_object());
-        if fields.typed && is_blank && !defaults::is_disabled(fields, &field.name) {
-            state.blanks.add(&inner, value.clone());
-        }
-        if fields.typed && is_absent && !is_owned {
-            object.remove(field.name.as_ref());
-        } else {
+        if state.keeps(fields, field, &inner, &value) {
             object.insert(field.name.to_string(), value);
+        } else {
+            object.remove(field.name.as_ref());
         }
     }
-    // Custom resources have no fields without `omitempty`, and may have very many others.
-    let always = if fields.typed { &fields.fields[..] } else { &[] };
-    for (at, field) in always.iter().enumerate().filter(|(_, field)| field.always) {
-        if !object.contains_key(field.name.as_ref()) {
-            // Stored objects hold empty strings and null times here; decoding them again adds nothing.
-            let is_free = seen & (1 << at) != 0 && !matches!(field.kind.shape, Shape::Struct(_));
-            let zero = if is_free { field.zero() } else { state.fill(field.zero(), path)? };
-            object.insert(field.name.to_string(), zero);
-        }
-    }
+    state.fill_absent::<A::Error>(fields, seen, path, &mut object)?;
     Ok(object.into())
 }
 
@@ -366,17 +385,18 @@ fn read_map<'de, A: MapAccess<'de>>(
     let mut object = Map::new();
     let keeps_null = matches!(kind.shape, Shape::Raw | Shape::Json) || kind.is_custom();
     while let Some(Key(key)) = entries.next_key_seed(KeySeed)? {
-        if object.contains_key(&key) {
-            state.report("duplicate", path, &key);
+        let entry = object.entry(key);
+        if matches!(entry, Entry::Occupied(_)) {
+            state.report("duplicate", path, entry.key());
         }
-        let inner = Path { parent: Some(path), step: Step::Key(&key) };
+        let inner = Path { parent: Some(path), step: Step::Key(entry.key()) };
         let value = entries.next_value_seed(Seed { kind, path: &inner, state: &mut *state })?;
         let value = match &kind.shape {
             _ if !value.is_null() || keeps_null => value,
             Shape::Bytes => "".into(),
             _ => state.fill(kind.zero(), &inner)?,
         };
-        object.insert(key, value);
+        *entry.or_insert(Value::Null) = value;
     }
     Ok(object.into())
 }

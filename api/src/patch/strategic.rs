@@ -357,14 +357,15 @@ pub(super) fn discard_nulls(value: &mut Value) {
 }
 
 /// Removes every object that has a `$patch` directive.
-fn without_directives(value: Value) -> Option<Value> {
-    match value {
-        Value::Object(entries) if entries.contains_key(DIRECTIVE) => None,
-        Value::Object(entries) => {
-            let kept = entries.into_iter().filter_map(|(key, value)| Some((key, without_directives(value)?)));
-            Some(Value::Object(kept.collect()))
+fn without_directives(mut value: Value) -> Option<Value> {
+    fn retain(value: &mut Value) -> bool {
+        match value {
+            Value::Object(entries) if entries.contains_key(DIRECTIVE) => return false,
+            Value::Object(entries) => entries.retain(|_, value| retain(value)),
+            Value::Array(items) => items.retain_mut(retain),
+            _ => {}
         }
-        Value::Array(items) => Some(items.into_iter().filter_map(without_directives).collect()),
-        other => Some(other),
+        true
     }
+    retain(&mut value).then_some(value)
 }

@@ -20,5 +20,5 @@ pub static CUSTOM: Strategy =
 
 /// The built-in resource with that group, version and plural name.
 pub fn find(group: &str, version: &str, plural: &str) -> Option<&'static Arc<Resource>> {
-    builtin().iter().find(|r| r.group == group && r.version == version && r.plural == plural)
+    builtin().iter().find(|r| r.plural == plural && r.group == group && r.version == version)
 }

@@ -221,7 +221,11 @@ impl StructRef {
 impl Struct {
     /// Looks up a field and its index by name.
     pub fn find(&self, name: &str) -> Option<(usize, &Field)> {
-        let at = self.fields.binary_search_by(|field| field.name.as_ref().cmp(name)).ok()?;
+        let at = match self.typed {
+            // Of at most 64 names, nearly all differ in length, which is cheaper to see than their order.
+            true => self.fields.iter().position(|field| field.name == name)?,
+            false => self.fields.binary_search_by(|field| field.name.as_ref().cmp(name)).ok()?,
+        };
         Some((at, &self.fields[at]))
     }
 

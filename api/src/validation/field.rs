@@ -76,8 +76,11 @@ impl<'v> FieldCursor<'v, '_> {
 
     /// Descends to a field; `a.b` descends twice.
     pub(super) fn field<'s>(&'s self, path: &'s str) -> FieldCursor<'v, 's> {
-        let value = path.split('.').fold(self.value, |value, name| value.get(name).unwrap_or(ABSENT));
-        FieldCursor { value, parent: Some(self), step: Step::Field(path) }
+        FieldCursor {
+            value: lookup(self.value, path).unwrap_or(ABSENT),
+            parent: Some(self),
+            step: Step::Field(path),
+        }
     }
 
     /// Descends to the field at `path` but calls it `name`, as some of upstream's messages do.
@@ -286,6 +289,15 @@ impl FieldCursor<'_, '_> {
     }
 }
 
+/// The value at a dotted path. Most paths are short or absent, and `str::split` would cost more than the lookup.
+fn lookup<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
+    let fields = value.as_object()?;
+    match path.bytes().position(|byte| byte == b'.') {
+        Some(dot) => lookup(fields.get(&path[..dot])?, &path[dot + 1..]),
+        None => fields.get(path),
+    }
+}
+
 fn type_of(object: &Value) -> Option<Arc<Schema>> {
     let version = object["apiVersion"].as_str()?;
     let (group, version) = version.split_once('/').unwrap_or(("", version));
@@ -432,7 +444,7 @@ impl FieldCursor<'_, '_> {
 
     /// Semantic equality (upstream's `apiequality.Semantic`): an absent list or map equals an empty one, at any depth.
     pub(super) fn is_same_as(&self, old: &Value) -> bool {
-        self.with_type(|kind| semantic_eq(self.value, old, kind.map(|(kind, _)| kind)))
+        self.value == old || self.with_type(|kind| semantic_eq(self.value, old, kind.map(|(kind, _)| kind)))
     }
 
     /// The fields that differ from `old`, as a hunk of a unified diff; empty if none do.

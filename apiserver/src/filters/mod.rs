@@ -70,7 +70,9 @@ pub(crate) struct Context {
 impl Context {
     /// Creates the context of a new request, with a new audit ID unless the client sent one.
     pub(crate) fn new(id: Option<&str>, access: &Access) -> Self {
-        let id = id.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
+        // `Uuid::new_v4` makes a system call.
+        let random = || uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string();
+        let id = id.map_or_else(random, str::to_owned);
         let span = debug_span!("request", id, verb = &*access.verb, path = access.url(), user = field::Empty);
         let (warnings, audit, flow) = Default::default();
         Self { id, warnings, audit, flow, span, trace: telemetry::Span::pending(), started: Instant::now() }

@@ -1,6 +1,7 @@
 //! The size and depth of an object after defaults, patches and admission, which its request body does not bound.
 
 use api::json::JsonExt;
+use api::limits::{checked_length, length};
 use serde_json::Value;
 
 use crate::error::Error;
@@ -11,11 +12,10 @@ pub(crate) const MAX_OBJECT_BYTES: usize = 6 << 20;
 
 /// Rejects an object past a limit, unless the stored one is as far past it.
 pub(crate) fn check(object: &Value, old: Option<&Value>) -> Result<(), Error> {
-    api::limits::check(object, old).map_err(|error| {
+    let bytes = checked_length(object, old).map_err(|error| {
         let group = api::group_version(object["apiVersion"].str()).group;
         Error::invalid_kind(&group, object["kind"].str(), object["metadata"]["name"].str(), vec![error])
     })?;
-    let bytes = length(object);
     if bytes > MAX_OBJECT_BYTES && bytes > old.map_or(0, length) {
         return Err(too_large());
     }
@@ -27,18 +27,6 @@ pub(crate) fn too_large() -> Error {
     Error::TooLarge(format!(
         "the object with its defaults, patches and mutations: limit is {MAX_OBJECT_BYTES}"
     ))
-}
-
-/// The approximate length of a value's JSON.
-fn length(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => items.iter().map(|item| 1 + length(item)).sum::<usize>() + 2,
-        Value::Object(fields) => {
-            fields.iter().map(|(name, value)| name.len() + 4 + length(value)).sum::<usize>() + 2
-        }
-        Value::String(text) => text.len() + 2,
-        _ => 1,
-    }
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ impl Caches {
     /// The filled cache of a built-in resource.
     pub(crate) async fn of(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
         let known =
-            api::builtin().iter().find(|resource| resource.group == group && resource.plural == plural);
+            api::builtin().iter().find(|resource| resource.plural == plural && resource.group == group);
         let resource = known
             .ok_or_else(|| Error::internal(format!("there is no built-in resource {plural}.{group}")))?;
         self.cache(resource).await
