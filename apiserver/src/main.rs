@@ -34,7 +34,7 @@ use process::server::Server;
 use process::{Drain, Health, logging};
 
 use crate::controllers::endpoints::{Reconciler, withdraw};
-use crate::settings::Settings;
+use crate::settings::{MAX_CONNECTIONS, Settings};
 
 /// Objects are trees of small allocations: the system's allocator took a quarter of the time of a write.
 #[cfg(not(test))]
@@ -46,9 +46,6 @@ static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 
 /// Open requests may take this long at the end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Kubelet, proxy and agent of a node have a connection each, and one server may have to take all nodes.
-const MAX_CONNECTIONS: usize = 100_000;
 
 /// The stack of each thread: unoptimized walkers of the deepest accepted objects need more than the default.
 const STACK_BYTES: usize = 16 << 20;

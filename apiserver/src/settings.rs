@@ -13,6 +13,8 @@ use process::tls::TlsArgs;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+/// Kubelet, proxy and agent of a node have a connection each, and one server may have to take all nodes.
+pub(crate) const MAX_CONNECTIONS: usize = 100_000;
 /// The default of both `--default-*-toleration-seconds`.
 pub(crate) const TOLERATION_SECONDS: i64 = 300;
 /// Ten years. The store limits the TTL of a lease.

@@ -22,10 +22,11 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 use crate::metrics::CERTIFICATE_EXPIRATION;
 use crate::request::{User, query};
-use crate::settings::AuthenticationArgs;
+use crate::settings::{AuthenticationArgs, MAX_CONNECTIONS};
 
-/// Size of the cache of verified certificates.
-const CACHE_CAPACITY: usize = 20_000;
+/// Size of the cache of verified certificates, which is cleared when full. Nodes take turns, so a cache for fewer than
+/// are connected would never be hit.
+const CACHE_CAPACITY: usize = MAX_CONNECTIONS;
 /// The subject attribute in which Kubernetes puts a user's UID.
 const UID: &str = "1.3.6.1.4.1.57683.2";
 
