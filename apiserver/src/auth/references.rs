@@ -94,7 +94,13 @@ fn mentions(pod: &Object, text: &str) -> bool {
 
 /// The objects that a pod gives its node access to. A mirror pod grants nothing, since its node wrote it.
 fn granted(pod: &Object) -> Uses {
-    // Skips managedFields and the rest of the status, which are most of a pod.
+    let pod = reduced(pod);
+    let is_mirror = !pod["metadata"]["annotations"][api::pod::MIRROR_ANNOTATION].is_null();
+    if is_mirror { HashSet::new() } else { uses(&pod) }
+}
+
+/// A pod's identity, annotations, spec and claim statuses. The rest is most of its JSON.
+pub(crate) fn reduced(pod: &Object) -> Value {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct Pod {
@@ -106,6 +112,7 @@ fn granted(pod: &Object) -> Uses {
     #[serde(default)]
     struct Metadata {
         annotations: Value,
+        uid: Value,
     }
     #[derive(Default, Deserialize, Serialize)]
     #[serde(default, rename_all = "camelCase")]
@@ -114,12 +121,10 @@ fn granted(pod: &Object) -> Uses {
         extended_resource_claim_status: Value,
     }
     let Pod { metadata, spec, status } = serde_json::from_slice(&pod.json()).unwrap_or_default();
-    if !metadata.annotations[api::pod::MIRROR_ANNOTATION].is_null() {
-        return HashSet::new();
-    }
-    let mut reduced = json!({"metadata": {"name": pod.name}, "status": status});
-    reduced["spec"] = spec;
-    uses(&reduced)
+    let identity = json!({"name": pod.name, "namespace": pod.namespace, "uid": metadata.uid});
+    let mut reduced = Value::from_iter([("metadata", identity), ("spec", spec), ("status", json!(status))]);
+    reduced["metadata"]["annotations"] = metadata.annotations;
+    reduced
 }
 
 /// The objects that a pod names.

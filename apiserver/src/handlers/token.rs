@@ -1,9 +1,12 @@
 //! The TokenRequest API: `serviceaccounts/token`.
 
+use std::sync::Arc;
+
 use api::apply::track_update;
 use api::json::JsonExt;
 use api::{Cause, FieldError, schema};
 use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::create::{attributes, manager};
@@ -13,9 +16,9 @@ use crate::admission::Operation;
 use crate::auth::{Bound, Claims, Reference};
 use crate::clock;
 use crate::error::{Error, GroupResource};
+use crate::offload;
 use crate::registry::meta;
 use crate::request::Request;
-use crate::storage::Store;
 
 const MIN_EXPIRATION_SECONDS: i64 = 600;
 const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
@@ -27,8 +30,9 @@ const EXTENDED_EXPIRATION_SECONDS: i64 = 365 * 24 * 3600;
 pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
     let mut wanted = read_as(request, "authentication.k8s.io", "v1", "TokenRequest")?;
     check_name(request, &wanted)?;
-    let account = find(&handlers.store, "serviceaccounts", &request.namespace, &request.name).await?;
-    let uid = meta::text(&account, "uid").to_owned();
+    handlers.caches.fresh(&request.resource).await?;
+    let uid =
+        find(handlers, request, "serviceaccounts", &request.namespace, &request.name).await?.metadata.uid;
     let given = meta::text(&wanted, "uid");
     if !given.is_empty() && given != uid {
         let on = GroupResource::new("authentication.k8s.io", "TokenRequest");
@@ -151,8 +155,7 @@ async fn bind(
             )));
         }
     };
-    let object = find(&handlers.store, plural, namespace, name).await?;
-    let reference = Reference { name: name.to_owned(), uid: meta::text(&object, "uid").to_owned() };
+    let Subject { metadata: reference, spec } = find(handlers, request, plural, namespace, name).await?;
     if !text("uid").is_empty() && text("uid") != reference.uid {
         let on = GroupResource::new("", kind);
         let why = format!(
@@ -163,13 +166,13 @@ async fn bind(
     }
     match kind {
         "Pod" => {
-            if object["spec"]["serviceAccountName"] != request.name.as_str() {
+            if spec.service_account_name.as_ref() != Some(&request.name) {
                 let account = &request.name;
                 return Err(Error::BadRequest(format!(
                     "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
                 )));
             }
-            if let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
+            if let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) {
                 let known = handlers.caches.of("", "nodes").await?.get("", node);
                 let metadata =
                     known.and_then(|node| serde_json::from_slice::<Reference>(&node.metadata()).ok());
@@ -184,11 +187,41 @@ async fn bind(
     Ok(())
 }
 
-async fn find(store: &Store, plural: &str, namespace: &str, name: &str) -> Result<Value, Error> {
+/// What a token needs of its service account or its bound object.
+#[derive(Deserialize)]
+struct Subject {
+    metadata: Reference,
+    #[serde(default)]
+    spec: PodSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodSpec {
+    service_account_name: Option<String>,
+    node_name: Option<String>,
+}
+
+/// Reads an object consistently, provided that the caches of the service accounts' store were awaited for `request`.
+async fn find(
+    handlers: &Handlers,
+    request: &Request,
+    plural: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<Subject, Error> {
+    let Handlers { store, caches, .. } = handlers;
     let resource = api::resource::find("", "v1", plural).expect("core resources are built in");
     if name.is_empty() {
         return Err(Error::BadRequest("Name parameter required.".to_owned()));
     }
-    let found = store.get(resource, namespace, name).await?;
-    found.map(|object| object.value()).ok_or_else(|| Error::not_found(&**resource, name))
+    // One token is no reason to keep all Secrets in memory.
+    let is_cached = plural != "secrets" && store.index_of(resource) == store.index_of(&request.resource);
+    let mut found = if is_cached { caches.cache(resource).await?.get(namespace, name) } else { None };
+    if found.is_none() {
+        found = store.get(resource, namespace, name).await?.map(Arc::new);
+    }
+    let object = found.ok_or_else(|| Error::not_found(&**resource, name))?;
+    offload::charge(object.size()).await;
+    serde_json::from_slice(&object.json()).map_err(Error::internal)
 }

@@ -117,6 +117,41 @@ fn a_node_takes_neither_a_pod_range_nor_the_volumes_of_another() -> Result<()> {
 }
 
 #[test]
+fn a_token_is_bound_to_the_pod_that_another_server_has_just_written() -> Result<()> {
+    let server = ApiServer::start(Store::Windlass)?;
+    let other = server.start_replica(&[])?.ready()?;
+    other.request(
+        "admin",
+        &format!("POST {DEFAULT}/serviceaccounts"),
+        &json!({"metadata": {"name": "a"}}),
+        201,
+    )?;
+    let create = |name: &str, node: &str| {
+        let pod = json!({"metadata": {"name": name}, "spec": {
+            "nodeName": node, "serviceAccountName": "a", "containers": [{"name": "c", "image": "i"}]}});
+        other.request("admin", &format!("POST {DEFAULT}/pods"), &pod, 201)
+    };
+    let token = |user: &str, pod: &Value, expected| {
+        let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": pod["metadata"]["uid"]});
+        let request = json!({"spec": {"boundObjectRef": bound}});
+        server.request(user, &format!("POST {DEFAULT}/serviceaccounts/a/token"), &request, expected)
+    };
+    // Keeps the node related to the service account.
+    create("other", "n1")?;
+    let first = create("p", "n1")?;
+    token("admin", &first, 201)?;
+    token("node", &first, 201)?;
+    other.request("admin", &format!("DELETE {DEFAULT}/pods/p?gracePeriodSeconds=0"), NONE, 200)?;
+    token("admin", &first, 404)?;
+    token("node", &first, 404)?;
+    let second = create("p", "n2")?;
+    token("admin", &first, 409)?;
+    token("node", &first, 403)?;
+    token("node", &second, 403)?;
+    token("admin", &second, 201).map(drop)
+}
+
+#[test]
 fn the_flags_of_the_benchmark_take_effect() -> Result<()> {
     let fixture = Fixture::new()?;
     let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [

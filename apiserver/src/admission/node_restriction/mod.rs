@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::certificates::subject;
 use super::pod_references::{has_audience, referenced};
 use super::{Attributes, Context, Operation, Outcome, Plugin};
+use crate::auth::references::reduced;
 use crate::error::{Error, GroupResource};
 use crate::request::Access;
 
@@ -65,7 +66,7 @@ impl NodeWrite<'_> {
             ) {
                 ("", "pods", "") => return self.check_pod().await,
                 ("", "pods", "status") => self.check_pod_status(),
-                ("", "pods", "eviction") => match self.existing_pod(attributes.name).await? {
+                ("", "pods", "eviction") => match self.existing_pod(attributes.name, None).await? {
                     pod if runs_on(&pod, node) => Ok(()),
                     _ => reject(format!("node {node} can only evict pods with spec.nodeName set to itself")),
                 },
@@ -88,15 +89,21 @@ impl NodeWrite<'_> {
         )
     }
 
-    async fn existing_pod(&self, name: &str) -> Result<Value, Error> {
+    /// The [`reduced`] pod. A cached one on this node will do if it has the `uid`: its node and volumes are immutable.
+    async fn existing_pod(&self, name: &str, uid: Option<&str>) -> Result<Value, Error> {
         let cache = self.context.caches.of("", "pods").await?;
+        // Not `typed`: that would stay in memory with every pod that has a token.
+        let cached = || cache.get(self.attributes.namespace, name).map(|object| reduced(&object));
+        if let Some(uid) = uid
+            && let Some(pod) = cached().filter(|pod| pod["metadata"]["uid"] == uid && runs_on(pod, self.node))
+        {
+            return Ok(pod);
+        }
         // The kubelet may have seen the pod through another API server.
         self.context.caches.fresh(&cache.resource).await?;
-        // Not `typed`: that would stay in memory with every pod that has a token.
-        let pod = cache.get(self.attributes.namespace, name).map(|object| object.value());
         // Upstream's message comes from its lister, which uses the singular.
         let on = GroupResource::new("", "pod");
-        pod.ok_or_else(|| Error::not_found(on, name))
+        cached().ok_or_else(|| Error::not_found(on, name))
     }
 
     async fn check_pod(&self) -> Result<CheckResult, Error> {
@@ -225,7 +232,7 @@ impl NodeWrite<'_> {
         if uid.is_empty() {
             return Ok(reject("node requested token with a pod binding without a uid"));
         }
-        let pod = self.existing_pod(name).await?;
+        let pod = self.existing_pod(name, Some(uid)).await?;
         if pod["metadata"]["uid"].str() != uid {
             return Ok(reject(format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
