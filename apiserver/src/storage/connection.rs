@@ -1,5 +1,6 @@
 //! An HTTP/2 connection to one store member, and that member's health.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -14,6 +15,7 @@ use h2::{Ping, PingPong, RecvStream, SendStream};
 use http::{HeaderMap, Request, Response, Uri};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
+use process::Coalescing;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -83,8 +85,16 @@ impl Member {
         let connect = async {
             let mut builder = Builder::new();
             builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-            let (sender, mut wire) = builder.enable_push(false).handshake(self.open().await?).await?;
+            let socket = Coalescing::new(self.open().await?);
+            let (sender, mut wire) = builder.enable_push(false).handshake(socket.clone()).await?;
             let pings = wire.ping_pong().expect("nobody has taken it before");
+            // HTTP/2 would make a system call for each transaction that is waiting.
+            let wire = poll_fn(move |context| {
+                socket.cork();
+                let ended = wire.poll_unpin(context);
+                socket.uncork(context);
+                ended
+            });
             let health = Arc::new(MemberHealth {
                 uri: self.uri.clone(),
                 has_others: self.has_others,
