@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Preconditions;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use serde_json::{Value, json};
 
 use super::create::attributes;
@@ -73,18 +73,27 @@ pub(super) async fn remove(
     let resource = &request.resource;
     let stored = handlers.scheme.stored(resource);
     let absent = || Error::not_found(&**resource, name);
-    let mut current =
-        Arc::new(handlers.store.get(&stored, &request.namespace, name).await?.ok_or_else(absent)?);
+    let read_live = || handlers.store.get(&stored, &request.namespace, name);
+    let (mut current, mut is_cached) = match handlers.caches.peek(&stored, &request.namespace, name) {
+        Some(cached) => {
+            offload::charge(cached.size()).await;
+            (cached, true)
+        }
+        None => (Arc::new(read_live().await?.ok_or_else(absent)?), false),
+    };
     let mut options = request.options.delete.clone();
     for _ in 0..MAX_ATTEMPTS {
-        let old = versions::read(&handlers.scheme, resource, current.value()).await?;
-        let deletion = plan_deletion(resource, &old, &options, Timestamp::now())?;
-        let attributes = Attributes { old: Some(&old), ..attributes(request, Operation::Delete, name) };
-        if !request.options.is_crd_cleanup {
-            handlers.admission.mutate(&attributes, &mut Value::Null).await?;
-            handlers.admission.validate(&attributes, &Value::Null).await?;
+        let (dry_run, may_be_stale) = (request.options.dry_run, std::mem::take(&mut is_cached));
+        let admitted = plan_and_admit(handlers, request, &current, &options).await;
+        // Only a write would show that the cache is behind.
+        if may_be_stale && (dry_run || matches!(admitted, Err(_) | Ok((_, Deletion::Pending)))) {
+            let live = read_live().await?.ok_or_else(absent)?;
+            if live.revision != current.revision {
+                current = Arc::new(live);
+                continue;
+            }
         }
-        let dry_run = request.options.dry_run;
+        let (old, deletion) = admitted?;
         let removes_next = matches!(deletion, Deletion::MarkAndRemove(_));
         let marked = match deletion {
             Deletion::Pending => return Ok((current, false)),
@@ -92,6 +101,7 @@ pub(super) async fn remove(
             Deletion::Remove => {
                 let removed = match handlers.store.delete(&stored, &current).await? {
                     Write::Done(object) => Arc::new(object),
+                    Write::Stale(None) if may_be_stale => return Err(absent()),
                     Write::Stale(None) => current,
                     Write::Stale(Some(live)) => {
                         current = Arc::new(live);
@@ -125,4 +135,22 @@ pub(super) async fn remove(
         name,
         "the object has been modified too often during the delete; please try again",
     ))
+}
+
+/// Returns the object in the request's version, and what the delete does to it.
+async fn plan_and_admit(
+    handlers: &Handlers,
+    request: &Request,
+    object: &Object,
+    options: &DeleteOptions,
+) -> Result<(Value, Deletion), Error> {
+    let old = versions::read(&handlers.scheme, &request.resource, object.value()).await?;
+    let deletion = plan_deletion(&request.resource, &old, options, Timestamp::now())?;
+    if !request.options.is_crd_cleanup {
+        let attributes =
+            Attributes { old: Some(&old), ..attributes(request, Operation::Delete, &object.name) };
+        handlers.admission.mutate(&attributes, &mut Value::Null).await?;
+        handlers.admission.validate(&attributes, &Value::Null).await?;
+    }
+    Ok((old, deletion))
 }
