@@ -43,6 +43,10 @@ async fn compact(
     revision: &mut i64,
 ) -> Result<(), KvError> {
     let now = cacher.kv.revision().await?;
+    if *revision > now {
+        // The store was restored. Other servers would take the lost revision for compacted, and expire every page.
+        *revision = 0;
+    }
     match cacher.kv.put(key, revision.to_string().into(), *key_revision, 0).await? {
         Outcome::Written(written) => {
             *key_revision = written;

@@ -167,6 +167,11 @@ impl Stream {
         self.interrupts.push(Box::pin(std::future::ready(Interrupt::Bookmark)));
     }
 
+    /// The cluster ID of the resource's store, and for how long it is known not to have been restored.
+    pub(crate) fn store_uptime(&self) -> Option<(u64, Duration)> {
+        self.cacher.store_uptime()
+    }
+
     /// The next events; `None` at the end. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Vec<StreamEvent>> {
         loop {
@@ -218,6 +223,7 @@ impl Stream {
             interrupt = self.interrupts.select_next_some() => return self.interrupt(interrupt),
         };
         match changes {
+            Some(events) if events.is_empty() => Some(self.bookmark(false).into_iter().collect()),
             Some(events) => {
                 self.pending = events;
                 Some(self.convert_pending().await)

@@ -27,7 +27,7 @@ use crate::handlers::{self, Handlers, List, Reply, StreamEvent};
 use crate::offload;
 use crate::request::{Access, Query, Request as ApiRequest, Verb, Warnings};
 use crate::scheme::Scheme;
-use crate::storage::WatchEvent;
+use crate::storage::{STORE_UPTIME_KEY, WatchEvent};
 use view::View;
 
 /// The JSON bytes in one message of a list.
@@ -202,9 +202,14 @@ fn objects(response: Response<Reply>) -> Result<Response<Parts<pb::ListPart>>, S
 
 fn events(response: Response<Reply>) -> Result<Response<Parts<pb::WatchEvent>>, Status> {
     let view = View::chosen(&response)?;
-    let (metadata, Reply::Watch(watch), rest) = response.into_parts() else {
+    let (mut metadata, Reply::Watch(watch), rest) = response.into_parts() else {
         return Err(Status::internal("this call returns a watch"));
     };
+    // With these, a reflector that resumes can rule out a restore.
+    if let Some((cluster, uptime)) = watch.store_uptime() {
+        metadata.insert("windlass-store-cluster", cluster.into());
+        metadata.insert(STORE_UPTIME_KEY, (uptime.as_millis() as u64).into());
+    }
     let events =
         stream::unfold((watch, Vec::new().into_iter()), move |(mut watch, mut waiting)| async move {
             loop {
