@@ -52,6 +52,8 @@ impl<'a> Run<'a> {
             urls: plane.urls(),
             ca: plane.environment.ca.certificate.clone(),
             is_protobuf: flags.protobuf || contender.side == Side::Upstream,
+            // Upstream needs the delay, and it is part of a pod's start, so both sides get it.
+            delays_tokens: flags.peer.is_some(),
             is_old_kubelet: flags.old_kubelets && contender.is_baseline,
         };
         // Earlier rounds do not count.

@@ -20,6 +20,7 @@ pub(super) struct Settings {
     /// The CA certificate in PEM.
     pub(super) ca: String,
     pub(super) is_protobuf: bool,
+    pub(super) delays_tokens: bool,
     pub(super) is_old_kubelet: bool,
 }
 
@@ -77,7 +78,7 @@ pub(crate) fn serve() -> Result<()> {
         Arc::new(Endpoints::new(settings.urls, settings.ca, settings.is_protobuf, settings.is_old_kubelet));
     let shared = Arc::new(Shared {
         polls_node: settings.is_old_kubelet,
-        delays_tokens: settings.is_protobuf,
+        delays_tokens: settings.delays_tokens,
         ..Shared::default()
     });
     let mut running = HashMap::new();
