@@ -134,7 +134,12 @@ fn reflect(fixture: &Fixture, server: &ApiServer) -> Result<impl Fn() -> Vec<Opt
             async move { client::list_and_watch(&client, &maps(), &ListOptions::default(), send).await },
         );
     }
-    Ok(move || receivers.iter().map(|events| events.recv_timeout(Duration::from_secs(60)).unwrap()).collect())
+    Ok(move || {
+        receivers
+            .iter()
+            .map(|events| events.recv_timeout(Duration::from_secs(60)).expect("an event"))
+            .collect()
+    })
 }
 
 /// The command that starts an API server, or a store without one, again.
@@ -191,7 +196,7 @@ fn reflectors_relist_after_a_restore_that_has_passed_their_revision() -> Result<
     kill(&server)?;
     kill(&store)?;
     let data = start_store.get_args().skip_while(|word| *word != "--data-dir").nth(1);
-    fs::remove_dir_all(data.context("no --data-dir")?)?;
+    fs::rename(data.context("no --data-dir")?, fixture.path("lost"))?;
     let _store = Process(start_store.spawn()?);
     let other = store.start_replica(&[])?.ready()?;
     let mut revision = 0;
