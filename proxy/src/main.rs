@@ -10,7 +10,7 @@ use client::Recorder;
 use process::server::Server;
 use process::{Drain, Health, logging};
 use tracing::{debug, warn};
-use windlass_proxy::cluster::Cluster;
+use windlass_proxy::cluster::{Cluster, Detail};
 use windlass_proxy::dns::{self, DnsService, Resolver, Standby, StubDomains, Zone};
 use windlass_proxy::flags::{Flags, OPS_PORT};
 use windlass_proxy::metrics::Metrics;
@@ -77,7 +77,9 @@ async fn run() -> anyhow::Result<()> {
         )
     };
     if let Some(standby) = standby {
-        dns(Cluster::watch_services(&client, "", &drain)).start_standby(&client, standby).await?;
+        dns(Cluster::watch_services_with(Detail::Compact, &client, "", &drain))
+            .start_standby(&client, standby)
+            .await?;
         return Ok(drain.until_signal(DRAIN_TIMEOUT).await?);
     }
     let metrics = Metrics::register();
@@ -121,10 +123,13 @@ async fn run() -> anyhow::Result<()> {
                 "without --cluster-cidr (clusterCIDR), pods outside the nodes' podCIDRs are masqueraded at Services"
             );
         }
-        (Cluster::watch_services(&client, &settings.node, &drain), network)
+        (Cluster::watch_services_with(Detail::Compact, &client, &settings.node, &drain), network)
     } else {
         sysctl::set();
-        (Cluster::watch(&client, &settings.node, &drain), network.with_cni_cache(&flags.cni_cache_dir))
+        (
+            Cluster::watch_with(Detail::Compact, &client, &settings.node, &drain),
+            network.with_cni_cache(&flags.cni_cache_dir),
+        )
     };
     let cluster = if has_wireguard { cluster.watch_wireguard_peers(&client, &drain) } else { cluster };
     if let Some(endpoint) = reserved.control_plane_endpoint() {

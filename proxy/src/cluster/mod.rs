@@ -26,6 +26,7 @@ use tracing::warn;
 
 use self::index::Index;
 pub(crate) use self::slice::{CachedEndpoint, CachedSlice};
+pub use self::trim::Detail;
 pub(crate) use self::trim::IMPORT_NAME;
 use crate::policy::{Observed, PeerPod};
 use crate::services::{cluster_addresses, is_proxied};
@@ -84,12 +85,13 @@ struct Shared {
 /// All pods and namespaces. They are watched only once a NetworkPolicy exists.
 type Peers = (Cache<PeerPod>, Cache<Namespace>);
 
-/// The caches of everything that the proxy reads. Cheap to clone.
+/// The caches of everything that the proxy reads. Objects are whole, unless it is made with [`Detail::Compact`].
+/// Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// All Services, without their selectors, IP families, and the metadata that the proxy does not read.
+    /// All Services.
     pub services: Cache<Service>,
-    /// All Nodes, without annotations. A status has only the addresses and the Ready condition.
+    /// All Nodes.
     pub nodes: Cache<Node>,
     /// The pods of this node.
     pub pods: Cache<Pod>,
@@ -100,6 +102,7 @@ pub struct Cluster {
     wireguard_peers: Cache<ConfigMap>,
     policies: Cache<NetworkPolicy>,
     peers: Arc<OnceLock<Peers>>,
+    detail: Detail,
     /// The name of this node.
     node: String,
     /// For starting the `peers` watches on demand; `None` in tests.
@@ -110,38 +113,44 @@ pub struct Cluster {
 impl Cluster {
     /// Watches what Services and DNS need, until the drain. It has no pods and no policies.
     pub fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
+        Self::watch_services_with(Detail::Whole, client, node, drain)
+    }
+
+    /// Watches like [`Self::watch_services`], and keeps objects in the given detail.
+    pub fn watch_services_with(detail: Detail, client: &Client, node: &str, drain: &Drain) -> Self {
         let shared = Arc::new(Shared::default());
         let [a, b, c] = [(); 3].map(|()| shared.clone());
-        let slices = Informer::new(client).on_change(move |change| b.slice_changed(change)).start(drain);
+        let slices = Informer::new(client).on_change(move |change| b.slice_changed(change));
+        let slices = if detail == Detail::Compact { slices.trimmed(CachedSlice::trim) } else { slices };
+        let slices = slices.start(drain);
         Self {
-            services: Informer::new(client)
-                .without_managed_fields()
-                .trimmed(trim::service)
+            services: detail
+                .informer(client, trim::service)
                 .on_change(move |change| a.service_changed(change))
                 .start(drain),
             slices_by_service: by_service(&slices),
             slices,
-            nodes: Informer::new(client)
-                .without_managed_fields()
-                .trimmed(trim::node)
-                .on_change(move |_| c.mark_nodes())
-                .start(drain),
+            nodes: detail.informer(client, trim::node).on_change(move |_| c.mark_nodes()).start(drain),
             node: node.to_owned(),
             source: Some((client.clone(), drain.clone())),
             shared,
-            ..Self::of(vec![], vec![], vec![], vec![])
+            ..Self::of_with(detail, vec![], vec![], vec![], vec![])
         }
     }
 
     /// Watches everything that the proxy needs, until the drain.
     pub fn watch(client: &Client, node: &str, drain: &Drain) -> Self {
-        let mut cluster = Self::watch_services(client, node, drain);
+        Self::watch_with(Detail::Whole, client, node, drain)
+    }
+
+    /// Watches like [`Self::watch`], and keeps objects in the given detail.
+    pub fn watch_with(detail: Detail, client: &Client, node: &str, drain: &Drain) -> Self {
+        let mut cluster = Self::watch_services_with(detail, client, node, drain);
         let [a, b, c] = [(); 3].map(|()| cluster.shared.clone());
         cluster.service_cidrs = Informer::new(client).on_change(move |_| c.mark_nodes()).start(drain);
-        cluster.policies =
-            Informer::new(client).without_managed_fields().on_change(move |_| a.mark_policies()).start(drain);
-        cluster.pods = Informer::new(client)
-            .without_managed_fields()
+        cluster.policies = detail.informer(client, |_| ()).on_change(move |_| a.mark_policies()).start(drain);
+        cluster.pods = detail
+            .informer(client, |_| ())
             .preferring(peer_pods())
             .fields(&format!("spec.nodeName={node}"))
             .on_change(move |change: &Change<Pod>| {
@@ -176,15 +185,25 @@ impl Cluster {
     }
 
     /// A cluster with fixed contents, for tests.
-    pub fn of(
+    pub fn of(services: Vec<Service>, slices: Vec<EndpointSlice>, nodes: Vec<Node>, pods: Vec<Pod>) -> Self {
+        Self::of_with(Detail::Whole, services, slices, nodes, pods)
+    }
+
+    /// A cluster with fixed contents, which it keeps in the given detail.
+    pub fn of_with(
+        detail: Detail,
         mut services: Vec<Service>,
         slices: Vec<EndpointSlice>,
         mut nodes: Vec<Node>,
         pods: Vec<Pod>,
     ) -> Self {
-        services.iter_mut().for_each(trim::service);
-        nodes.iter_mut().for_each(trim::node);
-        let (services, slices) = (Cache::of(services), Cache::of(slices.iter().map(CachedSlice::of)));
+        let mut slices: Vec<_> = slices.into_iter().map(CachedSlice::of).collect();
+        if detail == Detail::Compact {
+            services.iter_mut().for_each(trim::service);
+            slices.iter_mut().for_each(CachedSlice::trim);
+            nodes.iter_mut().for_each(trim::node);
+        }
+        let (services, slices) = (Cache::of(services), Cache::of(slices));
         let shared = Shared::default();
         for service in services.list() {
             shared.service_changed(&Change { old: None, new: Some(service) });
@@ -206,6 +225,7 @@ impl Cluster {
             wireguard_peers: Cache::of([]),
             policies: Cache::of([]),
             peers: Arc::default(),
+            detail,
             node: String::new(),
             source: None,
             shared: Arc::new(shared),
@@ -282,7 +302,7 @@ impl Cluster {
                     a.mark_policies();
                 }
             });
-        let namespaces = Informer::new(client).without_managed_fields().on_change(move |_| b.mark_policies());
+        let namespaces = self.detail.informer(client, |_| ()).on_change(move |_| b.mark_policies());
         let peers = (pods.start(drain), namespaces.start(drain));
         let (pods, namespaces) = peers.clone();
         drain.spawn_until_drain("policy-peers", async move {
@@ -326,10 +346,9 @@ impl Cluster {
         self.requeue(unapplied)
     }
 
-    /// Copies of a Service's EndpointSlices, of both families, in the order of their names. They have only the fields
-    /// that rules and DNS read.
+    /// A Service's EndpointSlices, of both families, in the order of their names.
     pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
-        self.cached_slices_of(service).iter().map(|slice| Arc::new(slice.to_api())).collect()
+        self.cached_slices_of(service).iter().map(|slice| slice.to_api()).collect()
     }
 
     /// A Service's EndpointSlices in the order of their names, without copying them.
@@ -475,10 +494,59 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::http::StatusCode;
+    use axum::http::{StatusCode, Uri};
     use axum::routing::get;
+    use serde_json::{Value, from_value, json};
 
     const EMPTY: &str = r#"{"metadata": {}, "items": []}"#;
+
+    async fn client_of(routes: axum::Router) -> Client {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, routes).into_future());
+        let config = client::Config { server, protocol: client::Protocol::Rest, ..Default::default() };
+        Client::new(&config).unwrap()
+    }
+
+    /// An object that decodes as any kind, with metadata that the proxy does not read.
+    fn object() -> Value {
+        json!({"addressType": "IPv4", "metadata": {
+            "namespace": "a", "name": "web", "resourceVersion": "1", "labels": {"kubernetes.io/service-name": "web"},
+            "annotations": {"note": "unread"}, "managedFields": [{"manager": "kubectl"}],
+        }})
+    }
+
+    fn objects<K: serde::de::DeserializeOwned>() -> Vec<K> {
+        vec![from_value(object()).unwrap()]
+    }
+
+    #[tokio::test]
+    async fn objects_are_whole_unless_compact_ones_are_requested() {
+        let list = |uri: Uri| async move {
+            if uri.query().is_some_and(|query| query.contains("watch=")) {
+                std::future::pending::<()>().await;
+            }
+            json!({"metadata": {"resourceVersion": "1"}, "items": [object()]}).to_string()
+        };
+        let (client, drain) = (client_of(axum::Router::new().fallback(list)).await, Drain::new());
+        for (cluster, is_whole) in [
+            (Cluster::of(objects(), objects(), objects(), objects()), true),
+            (Cluster::watch(&client, "", &drain), true),
+            (Cluster::watch_services(&client, "", &drain), true),
+            (Cluster::of_with(Detail::Compact, objects(), objects(), objects(), vec![]), false),
+            (Cluster::watch_with(Detail::Compact, &client, "", &drain), false),
+        ] {
+            cluster.synced().await;
+            cluster.pods.synced().await;
+            assert_eq!(*cluster.services.list()[0] == objects::<Service>()[0], is_whole);
+            assert_eq!(*cluster.nodes.list()[0] == objects::<Node>()[0], is_whole);
+            assert_eq!(
+                *cluster.slices_of(&Key::new("a", "web"))[0] == objects::<EndpointSlice>()[0],
+                is_whole
+            );
+            assert!(cluster.pods.list().iter().all(|pod| pod.metadata.managed_fields.is_some() == is_whole));
+        }
+    }
 
     #[tokio::test]
     async fn policies_are_forbidden_only_if_they_cannot_be_listed() {
@@ -487,12 +555,8 @@ mod tests {
             let routes = axum::Router::new()
                 .route("/apis/networking.k8s.io/v1/networkpolicies", list)
                 .fallback(|| async { StatusCode::FORBIDDEN });
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let server = format!("http://{}", listener.local_addr().unwrap());
-            tokio::spawn(axum::serve(listener, routes).into_future());
-            let config = client::Config { server, protocol: client::Protocol::Rest, ..Default::default() };
             let mut cluster = Cluster::of(vec![], vec![], vec![], vec![]);
-            cluster.source = Some((Client::new(&config).unwrap(), Drain::new()));
+            cluster.source = Some((client_of(routes).await, Drain::new()));
             assert_eq!(cluster.policies_forbidden().await, status == StatusCode::FORBIDDEN);
         }
     }

@@ -1,4 +1,4 @@
-//! The cached form of an EndpointSlice: only what rules and DNS read, with parsed addresses. The counterpart of
+//! The cached form of an EndpointSlice: what rules and DNS read, with parsed addresses. The counterpart of
 //! kube-proxy's `endpointSliceData` and CoreDNS's `object.Endpoints`.
 
 use std::net::IpAddr;
@@ -30,6 +30,8 @@ pub(crate) struct CachedSlice {
     address_type: Box<str>,
     pub ports: Box<[EndpointPort]>,
     pub endpoints: Box<[CachedEndpoint]>,
+    /// The API object, until [`Self::trim`].
+    whole: Option<Arc<EndpointSlice>>,
 }
 
 #[derive(Debug)]
@@ -43,7 +45,7 @@ pub(crate) struct CachedEndpoint {
 }
 
 impl CachedSlice {
-    pub(super) fn of(slice: &EndpointSlice) -> Self {
+    pub(super) fn of(slice: EndpointSlice) -> Self {
         let label = |name: &str| slice.metadata.labels.as_ref()?.get(name);
         let annotations = slice.metadata.annotations.as_ref();
         Self {
@@ -62,7 +64,12 @@ impl CachedSlice {
                 .iter()
                 .map(CachedEndpoint::of)
                 .collect(),
+            whole: Some(Arc::new(slice)),
         }
+    }
+
+    pub(super) fn trim(&mut self) {
+        self.whole = None;
     }
 
     pub(super) fn service(&self) -> Option<&Arc<Key>> {
@@ -73,8 +80,12 @@ impl CachedSlice {
         self.endpoints.iter().flat_map(|endpoint| &endpoint.addresses).copied()
     }
 
-    /// An API object with the cached fields.
-    pub(super) fn to_api(&self) -> EndpointSlice {
+    /// The API object. That of a trimmed slice is rebuilt from the cached fields.
+    pub(super) fn to_api(&self) -> Arc<EndpointSlice> {
+        self.whole.clone().unwrap_or_else(|| Arc::new(self.rebuild()))
+    }
+
+    fn rebuild(&self) -> EndpointSlice {
         let service = (SERVICE_NAME.to_owned(), self.service.name.clone());
         let headless = self.is_headless.then(|| (HEADLESS.to_owned(), String::new()));
         EndpointSlice {
@@ -97,7 +108,7 @@ impl client::Cached for CachedSlice {
     }
 
     fn from_json(json: &Raw) -> Result<Self, client::Error> {
-        Ok(Self::of(&client::decode(json)?))
+        Ok(Self::of(client::decode(json)?))
     }
 
     fn identity(&self) -> Identity<'_> {

@@ -18,7 +18,7 @@ use super::server::{DnsServer, Sockets};
 use super::snapshot::{self, Snapshot};
 use super::standby::{self, Predecessor, Standby, StandbyChild};
 use super::{CustomConfig, LISTEN_PORT, Resolver, bootstrap};
-use crate::cluster::{Cluster, NOT_SYNCED};
+use crate::cluster::{Cluster, Detail, NOT_SYNCED};
 use crate::{balancer, netlink};
 
 /// The delay before binding a DNS address is retried.
@@ -172,7 +172,7 @@ impl DnsService {
         let restore = move || {
             if let Some(Snapshot { services, slices, custom }) = Snapshot::read(&directory)? {
                 let (custom, _) = CustomConfig::parse(custom, &resolver.zone, &addresses);
-                resolver.restore(Cluster::of(services, slices, vec![], vec![]), custom);
+                resolver.restore(Cluster::of_with(Detail::Compact, services, slices, vec![], vec![]), custom);
             }
             Ok(())
         };
