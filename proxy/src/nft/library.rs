@@ -14,6 +14,11 @@ const STATELESS_OUTPUT: c_uint = 1 << 2;
 /// libnftables has no call that frees its cache, but does so after any error. The cache keeps kilobytes for each element
 /// that was listed, and in 1.0 also what was only checked.
 const SYNTAX_ERROR: &CStr = c"}";
+/// How libnftables reports a failure of its socket, as when a transaction's errors overflow the receive buffer. Old
+/// versions leave those errors unread, and attribute them to the next transaction.
+const SOCKET_ERROR: &str = "netlink: Error:";
+/// A dry run of this command reads all that is left in the socket: it needs no cache, so no dump fails first.
+const DRAIN_SOCKET: &CStr = c"add table ip windlass-probe";
 
 /// Why nftables could not be programmed.
 #[derive(Debug, Error)]
@@ -43,6 +48,12 @@ impl NftError {
 }
 
 type Context = *mut c_void;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Commit,
+    DryRun,
+}
 
 /// An open library with one context. It works on the network namespace of the thread that calls it.
 #[derive(Debug)]
@@ -103,29 +114,33 @@ impl Library {
 
     /// Validates commands like [`Self::check`], in this context.
     pub(super) fn dry_run(&mut self, commands: &str) -> Result<(), NftError> {
-        // SAFETY: the context lives until drop.
-        unsafe { (self.set_dry_run)(self.context, true) };
-        let result = self.run(commands);
-        // SAFETY: the context lives until drop.
-        unsafe { (self.set_dry_run)(self.context, false) };
-        result.map(drop)
+        self.transact(commands, Mode::DryRun).map(drop)
     }
 
     /// Runs commands in nft's language as one transaction, and returns their output.
     pub fn run(&mut self, commands: &str) -> Result<String, NftError> {
+        self.transact(commands, Mode::Commit)
+    }
+
+    /// Executes commands, and leaves nothing of them in the context.
+    fn transact(&mut self, commands: &str, mode: Mode) -> Result<String, NftError> {
         let text =
             CString::new(commands).map_err(|_| NftError::Refused("a NUL byte in the commands".to_owned()))?;
-        let result = self.execute(&text);
-        let _ = self.execute(SYNTAX_ERROR);
+        let result = self.execute(&text, mode);
+        if matches!(&result, Err(NftError::Refused(error)) if error.contains(SOCKET_ERROR)) {
+            let _ = self.execute(DRAIN_SOCKET, Mode::DryRun);
+        }
+        let _ = self.execute(SYNTAX_ERROR, Mode::DryRun);
         // The library has freed megabytes of small blocks, which glibc would keep.
         process::trim_heap();
         result
     }
 
-    fn execute(&mut self, text: &CStr) -> Result<String, NftError> {
+    fn execute(&mut self, text: &CStr, mode: Mode) -> Result<String, NftError> {
         // SAFETY: the context lives until drop, the text outlives the call, and both buffers are
         // NUL-terminated strings owned by the context until its next run.
         unsafe {
+            (self.set_dry_run)(self.context, mode == Mode::DryRun);
             let status = (self.run)(self.context, text.as_ptr());
             let errors = (self.errors)(self.context);
             let output = (self.output)(self.context);
@@ -204,6 +219,20 @@ mod tests {
         assert!(error.contains("No such file") && !error.contains("syntax"), "{error}");
         library.run(&table("inet_service", "80")).unwrap();
         assert_eq!(library.run("list tables").unwrap(), "table ip t\n");
+    }
+
+    #[test]
+    fn errors_that_overflow_the_socket_do_not_fail_the_next_transaction() {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let mut library = Library::open().unwrap();
+        // Each error quotes its rule, and the library allows 1 KiB for each.
+        let rule = format!("{}jump missing\n", "ip saddr 10.0.0.1 ".repeat(30));
+        let rejected = format!("table ip t {{ chain c {{\n{}}}\n}}", rule.repeat(200));
+        for mode in [Mode::Commit, Mode::DryRun] {
+            library.transact(&rejected, mode).unwrap_err();
+            library.run("add table ip next").unwrap();
+            assert_eq!(library.run("list tables").unwrap(), "table ip next\n");
+        }
     }
 
     #[test]
