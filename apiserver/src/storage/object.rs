@@ -65,7 +65,8 @@ impl Object {
         revision: i64,
         stored: &[u8],
     ) -> Result<Self, serde_json::Error> {
-        let line = match splice(stored, revision) {
+        // kube-apiserver ends its JSON with a newline, which would split the line of a watch event.
+        let line = match splice(stored.trim_ascii_end(), revision) {
             Some(line) => line,
             None => splice(&encode(&serde_json::from_slice(stored)?), revision).ok_or_else(no_object)?,
         };
@@ -364,6 +365,13 @@ mod tests {
             object.json(),
             &br#"{"kind":"Node","apiVersion":"v1","metadata":{"resourceVersion":"5","name":"a"}}"#[..]
         );
+    }
+
+    #[test]
+    fn json_that_kube_apiserver_stored_makes_one_line() {
+        let stored = r#"{"kind":"Node","apiVersion":"v1","metadata":{"name":"a"}}"#;
+        let line = |stored: &str| Object::from_stored("", "a", 5, stored.as_bytes()).unwrap().line();
+        assert_eq!(line(&format!("{stored}\n")), line(stored));
     }
 
     #[test]
