@@ -17,7 +17,7 @@ use thiserror::Error;
 use crate::Schema;
 use crate::json::JsonExt;
 use crate::limits::MAX_PARSED_DEPTH;
-use crate::schema::Shape;
+use crate::schema::{Shape, StructRef};
 pub use framing::{Encoded, ListFraming};
 
 /// Every message begins with this.
@@ -81,7 +81,7 @@ pub fn open(body: &[u8]) -> Result<Envelope<'_>, ProtobufError> {
 /// Reads an object; zero values that JSON leaves out are left out.
 pub fn decode(raw: &[u8], schema: &Schema) -> Result<Value, ProtobufError> {
     match &schema.root.shape {
-        Shape::Struct(fields) => read::read_object(raw, fields.layout()),
+        Shape::Struct(fields @ StructRef::BuiltIn(_)) => read::read_object(raw, fields.layout()),
         _ => Err(ProtobufError::Content("only built-in objects have a protobuf form".to_owned())),
     }
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
 use super::ProtobufError;
-use super::wire::{WireValue, wire_fields};
+use super::wire::{WireValue, read_varint, wire_fields};
 use crate::limits::{self, MAX_PARSED_DEPTH, Size};
 use crate::schema::layout::{Layout, Part};
 use crate::schema::{Field, Shape, Type};
@@ -91,6 +91,15 @@ fn read_field(
     progress.check(name)?;
     match &field.kind.shape {
         Shape::List(list) if field.kind.is_repeated() => {
+            // Go writes no packed numbers, but reads them.
+            if let (Shape::Bool | Shape::Int32 | Shape::Int64, WireValue::Bytes(mut packed)) =
+                (&list.item.shape, part)
+            {
+                while !packed.is_empty() {
+                    read_field(field, WireValue::Number(read_varint(&mut packed)?), progress, object)?;
+                }
+                return Ok(());
+            }
             let item = read_value(&list.item, part, progress)?;
             match object.get_mut(name) {
                 Some(Value::Array(items)) => items.push(item),

@@ -32,6 +32,22 @@ fn malformed_messages_are_rejected() {
     assert!(decode(&[0x08, 0x05], &schema).is_err());
 }
 
+#[test]
+fn a_custom_resource_is_rejected_rather_than_read_as_empty() {
+    let schema = Schema::custom(&json!({"type": "object", "properties": {"spec": {"type": "string"}}}));
+    let error = decode(b"\x0a\x03\x0a\x01a", &schema).unwrap_err();
+    assert_eq!(error.to_string(), "only built-in objects have a protobuf form");
+}
+
+/// `PodSecurityContext.supplementalGroups` is field 4.
+#[test]
+fn repeated_numbers_may_be_packed() {
+    let schema = crate::schema::named("core.v1", "PodSecurityContext").unwrap();
+    let decoded = decode(b"\x20\x01\x22\x03\x00\xac\x02\x22\x00", &schema);
+    assert_eq!(decoded, Ok(json!({"supplementalGroups": [1, 0, 300]})));
+    assert_eq!(decode(b"\x22\x01\xac", &schema), Err(ProtobufError::Truncated));
+}
+
 /// `JSONSchemaProps.not` is field 28.
 #[test]
 fn nested_messages_are_limited() {

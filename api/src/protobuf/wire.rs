@@ -94,7 +94,7 @@ fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], ProtobufErro
     Ok(taken)
 }
 
-fn read_varint(rest: &mut &[u8]) -> Result<u64, ProtobufError> {
+pub(super) fn read_varint(rest: &mut &[u8]) -> Result<u64, ProtobufError> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = take(rest, 1)?[0];
