@@ -26,6 +26,8 @@ const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Bytes of the longest message that a client may send.
 const MAX_CLIENT_MESSAGE_BYTES: usize = 4 << 10;
+/// Bytes of an incomplete watch event at which the WebSocket is closed.
+const MAX_PARTIAL_EVENT_BYTES: usize = 16 << 20;
 
 /// A request to stream the response over a WebSocket.
 pub(super) struct WebSocketUpgrade {
@@ -48,19 +50,36 @@ enum Form {
 }
 
 impl Form {
-    /// Takes the next message off a chunk of the body. The chunks of a watch hold whole events.
-    fn take_message(self, chunk: &mut Bytes) -> (Data, Bytes) {
+    /// Takes the next message off a chunk of the body. The chunks of an aggregated server's watch end anywhere, so
+    /// `partial` carries an incomplete event to the next call.
+    fn take_message(self, partial: &mut Vec<u8>, chunk: &mut Bytes) -> Option<(Data, Bytes)> {
+        let Some(end) = self.message_end(partial, chunk) else {
+            partial.extend_from_slice(&std::mem::take(chunk));
+            return None;
+        };
+        let mut message = chunk.split_to(end);
+        if !partial.is_empty() {
+            partial.extend_from_slice(&message);
+            message = std::mem::take(partial).into();
+        }
+        Some(match self {
+            Self::JsonEvent => (Data::Text, super::lossy_utf8(message)),
+            Self::ProtobufEvent => (Data::Binary, message.slice(size_of::<u32>()..)),
+            Self::Binary => (Data::Binary, message),
+            Self::Base64 => (Data::Text, STANDARD.encode(message).into()),
+        })
+    }
+
+    /// Where in `chunk` the message ends that begins with `partial`.
+    fn message_end(self, partial: &[u8], chunk: &[u8]) -> Option<usize> {
         match self {
-            Self::JsonEvent => {
-                let end = chunk.iter().position(|byte| *byte == b'\n').map_or(chunk.len(), |at| at + 1);
-                (Data::Text, super::lossy_utf8(chunk.split_to(end)))
-            }
+            Self::JsonEvent => chunk.iter().position(|byte| *byte == b'\n').map(|at| at + 1),
             Self::ProtobufEvent => {
-                let length = chunk.get_u32() as usize;
-                (Data::Binary, chunk.split_to(length))
+                let mut event = Buf::chain(partial, chunk);
+                let length = event.try_get_u32().ok()? as usize;
+                event.remaining().checked_sub(length).map(|after| chunk.len() - after)
             }
-            Self::Binary => (Data::Binary, std::mem::take(chunk)),
-            Self::Base64 => (Data::Text, STANDARD.encode(std::mem::take(chunk)).into()),
+            Self::Binary | Self::Base64 => (!chunk.is_empty()).then_some(chunk.len()),
         }
     }
 }
@@ -135,8 +154,8 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
         .max_message_size(Some(MAX_CLIENT_MESSAGE_BYTES))
         .max_frame_size(Some(MAX_CLIENT_MESSAGE_BYTES));
     let mut socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(limits)).await;
-    let mut chunks = body.into_data_stream();
-    loop {
+    let (mut chunks, mut partial) = (body.into_data_stream(), Vec::new());
+    while partial.len() < MAX_PARTIAL_EVENT_BYTES {
         let chunk = tokio::select! {
             chunk = chunks.next() => chunk,
             // Client messages are ignored, except for a close.
@@ -150,8 +169,8 @@ async fn send(connection: impl AsyncRead + AsyncWrite + Unpin, form: Form, body:
         let write = async {
             socket.flush().await.ok()?;
             let mut rest = chunk.clone();
-            while !rest.is_empty() {
-                let ((kind, payload), mut head) = (form.take_message(&mut rest), Vec::new());
+            while let Some((kind, payload)) = form.take_message(&mut partial, &mut rest) {
+                let mut head = Vec::new();
                 let header = FrameHeader { opcode: OpCode::Data(kind), ..FrameHeader::default() };
                 header.format(payload.len() as u64, &mut head).ok()?;
                 socket.get_mut().write_all_buf(&mut Buf::chain(&head[..], &payload[..])).await.ok()?;
@@ -192,14 +211,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_watch_event_is_one_message() {
+    async fn each_watch_event_is_one_message_wherever_chunks_end() {
         let cases = [
             (Form::JsonEvent, &b"{}\n[]\n"[..], [&b"{}\n"[..], b"[]\n"]),
             (Form::ProtobufEvent, &b"\0\0\0\x02\n\xff\0\0\0\x01a"[..], [&b"\n\xff"[..], b"a"]),
         ];
-        for (form, chunk, events) in cases {
+        for ((form, body, events), size) in (1..12).flat_map(|size| cases.map(|case| (case, size))) {
+            let chunks = futures_util::stream::iter(body.chunks(size).map(std::io::Result::Ok));
             let (server, client) = tokio::io::duplex(1 << 10);
-            send(server, form, chunk.into(), 1).await;
+            send(server, form, Body::from_stream(chunks), 1).await;
             let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
             for event in events {
                 let message = client.next().await.unwrap().unwrap();
@@ -207,6 +227,15 @@ mod tests {
                 assert_eq!(message.into_data(), event);
             }
         }
+    }
+
+    #[tokio::test]
+    async fn an_event_without_end_closes_the_socket() {
+        let chunks = futures_util::stream::repeat_with(|| std::io::Result::Ok(vec![0xff_u8; 1 << 20]));
+        let (server, client) = tokio::io::duplex(1 << 10);
+        send(server, Form::ProtobufEvent, Body::from_stream(chunks), 1).await;
+        let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        assert!(client.next().await.unwrap().unwrap().is_close());
     }
 
     #[tokio::test]
