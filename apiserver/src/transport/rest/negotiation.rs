@@ -175,6 +175,8 @@ fn serve(range: &Range<'_>, offer: Offer) -> Option<Negotiated> {
         _ if !converts => View::Whole,
         _ if !offer.has_views || !has_version => return None,
         "Table" if offer.has_table && format != Format::Protobuf => View::Table,
+        // An event holds one object.
+        "PartialObjectMetadataList" if offer.is_watch => View::Metadata("PartialObjectMetadata".to_owned()),
         kind @ ("PartialObjectMetadata" | "PartialObjectMetadataList") => View::Metadata(kind.to_owned()),
         _ => return None,
     };
@@ -233,6 +235,15 @@ mod tests {
         assert_eq!(format(""), None);
         assert_eq!(format(",application/json"), Some(Format::Json));
         assert_eq!(format(";as=PartialObjectMetadata;g=meta.k8s.io;v=v1"), Some(Format::Protobuf));
+    }
+
+    #[test]
+    fn a_watch_with_the_accept_header_of_its_list_gets_each_objects_metadata() {
+        let accept = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+        for (is_watch, kind) in [(false, "PartialObjectMetadataList"), (true, "PartialObjectMetadata")] {
+            let view = negotiated(accept, Offer::objects(false, true, is_watch)).unwrap().view;
+            assert_eq!(view, View::Metadata(kind.to_owned()));
+        }
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(super) fn watch(
         scheme: scheme.clone(),
         negotiated: negotiated.clone(),
         query: query.clone(),
-        protobuf: Encoder::new(scheme, &stream.resource, negotiated).filter(|_| !negotiated.view.is_list()),
+        protobuf: Encoder::new(scheme, &stream.resource, negotiated),
         is_first: true,
     };
     // Boxed, because it is moved with every event.
@@ -73,7 +73,8 @@ impl Sender {
             };
             let mut text = self.writer.write(&self.stream.resource, &event).await;
             if self.waiting.len() > 0 {
-                let mut several = Vec::from(text);
+                let mut several = Vec::with_capacity(text.len() + CHUNK.min(text.len() * self.waiting.len()));
+                several.extend_from_slice(&text);
                 while several.len() < CHUNK
                     && let Some(event) = self.waiting.next()
                 {
@@ -81,9 +82,7 @@ impl Sender {
                 }
                 text = several.into();
             }
-            if !text.is_empty() {
-                return Some(text);
-            }
+            return Some(text);
         }
     }
 }
@@ -117,7 +116,7 @@ impl Writer {
             _ => {
                 offload::charge(object.size()).await;
                 let shown = view(&self.scheme, resource, object.value(), &self.negotiated, &self.query);
-                let Ok(mut shown) = shown else { return Bytes::new() };
+                let mut shown = shown.expect("the view was checked when the watch began");
                 if self.negotiated.view == View::Table && !std::mem::replace(&mut self.is_first, false) {
                     shown["columnDefinitions"] = Value::Null;
                 }
