@@ -1,4 +1,4 @@
-//! Connections over TLS: HTTP/1.1 for one request after another, HTTP/2 for many watches at once.
+//! Connections over TLS: HTTP/1.1 for one request after another, HTTP/2 as client-go has it.
 
 use std::sync::Arc;
 
@@ -97,6 +97,28 @@ impl Connection {
     }
 }
 
+/// An HTTP/2 connection with the flow-control windows of Go's client.
+pub(super) struct Multiplexed(http2::SendRequest<Full<Bytes>>);
+
+impl Multiplexed {
+    pub(super) async fn open(servers: &Servers) -> anyhow::Result<Self> {
+        let stream = TokioIo::new(connect(servers, "h2").await?);
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.initial_stream_window_size(4 << 20).initial_connection_window_size(1 << 30);
+        let (sender, connection) = builder.handshake(stream).await?;
+        // The task ends with the connection's last response.
+        tokio::spawn(connection);
+        Ok(Self(sender))
+    }
+
+    /// Sends a GET and returns the body of a successful response.
+    pub(super) async fn get(&mut self, path: &str, accept: Accept) -> anyhow::Result<Incoming> {
+        let request = accept.request(Method::GET, &format!("https://127.0.0.1{path}"));
+        self.0.ready().await?;
+        accept.body(path, self.0.send_request(request.body(Full::default())?).await?).await
+    }
+}
+
 /// Opens several watches on one HTTP/2 connection, as Kubernetes clients do, and returns their bodies.
 pub(super) async fn watch(
     servers: &Servers,
@@ -104,17 +126,9 @@ pub(super) async fn watch(
     accept: Accept,
     count: u64,
 ) -> anyhow::Result<Vec<Incoming>> {
-    let stream = TokioIo::new(connect(servers, "h2").await?);
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
-    // The task ends with the connection's last watch.
-    tokio::spawn(connection);
-    let mut watches = Vec::new();
+    let (mut connection, mut watches) = (Multiplexed::open(servers).await?, Vec::new());
     for _ in 0..count {
-        let url = format!("https://127.0.0.1{path}");
-        sender.ready().await?;
-        let response =
-            sender.send_request(accept.request(Method::GET, &url).body(Full::new(Bytes::new()))?).await?;
-        watches.push(accept.body(path, response).await?);
+        watches.push(connection.get(path, accept).await?);
     }
     Ok(watches)
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 mod encoding;
+mod first_reads;
 mod lists;
 mod load;
 mod watches;
@@ -17,6 +18,7 @@ use crate::servers::{Peer, Servers};
 use crate::table::Table;
 use connection::{Accept, Connection, drain};
 use encoding::Encoding;
+use first_reads::Read;
 use load::{End, Kind, Resource};
 use watches::Watchers;
 
@@ -54,8 +56,8 @@ enum Scenario {
     Load(Kind, Resource, Encoding, u64),
     /// Repeated lists: the number of pods, the query and the form.
     List(u64, &'static str, Accept),
-    /// First and repeated lists of that many pods, in every encoding.
-    Encodings(u64),
+    /// First and repeated reads of that many pods, in every encoding.
+    FirstReads(u64, Read),
     Watch(Watchers),
     /// Startup time and idle memory.
     Idle,
@@ -76,7 +78,15 @@ fn cases() -> Vec<(String, Scenario)> {
             }
         }
     }
-    cases.push(("list 2000 pods".to_owned(), Scenario::Encodings(2_000)));
+    for (name, read) in [
+        ("list 2000 pods uncompressed", Read::List),
+        ("list 2000 pods with gzip", Read::GzipList),
+        ("list 2000 pods as metadata", Read::MetadataList),
+        ("list 2000 pods by a watch", Read::StreamingList),
+        ("get 2000 pods in turn", Read::Gets),
+    ] {
+        cases.push((name.to_owned(), Scenario::FirstReads(2_000, read)));
+    }
     let [json, protobuf] = Encoding::ALL.map(Accept::plain);
     let table = Accept { parameters: ";as=Table;v=v1;g=meta.k8s.io", ..json };
     for count in [500, 50_000] {
@@ -187,9 +197,9 @@ async fn measure(scenario: &Scenario, servers: &Arc<Servers>, seconds: u64) -> a
             create_pods(servers, count).await?;
             lists::repeated(servers, &format!("{pods}{query}"), accept, seconds).await
         }
-        Scenario::Encodings(count) => {
+        Scenario::FirstReads(count, read) => {
             create_pods(servers, count).await?;
-            lists::in_every_encoding(servers, &pods, seconds).await
+            first_reads::measure(servers, &pods, read, seconds).await
         }
         Scenario::Watch(watchers) => watches::measure(servers, watchers, seconds).await,
     }
