@@ -49,7 +49,8 @@ impl Gzip {
         headers.remove(CONTENT_LENGTH);
         headers.remove(ACCEPT_RANGES);
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-        let encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        // Level 1 has fixed Huffman codes, which shrink text much less.
+        let encoder = GzEncoder::new(Vec::new(), Compression::new(2));
         Some(Box::new(Self { encoder, has_unflushed: false, is_finished: false, _permit }))
     }
 
