@@ -67,12 +67,15 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
             progress.step("Removing pods", runtime::remove_pods(host)).await?;
         }
         clean_network(host)?;
-        directories.extend(kubelet_data(host));
         directories.extend(["/var/log/pods".into(), "/var/log/containers".into()]);
         directories.extend(Containerd::of(host).iter().flat_map(|own| [own.state.into(), own.root.into()]));
     }
     supervisor.retain(|_| false)?;
     progress.show("Removing files");
+    if let Some(host) = &found {
+        remove_kubelet_data(host)?;
+        runtime::cni::remove_plugin_links(host)?;
+    }
     directories.extend(release::directories(supervisor).iter().map(PathBuf::from));
     // host.json is removed late, so that a run that was killed can be repeated.
     for directory in directories.iter().chain(&[machine::PKI.into()]) {
@@ -104,7 +107,8 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
 pub(crate) fn clean_network(host: &Host) -> Result<()> {
     let proxy = host.binaries.binary(Component::Proxy);
     if proxy.exists() {
-        let directory = format!("--cni-conf-dir={}", runtime::cni::proxy_directory(host));
+        let directory =
+            format!("--cni-conf-dir={}", host.path(runtime::cni::proxy_directory(host)).display());
         command::run(&proxy.to_string_lossy(), &["--cleanup", &directory])?;
     }
     Ok(())
@@ -172,19 +176,45 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     Ok(())
 }
 
-fn kubelet_data(host: &Host) -> Vec<PathBuf> {
+/// Removes the kubelet's root directory. One that the user chose, or that holds the local volumes, loses only the
+/// files of pods.
+fn remove_kubelet_data(host: &Host) -> Result<()> {
     let given = host.cluster.config.extra_flag(Component::Kubelet, "root-dir");
-    let Some(root) = given.map(Path::new) else { return vec![KUBELET_ROOT.into()] };
-    // A directory of the user's choice may hold other things.
-    let is_checkpoint = |name: &str| {
-        name.starts_with("checkpoint-") && name.contains('_') && name.contains(':') && name.ends_with(".tar")
+    // For a service, a relative path starts at `/`.
+    let root = host.path(given.unwrap_or(KUBELET_ROOT));
+    let Ok(real) = root.canonicalize() else { return Ok(()) };
+    if given.is_none() && !host.volume_directory().canonicalize().is_ok_and(|path| path.starts_with(real)) {
+        return remove(&root);
+    }
+    let remove_matching = |directory: &Path, is_ours: fn(&str) -> bool| {
+        let entries = directory.read_dir().into_iter().flatten().flatten();
+        let ours = entries.filter(|entry| is_ours(&entry.file_name().to_string_lossy()));
+        ours.map(|entry| entry.path()).filter(|path| !path.is_symlink()).try_for_each(|path| remove(&path))
     };
-    let entries = root.join("checkpoints").read_dir().into_iter().flatten().flatten();
-    let checkpoints = entries.filter(|entry| is_checkpoint(&entry.file_name().to_string_lossy()));
-    // The tmpfs with the pods' Secrets and tokens.
-    let memory = Some(root.join("memory"))
-        .filter(|path| statfs(path).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC));
-    checkpoints.map(|entry| entry.path()).chain([root.join("pods")]).chain(memory).collect()
+    let [checkpoints, pods, memory] = ["checkpoints", "pods", "memory"].map(|name| root.join(name));
+    remove_matching(&checkpoints, is_checkpoint)?;
+    remove_matching(&pods, is_pod_uid)?;
+    // The pods' Secrets and tokens, on a tmpfs if the kubelet could mount one.
+    remove_matching(&memory, is_pod_uid)?;
+    let is_empty = memory.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    if is_empty && statfs(&memory).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC) {
+        _ = umount2(&memory, MntFlags::UMOUNT_NOFOLLOW);
+    }
+    for directory in [pods, memory] {
+        // The kernel refuses if anything is left in it.
+        _ = std::fs::remove_dir(directory);
+    }
+    Ok(())
+}
+
+fn is_checkpoint(name: &str) -> bool {
+    name.starts_with("checkpoint-") && name.contains('_') && name.contains(':') && name.ends_with(".tar")
+}
+
+/// Whether `name` is a UUID, or the hash that a static pod has instead.
+fn is_pod_uid(name: &str) -> bool {
+    let digits = name.replace('-', "");
+    digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a
@@ -192,10 +222,13 @@ fn kubelet_data(host: &Host) -> Vec<PathBuf> {
 fn remove(path: &Path) -> Result<()> {
     let Ok(real) = path.canonicalize() else { return Ok(()) };
     let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
-    // A pod's mount of a local volume is a peer of the volume, whose own submounts must stay.
-    let is_local =
-        |mount: &Path| mount.parent().is_some_and(|one| one.ends_with("kubernetes.io~local-volume"));
-    for mount in mounts.iter().filter(|mount| mount.starts_with(&real) && is_local(mount)) {
+    // A pod's mount of a local volume or a subPath is a peer of the volume, whose own submounts must stay.
+    let is_peer = |mount: &Path| {
+        let is_below =
+            |levels, name: &str| mount.ancestors().nth(levels).is_some_and(|one| one.ends_with(name));
+        is_below(1, "kubernetes.io~local-volume") || is_below(3, "volume-subpaths")
+    };
+    for mount in mounts.iter().filter(|mount| mount.starts_with(&real) && is_peer(mount)) {
         let flags = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
         let _ = nix::mount::mount(None::<&str>, mount, None::<&str>, flags, None::<&str>);
     }
@@ -246,30 +279,62 @@ fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
 mod tests {
     use super::*;
 
+    const UID: &str = "0b1f6c1e-52a7-4c3b-9d0e-7f3a5b8c2d41";
+
+    fn host_with(root: &Path, flag: &str) -> Host {
+        let mut host = Host::example(root);
+        host.cluster.config.extra_flags.insert(Component::Kubelet, vec![flag.to_owned()]);
+        host
+    }
+
     #[test]
     fn a_custom_root_directory_loses_its_secrets_and_keeps_its_volumes() {
         let root = tempfile::tempdir().unwrap();
-        let path = |name: &str| root.path().join(name);
+        let path = |name: &str| root.path().join("data").join(name.replace("UID", UID));
         let mount = |source: &str, target: &str, flags| {
             std::fs::create_dir_all(path(target)).unwrap();
             nix::mount::mount(Some(&path(source)), &path(target), Some("tmpfs"), flags, None::<&str>)
                 .unwrap();
         };
         mount("", "memory", MsFlags::empty());
-        let contents = ["memory/u/token/file", "volume/file"].map(path);
-        contents.iter().for_each(|file| _ = files::write_public(file, "").unwrap());
-        mount("memory/u/token", "pods/u/volumes/kubernetes.io~secret/token", MsFlags::MS_BIND);
-        mount("volume", "pods/u/volumes/kubernetes.io~local-volume/pv", MsFlags::MS_BIND);
-        let mut host = Host::example(root.path());
-        let flag = format!("--root-dir={}", root.path().display());
-        host.cluster.config.extra_flags.insert(Component::Kubelet, vec![flag]);
+        mount("", "volume", MsFlags::empty());
+        mount("", "volume", MsFlags::MS_SHARED);
+        files::write_public(&path("memory/UID/token/file"), "").unwrap();
+        mount("memory/UID/token", "pods/UID/volumes/kubernetes.io~secret/token", MsFlags::MS_BIND);
+        mount("volume", "pods/UID/volumes/kubernetes.io~local-volume/pv", MsFlags::MS_BIND);
+        mount("volume", "pods/UID/volume-subpaths/v/c/0", MsFlags::MS_BIND);
+        mount("", "volume/disk", MsFlags::empty());
+        files::write_public(&path("volume/disk/file"), "").unwrap();
 
-        for directory in kubelet_data(&host) {
-            assert!(directory.starts_with(&root));
-            remove(&directory).unwrap();
+        remove_kubelet_data(&host_with(root.path(), "--root-dir=/data")).unwrap();
+        let kept = ["memory", "pods", "volume/disk/file"].map(|name| path(name).exists());
+        remove(root.path()).unwrap();
+        assert_eq!(kept, [false, false, true]);
+    }
+
+    #[test]
+    fn a_root_directory_that_holds_other_files_keeps_them() {
+        for (flag, directory, is_shared) in [
+            ("--root-dir=/data", "data", true),
+            ("--root-dir=data", "data", true),
+            ("--local-volume-dir=/var/lib/kubelet/volumes", "var/lib/kubelet", true),
+            ("--max-pods=9", "var/lib/kubelet", false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let path = |name: &str| root.path().join(directory).join(name.replace("UID", UID));
+            std::fs::create_dir_all(path("memory")).unwrap();
+            nix::mount::mount(Some("tmpfs"), &path("memory"), Some("tmpfs"), MsFlags::empty(), None::<&str>)
+                .unwrap();
+            let ours =
+                ["pods/UID/hosts", "memory/UID/token", "checkpoints/checkpoint-a_b-c-00:00.tar"].map(path);
+            let others =
+                ["pods/web.yaml", "memory/cache/a", "checkpoints/model.tar", "volumes/pv/a"].map(path);
+            ours.iter().chain(&others).for_each(|file| _ = files::write_public(file, "").unwrap());
+
+            remove_kubelet_data(&host_with(root.path(), flag)).unwrap();
+            let kept = (ours.map(|file| file.exists()), others.map(|file| file.exists()));
+            remove(root.path()).unwrap();
+            assert_eq!(kept, ([false; 3], [is_shared; 4]), "{flag}");
         }
-        let kept = contents.map(|file| file.exists());
-        nix::mount::umount(&path("memory")).unwrap();
-        assert_eq!((kept, path("pods").exists()), ([false, true], false));
     }
 }

@@ -24,6 +24,9 @@ const CONFIGURATION: &str = "10-windlass.conflist";
 pub(crate) const THIRD_PARTY_PLUGINS: &str = "/opt/cni/bin";
 /// Where the reference plugins may be: Debian's package, upstream's archive, Fedora's package.
 const PLUGIN_DIRECTORIES: [&str; 3] = ["/usr/lib/cni", THIRD_PARTY_PLUGINS, "/usr/libexec/cni"];
+/// Has an empty file for each link that wladm made in [`THIRD_PARTY_PLUGINS`]. Administrators make the same links for
+/// other runtimes.
+const LINK_MARKERS: &str = "/etc/windlass/cni-links";
 
 /// Exists on a lab's node that has an overlay on /opt/cni, as its work directory. Other nodes see their machine's.
 pub const LAB_OVERLAY_WORK: &str = "/var/lib/opt-cni.work";
@@ -83,8 +86,7 @@ pub(crate) fn planned_directories(host: &Host) -> Vec<PathBuf> {
     if Containerd::of(host).is_some() && !has_third_party_plugins(host) {
         return vec![bin_directory(host).into()];
     }
-    let others = PLUGIN_DIRECTORIES.into_iter().filter(|one| *one != THIRD_PARTY_PLUGINS);
-    [THIRD_PARTY_PLUGINS].into_iter().chain(others).map(PathBuf::from).collect()
+    [THIRD_PARTY_PLUGINS].into_iter().chain(package_directories()).map(PathBuf::from).collect()
 }
 
 /// The directories that containerd's present configuration names, and whether it runs the `loopback` plugin.
@@ -135,6 +137,23 @@ pub(super) fn prepare(host: &Host) -> Result<()> {
     Ok(())
 }
 
+/// Removes wladm's links to the reference plugins, except those that something has replaced.
+pub(crate) fn remove_plugin_links(host: &Host) -> Result<()> {
+    for marker in fs::read_dir(host.path(LINK_MARKERS)).into_iter().flatten().flatten() {
+        let name = marker.file_name();
+        let link = host.path(THIRD_PARTY_PLUGINS).join(&name);
+        if link.read_link().is_ok_and(|to| package_directories().any(|one| to == Path::new(one).join(&name)))
+        {
+            files::remove(&link)?;
+        }
+    }
+    Ok(())
+}
+
+fn package_directories() -> impl Iterator<Item = &'static str> {
+    PLUGIN_DIRECTORIES.into_iter().filter(|one| *one != THIRD_PARTY_PLUGINS)
+}
+
 fn wants_shared(host: &Host) -> Option<bool> {
     let config = &host.cluster.config;
     if config.has_pod_network() {
@@ -161,11 +180,12 @@ fn has_third_party_plugins(host: &Host) -> bool {
 fn add_reference_plugins(host: &Host) -> Result<()> {
     let directory = host.path(THIRD_PARTY_PLUGINS);
     fs::create_dir_all(&directory).with_context(|| format!("cannot create {THIRD_PARTY_PLUGINS}"))?;
-    let packaged = PLUGIN_DIRECTORIES.into_iter().filter(|one| *one != THIRD_PARTY_PLUGINS);
-    for entry in packaged.flat_map(fs::read_dir).flatten().flatten().filter(|entry| entry.path().is_file()) {
+    let packaged = package_directories().flat_map(fs::read_dir).flatten().flatten();
+    for entry in packaged.filter(|entry| entry.path().is_file()) {
         let (plugin, path) = (entry.path(), directory.join(entry.file_name()));
         if host.cluster.config.has_pod_network() {
             if !path.exists() {
+                files::write_public(&host.path(LINK_MARKERS).join(entry.file_name()), "")?;
                 AtomicFile::new(&path).symlink(&plugin)?;
             }
         } else if !path.exists() || path.read_link().is_ok_and(|target| target == plugin) {

@@ -487,3 +487,20 @@ fn gvisor_gets_the_kubelets_cgroup_driver_from_a_file_that_keeps_its_edits() {
     assert!(fixture.write().unwrap().contains("runsc needs cgroup v2"));
     assert_eq!(fixture.setting(CRI, "containerd/runtimes/runsc/options/ConfigPath"), Value::Null);
 }
+
+#[test]
+fn a_reset_removes_only_the_plugin_links_that_wladm_made() {
+    let fixture = Fixture::new((1, 6), "{}");
+    let directory = fixture.host.path(cni::THIRD_PARTY_PLUGINS);
+    fixture.put("/opt/cni/bin/multus", "");
+    let packaged = Path::new(cni::plugin_directory().unwrap());
+    std::os::unix::fs::symlink(packaged.join("bridge"), directory.join("bridge")).unwrap();
+    fixture.write().unwrap();
+    std::fs::remove_file(directory.join("loopback")).unwrap();
+    fixture.put("/opt/cni/bin/loopback", "an installer's");
+
+    cni::remove_plugin_links(&fixture.host).unwrap();
+    let mut left = Vec::from_iter(directory.read_dir().unwrap().map(|entry| entry.unwrap().file_name()));
+    left.sort();
+    assert_eq!(left, ["bridge", "loopback", "multus"]);
+}
