@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use client::Client;
 use http_body_util::{BodyExt, Limited};
+use process::{https, tls};
 
 const MAX_BODY_BYTES: usize = 64 << 10;
 /// How much is quoted of a response that lists no checks.
@@ -25,6 +26,25 @@ pub(crate) async fn get(client: &Client, path: &str, limit: Duration) -> Result<
         Ok(())
     };
     tokio::time::timeout(limit, call).await.map_err(|_| anyhow!("no response in {limit:?}"))?
+}
+
+/// Asks a service of this host, like [`get`]. The outer error means that nothing serves `url`, and the inner one that the
+/// service is not ready. As in a kubelet's probe, no credentials are sent and any certificate passes.
+pub(crate) async fn get_local(url: &str, limit: Duration) -> Result<Result<()>> {
+    let client = https::client(tls::unverified_client_config(None)?, https::Options::default());
+    let request = http::Request::get(url).body(Default::default())?;
+    // Go responds 400 to plain HTTP on a TLS port.
+    let is_served = |status: &http::StatusCode| !matches!(status.as_u16(), 400 | 404);
+    match https::send(&client, request, is_served, MAX_BODY_BYTES, limit).await {
+        Ok(response) if response.status().is_success() => Ok(Ok(())),
+        Ok(response) => {
+            Ok(Err(anyhow!(failing_checks(response.status(), &String::from_utf8_lossy(response.body())))))
+        }
+        Err(error @ (https::Error::Request(_) | https::Error::Status(_))) => {
+            Err(anyhow!(anyhow!(error).root_cause().to_string()))
+        }
+        Err(error) => Ok(Err(error.into())),
+    }
 }
 
 fn failing_checks(status: http::StatusCode, body: &str) -> String {

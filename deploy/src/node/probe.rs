@@ -1,15 +1,15 @@
 //! Asks a service on this host whether it is ready.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::{Client, Config, Protocol};
 
 use crate::cluster::connect;
 use crate::files;
 use crate::machine::{API_PORT, LOCAL_API};
+use crate::network::readyz;
 use crate::node::runtime::Containerd;
 use crate::node::{Host, Service, ingress, leaves, services};
 
@@ -25,21 +25,17 @@ pub(crate) async fn service(host: &Host, service: &Service) -> Result<()> {
             Some(containerd) => UnixStream::connect(containerd.socket).map(drop).context(containerd.socket),
             None => Ok(()),
         },
-        _ => match endpoint(service) {
-            Some((server, path)) => get(&server, path).await.with_context(|| format!("{server}{path}")),
-            None => Ok(()),
-        },
+        _ => component(service, "").await,
     }
 }
 
 /// As [`service`], without the proxy's `firewall` check: a host's own rules may accept what the proxy cannot add, and an
 /// earlier proxy has no flag to say so.
 pub(crate) async fn during_upgrade(host: &Host, probed: &Service) -> Result<()> {
-    match endpoint(probed).filter(|_| probed.name == "proxy") {
-        Some((server, path)) => {
-            get(&server, &format!("{path}?exclude=firewall")).await.with_context(|| format!("{server}{path}"))
-        }
-        None => service(host, probed).await,
+    if probed.name == "proxy" {
+        component(probed, "?exclude=firewall").await
+    } else {
+        service(host, probed).await
     }
 }
 
@@ -50,41 +46,117 @@ pub(crate) async fn api_server(host: &Host, address: SocketAddr) -> Result<()> {
     connect::probe(&client, PROBE_TIMEOUT).await.with_context(|| format!("https://{address}/readyz"))
 }
 
-/// The server and path of a plain HTTP endpoint, as the service's flags have it.
-fn endpoint(service: &Service) -> Option<(String, &'static str)> {
-    let flag = |prefix: &str| service.arguments.iter().find_map(|one| one.strip_prefix(prefix));
-    let port = match service.name.as_str() {
-        "store" => return Some((flag("--listen-metrics-urls=")?.split(',').next()?.to_owned(), "/health")),
-        "scheduler" => 10259,
-        "controller-manager" => 10257,
-        "kubelet" => 10248,
-        "proxy" => 10256,
-        "ingress" => 10244,
-        ingress::CONTROLLER_SERVICE => ingress::CONTROLLER_OPS_PORT,
-        _ => return None,
-    };
-    let address = flag("--ops-bind-address=").map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned);
-    Some((format!("http://{address}"), "/readyz"))
+/// Takes the verdict of the first endpoint that is served. If none is, the error is that of Windlass's own.
+async fn component(service: &Service, query: &str) -> Result<()> {
+    let mut unserved = Ok(());
+    for url in endpoints(service) {
+        match readyz::get_local(&format!("{url}{query}"), PROBE_TIMEOUT).await {
+            Ok(verdict) => return verdict.context(url),
+            Err(error) => unserved = unserved.and(Err(error.context(url))),
+        }
+    }
+    unserved
 }
 
-async fn get(server: &str, path: &str) -> Result<()> {
-    let config = Config { server: server.to_owned(), protocol: Protocol::Rest, ..Config::default() };
-    crate::network::readyz::get(&Client::new(&config)?, path, PROBE_TIMEOUT).await
+/// The URL of a service's readiness as its flags have it, then those of upstream's binary, which may run in its place.
+fn endpoints(service: &Service) -> Vec<String> {
+    let flag = |prefix: &str| service.arguments.iter().find_map(|one| one.strip_prefix(prefix));
+    let plain = |port: u16, path: &str| match flag("--ops-bind-address=") {
+        Some(address) => format!("http://{address}{path}"),
+        None => format!("http://127.0.0.1:{port}{path}"),
+    };
+    let with_secure = |port: u16, path: &str| {
+        let secure_port = flag("--secure-port=").and_then(|port| port.parse().ok()).unwrap_or(port);
+        let bound = flag("--bind-address=").and_then(|address| address.parse::<IpAddr>().ok());
+        // A wrapper script may override the address.
+        let addresses = bound.into_iter().chain([Ipv4Addr::LOCALHOST.into()]);
+        let secure =
+            addresses.map(|address| format!("https://{}{path}", SocketAddr::new(address, secure_port)));
+        Vec::from_iter([plain(port, "/readyz")].into_iter().chain(secure))
+    };
+    match service.name.as_str() {
+        "store" => {
+            let server = flag("--listen-metrics-urls=").and_then(|urls| urls.split(',').next());
+            Vec::from_iter(server.map(|server| format!("{server}/health")))
+        }
+        "scheduler" => with_secure(10259, "/readyz"),
+        "controller-manager" => with_secure(10257, "/healthz"),
+        "kubelet" => vec![plain(10248, "/readyz"), plain(10248, "/healthz")],
+        "proxy" => vec![plain(10256, "/readyz"), plain(10256, "/healthz")],
+        "ingress" => vec![plain(10244, "/readyz")],
+        ingress::CONTROLLER_SERVICE => vec![plain(ingress::CONTROLLER_OPS_PORT, "/readyz")],
+        _ => Vec::new(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Read, Write};
+    use std::net::TcpListener;
+
+    use rustls::{ServerConnection, StreamOwned};
+
     use super::*;
     use crate::config::Component;
+    use crate::pki::Ca;
 
     #[test]
     fn endpoints_follow_the_configured_flags() {
         let mut host = Host::example(std::path::Path::new("/"));
         let moved = vec!["--ops-bind-address=127.0.0.1:9000".to_owned()];
         host.cluster.config.extra_flags.insert(Component::Proxy, moved);
-        let of = |component| endpoint(&services::component(&host, component)).unwrap();
-        assert_eq!(of(Component::Store), ("http://127.0.0.1:2381".to_owned(), "/health"));
-        assert_eq!(of(Component::Kubelet).0, "http://127.0.0.1:10248");
-        assert_eq!(of(Component::Proxy).0, "http://127.0.0.1:9000");
+        let of = |component| endpoints(&services::component(&host, component));
+        assert_eq!(of(Component::Store), ["http://127.0.0.1:2381/health"]);
+        assert_eq!(of(Component::Kubelet)[0], "http://127.0.0.1:10248/readyz");
+        assert_eq!(of(Component::Proxy)[0], "http://127.0.0.1:9000/readyz");
+        assert_eq!(of(Component::Scheduler)[1], "https://192.0.2.11:10259/readyz");
+    }
+
+    fn respond(mut stream: impl Read + Write, [readyz, healthz]: [u16; 2]) {
+        let lines = BufReader::new(&mut stream).lines().map(Result::unwrap);
+        let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
+        let status = if head.starts_with("GET /readyz") { readyz } else { healthz };
+        write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: 7\r\n\r\n[-]sync").unwrap();
+    }
+
+    /// Serves these statuses of `/readyz` and `/healthz` on one port, over HTTP and with a self-signed certificate.
+    fn serve(plain: [u16; 2], secure: [u16; 2]) -> u16 {
+        const TLS_HANDSHAKE: u8 = 22;
+        let (listener, pair) = (TcpListener::bind("127.0.0.1:0").unwrap(), Ca::create("localhost").unwrap());
+        let tls = process::tls::server_config(pair.public.as_bytes(), pair.private.as_bytes(), None).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().map(Result::unwrap) {
+                let mut first = [0];
+                stream.peek(&mut first).unwrap();
+                if first == [TLS_HANDSHAKE] {
+                    respond(StreamOwned::new(ServerConnection::new(tls.clone()).unwrap(), stream), secure);
+                } else {
+                    respond(stream, plain);
+                }
+            }
+        });
+        port
+    }
+
+    #[tokio::test]
+    async fn upstreams_endpoints_decide_only_where_ours_is_not_served() {
+        let host = Host::example(std::path::Path::new("/"));
+        for (kind, plain, secure, expected) in [
+            (Component::Scheduler, [400, 400], [200, 200], "ready"),
+            (Component::Scheduler, [400, 400], [500, 200], "https://ADDRESS/readyz: sync"),
+            (Component::ControllerManager, [400, 400], [404, 200], "ready"),
+            (Component::ControllerManager, [500, 200], [200, 200], "http://ADDRESS/readyz: sync"),
+            (Component::Kubelet, [404, 200], [404, 404], "ready"),
+            (Component::Proxy, [500, 200], [404, 404], "http://ADDRESS/readyz: sync"),
+            (Component::Proxy, [404, 404], [404, 404], "http://ADDRESS/readyz: 404 Not Found"),
+        ] {
+            let port = serve(plain, secure);
+            let address = format!("127.0.0.1:{port}");
+            let arguments = vec![format!("--ops-bind-address={address}"), format!("--secure-port={port}")];
+            let verdict = service(&host, &Service { arguments, ..services::component(&host, kind) }).await;
+            let text = verdict.map_or_else(|error| format!("{error:#}"), |()| "ready".to_owned());
+            assert_eq!(text.replace(&address, "ADDRESS"), expected, "{kind:?}");
+        }
     }
 }
