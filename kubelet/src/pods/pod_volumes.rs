@@ -83,7 +83,7 @@ impl PodVolumes {
             .mounted
             .as_ref()
             .is_some_and(|mounted| volumes::are_all_mounted(pod, mounted) && is_known(mounted))
-            && !self.has_stale_mount()
+            && !LocalMount::is_any_stale(&self.local).await
         {
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl PodVolumes {
         let now = Timestamp::now();
         // Local volumes that are in place need no API request.
         let has_only_local = self.external_for.is_none() && !self.local.is_empty();
-        if has_only_local && self.external_at <= Some(now) && !self.has_stale_mount() {
+        if has_only_local && self.external_at <= Some(now) && !LocalMount::is_any_stale(&self.local).await {
             self.external_at = Some(now + EXTERNAL_PERIOD);
         }
         // As in upstream's kubelet, a changed annotation triggers a refresh.
@@ -159,10 +159,6 @@ impl PodVolumes {
             return files_at;
         }
         files_at.into_iter().chain(self.external_at).min()
-    }
-
-    fn has_stale_mount(&self) -> bool {
-        self.local.iter().any(LocalMount::is_stale)
     }
 
     /// Schedules the next refresh of external volumes; `mounted` is `None` after a failure.

@@ -42,9 +42,16 @@ pub(crate) struct LocalMount {
 }
 
 impl LocalMount {
+    /// Checks `mounts` on a blocking thread, so that a filesystem that hangs holds up only the pods that use it.
+    pub(crate) async fn is_any_stale(mounts: &[Self]) -> bool {
+        let mounts = mounts.to_vec();
+        !mounts.is_empty()
+            && tokio::task::spawn_blocking(move || mounts.iter().any(Self::is_stale)).await.unwrap_or(false)
+    }
+
     /// Whether the directory has been deleted or replaced, as by a restore. A mount that has the only files, as after
     /// an unmount of their disk, is not stale.
-    pub(crate) fn is_stale(&self) -> bool {
+    fn is_stale(&self) -> bool {
         let has_files = |path: &Path| entries(path).next().is_some();
         !pod_mounts::is_bound(&self.source, &self.target)
             && (has_files(&self.source) || !has_files(&self.target))
@@ -204,5 +211,6 @@ mod tests {
         unmount::remove(&target).unwrap();
         let expected = [Some("first"), Some("first"), Some("replaced"), None, Some("restored")];
         assert_eq!(shown.each_ref().map(Option::as_deref), expected);
+        assert!(away.join("first").exists() && source.join("restored").exists());
     }
 }
