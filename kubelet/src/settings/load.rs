@@ -284,6 +284,19 @@ mod tests {
     }
 
     #[test]
+    fn tracing_and_log_queries_are_off_until_the_file_turns_them_on() {
+        for (fields, expected) in [
+            ("", (None, false)),
+            ("tracing: {}", (Some(0), false)),
+            ("tracing: {samplingRatePerMillion: 5}\nenableSystemLogQuery: true", (Some(5), true)),
+        ] {
+            let settings = load(fields, "").unwrap();
+            let rate = settings.tracing.config().map(|config| config.sampling_rate_per_million);
+            assert_eq!((rate, settings.enable_system_log_query), expected, "{fields}");
+        }
+    }
+
+    #[test]
     fn swap_stops_only_a_kubelet_that_is_told_to_fail() {
         for (fields, has_swap, starts) in [
             ("", true, true),
