@@ -197,6 +197,10 @@ fn api_server(host: &Host) -> Flags {
 fn scheduler(host: &Host) -> Flags {
     let mut flags = secure_port(host, Component::Scheduler, 10259);
     flags.extend(super::scheduler::file(host).map(|(path, _)| ("config", path)));
+    let config = host.cluster.config.scheduler_config.as_ref();
+    if config.is_none_or(|config| config["delayCacheUntilActive"].is_null()) {
+        flags.extend(cold_standby(host, Component::Scheduler));
+    }
     flags
 }
 
@@ -217,7 +221,16 @@ fn controller_manager(host: &Host) -> Flags {
     let newer = [vec![key], node_load_balancer(host)].concat();
     flags.extend(if_supported(host, Component::ControllerManager, newer));
     flags.extend(super::acme::flags(config));
+    flags.extend(cold_standby(host, Component::ControllerManager));
     flags
+}
+
+/// The flag that keeps the standbys of an upgraded cluster without caches: pods on its hosts may be using the memory.
+fn cold_standby(host: &Host, component: Component) -> Flags {
+    if host.cluster.defaults >= 3 {
+        return Vec::new();
+    }
+    if_supported(host, component, vec![("delay-cache-until-active", "true".to_owned())])
 }
 
 /// The flags that serve LoadBalancer Services on the nodes' addresses. An upgraded cluster must ask for that, since
@@ -475,5 +488,25 @@ mod tests {
         assert_eq!(ports(&host), [all, "8080,443"]);
         host.cluster.config.disable.insert(BuiltIn::Ingress);
         assert_eq!(ports(&host), [all]);
+    }
+
+    #[test]
+    fn an_upgraded_cluster_has_warm_standbys_only_on_request() {
+        for (defaults, fields, expected) in [
+            (crate::cluster::record::CURRENT_DEFAULTS, "{}", [false, false]),
+            (0, "{}", [true, true]),
+            (0, "schedulerConfig: {delayCacheUntilActive: false}", [false, true]),
+            (0, "extraFlags: {scheduler: [--delay-cache-until-active=false]}", [false, true]),
+        ] {
+            let mut host = Host::example(Path::new("/"));
+            (host.cluster.defaults, host.cluster.config) = (defaults, serde_yaml::from_str(fields).unwrap());
+            let flag = "--delay-cache-until-active=true".to_owned();
+            let is_cold = |one| component(&host, one).arguments.contains(&flag);
+            assert_eq!(
+                [Component::Scheduler, Component::ControllerManager].map(is_cold),
+                expected,
+                "{fields}"
+            );
+        }
     }
 }
