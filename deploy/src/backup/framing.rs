@@ -44,7 +44,8 @@ pub(super) fn write_version(
 ) -> Result<()> {
     let mut hashing = HashingWriter { out, sum: Sha256::new() };
     writeln!(hashing, "{TAG}{version}")?;
-    let mut body = GzEncoder::new(hashing, Compression::fast());
+    // Level 1 expands incompressible data.
+    let mut body = GzEncoder::new(hashing, Compression::new(2));
     writeln!(body, "{manifest}")?;
     fill(&mut body)?;
     let mut hashing = body.finish()?;

@@ -26,7 +26,8 @@ impl Bundle {
         let directory =
             path.parent().filter(|parent| parent.is_dir()).context("its directory does not exist")?;
         let file = NamedTempFile::with_prefix_in(".wladm-support-", directory)?;
-        let archive = tar::Builder::new(GzEncoder::new(file, Compression::fast()));
+        // Level 1 expands incompressible data.
+        let archive = tar::Builder::new(GzEncoder::new(file, Compression::new(2)));
         Ok(Self { redactor, archive, name, missing: Vec::new() })
     }
 

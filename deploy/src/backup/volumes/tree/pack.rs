@@ -34,7 +34,8 @@ pub(in crate::backup::volumes) fn pack(root: &Path, start: Timestamp, out: &mut 
     let handle = handle.with_context(|| format!("cannot read {}", root.display()))?;
     let start = start - TIMESTAMP_LAG;
     let mut packer = Packer {
-        out: GzEncoder::new(out, Compression::fast()),
+        // Level 1 expands incompressible data.
+        out: GzEncoder::new(out, Compression::new(2)),
         start: (start.as_second(), start.subsec_nanosecond().into()),
         device: handle.metadata()?.dev(),
         path: root.to_owned(),
