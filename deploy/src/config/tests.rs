@@ -69,6 +69,7 @@ fn a_mistake_is_named() {
         ("disable: [traefik]", "unknown variant `traefik`"),
         ("extraFlags: {kubelet: [max-pods=3]}", "--name=value"),
         ("extraFlags: {store: [--data-dir=/mnt]}", "its own --data-dir"),
+        ("extraFlags: {apiserver: ['--etcd-servers-overrides=/events#https://a']}", "only one store"),
         ("extraFlags: {apiserver: [--enable-admission-plugins=AlwaysPullImages]}", "NodeRestriction"),
         ("registries: {'../x': {}}", "HOST:PORT"),
         ("registries: {a.b: {mirrors: [m.b]}}", "http://"),

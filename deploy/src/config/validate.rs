@@ -70,6 +70,11 @@ impl Config {
             for flag in flags {
                 let is_valid = flag.starts_with("--") && !flag.contains(char::is_control);
                 ensure!(is_valid, "extraFlags.{}: write {flag:?} as --name=value", component.name());
+                ensure!(
+                    flag.split('=').next() != Some("--etcd-servers-overrides"),
+                    "extraFlags.{}: remove --etcd-servers-overrides: wladm runs, backs up and restores only one store",
+                    component.name()
+                );
                 let (name, value) = flag[2..].split_once('=').unwrap_or((&flag[2..], ""));
                 ensure!(
                     !is_reserved(*component, name),
