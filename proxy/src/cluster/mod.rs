@@ -526,7 +526,15 @@ mod tests {
             if uri.query().is_some_and(|query| query.contains("watch=")) {
                 std::future::pending::<()>().await;
             }
-            json!({"metadata": {"resourceVersion": "1"}, "items": [object()]}).to_string()
+            let (api_version, kind) = match uri.path().rsplit('/').next().unwrap() {
+                "services" => ("v1", "ServiceList"),
+                "nodes" => ("v1", "NodeList"),
+                "pods" | "peerpods" => ("v1", "PodList"),
+                "endpointslices" => ("discovery.k8s.io/v1", "EndpointSliceList"),
+                _ => std::future::pending().await,
+            };
+            json!({"apiVersion": api_version, "kind": kind, "metadata": {"resourceVersion": "1"}, "items": [object()]})
+                .to_string()
         };
         let (client, drain) = (client_of(axum::Router::new().fallback(list)).await, Drain::new());
         for (cluster, is_whole) in [
