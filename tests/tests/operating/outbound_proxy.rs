@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use windlass_tests::lab::{binary, call, eventually};
+use windlass_tests::lab::{binary, eventually};
 use windlass_tests::server::{ApiServer, Store};
 
 use crate::fixture::{Fixture, Process, named};
@@ -80,15 +80,15 @@ fn the_hub_and_wladm_reach_a_member_through_the_proxy() -> Result<()> {
     let (direct, server) = (member.kubeconfig()?, "https://member.invalid:6443");
     let remote = direct.with_extension("remote");
     std::fs::write(&remote, std::fs::read_to_string(&direct)?.replace(&member.url, server))?;
-    let join = ["federation", "join", "east", &kubeconfig, "--timeout=0"];
+    let join = ["federation", "join", "east", &kubeconfig];
 
     let (proxy, flag) = (Proxy::start()?, format!("--member-kubeconfig={}", remote.display()));
     let _wladm = proxy.spawn("HTTPS_PROXY", "wladm", &[&join[..], &[&flag]].concat())?;
     proxy.expect("CONNECT member.invalid:6443")?;
 
     let flags = [format!("--member-kubeconfig={}", direct.display()), format!("--server={server}")];
-    // It registers the member, and then fails because the hub has not reached it.
-    call("wladm", &[&join[..], &[&flags[0], &flags[1]]].concat(), "").err().context("it is ready")?;
+    // It registers the member, and then waits for the hub to reach it.
+    let _join = Process(Command::new(binary("wladm")).args(join).args(flags).spawn()?);
     let (proxy, flags) =
         (Proxy::start()?, [&kubeconfig, "--leader-elect=false", "--ops-bind-address=127.0.0.1:0"]);
     let _manager = proxy.spawn("HTTPS_PROXY", "windlass-controller-manager", &flags)?;
