@@ -39,6 +39,19 @@ pub(super) struct Subject {
     object: [Option<String>; 3],
 }
 
+impl Subject {
+    /// The same object's events of the other type.
+    pub(super) fn sibling(&self) -> Self {
+        let (kind, namespace) = self.lane.split_once('/').unwrap_or_default();
+        let other = if kind == "Normal" { EventType::Warning } else { EventType::Normal };
+        Self { lane: lane(other, namespace), object: self.object.clone() }
+    }
+}
+
+fn lane(kind: EventType, namespace: &str) -> String {
+    format!("{kind:?}/{namespace}")
+}
+
 /// The occurrences that one Event object counts.
 #[derive(Clone, Debug)]
 pub(super) struct Series {
@@ -79,10 +92,7 @@ impl Series {
 
     fn subject(&self) -> Subject {
         let ObjectReference { kind, name, uid, .. } = &self.object;
-        Subject {
-            lane: format!("{:?}/{}", self.kind, self.namespace()),
-            object: [kind, name, uid].map(Clone::clone),
-        }
+        Subject { lane: lane(self.kind, self.namespace()), object: [kind, name, uid].map(Clone::clone) }
     }
 
     /// This occurrence as one about a Namespace. It quotes nothing, since that may be another's namespace.
@@ -156,8 +166,18 @@ impl Correlator {
             .or_else(|| self.add(&event.summary("default"), |_| true, now))
     }
 
-    /// Takes what is to be written about a subject, in order. The error says how long the spam filter holds it back.
+    /// Takes what is to be written about a subject and its sibling, in order. The error says how long the spam filter
+    /// holds the subject back.
     pub(super) fn take(&mut self, subject: &Subject, now: Instant) -> Result<Vec<Series>, Duration> {
+        let mut due = self.take_pending(subject, now)?;
+        if !due.is_empty() {
+            due.extend(self.take_pending(&subject.sibling(), now).unwrap_or_default());
+        }
+        due.sort_by_key(|series| if series.sent == 0 { series.first } else { series.last });
+        Ok(due)
+    }
+
+    fn take_pending(&mut self, subject: &Subject, now: Instant) -> Result<Vec<Series>, Duration> {
         let Some(history) = self.subjects.get_mut(subject) else { return Ok(Vec::new()) };
         let wait = (history.full_at - now).saturating_sub(REFILL_PERIOD * (SPAM_BURST - 1));
         let mut due = Vec::new();
@@ -176,7 +196,6 @@ impl Correlator {
         {
             self.pending_by_lane.insert(lane, count - due.len());
         }
-        due.sort_by_key(|series| series.last);
         Ok(due)
     }
 

@@ -24,6 +24,8 @@ struct Server(Arc<Mutex<Stored>>);
 #[derive(Debug, Default)]
 struct Stored {
     events: BTreeMap<String, Value>,
+    /// The messages, in the order of their writes.
+    messages: Vec<Value>,
     writes: usize,
     in_flight: usize,
     max_in_flight: usize,
@@ -45,6 +47,7 @@ impl Transport for Server {
     fn write(&self, target: &Target, write: Write, _: &WriteOptions<'_>) -> Response<Raw> {
         let (Write::Create(json) | Write::Patch(_, json)) = write else { panic!("{write:?}") };
         let (body, mut stored) = (serde_json::from_slice::<Value>(&json).unwrap(), self.0.lock());
+        stored.messages.push(body["message"].clone());
         if let Some(name) = body["metadata"]["name"].as_str() {
             assert!(stored.events.insert(name.to_owned(), body).is_none());
         } else if let Some(Value::Object(event)) = stored.events.get_mut(&target.name) {
@@ -105,6 +108,20 @@ async fn repeated_and_similar_events_share_a_write() {
     assert_eq!(server.counts("(combined from similar events): pod 499"), [491]);
     assert_eq!(server.0.lock().writes, 11);
     assert_eq!(Arc::strong_count(&server.0), 1, "the writer has ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_objects_events_of_both_types_are_written_in_order() {
+    let (server, recorder) = Server::with_recorder("test");
+    let record = |(kind, message): (_, &str)| recorder.event(object("a", "pod"), kind, "Reason", message);
+    [(Warning, "1"), (Normal, "2"), (Warning, "3"), (Warning, "1")].into_iter().for_each(record);
+    // The first write is in flight.
+    sleep(SECOND / 200).await;
+    [(Normal, "4"), (Warning, "5"), (Normal, "6")].into_iter().for_each(record);
+    sleep(SECOND).await;
+    let stored = server.0.lock();
+    assert_eq!(stored.messages, ["1", "2", "3", "4", "5", "6"]);
+    assert_eq!(stored.max_in_flight, 1);
 }
 
 #[tokio::test(start_paused = true)]

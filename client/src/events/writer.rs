@@ -1,5 +1,6 @@
-//! Writes the events that are due: those of one subject in order, and a few subjects at a time.
+//! Writes the events that are due: those of one object in order, and a few objects at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,19 +39,30 @@ impl EventWriter {
     /// Runs until the sender of `closed` is dropped and everything is written.
     pub(super) async fn run(self, mut closed: oneshot::Receiver<()>) {
         let (mut writes, mut is_open) = (FuturesUnordered::new(), true);
+        // Of two siblings in this set, the later one waits for the other's writes.
+        let mut taken = BTreeSet::<Arc<Subject>>::new();
         while is_open || !writes.is_empty() || !self.shared.correlator.lock().is_idle() {
             tokio::select! {
                 biased;
-                Some(()) = writes.next() => {}
+                Some(written) = writes.next() => {
+                    let written: Arc<Subject> = written;
+                    taken.remove(&written);
+                    if let Some(waiting) = taken.get(&written.sibling()) {
+                        writes.push(self.flush(waiting.clone()));
+                    }
+                }
                 subject = self.shared.queue.take(), if writes.len() < MAX_CONCURRENT_WRITES => {
-                    writes.push(self.flush(subject));
+                    if !taken.contains(&subject.sibling()) {
+                        writes.push(self.flush(subject.clone()));
+                    }
+                    taken.insert(subject);
                 }
                 _ = &mut closed, if is_open => is_open = false,
             }
         }
     }
 
-    async fn flush(&self, subject: Arc<Subject>) {
+    async fn flush(&self, subject: Arc<Subject>) -> Arc<Subject> {
         let due = self.shared.correlator.lock().take(&subject, Instant::now());
         if let Err(wait) = due {
             self.shared.queue.add_after(subject.clone(), wait);
@@ -63,6 +75,7 @@ impl EventWriter {
             }
         }
         self.shared.queue.done(&subject);
+        subject
     }
 
     async fn write_with_retries(&self, series: &Series) -> Result<(), Error> {
