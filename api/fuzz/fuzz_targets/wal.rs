@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use disk::{Disk, DiskFile};
 use parking_lot::Mutex;
-use wal::{Wal, WalError};
+use wal::{Load, Wal, WalError};
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let Some((offset, rest)) = input.split_first_chunk::<2>() else { return };
@@ -50,12 +50,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let file = Segment::default();
     let (mut log, _) = open(&file).expect("an empty log opens");
     for payload in &payloads {
-        log.append(1, |buffer| buffer.extend_from_slice(payload)).expect("memory is writable");
+        log.append(1, Load::Busy, |buffer| buffer.extend_from_slice(payload)).expect("memory is writable");
     }
     assert_eq!(open(&file).expect("an intact log opens").1, payloads);
     file.write_at(documents[0], u16::from_le_bytes(*offset).into()).expect("memory is writable");
     if let Ok((mut log, mut frames)) = open(&file) {
-        log.append(1, |buffer| buffer.push(1)).expect("memory is writable");
+        log.append(1, Load::Idle, |buffer| buffer.push(1)).expect("memory is writable");
         frames.push(vec![1]);
         assert_eq!(open(&file).expect("a recovered log opens again").1, frames);
     }
@@ -115,6 +115,10 @@ impl DiskFile for Segment {
         content.resize(content.len().max(range.end), 0);
         content[range].copy_from_slice(bytes);
         Ok(())
+    }
+
+    fn write_sectors_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
