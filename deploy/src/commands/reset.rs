@@ -1,6 +1,6 @@
 //! `wladm reset`: undoes `init` or `join` on this host, like `kubeadm reset`.
 
-use std::io::IsTerminal;
+use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -182,13 +182,17 @@ fn remove_kubelet_data(host: &Host) -> Result<()> {
     let given = host.cluster.config.extra_flag(Component::Kubelet, "root-dir");
     // For a service, a relative path starts at `/`.
     let root = host.path(given.unwrap_or(KUBELET_ROOT));
-    let Ok(real) = root.canonicalize() else { return Ok(()) };
-    if given.is_none() && !host.volume_directory().canonicalize().is_ok_and(|path| path.starts_with(real)) {
+    let Some(real) = resolve(&root)? else { return Ok(()) };
+    if given.is_none() && !resolve(&host.volume_directory())?.is_some_and(|path| path.starts_with(real)) {
         return remove(&root);
     }
     let remove_matching = |directory: &Path, is_ours: fn(&str) -> bool| {
-        let entries = directory.read_dir().into_iter().flatten().flatten();
-        let ours = entries.filter(|entry| is_ours(&entry.file_name().to_string_lossy()));
+        if !resolve(directory)?.is_some_and(|real| real.is_dir()) {
+            return Ok(());
+        }
+        let entries = directory.read_dir().and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let entries = entries.with_context(|| format!("cannot list {}", directory.display()))?;
+        let ours = entries.iter().filter(|entry| is_ours(&entry.file_name().to_string_lossy()));
         ours.map(|entry| entry.path()).filter(|path| !path.is_symlink()).try_for_each(|path| remove(&path))
     };
     let [checkpoints, pods, memory] = ["checkpoints", "pods", "memory"].map(|name| root.join(name));
@@ -207,6 +211,14 @@ fn remove_kubelet_data(host: &Host) -> Result<()> {
     Ok(())
 }
 
+/// The canonical path, or `None` if nothing exists there.
+fn resolve(path: &Path) -> Result<Option<PathBuf>> {
+    match path.canonicalize() {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some).with_context(|| format!("cannot resolve {}", path.display())),
+    }
+}
+
 fn is_checkpoint(name: &str) -> bool {
     name.starts_with("checkpoint-") && name.contains('_') && name.contains(':') && name.ends_with(".tar")
 }
@@ -220,7 +232,7 @@ fn is_pod_uid(name: &str) -> bool {
 /// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a
 /// disk of its own, it is emptied and stays.
 fn remove(path: &Path) -> Result<()> {
-    let Ok(real) = path.canonicalize() else { return Ok(()) };
+    let Some(real) = resolve(path)? else { return Ok(()) };
     let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
     // A pod's mount of a local volume or a subPath is a peer of the volume, whose own submounts must stay.
     let is_peer = |mount: &Path| {
@@ -247,7 +259,7 @@ fn remove(path: &Path) -> Result<()> {
 
 /// Unmounts sized volumes and keeps their images. Returns a warning for each that stays mounted.
 fn unmount_volumes(host: &Host) -> Result<Vec<String>> {
-    let Ok(directory) = host.volume_directory().canonicalize() else {
+    let Some(directory) = resolve(&host.volume_directory())? else {
         return Ok(Vec::new());
     };
     let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
@@ -310,6 +322,19 @@ mod tests {
         let kept = ["memory", "pods", "volume/disk/file"].map(|name| path(name).exists());
         remove(root.path()).unwrap();
         assert_eq!(kept, [false, false, true]);
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_read_is_an_error() {
+        for name in ["data", "data/pods", "data/memory"] {
+            let root = tempfile::tempdir().unwrap();
+            let (host, link) = (host_with(root.path(), "--root-dir=/data"), root.path().join(name));
+            std::fs::create_dir_all(link.parent().unwrap()).unwrap();
+            remove_kubelet_data(&host).unwrap();
+            std::os::unix::fs::symlink(&link, &link).unwrap();
+            let error = remove_kubelet_data(&host).unwrap_err();
+            assert_eq!(error.to_string(), format!("cannot resolve {}", link.display()));
+        }
     }
 
     #[test]
