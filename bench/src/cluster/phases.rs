@@ -19,6 +19,8 @@ use crate::servers::User;
 
 /// The maximum number of pods that the fill has requested and that do not run yet.
 const MAX_PENDING_PODS: usize = 1_000;
+/// The warm-up ends once no controller has updated a node for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 impl Run<'_> {
     /// Registers the nodes, and waits until all are schedulable and a first Deployment runs, so that no later phase
@@ -51,6 +53,15 @@ impl Run<'_> {
             Ok(())
         };
         self.retry("nodes do not become schedulable", are_schedulable).await?;
+        // The TTL controller annotates all nodes again as the cluster grows.
+        let are_settled = async |run: &Self| {
+            let before = run.plane.requests().await?.node_updates;
+            tokio::time::sleep(QUIET_PERIOD).await;
+            let updates = run.plane.requests().await?.node_updates - before;
+            ensure!(updates == 0.0, "{updates} in {QUIET_PERIOD:?}");
+            Ok(())
+        };
+        self.retry("controllers keep updating nodes", are_settled).await?;
         self.end_phase("warm up").map(drop)
     }
 

@@ -71,6 +71,8 @@ pub(super) struct Requests {
     /// Each page counts.
     pub(super) lists: f64,
     pub(super) event_writes: f64,
+    /// Without those of the status.
+    pub(super) node_updates: f64,
 }
 
 impl Requests {
@@ -89,6 +91,9 @@ impl Requests {
             match (label("code"), label("verb"), label("resource")) {
                 ("200", "LIST", _) => self.lists += count,
                 ("200" | "201", "POST" | "PUT" | "PATCH", "events") => self.event_writes += count,
+                ("200", "PUT" | "PATCH", "nodes") if label("subresource").is_empty() => {
+                    self.node_updates += count
+                }
                 _ => {}
             }
         }
@@ -100,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_successful_lists_and_writes_of_events_count() {
+    fn only_successful_lists_and_writes_of_events_and_nodes_count() {
         let mut requests = Requests::default();
         for (code, resource, verb, count) in [
             (200, "pods", "LIST", "1.5e+06"),
@@ -108,10 +113,11 @@ mod tests {
             (429, "pods", "LIST", "2"),
             (201, "events", "POST", "4"),
             (201, "pods", "POST", "8"),
+            (200, "nodes", "PATCH", "32"),
         ] {
             let labels = format!(r#"code="{code}",subresource="",resource="{resource}",verb="{verb}""#);
             requests.add(&format!("apiserver_request_total{{{labels}}} {count}\nother{{{labels}}} 16"));
         }
-        assert_eq!(requests, Requests { lists: 1_500_001.0, event_writes: 4.0 });
+        assert_eq!(requests, Requests { lists: 1_500_001.0, event_writes: 4.0, node_updates: 32.0 });
     }
 }
