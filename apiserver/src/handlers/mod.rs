@@ -1,6 +1,7 @@
 //! The verb handlers, shared by REST and gRPC (upstream's `endpoints/handlers` and `genericregistry.Store`).
 
 mod body;
+mod bookmark;
 mod change;
 mod component_status;
 pub(crate) mod connect;

@@ -11,12 +11,11 @@ use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use process::Drain;
 use rand::Rng;
-use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use super::Reply;
 use super::limits::{PerUserLimit, Permit};
 use super::read::{parse_version, selection};
+use super::{Reply, bookmark};
 use crate::error::Error;
 use crate::metrics::GaugeGuard;
 use crate::offload;
@@ -319,15 +318,7 @@ impl Stream {
     fn bookmark(&mut self, ends_initial: bool) -> Option<StreamEvent> {
         let watcher = self.watcher.as_mut().ok().filter(|_| self.bookmarks)?;
         watcher.advance(self.cacher.applied());
-        let mut metadata = json!({"resourceVersion": watcher.revision().to_string()});
-        if ends_initial {
-            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
-        }
-        let mut object = json!({"kind": self.resource.kind, "apiVersion": self.resource.api_version(), "metadata": metadata});
-        if !crate::storage::is_custom(&self.resource) {
-            let _ = api::decode::prune(&mut object, &self.resource.schema);
-        }
-        Some(StreamEvent::Bookmark(object.to_string().into()))
+        Some(StreamEvent::Bookmark(bookmark::json(&self.resource, watcher.revision(), ends_initial)))
     }
 }
 
