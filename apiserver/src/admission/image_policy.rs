@@ -98,13 +98,11 @@ impl Plugin for ImagePolicyWebhook {
     }
 }
 
-/// An annotated copy of a pod that was admitted without a review. The validating phase cannot change the pod itself.
-pub(super) fn mark_failed_open(attributes: &Attributes<'_>, pod: &Value) -> Option<Value> {
-    (attributes.is_of("", "pods") && attributes.warnings.has_annotation(AUDIT_FAILED_OPEN)).then(|| {
-        let mut pod = pod.clone();
+/// Annotates a pod that was admitted without a review. The validating phase cannot change the pod itself.
+pub(super) fn mark_failed_open(attributes: &Attributes<'_>, pod: &mut Value) {
+    if attributes.is_of("", "pods") && attributes.warnings.has_annotation(AUDIT_FAILED_OPEN) {
         pod["metadata"]["annotations"][POD_FAILED_OPEN] = "true".into();
-        pod
-    })
+    }
 }
 
 fn review_spec(attributes: &Attributes<'_>, pod: &Value) -> Value {

@@ -380,11 +380,10 @@ impl Chain {
         &self,
         attributes: &Attributes<'_>,
         stored: &Resource,
-        object: &Value,
-        old: Option<(&Value, i64)>,
+        mut object: Value,
+        old: Option<(Value, i64)>,
     ) -> Result<Write, Error> {
-        let marked = image_policy::mark_failed_open(attributes, object);
-        let object = marked.as_ref().unwrap_or(object);
+        image_policy::mark_failed_open(attributes, &mut object);
         if self.charges_quota && resource_quota::ResourceQuota.handles(attributes) {
             return resource_quota::commit(&self.context, attributes, stored, object, old).boxed().await;
         }

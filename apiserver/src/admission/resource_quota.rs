@@ -2,6 +2,7 @@
 //! quota controller never finds a charge without its object. If they are in different stores, the charge comes first,
 //! as upstream.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
@@ -60,12 +61,13 @@ pub(super) async fn commit(
     context: &Context,
     attributes: &Attributes<'_>,
     stored: &Resource,
-    object: &Value,
-    old: Option<(&Value, i64)>,
+    object: Value,
+    old: Option<(Value, i64)>,
 ) -> Result<Write, Error> {
     let (old, revision) = old.map_or((None, 0), |(old, revision)| (Some(old), revision));
-    let names = find_matching(context, attributes, object, old).await?;
+    let names = find_matching(context, attributes, &object, old.as_ref()).await?;
     if names.is_empty() {
+        drop(old);
         return context.store.write(stored, object, revision).await;
     }
     let cache = context.caches.of("", "resourcequotas").await?;
@@ -73,16 +75,16 @@ pub(super) async fn commit(
     let _guard = NAMESPACE_LOCKS[usize::from(shard)].lock().await;
     // Each further round means that another writer succeeded; the request's timeout bounds them.
     loop {
-        let charged = charges(context, attributes, &cache.resource, &names, object, old).await?;
+        let charged = charges(context, attributes, &cache.resource, &names, &object, old.as_ref()).await?;
         if let [(quotas, first, read_at), others @ ..] = &charged[..]
             && context.store.index_of(quotas) != context.store.index_of(stored)
         {
-            match context.store.write_with(quotas, first, *read_at, others).await? {
+            match context.store.write_with(quotas, Cow::Borrowed(first), *read_at, others).await? {
                 Write::Done(_) => return context.store.write(stored, object, revision).await,
                 Write::Stale(_) => continue,
             }
         }
-        match context.store.write_with(stored, object, revision, &charged).await? {
+        match context.store.write_with(stored, Cow::Borrowed(&object), revision, &charged).await? {
             Write::Stale(found) if found.as_ref().map_or(0, |found| found.revision) == revision => {}
             outcome => return Ok(outcome),
         }

@@ -158,7 +158,10 @@ impl Ca {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Option<User> {
-        let (digest, second) = (Sha256::digest(leaf).into(), now.as_secs().cast_signed());
+        let second = now.as_secs().cast_signed();
+        // ring's is several times faster on CPUs without SHA extensions.
+        let digest = ring::digest::digest(&ring::digest::SHA256, leaf);
+        let digest: [u8; 32] = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");
         let known = self.verified.lock().get(&digest).filter(|(_, end)| second <= *end).cloned();
         let (user, end) = known.or_else(|| {
             // Go checks these constraints on every signer; webpki checks none on a root, and no key usage.

@@ -1,7 +1,5 @@
 //! Decodes a request body into an object of the expected kind.
 
-use std::sync::Arc;
-
 use api::decode::{self, DecodeError, Decoded, FieldValidation};
 use api::json::JsonExt;
 use api::{Cause, FieldError, Resource, Schema, protobuf};
@@ -99,7 +97,7 @@ pub(super) fn read(request: &Request, expected: Expected<'_>) -> Result<Value, E
     let decoded = decoded
         .map_err(|error| Error::BadRequest(error.rejection_message(body, expected.version, expected.kind)))?;
     let mut object = decoded.object;
-    request.blanks.store(Arc::new(decoded.blanks.of(&object)));
+    *request.blanks.lock() = decoded.blanks.of(&object);
     if request.content_type == "application/yaml" {
         let text = |name: &str| object[name].str();
         let (api_version, kind) = (text("apiVersion"), text("kind"));

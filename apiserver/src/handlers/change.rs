@@ -1,7 +1,5 @@
 //! Computes the updated object from a replacement, a patch or a server-side apply (upstream's `UpdatedObjectInfo`).
 
-use std::sync::Arc;
-
 use api::apply::ApplyError;
 use api::decode::{self, DecodeError, FieldValidation};
 use api::json::JsonExt;
@@ -188,7 +186,7 @@ fn server_side_apply(
         false => Error::Opaque(apply::unstructured_error(config, &error.to_string())),
     };
     let (_, blanks) = decode::restore(&mut applied, schema).map_err(unreadable)?;
-    request.blanks.store(Arc::new(blanks));
+    *request.blanks.lock() = blanks;
     apply::blank_lists(&mut applied, &schema.root);
     defaults::apply_after_merge(schema, &mut applied);
     Ok(applied)
@@ -247,7 +245,7 @@ fn patch_and_decode(
     if !object.is_object() {
         return Err(reject("the result is not an object"));
     }
-    request.blanks.store(Arc::new(blanks.of(&object)));
+    *request.blanks.lock() = blanks.of(&object);
     object["apiVersion"] = expected.api_version().into();
     object["kind"] = expected.kind.into();
     meta::of(&mut object);

@@ -150,7 +150,7 @@ async fn check_and_put(handlers: &Handlers, request: &Request, mut object: Value
     if !matches!(meta::text(&object, "resourceVersion"), "" | "0") && request.name.is_empty() {
         return Err(Error::Opaque("resourceVersion should not be set on objects to be created".to_owned()));
     }
-    match handlers.admission.commit(&attributes, &stored, &object, None).await? {
+    match handlers.admission.commit(&attributes, &stored, object, None).await? {
         Write::Done(object) => {
             Ok(versions::serve(&handlers.scheme, resource, Arc::new(object)).await?.json())
         }

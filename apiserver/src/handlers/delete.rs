@@ -118,7 +118,7 @@ pub(super) async fn remove(
         if dry_run {
             return Ok((Object::from_value(&marked, current.revision).map(Arc::new)?, false));
         }
-        match handlers.store.write(&stored, &marked, current.revision).await? {
+        match handlers.store.write(&stored, marked, current.revision).await? {
             // The next iteration finds its grace period over, and removes it.
             Write::Done(object) if removes_next => {
                 // The object could be deleted and recreated meanwhile.

@@ -129,7 +129,7 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
         offload::charge(cached.size()).await;
         let mut object = cached.value();
         if assign(&mut object).is_ok()
-            && let Write::Done(_) = handlers.store.write(pods, &object, cached.revision).await?
+            && let Write::Done(_) = handlers.store.write(pods, object, cached.revision).await?
         {
             return Ok(success());
         }

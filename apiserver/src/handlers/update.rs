@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use api::decode::Blanks;
 use api::{defaults, validation};
 use bytes::Bytes;
 use serde_json::Value;
@@ -136,7 +135,7 @@ async fn attempt(
     meta::dedup_owners(request, &mut new, true);
     check_versions(&handlers.store, request, &mut new, &old)?;
     let transaction = handlers.registry.begin(request, &mut new, Some(&old)).await?;
-    let result = check_and_put(handlers, request, new, &old, &current).await;
+    let result = check_and_put(handlers, request, new, old, &current).await;
     transaction
         .finish(result.as_ref().map(|tried| matches!(tried, Attempt::Done(..)) && !request.options.dry_run))
         .await;
@@ -147,9 +146,10 @@ async fn check_and_put(
     handlers: &Handlers,
     request: &Request,
     mut new: Value,
-    old: &Value,
+    replaced: Value,
     current: &Arc<Object>,
 ) -> Result<Attempt, Error> {
+    let old = &replaced;
     let (resource, subresource) = (&request.resource, request.subresource.as_str());
     meta::keep_system_fields(&mut new, old);
     defaults::drop_disabled(&resource.schema, &mut new);
@@ -206,8 +206,8 @@ async fn check_and_put(
         }
         return Ok(Attempt::Done(json, false));
     }
-    let replaced = Some((old, current.revision));
-    Ok(match handlers.admission.commit(&attributes, &stored, &object, replaced).await? {
+    let replaced = Some((replaced, current.revision));
+    Ok(match handlers.admission.commit(&attributes, &stored, object, replaced).await? {
         Write::Done(object) => Attempt::Done(serve(Arc::new(object)).await?.json(), false),
         Write::Stale(live) => Attempt::Conflict(live.map(Arc::new)),
     })
@@ -225,7 +225,8 @@ async fn create_on_update(handlers: &Handlers, request: &Request, change: &Chang
     }
     let mut object = change::compute(request, change, None)?;
     if let Change::Apply(config, _) = change {
-        request.blanks.store(Arc::new(Blanks::clone(&request.blanks.load()).of(config)));
+        let blanks = &mut *request.blanks.lock();
+        *blanks = std::mem::take(blanks).of(config);
     }
     let uid = meta::text(&object, "uid");
     if !uid.is_empty() {

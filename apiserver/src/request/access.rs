@@ -44,7 +44,7 @@ impl Access {
         if self.subresource.is_empty() {
             Cow::Borrowed(&self.resource)
         } else {
-            Cow::Owned(format!("{}/{}", self.resource, self.subresource))
+            Cow::Owned([&self.resource, "/", &self.subresource].concat())
         }
     }
 

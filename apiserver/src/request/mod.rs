@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use api::Resource;
 use api::decode::{Blanks, FieldValidation};
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// The verb of a resource request.
@@ -92,7 +92,7 @@ pub(crate) struct Request {
     pub(crate) content_type: String,
     pub(crate) body: Bytes,
     /// The explicitly empty fields of the decoded body. Each attempt of a patch sets them again.
-    pub(crate) blanks: ArcSwap<Blanks>,
+    pub(crate) blanks: Mutex<Blanks>,
     pub(crate) warnings: Warnings,
 }
 
@@ -124,12 +124,12 @@ impl Request {
 
     /// Whether the body has no labels.
     pub(crate) fn has_no_labels(&self) -> bool {
-        self.blanks.load().has_labels()
+        self.blanks.lock().has_labels()
     }
 
     /// Runs `check` on the object with its explicitly empty fields restored.
     pub(crate) fn check<T>(&self, object: &mut Value, check: impl FnOnce(&Value) -> T) -> T {
-        self.blanks.load().within(object, check)
+        self.blanks.lock().within(object, check)
     }
 
     /// A delete of one object, with this request's user and options.

@@ -89,7 +89,7 @@ impl Cache {
         if namespace.is_empty() {
             return contents.objects.get(name).cloned();
         }
-        contents.objects.get(format!("{namespace}/{name}").as_str()).cloned()
+        contents.objects.get([namespace, "/", name].concat().as_str()).cloned()
     }
 
     /// How many objects there are.

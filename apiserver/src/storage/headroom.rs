@@ -29,12 +29,11 @@ pub(super) fn reduced((new, new_bytes): (&Value, usize), (old, old_bytes): (&Val
 
 /// The object without managedFields, as upstream stores one that is too large with them. `None` if it has none, or if
 /// server-side apply depends on them.
-pub(super) fn without_managed_fields(object: &Value) -> Option<Value> {
+pub(super) fn without_managed_fields(mut object: Value) -> Option<Value> {
     let managers = object["metadata"]["managedFields"].as_array()?;
-    if !is_deleted(object) && managers.iter().any(|manager| manager["operation"] == "Apply") {
+    if !is_deleted(&object) && managers.iter().any(|manager| manager["operation"] == "Apply") {
         return None;
     }
-    let mut object = object.clone();
     object["metadata"].as_object_mut()?.remove("managedFields");
     Some(object)
 }
@@ -61,7 +60,7 @@ mod tests {
             assert_eq!(reduced((&new, bytes), (&old, 100)), expected, "{new}");
         }
         let managed = |operation| json!({"metadata": {"managedFields": [{"operation": operation}]}});
-        assert_eq!(without_managed_fields(&managed("Update")), Some(json!({"metadata": {}})));
-        assert_eq!(without_managed_fields(&managed("Apply")), None);
+        assert_eq!(without_managed_fields(managed("Update")), Some(json!({"metadata": {}})));
+        assert_eq!(without_managed_fields(managed("Apply")), None);
     }
 }

@@ -173,7 +173,7 @@ impl Kv {
     /// The header of a linearizable read, with the revision and the cluster ID.
     pub(super) async fn header(&self) -> Result<ResponseHeader, KvError> {
         // Every consistent read and the readiness check wait for this, so here a member that hangs shows first.
-        Ok(self.read_timing_members(cheapest_read(false), true).await?.header.unwrap_or_default())
+        Ok(Box::pin(self.read_timing_members(cheapest_read(false), true)).await?.header.unwrap_or_default())
     }
 
     /// Fails unless the member in use says that it has a leader. That waits for no disk and no other member.
@@ -206,7 +206,8 @@ impl Kv {
     }
 
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, KvError> {
-        offload::io(self.read_timing_members(request, false)).await
+        // Boxed, or the future of every request that might read would be kilobytes larger.
+        offload::io(Box::pin(self.read_timing_members(request, false))).await
     }
 
     /// Reads with retries. If `is_timed`, a slow member is abandoned.
@@ -304,7 +305,7 @@ impl Kv {
                 ..first.clone()
             });
         }
-        let mut reply = offload::io(self.kv().txn(request)).await?.into_inner();
+        let mut reply = offload::io(Box::pin(self.kv().txn(request))).await?.into_inner();
         if reply.succeeded {
             return Ok(Outcome::Written(revision(reply.header)));
         }
@@ -325,7 +326,7 @@ impl Kv {
         {
             return Ok(id);
         }
-        let id = self.grant(ttl + LEASE_SHARING.min(ttl / 10)).await?;
+        let id = Box::pin(self.grant(ttl + LEASE_SHARING.min(ttl / 10))).await?;
         *shared = Some((id, ttl, Instant::now()));
         Ok(id)
     }

@@ -247,7 +247,7 @@ pub(super) fn is_readable(text: &[u8]) -> bool {
 
 /// The text for the store: kind, apiVersion and metadata first, and no resourceVersion.
 pub(crate) fn encode(object: &Value) -> Vec<u8> {
-    let mut text = Vec::with_capacity(1024);
+    let mut text = Vec::with_capacity(4096);
     let mut separator = b'{';
     let mut field = |text: &mut Vec<u8>, name: &str, value: &Value| {
         text.push(separator);

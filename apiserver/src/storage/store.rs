@@ -1,5 +1,6 @@
 //! Maps objects to store keys, and writes them by compare-and-swap (upstream's `storage/etcd3`).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use anyhow::Context;
 use api::Resource;
 use api::apply::Manager;
 use api::json::JsonExt;
+use bytes::Bytes;
 use proto::kv::KeyValue;
 use serde_json::Value;
 
@@ -47,6 +49,33 @@ pub(crate) enum Write {
     Done(Object),
     /// The object changed meanwhile: its current state, `None` if it was deleted.
     Stale(Option<Object>),
+}
+
+/// An object as the store will hold it. Its value tree is about ten times as large, so no write keeps that while it
+/// waits for the commit.
+struct Encoded {
+    namespace: Box<str>,
+    name: Box<str>,
+    text: Bytes,
+}
+
+impl Encoded {
+    fn new(object: Cow<'_, Value>) -> Result<Self, Error> {
+        if api::depth(&object) > MAX_DEPTH {
+            return Err(Error::BadRequest(format!(
+                "the object is nested too deeply: limit is {MAX_DEPTH} levels"
+            )));
+        }
+        let ((namespace, name), text) = (names(&object), encode(&object));
+        if !is_readable(&text) {
+            return Err(Error::BadRequest("the object must have kind, apiVersion and metadata".to_owned()));
+        }
+        Ok(Self { namespace: namespace.into(), name: name.into(), text: text.into() })
+    }
+
+    fn value(&self) -> Result<Value, Error> {
+        serde_json::from_slice(&self.text).map_err(Error::internal)
+    }
 }
 
 impl Store {
@@ -134,10 +163,10 @@ impl Store {
     pub(crate) async fn write(
         &self,
         resource: &Resource,
-        object: &Value,
+        object: Value,
         revision: i64,
     ) -> Result<Write, Error> {
-        self.write_with(resource, object, revision, &[]).await
+        self.write_with(resource, Cow::Owned(object), revision, &[]).await
     }
 
     /// Stores an object and `others`, each at its revision, all or none. If only one of the others has changed,
@@ -145,7 +174,7 @@ impl Store {
     pub(crate) async fn write_with(
         &self,
         resource: &Resource,
-        object: &Value,
+        object: Cow<'_, Value>,
         revision: i64,
         others: &[(&Resource, Value, i64)],
     ) -> Result<Write, Error> {
@@ -153,17 +182,12 @@ impl Store {
             others.iter().all(|(other, ..)| self.index_of(other) == self.index_of(resource)),
             "a transaction has one store"
         );
-        if api::depth(object) > MAX_DEPTH {
-            return Err(Error::BadRequest(format!(
-                "the object is nested too deeply: limit is {MAX_DEPTH} levels"
-            )));
-        }
-        if let Some(write) = self.write_if_it_fits(resource, object, revision, others).await? {
+        let object = Encoded::new(object)?;
+        if let Some(write) = self.write_if_it_fits(resource, &object, revision, others).await? {
             return Ok(write);
         }
-        let Some(smaller) = headroom::without_managed_fields(object) else {
-            return Err(KvError::TooLarge.into());
-        };
+        let smaller = headroom::without_managed_fields(object.value()?).ok_or(KvError::TooLarge)?;
+        let smaller = Encoded::new(Cow::Owned(smaller))?;
         let write = Box::pin(self.write_if_it_fits(resource, &smaller, revision, others)).await?;
         write.ok_or_else(|| KvError::TooLarge.into())
     }
@@ -172,15 +196,11 @@ impl Store {
     async fn write_if_it_fits(
         &self,
         resource: &Resource,
-        object: &Value,
+        object: &Encoded,
         revision: i64,
         others: &[(&Resource, Value, i64)],
     ) -> Result<Option<Write>, Error> {
-        let (namespace, name) = names(object);
-        let text = bytes::Bytes::from(encode(object));
-        if !is_readable(&text) {
-            return Err(Error::BadRequest("the object must have kind, apiVersion and metadata".to_owned()));
-        }
+        let Encoded { namespace, name, text } = object;
         let expires = resource.plural == "events" && resource.group.is_empty() && !self.event_ttl.is_zero();
         let lease = if expires { offload::io(self.client(resource).lease(self.event_ttl)).await? } else { 0 };
         let key = self.key(resource, namespace, name);
@@ -203,14 +223,14 @@ impl Store {
                 Some(old) if old.revision == revision => old.value(),
                 newest => return Ok(Some(Write::Stale(newest))),
             };
-            match headroom::reduced((object, text.len()), (&old, encode(&old).len())) {
+            match headroom::reduced((&object.value()?, text.len()), (&old, encode(&old).len())) {
                 Some(reduced) if reduced < padding => padding = reduced,
                 _ => return Ok(None),
             }
         };
         Ok(Some(match outcome {
             Outcome::Written(revision) => Write::Done(
-                Object::from_stored(namespace, name, revision, &text)
+                Object::from_stored(namespace, name, revision, text)
                     .map_err(|error| Error::internal(Corrupt(error)))?,
             ),
             Outcome::Differs(found) => Write::Stale(self.read(resource, namespace, name, found).await?),
@@ -234,7 +254,7 @@ impl Store {
             if new == old && !object.is_stale {
                 return Ok(Some(object));
             }
-            present = match self.write(resource, &new, object.revision).await? {
+            present = match self.write(resource, new, object.revision).await? {
                 Write::Done(object) => return Ok(Some(object)),
                 Write::Stale(newest) => newest,
             };
@@ -275,7 +295,8 @@ impl Store {
         found: Option<KeyValue>,
     ) -> Result<Option<Object>, Error> {
         let Some(record) = found else { return Ok(None) };
-        offload::io(self.encryption.current().fetch_key(resource, &record.value, Duration::MAX)).await;
+        offload::io(Box::pin(self.encryption.current().fetch_key(resource, &record.value, Duration::MAX)))
+            .await;
         // Callers decode it.
         offload::charge(record.value.len()).await;
         open(&self.encryption, resource, namespace, name, &record).map(Some)

@@ -58,7 +58,8 @@ async fn call_with_metrics(
     mutates: bool,
 ) -> Result<AdmissionResponse, WebhookError> {
     let began = Instant::now();
-    let result = call(client, context, hook, attributes, resource, objects, mutates).await;
+    // Boxed, so that a write without webhooks reserves no space for a call.
+    let result = Box::pin(call(client, context, hook, attributes, resource, objects, mutates)).await;
     let (name, operation) = (&*hook.name, attributes.operation.name());
     let phase = if mutates { "admit" } else { "validating" };
     let rejection = match &result {

@@ -68,7 +68,7 @@ impl Allocation {
         match self {
             Self::Address(address) => {
                 let addresses = resource("networking.k8s.io", "ipaddresses")?;
-                let written = store.write(addresses, &ip_address(addresses, address, owner), 0).await?;
+                let written = store.write(addresses, ip_address(addresses, address, owner), 0).await?;
                 Ok(matches!(written, Write::Done(_)))
             }
             Self::Port(port) => {
