@@ -16,14 +16,13 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
+use super::probe_schedule::{MIN_INTERVAL, ProbeSchedule};
 use crate::cluster::connect;
 use crate::files;
 use crate::machine::API_PORT;
 use crate::node::leaves;
 use crate::task::HostWatch;
 
-/// Interval between probes of the server in use. With [`HEAD_START`] it bounds the time to leave a frozen one.
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The others are asked once the server in use has not responded for so long. It may still win, as it does when all
 /// are slow: leaving it would then only add the load of reconnecting clients.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -34,7 +33,7 @@ const RETURN_DELAY: Range<Duration> = Duration::from_secs(300)..Duration::from_s
 const MAX_CONNECTIONS: usize = 4096;
 
 /// Serves `listener` until the drain.
-pub(super) fn spawn(listener: TcpListener, current: HostWatch, drain: &Drain) {
+pub(super) fn spawn(listener: TcpListener, current: HostWatch, probes: Arc<ProbeSchedule>, drain: &Drain) {
     let first = {
         let host = current.borrow();
         let servers = host.cluster.api_servers();
@@ -44,13 +43,18 @@ pub(super) fn spawn(listener: TcpListener, current: HostWatch, drain: &Drain) {
         own.or_else(any).unwrap_or(SocketAddr::new(host.machine.address, API_PORT))
     };
     let (choose, chosen) = watch::channel(first);
-    drain.spawn_until_drain("choose", choose_server(current, first, choose));
-    drain.spawn_until_drain("accept", accept(listener, chosen, drain.clone()));
+    drain.spawn_until_drain("choose", choose_server(current, first, choose, probes.clone()));
+    drain.spawn_until_drain("accept", accept(listener, chosen, probes, drain.clone()));
 }
 
 /// Fails over, and later moves a worker back to its `first` server, which would else stay idle after a restart.
 /// Control planes are too few to matter, and a move would cut their leaders' writes.
-async fn choose_server(current: HostWatch, first: SocketAddr, choose: watch::Sender<SocketAddr>) {
+async fn choose_server(
+    current: HostWatch,
+    first: SocketAddr,
+    choose: watch::Sender<SocketAddr>,
+    probes: Arc<ProbeSchedule>,
+) {
     let is_worker = !current.borrow().machine.control_plane;
     let is_ready = || async {
         let is_member = current.borrow().cluster.api_servers().contains(&first);
@@ -58,7 +62,7 @@ async fn choose_server(current: HostWatch, first: SocketAddr, choose: watch::Sen
     };
     loop {
         tokio::select! {
-            () = track_readiness(current.clone(), &choose) => {}
+            () = track_readiness(current.clone(), &choose, &probes) => {}
             () = return_to(first, &choose, is_ready), if is_worker => {}
         }
     }
@@ -89,7 +93,7 @@ fn switch(choose: &watch::Sender<SocketAddr>, server: SocketAddr) {
 }
 
 /// Keeps `choose` at a ready server. While none is ready it stays, as a change would only break connections.
-async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAddr>) {
+async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAddr>, probes: &ProbeSchedule) {
     let mut probing = None;
     loop {
         let chosen = *choose.borrow();
@@ -106,7 +110,7 @@ async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAd
                 Err(error) => warn!("no API server is ready: {error:#}"),
             }
         }
-        sleep(PROBE_INTERVAL).await;
+        probes.wait().await;
     }
 }
 
@@ -146,20 +150,26 @@ async fn first_ready(current: &HostWatch, servers: &[SocketAddr]) -> Result<(Soc
     .await
 }
 
-async fn accept(listener: TcpListener, chosen: watch::Receiver<SocketAddr>, drain: Drain) {
+async fn accept(
+    listener: TcpListener,
+    chosen: watch::Receiver<SocketAddr>,
+    probes: Arc<ProbeSchedule>,
+    drain: Drain,
+) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     while let Ok(permit) = permits.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((client, _)) => {
-                let chosen = chosen.clone();
+                let (chosen, probes) = (chosen.clone(), probes.clone());
                 drain.spawn_until_drain("connection", async move {
                     let _permit = permit;
                     forward(client, chosen).await;
+                    probes.request_probe();
                 });
             }
             Err(error) => {
                 warn!(%error, "cannot accept a connection on the local API port");
-                sleep(PROBE_INTERVAL).await;
+                sleep(MIN_INTERVAL).await;
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Runs the health checks periodically and on request, and reports them by Node condition, event and metric.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -14,6 +14,7 @@ use prometheus::{IntGaugeVec, register_int_gauge_vec};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
+use super::probe_schedule::ProbeSchedule;
 use crate::health::conditions::{self, Debouncer, State};
 use crate::health::round::{Checker, bounded};
 use crate::health::{Check, Outcome, Report, socket};
@@ -34,7 +35,7 @@ static FAILING: LazyLock<IntGaugeVec> = LazyLock::new(|| {
 });
 
 /// Starts the checks and the metrics endpoint.
-pub(super) async fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
+pub(super) async fn spawn(client: &Client, current: &HostWatch, probes: Arc<ProbeSchedule>, drain: &Drain) {
     // The host's components depend on the agent, so a port that is taken must not stop it.
     if let Err(error) =
         (OpsArgs { ops_bind_address: None }).serve(METRICS_ADDRESS, Health::new(), drain).await
@@ -43,7 +44,9 @@ pub(super) async fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
     }
     let recorder = Recorder::new(client, "wladm", &current.borrow().machine.name, drain);
     let (client, current) = (client.clone(), current.clone());
-    spawn_restarting(drain, "health", move || run(client.clone(), recorder.clone(), current.clone()));
+    spawn_restarting(drain, "health", move || {
+        run(client.clone(), recorder.clone(), current.clone(), probes.clone())
+    });
 }
 
 /// Marks the node's conditions as unknown, if an API server responds soon.
@@ -60,7 +63,12 @@ pub(super) async fn sign_off(host: &Host) {
     }
 }
 
-async fn run(client: Client, recorder: Recorder, current: HostWatch) -> Result<()> {
+async fn run(
+    client: Client,
+    recorder: Recorder,
+    current: HostWatch,
+    probes: Arc<ProbeSchedule>,
+) -> Result<()> {
     let kubeconfig = current.borrow().path(ETC).join("proxy.conf");
     let node_reader = KubeconfigArgs { kubeconfig, api_protocol: ProtocolArg::Rest }.client("wladm")?;
     let (mut checker, mut debouncer) = (Checker::new(client.clone(), node_reader), Debouncer::default());
@@ -85,6 +93,9 @@ async fn run(client: Client, recorder: Recorder, current: HostWatch) -> Result<(
         let mut is_settled =
             lasting.values().all(|one| matches!(one, Outcome::Passed(_) | Outcome::Skipped(_)));
         if let Some(node) = node {
+            if !host.machine.control_plane {
+                probes.observe(&node);
+            }
             match write_changes(&client, &node, states).await {
                 Ok(changes) => {
                     changes.iter().for_each(|(check, state)| announce(&recorder, &node, *check, state))

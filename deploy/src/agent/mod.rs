@@ -8,11 +8,13 @@ mod containerd;
 mod health;
 mod ingress;
 mod pause_image;
+mod probe_schedule;
 mod record_sync;
 mod runtime_classes;
 mod virtual_ip;
 mod wireguard;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -48,7 +50,8 @@ pub async fn run() -> Result<()> {
     let (drain, control_plane) = (Drain::new(), host.machine.control_plane);
     let (publish, current) = watch::channel(host);
 
-    balancer::spawn(listener, current.clone(), &drain);
+    let probes = Arc::new(probe_schedule::ProbeSchedule::default());
+    balancer::spawn(listener, current.clone(), probes.clone(), &drain);
     let own = client.clone();
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
     crate::certs::spawn(&client, &current, &drain);
@@ -59,7 +62,7 @@ pub async fn run() -> Result<()> {
     pause_image::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);
     crate::addons::spawn(&client, &current, &changes, &drain);
-    health::spawn(&client, &current, &drain).await;
+    health::spawn(&client, &current, probes, &drain).await;
     let own = (client.clone(), current.clone());
     spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
     crate::backup::serve_volumes(&client, &current, &drain);
