@@ -16,7 +16,7 @@ use super::run::Run;
 use super::simulator::Command;
 use crate::objects::{self, Summary, WRITERS};
 
-/// How long wladm's agent takes on average to notice that its API server is down: half its probe interval.
+/// How long wladm's agent takes on average to notice that its API server is down: half its shortest probe interval.
 const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 /// A server may accept a watch and then end it with 410, so watches are back only when all stay open this long.
 const WATCHES_STABLE: Duration = Duration::from_millis(500);
@@ -134,6 +134,11 @@ impl Run<'_> {
         if component == Component::ApiServer {
             if self.flags.api_servers > 1 {
                 self.pause(FAILOVER_DELAY).await?;
+            }
+            if let Some(time) = self.flags.drain_time.filter(|_| signal == SIGTERM) {
+                self.plane.set_down(Some(index));
+                self.fleet.broadcast(&Command::Drain(index, time))?;
+                self.pause(time).await?;
             }
             self.set_down(Some(index))?;
         }

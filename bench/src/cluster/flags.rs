@@ -43,6 +43,10 @@ pub(crate) struct Flags {
     /// Number of API servers. Nodes spread over them, and leave one that is down.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=9))]
     pub(super) api_servers: u8,
+    /// Keep an API server serving after SIGTERM while its nodes leave evenly over this time, as workers do that probe it
+    /// at this interval.
+    #[arg(long, value_name = "DURATION", value_parser = process::flags::duration)]
+    pub(super) drain_time: Option<Duration>,
     /// Keep Leases and Events in a store each.
     #[arg(long)]
     pub(super) separate_stores: bool,
@@ -144,6 +148,10 @@ impl Flags {
             "--phases: choose fill or deployments"
         );
         self.fill_pods()?;
+        ensure!(
+            self.drain_time.is_none() || self.api_servers > 1 && self.has(Phase::RollingRestart),
+            "--drain-time needs several --api-servers and the phase rolling-restart"
+        );
         let fails_over =
             self.api_servers > 1 && (self.has(Phase::RollingRestart) || self.has(Phase::RestartApiServer));
         let share =

@@ -17,6 +17,8 @@ use crate::servers::{self, Daemon, Environment, Peer, User, free_port};
 
 /// The benchmark gives up before it would exhaust the machine's memory.
 const MIN_AVAILABLE_MIB: f64 = 512.0;
+/// How long a server outlasts `--drain-time`.
+const SHUTDOWN_MARGIN_SECONDS: u64 = 2;
 const OVERRIDES_FLAG: &str = "--etcd-servers-overrides";
 /// The group and name of each resource that `--separate-stores` moves.
 const SEPARATE: [(&str, &str); 2] = [("coordination.k8s.io", "leases"), ("", "events")];
@@ -103,6 +105,10 @@ impl<'a> ControlPlane<'a> {
         let (store, store_url) = self.environment.start_store(&peer, "store").await?;
         self.add(Component::Store, store);
         let mut arguments = vec!["--enable-admission-plugins=NodeRestriction".to_owned()];
+        if let Some(time) = self.flags.drain_time {
+            arguments
+                .push(format!("--shutdown-delay-duration={}s", time.as_secs() + SHUTDOWN_MARGIN_SECONDS));
+        }
         if self.has_separate_stores(&peer)? {
             let mut overrides = Vec::new();
             for (group, resource) in SEPARATE {

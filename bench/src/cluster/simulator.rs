@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::Credentials;
@@ -36,6 +37,8 @@ pub(super) enum Command {
     SendAllRequests(bool),
     /// Names the API server that is down, if any.
     SetDown(Option<usize>),
+    /// Moves the nodes of an API server to others, evenly over that time.
+    Drain(usize, Duration),
     TakeWrites,
     Status,
 }
@@ -99,6 +102,7 @@ pub(crate) fn serve() -> Result<()> {
             Command::StopNodes(indexes) => indexes.iter().for_each(|index| drop(running.remove(index))),
             Command::SendAllRequests(all) => shared.sends_all_requests.store(all, Relaxed),
             Command::SetDown(server) => endpoints.set_down(server),
+            Command::Drain(server, time) => drop(tokio::spawn(endpoints.clone().drain(server, time))),
             Command::TakeWrites => writes = shared.writes.take(),
             Command::Status => {}
         }

@@ -2,13 +2,17 @@
 //! that is down. It is no proxy, which would triple the sockets of a node.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::task::Poll;
+use std::time::Duration;
 
 use client::transport::{EventStream, Transport, Write};
 use client::{Client, Config, Credentials, Error, ListOptions, Page, Raw, Target, WriteOptions};
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::cluster::protobuf;
 
@@ -23,12 +27,21 @@ pub(crate) struct Endpoints {
     down: Mutex<Option<usize>>,
     /// For each server, a token of which every open watch holds a clone.
     watches: Mutex<Vec<Arc<()>>>,
+    connections: Mutex<Vec<Weak<Connection>>>,
 }
 
 impl Endpoints {
     pub(crate) fn new(urls: Vec<String>, ca: String, is_protobuf: bool, relists: bool) -> Self {
         let watches = Mutex::new(urls.iter().map(|_| Arc::default()).collect());
-        Self { urls, ca, is_protobuf, relists, down: Mutex::default(), watches }
+        Self {
+            urls,
+            ca,
+            is_protobuf,
+            relists,
+            down: Mutex::default(),
+            watches,
+            connections: Mutex::default(),
+        }
     }
 
     /// Names the server to avoid. Its watches no longer count as open, even if their nodes have yet to notice.
@@ -39,6 +52,17 @@ impl Endpoints {
         }
     }
 
+    /// Moves the nodes of a server that still serves, evenly over `time`, and cuts their watches.
+    pub(crate) async fn drain(self: Arc<Self>, server: usize, time: Duration) {
+        let (all, started) = (self.connections.lock().clone(), Instant::now());
+        for (index, connection) in all.iter().enumerate() {
+            sleep_until(started + time.mul_f64(index as f64 / all.len() as f64)).await;
+            if let Some(closed) = connection.upgrade().and_then(|connection| connection.leave(server)) {
+                closed.cancel();
+            }
+        }
+    }
+
     pub(crate) fn open_watches(&self) -> usize {
         self.watches.lock().iter().map(|token| Arc::strong_count(token) - 1).sum()
     }
@@ -46,8 +70,10 @@ impl Endpoints {
     /// The client of the node with this index.
     pub(crate) fn client(self: &Arc<Self>, node: usize, credentials: Credentials) -> Result<Client, Error> {
         let server = node % self.urls.len();
-        let current = Mutex::new((server, self.connect(server, &credentials)?));
-        Client::over(Arc::new(Connection { endpoints: self.clone(), node, credentials, current }))
+        let current = Mutex::new((server, self.connect(server, &credentials)?, CancellationToken::new()));
+        let connection = Arc::new(Connection { endpoints: self.clone(), node, credentials, current });
+        self.connections.lock().push(Arc::downgrade(&connection));
+        Client::over(connection)
     }
 
     fn connect(&self, server: usize, credentials: &Credentials) -> Result<Client, Error> {
@@ -67,20 +93,29 @@ struct Connection {
     endpoints: Arc<Endpoints>,
     node: usize,
     credentials: Credentials,
-    current: Mutex<(usize, Client)>,
+    /// The server in use, its client, and what cuts the watches on it.
+    current: Mutex<(usize, Client, CancellationToken)>,
 }
 
 impl Connection {
     /// The server to use and its client, after a failover if one is due.
-    fn current(&self) -> (usize, Client) {
-        let (mut current, servers) = (self.current.lock(), self.endpoints.urls.len());
-        if servers > 1 && *self.endpoints.down.lock() == Some(current.0) {
-            let server = successor(self.node, current.0, servers);
-            let client = self.endpoints.connect(server, &self.credentials);
-            *current =
-                (server, client.expect("only the port differs from a configuration that was accepted"));
+    fn current(&self) -> (usize, Client, CancellationToken) {
+        let down = *self.endpoints.down.lock();
+        if let Some(server) = down {
+            self.leave(server);
         }
-        current.clone()
+        self.current.lock().clone()
+    }
+
+    /// Fails over if `server` is in use, and returns what cuts the watches on it.
+    fn leave(&self, server: usize) -> Option<CancellationToken> {
+        let (mut current, servers) = (self.current.lock(), self.endpoints.urls.len());
+        (servers > 1 && current.0 == server).then(|| {
+            let next = successor(self.node, server, servers);
+            let client = self.endpoints.connect(next, &self.credentials);
+            let client = client.expect("only the port differs from a configuration that was accepted");
+            std::mem::replace(&mut *current, (next, client, CancellationToken::new())).2
+        })
     }
 }
 
@@ -104,7 +139,7 @@ impl Transport for Connection {
         target: &Target,
         options: &ListOptions,
     ) -> BoxFuture<'static, Result<EventStream, Error>> {
-        let ((server, client), target, options) = (self.current(), target.clone(), options.clone());
+        let ((server, client, closed), target, options) = (self.current(), target.clone(), options.clone());
         let endpoints = self.endpoints.clone();
         Box::pin(async move {
             let events = client.watch(&target, &options).await.map_err(|error| match error {
@@ -116,7 +151,11 @@ impl Transport for Connection {
             let hold = move |_: &_| {
                 let _held = &token;
             };
-            Ok(events.inspect(hold).boxed())
+            let events = events.inspect(hold).take_until(closed.clone().cancelled_owned());
+            let error = move || {
+                closed.is_cancelled().then(|| Err(Error::Unreachable("connection closed".to_owned())))
+            };
+            Ok(events.chain(stream::poll_fn(move |_| Poll::Ready(error())).take(1)).boxed())
         })
     }
 
