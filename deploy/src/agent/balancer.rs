@@ -27,6 +27,8 @@ use crate::task::HostWatch;
 /// are slow: leaving it would then only add the load of reconnecting clients.
 const HEAD_START: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait after a round in which no server was ready.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// When a worker tries its first server again. Workers left it together, and must not reconnect together.
 const RETURN_DELAY: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(900);
@@ -107,7 +109,11 @@ async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAd
                     switch(choose, server);
                     probing = Some(client);
                 }
-                Err(error) => warn!("no API server is ready: {error:#}"),
+                Err(error) => {
+                    warn!("no API server is ready: {error:#}");
+                    let _ = timeout(MAX_RETRY_DELAY, probes.wait()).await;
+                    continue;
+                }
             }
         }
         probes.wait().await;

@@ -93,9 +93,7 @@ async fn run(
         let mut is_settled =
             lasting.values().all(|one| matches!(one, Outcome::Passed(_) | Outcome::Skipped(_)));
         if let Some(node) = node {
-            if !host.machine.control_plane {
-                probes.observe(&node);
-            }
+            probes.observe(&host, &node);
             match write_changes(&client, &node, states).await {
                 Ok(changes) => {
                     changes.iter().for_each(|(check, state)| announce(&recorder, &node, *check, state))

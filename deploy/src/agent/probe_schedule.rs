@@ -1,31 +1,40 @@
 //! When the load balancer probes its API server. Workers of a large cluster do so less often, which keeps the probes
-//! from outnumbering all other requests, and spreads their failover from a server that is shutting down.
+//! from outnumbering all other requests, and spreads their failover from a server with a shutdown delay.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::config::Component;
+use crate::node::Host;
+
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// A node must leave a frozen server, and renew its Lease, within the node controller's grace period.
-const MAX_INTERVAL: Duration = Duration::from_secs(20);
+/// The default of `--node-monitor-grace-period`, within which a node must leave a failed server and renew its Lease.
+const GRACE_PERIOD: Duration = Duration::from_secs(40);
+/// The part of the grace period that is kept for the Lease's age, the server's own checks and retries.
+const RESERVE: Duration = Duration::from_secs(30);
 /// The TTL controller's measure of the cluster's size, in seconds.
 const TTL_ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 const PROBES_PER_TTL: u32 = 6;
 
 #[derive(Default)]
 pub(super) struct ProbeSchedule {
-    ttl_seconds: AtomicU64,
+    interval_millis: AtomicU32,
     requested: Notify,
 }
 
 impl ProbeSchedule {
-    /// Takes the cluster's size from a worker's own Node.
-    pub(super) fn observe(&self, node: &Node) {
+    /// Takes the cluster's size from the host's own Node. Control planes keep the minimum.
+    pub(super) fn observe(&self, host: &Host, node: &Node) {
         let ttl = node.metadata.annotations.as_ref().and_then(|all| all.get(TTL_ANNOTATION)?.parse().ok());
-        self.ttl_seconds.store(ttl.unwrap_or(0), Ordering::Relaxed);
+        let ttl = Duration::from_secs(ttl.filter(|_| !host.machine.control_plane).unwrap_or(0));
+        let grace = host.cluster.config.extra_flag(Component::ControllerManager, "node-monitor-grace-period");
+        let grace = grace.map_or(GRACE_PERIOD, |text| process::flags::duration(text).unwrap_or_default());
+        let interval = (ttl / PROBES_PER_TTL).min(grace.saturating_sub(RESERVE));
+        self.interval_millis.store(interval.as_millis().try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Shortens the current or next wait to the minimum, because a connection has failed or ended.
@@ -36,10 +45,9 @@ impl ProbeSchedule {
     /// Waits until the next probe is due.
     pub(super) async fn wait(&self) {
         sleep(MIN_INTERVAL).await;
-        let ttl = Duration::from_secs(self.ttl_seconds.load(Ordering::Relaxed));
-        let rest = (ttl / PROBES_PER_TTL).min(MAX_INTERVAL).saturating_sub(MIN_INTERVAL);
+        let interval = Duration::from_millis(self.interval_millis.load(Ordering::Relaxed).into());
         // After a server's crash, its workers would else probe in step.
-        let rest = rest.mul_f64(rand::random_range(0.75..1.0));
+        let rest = interval.saturating_sub(MIN_INTERVAL).mul_f64(rand::random_range(0.75..1.0));
         let _ = timeout(rest, self.requested.notified()).await;
     }
 }
@@ -58,16 +66,21 @@ mod tests {
             schedule.wait().await;
             started.elapsed().as_millis()
         };
-        for (ttl, longest) in [
-            ("0", 500),
-            ("15", 2_500),
-            ("60", 10_000),
-            ("300", 20_000),
-            ("-1", 500),
-            ("18446744073709551615", 20_000),
+        for (ttl, grace, control_plane, longest) in [
+            ("0", None, false, 500),
+            ("15", None, false, 2_500),
+            ("300", None, false, 10_000),
+            ("300", Some("20s"), false, 500),
+            ("300", Some("2m"), false, 50_000),
+            ("300", None, true, 500),
+            ("-1", None, false, 500),
         ] {
             node.metadata.annotations = Some([(TTL_ANNOTATION.to_owned(), ttl.to_owned())].into());
-            schedule.observe(&node);
+            let mut host = Host::example(std::path::Path::new("/nonexistent"));
+            let flags = grace.iter().map(|grace| format!("--node-monitor-grace-period={grace}")).collect();
+            host.cluster.config.extra_flags.insert(Component::ControllerManager, flags);
+            host.machine.control_plane = control_plane;
+            schedule.observe(&host, &node);
             assert!((longest * 3 / 4..=longest + 2).contains(&millis().await), "{ttl}");
             schedule.request_probe();
             assert!((500..=502).contains(&millis().await), "{ttl}");
