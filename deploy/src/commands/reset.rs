@@ -183,7 +183,9 @@ fn remove_kubelet_data(host: &Host) -> Result<()> {
     // For a service, a relative path starts at `/`.
     let root = host.path(given.unwrap_or(KUBELET_ROOT));
     let Some(real) = resolve(&root)? else { return Ok(()) };
-    if given.is_none() && !resolve(&host.volume_directory())?.is_some_and(|path| path.starts_with(real)) {
+    if given.is_none()
+        && resolve(&host.volume_directory()).is_ok_and(|path| path.is_none_or(|path| !path.starts_with(real)))
+    {
         return remove(&root);
     }
     let remove_matching = |directory: &Path, is_ours: fn(&str) -> bool| {
@@ -259,8 +261,10 @@ fn remove(path: &Path) -> Result<()> {
 
 /// Unmounts sized volumes and keeps their images. Returns a warning for each that stays mounted.
 fn unmount_volumes(host: &Host) -> Result<Vec<String>> {
-    let Some(directory) = resolve(&host.volume_directory())? else {
-        return Ok(Vec::new());
+    let directory = match resolve(&host.volume_directory()) {
+        Ok(Some(directory)) => directory,
+        Ok(None) => return Ok(Vec::new()),
+        Err(error) => return Ok(vec![format!("volumes may stay mounted: {error:#}")]),
     };
     let mounts = mount_points(&files::read(Path::new("/proc/self/mountinfo"))?);
     let mut warnings = Vec::new();
