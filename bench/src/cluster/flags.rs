@@ -44,7 +44,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=9))]
     pub(super) api_servers: u8,
     /// Keep an API server serving after SIGTERM while its nodes leave evenly over this time, as workers do that probe it
-    /// at this interval.
+    /// at this mean interval.
     #[arg(long, value_name = "DURATION", value_parser = process::flags::duration)]
     pub(super) drain_time: Option<Duration>,
     /// Keep Leases and Events in a store each.

@@ -115,6 +115,11 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn nodes_leave_a_server_that_delays_its_shutdown() {
+        run_small("--api-servers=2 --drain-time=500ms --phases=rolling-restart").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn protobuf_nodes_fail_over_during_a_rolling_restart() {
         run_small(
             "--api-servers=2 --separate-stores --protobuf --nodes-per-process=10 --phases=rolling-restart",

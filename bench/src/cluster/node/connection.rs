@@ -52,7 +52,7 @@ impl Endpoints {
         }
     }
 
-    /// Moves the nodes of a server that still serves, evenly over `time`, and cuts their watches.
+    /// Moves the nodes of a server that still serves, evenly over `time`, and cuts their requests.
     pub(crate) async fn drain(self: Arc<Self>, server: usize, time: Duration) {
         let (all, started) = (self.connections.lock().clone(), Instant::now());
         for (index, connection) in all.iter().enumerate() {
@@ -93,7 +93,7 @@ struct Connection {
     endpoints: Arc<Endpoints>,
     node: usize,
     credentials: Credentials,
-    /// The server in use, its client, and what cuts the watches on it.
+    /// The server in use, its client, and what cuts the requests on it.
     current: Mutex<(usize, Client, CancellationToken)>,
 }
 
@@ -107,7 +107,7 @@ impl Connection {
         self.current.lock().clone()
     }
 
-    /// Fails over if `server` is in use, and returns what cuts the watches on it.
+    /// Fails over if `server` is in use, and returns what cuts the requests on it.
     fn leave(&self, server: usize) -> Option<CancellationToken> {
         let (mut current, servers) = (self.current.lock(), self.endpoints.urls.len());
         (servers > 1 && current.0 == server).then(|| {
@@ -121,17 +121,17 @@ impl Connection {
 
 impl Transport for Connection {
     fn get(&self, target: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
-        let (client, target) = (self.current().1, target.clone());
-        async move { client.get(&target).await }.boxed()
+        let ((_, client, closed), target) = (self.current(), target.clone());
+        until_closed(closed, async move { client.get(&target).await }.boxed())
     }
 
     fn list(&self, target: &Target, options: &ListOptions) -> BoxFuture<'static, Result<Page, Error>> {
-        let (client, target, mut options) = (self.current().1, target.clone(), options.clone());
+        let ((_, client, closed), target, mut options) = (self.current(), target.clone(), options.clone());
         if self.endpoints.is_protobuf && options.continue_token.is_empty() {
             // client-go's reflector accepts any cached state, which spares kube-apiserver a read of etcd.
             options.resource_version = "0".to_owned();
         }
-        async move { client.list(&target, &options).await }.boxed()
+        until_closed(closed, async move { client.list(&target, &options).await }.boxed())
     }
 
     fn watch(
@@ -152,9 +152,7 @@ impl Transport for Connection {
                 let _held = &token;
             };
             let events = events.inspect(hold).take_until(closed.clone().cancelled_owned());
-            let error = move || {
-                closed.is_cancelled().then(|| Err(Error::Unreachable("connection closed".to_owned())))
-            };
+            let error = move || closed.is_cancelled().then(|| Err(closed_error()));
             Ok(events.chain(stream::poll_fn(move |_| Poll::Ready(error())).take(1)).boxed())
         })
     }
@@ -166,21 +164,34 @@ impl Transport for Connection {
         write: Write,
         _: &WriteOptions<'_>,
     ) -> BoxFuture<'static, Result<Raw, Error>> {
-        let (client, target, options) = (self.current().1, target.clone(), WriteOptions::default());
-        Box::pin(async move {
+        let ((_, client, closed), target, options) =
+            (self.current(), target.clone(), WriteOptions::default());
+        let call = Box::pin(async move {
             match write {
                 Write::Create(object) => client.create(&target, object, &options).await,
                 Write::Update(object) => client.update(&target, object, &options).await,
                 Write::Patch(kind, patch) => client.patch(&target, kind, patch, &options).await,
                 Write::Delete(request) => client.delete(&target, &request).await,
             }
-        })
+        });
+        until_closed(closed, call)
     }
 
     fn document(&self, path: &str, accept: &str) -> BoxFuture<'static, Result<Raw, Error>> {
         let (client, path, accept) = (self.current().1, path.to_owned(), accept.to_owned());
         async move { client.document(&path, &accept).await }.boxed()
     }
+}
+
+fn until_closed<T: 'static>(
+    closed: CancellationToken,
+    call: BoxFuture<'static, Result<T, Error>>,
+) -> BoxFuture<'static, Result<T, Error>> {
+    closed.run_until_cancelled_owned(call).map(|result| result.ok_or_else(closed_error)?).boxed()
+}
+
+fn closed_error() -> Error {
+    Error::Unreachable("connection closed".to_owned())
 }
 
 /// The server to which a node moves. The nodes of one server spread evenly over all others.
