@@ -49,11 +49,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The stack of each thread: unoptimized walkers of the deepest accepted objects need more than the default.
 const STACK_BYTES: usize = 16 << 20;
+/// An offloaded request hands its worker to a spare thread, so every spare thread comes to hold a worker's heap. They
+/// take turns, and at tokio's 10 s those of the largest burst would never exit.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 
 fn main() -> anyhow::Result<()> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_stack_size(STACK_BYTES)
+        .thread_keep_alive(THREAD_KEEP_ALIVE)
         .build()?
         .block_on(run())
 }

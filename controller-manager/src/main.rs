@@ -1,9 +1,10 @@
 //! The `windlass-controller-manager` process: flags, logs, the operators' port and signals.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use process::{Drain, Health, logging};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::{Builder, Handle};
 use windlass_controller_manager::{ControllerManager, DRAIN_LIMIT};
 
 /// With the system's allocator, the C library took two fifths of the time while Deployments were created.
@@ -12,11 +13,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The default address for health checks and metrics.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10257);
+/// Reconciles run on tokio's blocking threads, which take turns and each have a heap. At tokio's 10 s, the threads of the
+/// largest burst would never exit.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 
 /// This runtime holds the Lease and serves health; the controllers have one of their own.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {
-    let workers = Runtime::new()?;
+    let workers = Builder::new_multi_thread().enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build()?;
     process::count_tasks("workers", workers.handle());
     let result = run(workers.handle()).await;
     workers.shutdown_background();
