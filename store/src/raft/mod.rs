@@ -3,6 +3,7 @@
 //! [`node`] is a function of its inputs, which [`crate::driver`] drives. raft-rs and its protobuf appear in no signature
 //! outside this directory.
 
+mod duplicates;
 mod frame;
 mod logging;
 mod memory;

@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use thiserror::Error;
 
+use super::duplicates::DuplicateFilter;
 use super::frame::{Frame, Recovered};
 use super::logging;
 use super::memory::MemoryLog;
@@ -72,6 +73,7 @@ pub(crate) struct Node {
     idle_ticks: BTreeMap<MemberId, usize>,
     /// What waits for the next frame, because the last one has committed a change of members.
     held: Option<AfterPersist>,
+    duplicates: DuplicateFilter,
 }
 
 /// One raft `Ready`. Handle the fields in their order, and then call [`Node::persisted`].
@@ -140,6 +142,7 @@ impl Node {
             random: StdRng::seed_from_u64(seed),
             idle_ticks: BTreeMap::new(),
             held: None,
+            duplicates: DuplicateFilter::default(),
         })
     }
 
@@ -152,6 +155,7 @@ impl Node {
             raft.set_randomized_election_timeout(self.random.random_range(shortest..2 * shortest));
         }
         self.raw.tick();
+        self.duplicates.tick();
         self.tick_liveness();
         self.resend_timeout_now();
     }
@@ -179,10 +183,13 @@ impl Node {
                     && message.term != 0
                     && self.raw.raft.state != StateRole::Leader => {}
             Ok(message) => {
-                let from = message.from;
+                let (from, kind, queued) = (message.from, message.msg_type, self.raw.raft.msgs.len());
                 self.mark_active(from);
                 if let Err(error) = self.raw.step(message) {
                     tracing::debug!(%error, "raft rejected a peer's message");
+                }
+                if kind == MessageType::MsgHeartbeatResponse {
+                    self.duplicates.apply(&mut self.raw.raft.msgs, queued);
                 }
                 self.end_probing(from);
             }
