@@ -33,7 +33,6 @@ impl Grpc {
         };
         let mut endpoint = Endpoint::from_shared(config.server.clone()).map_err(invalid_config)?;
         if config.server.starts_with("https:") {
-            process::tls::install_provider();
             let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&config.ca));
             if let Some((cert, key)) = &config.credentials.certificate {
                 tls = tls.identity(Identity::from_pem(cert, key));

@@ -49,15 +49,7 @@ pub enum TlsError {
 // which upstream's components do not require either.
 #[allow(deprecated)]
 pub fn provider() -> Arc<CryptoProvider> {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // Go's order. rustls begins with P-384, which takes most of a handshake's CPU time.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
-}
-
-/// Makes [`provider`] the process's default, unless it has one. tonic's channels can use no other.
-pub fn install_provider() {
-    let _ = Arc::unwrap_or_clone(provider()).install_default();
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Reads a PEM file.
@@ -201,20 +193,6 @@ mod tests {
     use rcgen::KeyPair;
 
     use super::*;
-
-    #[test]
-    fn a_handshake_uses_x25519() {
-        let key = KeyPair::generate().unwrap();
-        let pem = rcgen::CertificateParams::new(["a".to_owned()]).unwrap().self_signed(&key).unwrap().pem();
-        let server = server_config(pem.as_bytes(), key.serialize_pem().as_bytes(), None).unwrap();
-        let client = client_config(pem.as_bytes(), None).unwrap();
-        let mut client = rustls::ClientConnection::new(client.into(), "a".try_into().unwrap()).unwrap();
-        let (mut server, mut hello) = (rustls::ServerConnection::new(server).unwrap(), Vec::new());
-        client.write_tls(&mut hello).unwrap();
-        server.read_tls(&mut &hello[..]).unwrap();
-        server.process_new_packets().unwrap();
-        assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
-    }
 
     #[test]
     fn keys_of_older_forms_are_read() {
