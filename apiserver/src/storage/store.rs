@@ -51,8 +51,8 @@ pub(crate) enum Write {
     Stale(Option<Object>),
 }
 
-/// An object as the store will hold it. Its value tree is about ten times as large, so no write keeps that while it
-/// waits for the commit.
+/// An object as the store will hold it. Its value tree is far larger, so an owned one is freed before the wait for the
+/// commit.
 struct Encoded {
     namespace: Box<str>,
     name: Box<str>,
