@@ -3,11 +3,13 @@
 //! minimum sync period.
 
 mod balancers;
+mod builder;
 mod network;
+mod stale_entries;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,8 +28,8 @@ use crate::cluster::{Cluster, Pending};
 use crate::conntrack::ConntrackArgs;
 use crate::firewall::{self, Accepted};
 use crate::metrics::Metrics;
-use crate::netlink::{Flow, Socket};
-use crate::nft::{Family, Kernel, NftError};
+use crate::netlink::Socket;
+use crate::nft::{Kernel, NftError};
 use crate::pods::fallback::{self, Paths, Probes};
 use crate::pods::host_ports::UdpHostPorts;
 use crate::pods::links::Links;
@@ -38,7 +40,7 @@ use crate::policy::inherited;
 use crate::problems::{Kind, Problem, RULES_REJECTED};
 use crate::reserved::ReservedArgs;
 use crate::rules::Rules;
-use crate::services::{self, Draw, FrontendDigests, Frontends, HealthPorts};
+use crate::services::{Draw, FrontendDigests, HealthPorts};
 use crate::sysctl;
 
 pub use crate::cluster::NOT_SYNCED;
@@ -165,74 +167,6 @@ impl NodeNetwork {
             reported: Instant::now(),
             settings,
         })
-    }
-
-    /// Learns the addresses of new pods from the runtime's CNI cache, and not only from their statuses.
-    pub fn with_cni_cache(mut self, directory: &Path) -> Self {
-        self.links = Some(Links::new(directory.join("results")));
-        self
-    }
-
-    /// Chooses the pod network; call it before the first sync.
-    pub fn with_pod_network(mut self, mode: PodNetwork) -> Self {
-        if mode == PodNetwork::None {
-            self.rules = Rules::services_only(self.settings.cluster_ranges.clone(), &self.settings.dns);
-        } else if mode == PodNetwork::Wireguard {
-            self.rules = Rules::wireguard(self.settings.cluster_ranges.clone(), &self.settings.dns);
-        }
-        Self { pod_network: mode, ..self }
-    }
-
-    /// Names the private key of [`PodNetwork::Wireguard`]. The file is read again at each check for drift.
-    pub fn with_wireguard_key_file(self, wireguard_key_file: PathBuf) -> Self {
-        Self { wireguard_key_file, ..self }
-    }
-
-    /// Sizes the conntrack table once the first rules are installed.
-    pub fn with_conntrack(self, conntrack: ConntrackArgs) -> Self {
-        Self { conntrack, ..self }
-    }
-
-    /// Adds the CNI plugin `bandwidth` to the pod network, or not.
-    pub fn with_bandwidth_plugin(self, shapes_traffic: bool) -> Self {
-        Self { shapes_traffic, ..self }
-    }
-
-    /// Sets whether this node holds its share of the load-balancer addresses, as it does by default.
-    pub fn holding_addresses(self, holds_addresses: bool) -> Self {
-        Self { holds_addresses, ..self }
-    }
-
-    /// Saves this node's load-balancer ranks in a directory, so that failover continues across a restart.
-    pub fn with_state_directory(self, directory: PathBuf) -> Self {
-        Self { state_directory: Some(directory), ..self }
-    }
-
-    /// Fails the check while routes, tunnels, addresses or the CNI configuration cannot be set.
-    pub fn with_routes_check(self, check: Check) -> Self {
-        Self { routes_check: Some(check), ..self }
-    }
-
-    /// Fails the check while another pod network's CNI configuration overrides the proxy's.
-    pub fn with_cni_check(self, check: Check) -> Self {
-        check.pass();
-        Self { cni_check: Some(check), ..self }
-    }
-
-    /// Translates the addresses of cluster DNS to [`LISTEN_PORT`](crate::dns::LISTEN_PORT); call it before the first sync.
-    pub fn with_dns_translation(self) -> Self {
-        Self { translates_dns: true, ..self }
-    }
-
-    /// Sets whether VXLAN devices keep their checksum offload, as they do by default.
-    pub fn with_vxlan_checksum_offload(self, has_checksum_offload: bool) -> Self {
-        Self { has_checksum_offload, ..self }
-    }
-
-    /// Has [`Self::run`] keep accept rules in the host's firewall, and fail the check while it cannot. For `None`, it
-    /// removes those of an earlier run.
-    pub fn with_firewall(self, check: Option<Check>) -> Self {
-        Self { firewall: Some(check), ..self }
     }
 
     /// Syncs until the drain. Rules, routes and addresses stay afterwards, so traffic keeps flowing.
@@ -419,47 +353,6 @@ impl NodeNetwork {
         true
     }
 
-    async fn delete_stale_host_port_flows(
-        &mut self,
-        cluster: &Cluster,
-        pending: &Pending,
-        metrics: &Metrics,
-    ) {
-        let update = |key| self.host_ports.update(key, cluster.pods.get(key).as_deref());
-        let changed: Vec<_> = pending.pods.iter().flat_map(update).collect();
-        if changed.is_empty() {
-            return;
-        }
-        let ports = self.host_ports.clone();
-        match blocking(move || ports.delete_stale_entries(&changed)).await {
-            Ok(count) => metrics.forgotten.inc_by(count),
-            Err(error) => warn!(%error, "cannot delete stale conntrack entries of UDP host ports"),
-        }
-    }
-
-    /// Updates the health-check ports, and deletes the conntrack and affinity entries of removed endpoints.
-    async fn delete_stale_entries(&mut self, cluster: &Cluster, pending: &Pending, metrics: &Metrics) {
-        let (local_node, mut changed) = (self.nodes.local_node(), Frontends::default());
-        for key in &pending.services {
-            let (service, slices) = cluster.service_with_slices(key);
-            let exposure = self.rules.exposure(key);
-            let service = service.as_deref();
-            let exposed = service.map(|service| (service, &exposure));
-            // Each replaces one entry of its own, so a panic leaves them consistent.
-            let _ = process::contain_object(&("frontends", key), || {
-                self.health.update(key, service, &slices, &local_node, &self.drain);
-                self.frontends.update_exposed(key, exposed, &slices, &local_node, &mut changed);
-            });
-        }
-        if changed.is_empty() {
-            return;
-        }
-        let (kernel, metrics) = (self.kernel.clone(), metrics.clone());
-        if let Err(error) = blocking(move || delete_stale_entries(&kernel, &changed, &metrics)).await {
-            warn!(%error, "cannot delete the conntrack and session affinity entries of removed endpoints");
-        }
-    }
-
     async fn apply(&mut self) -> Result<(), NftError> {
         let transaction = self.rules.take_changes();
         if transaction.is_empty() {
@@ -482,16 +375,6 @@ impl NodeNetwork {
             self.delete_untranslated_dns_flows().await;
         }
         Ok(())
-    }
-
-    /// A client that keeps its UDP socket would otherwise stay with port 53, where the proxy does not listen.
-    async fn delete_untranslated_dns_flows(&self) {
-        let dns = self.settings.dns.clone();
-        let is_stale =
-            move |flow: &Flow| flow.protocol == libc::IPPROTO_UDP && dns.contains(&flow.answered_by);
-        if let Err(error) = blocking(move || Socket::netfilter()?.delete_stale_flows(is_stale)).await {
-            warn!(%error, "cannot delete stale conntrack entries of cluster DNS");
-        }
     }
 
     /// Repairs drift in rules, routes, addresses and sysctls, and retries what failed.
@@ -528,16 +411,6 @@ impl NodeNetwork {
             metrics.synced(started.elapsed(), true);
         }
         Ok(())
-    }
-
-    /// Sets the addresses and ports that Services and host ports may not use. Call it before the first sync.
-    pub fn with_reserved(self, reserved: ReservedArgs) -> Self {
-        Self { reserved, ..self }
-    }
-
-    /// Writes Warning events about objects that are not served as written.
-    pub fn with_recorder(self, recorder: Recorder) -> Self {
-        Self { recorder: Some(recorder), ..self }
     }
 
     /// Reports the problems that are new.
@@ -582,20 +455,4 @@ fn publish<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
-}
-
-fn delete_stale_entries(kernel: &Mutex<Kernel>, changed: &Frontends, metrics: &Metrics) -> io::Result<()> {
-    metrics.forgotten.inc_by(Socket::netfilter()?.delete_stale_flows(|flow| changed.is_stale(flow))?);
-    for family in Family::ALL.into_iter().filter(|_| changed.has_affinity()) {
-        let map = format!("{} {} affinity", family.word(), services::TABLE);
-        let delete = || {
-            let listing = kernel.lock().query(&format!("list map {map}"))?;
-            let commands = changed.affinity_deletion(&map, &listing);
-            commands.map_or(Ok(()), |commands| kernel.lock().apply(&commands.into()))
-        };
-        // It fails if a listed entry has expired and its client has got another endpoint since. That client is then
-        // no longer stale.
-        delete().or_else(|_| delete()).or_else(|_| delete()).map_err(io::Error::other)?;
-    }
-    Ok(())
 }

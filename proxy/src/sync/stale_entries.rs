@@ -1,0 +1,87 @@
+//! Deletes the conntrack and session affinity entries that would bypass the rules of a sync.
+
+use std::io;
+
+use parking_lot::Mutex;
+use tracing::warn;
+
+use super::{NodeNetwork, blocking};
+use crate::cluster::{Cluster, Pending};
+use crate::metrics::Metrics;
+use crate::netlink::{Flow, Socket};
+use crate::nft::{Family, Kernel};
+use crate::services::{self, Frontends};
+
+impl NodeNetwork {
+    pub(super) async fn delete_stale_host_port_flows(
+        &mut self,
+        cluster: &Cluster,
+        pending: &Pending,
+        metrics: &Metrics,
+    ) {
+        let update = |key| self.host_ports.update(key, cluster.pods.get(key).as_deref());
+        let changed: Vec<_> = pending.pods.iter().flat_map(update).collect();
+        if changed.is_empty() {
+            return;
+        }
+        let ports = self.host_ports.clone();
+        match blocking(move || ports.delete_stale_entries(&changed)).await {
+            Ok(count) => metrics.forgotten.inc_by(count),
+            Err(error) => warn!(%error, "cannot delete stale conntrack entries of UDP host ports"),
+        }
+    }
+
+    /// Updates the health-check ports, and deletes the conntrack and affinity entries of removed endpoints.
+    pub(super) async fn delete_stale_entries(
+        &mut self,
+        cluster: &Cluster,
+        pending: &Pending,
+        metrics: &Metrics,
+    ) {
+        let (local_node, mut changed) = (self.nodes.local_node(), Frontends::default());
+        for key in &pending.services {
+            let (service, slices) = cluster.service_with_slices(key);
+            let exposure = self.rules.exposure(key);
+            let service = service.as_deref();
+            let exposed = service.map(|service| (service, &exposure));
+            // Each replaces one entry of its own, so a panic leaves them consistent.
+            let _ = process::contain_object(&("frontends", key), || {
+                self.health.update(key, service, &slices, &local_node, &self.drain);
+                self.frontends.update_exposed(key, exposed, &slices, &local_node, &mut changed);
+            });
+        }
+        if changed.is_empty() {
+            return;
+        }
+        let (kernel, metrics) = (self.kernel.clone(), metrics.clone());
+        if let Err(error) = blocking(move || delete_stale_entries(&kernel, &changed, &metrics)).await {
+            warn!(%error, "cannot delete the conntrack and session affinity entries of removed endpoints");
+        }
+    }
+
+    /// A client that keeps its UDP socket would otherwise stay with port 53, where the proxy does not listen.
+    pub(super) async fn delete_untranslated_dns_flows(&self) {
+        let dns = self.settings.dns.clone();
+        let is_stale =
+            move |flow: &Flow| flow.protocol == libc::IPPROTO_UDP && dns.contains(&flow.answered_by);
+        if let Err(error) = blocking(move || Socket::netfilter()?.delete_stale_flows(is_stale)).await {
+            warn!(%error, "cannot delete stale conntrack entries of cluster DNS");
+        }
+    }
+}
+
+fn delete_stale_entries(kernel: &Mutex<Kernel>, changed: &Frontends, metrics: &Metrics) -> io::Result<()> {
+    metrics.forgotten.inc_by(Socket::netfilter()?.delete_stale_flows(|flow| changed.is_stale(flow))?);
+    for family in Family::ALL.into_iter().filter(|_| changed.has_affinity()) {
+        let map = format!("{} {} affinity", family.word(), services::TABLE);
+        let delete = || {
+            let listing = kernel.lock().query(&format!("list map {map}"))?;
+            let commands = changed.affinity_deletion(&map, &listing);
+            commands.map_or(Ok(()), |commands| kernel.lock().apply(&commands.into()))
+        };
+        // It fails if a listed entry has expired and its client has got another endpoint since. That client is then
+        // no longer stale.
+        delete().or_else(|_| delete()).or_else(|_| delete()).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
