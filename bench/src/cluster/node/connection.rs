@@ -209,6 +209,22 @@ pub(crate) fn peak_share(servers: usize) -> f64 {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn a_drain_moves_only_the_nodes_that_are_due() {
+        let urls = vec!["http://127.0.0.1:1".to_owned(), "http://127.0.0.1:2".to_owned()];
+        let endpoints = Arc::new(Endpoints::new(urls, String::new(), false, false));
+        let _clients = [0, 2].map(|node| endpoints.client(node, Credentials::default()).unwrap());
+        let current = |index: usize| endpoints.connections.lock()[index].upgrade().unwrap().current();
+        let closed = current(0).2;
+        tokio::select! {
+            biased;
+            () = endpoints.clone().drain(0, Duration::from_secs(86_400)) => panic!("all nodes left at once"),
+            () = closed.cancelled() => assert_eq!([0, 1].map(|index| current(index).0), [1, 0]),
+        }
+        endpoints.clone().drain(0, Duration::ZERO).await;
+        assert_eq!(current(1).0, 1);
+    }
+
     #[test]
     fn a_rolling_restart_puts_three_quarters_of_the_nodes_on_the_last_of_three_servers() {
         assert_eq!([1, 2, 3].map(peak_share), [1.0, 1.0, 0.75]);
