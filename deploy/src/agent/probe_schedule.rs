@@ -19,6 +19,8 @@ const RESERVE: Duration = Duration::from_secs(30);
 /// The TTL controller's measure of the cluster's size, in seconds.
 const TTL_ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 const PROBES_PER_TTL: u32 = 6;
+/// The generation of cluster defaults from which the interval grows, which delays failover from an unready server.
+const SCALED_DEFAULTS: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct ProbeSchedule {
@@ -27,10 +29,11 @@ pub(super) struct ProbeSchedule {
 }
 
 impl ProbeSchedule {
-    /// Takes the cluster's size from the host's own Node. Control planes keep the minimum.
+    /// Takes the cluster's size from the host's own Node. Control planes keep the minimum, as do clusters of earlier defaults.
     pub(super) fn observe(&self, host: &Host, node: &Node) {
         let ttl = node.metadata.annotations.as_ref().and_then(|all| all.get(TTL_ANNOTATION)?.parse().ok());
-        let ttl = Duration::from_secs(ttl.filter(|_| !host.machine.control_plane).unwrap_or(0));
+        let scales = !host.machine.control_plane && host.cluster.defaults >= SCALED_DEFAULTS;
+        let ttl = Duration::from_secs(ttl.filter(|_| scales).unwrap_or(0));
         let grace = host.cluster.config.extra_flag(Component::ControllerManager, "node-monitor-grace-period");
         let grace = grace.map_or(GRACE_PERIOD, |text| process::flags::duration(text).unwrap_or_default());
         let interval = (ttl / PROBES_PER_TTL).min(grace.saturating_sub(RESERVE));
@@ -66,20 +69,22 @@ mod tests {
             schedule.wait().await;
             started.elapsed().as_millis()
         };
-        for (ttl, grace, control_plane, longest) in [
-            ("0", None, false, 500),
-            ("15", None, false, 2_500),
-            ("300", None, false, 10_000),
-            ("300", Some("20s"), false, 500),
-            ("300", Some("2m"), false, 50_000),
-            ("300", None, true, 500),
-            ("-1", None, false, 500),
+        for (ttl, grace, control_plane, defaults, longest) in [
+            ("0", None, false, 3, 500),
+            ("15", None, false, 3, 2_500),
+            ("300", None, false, 3, 10_000),
+            ("300", Some("20s"), false, 3, 500),
+            ("300", Some("2m"), false, 3, 50_000),
+            ("300", None, true, 3, 500),
+            ("300", None, false, 0, 500),
+            ("-1", None, false, 3, 500),
         ] {
             node.metadata.annotations = Some([(TTL_ANNOTATION.to_owned(), ttl.to_owned())].into());
             let mut host = Host::example(std::path::Path::new("/nonexistent"));
             let flags = grace.iter().map(|grace| format!("--node-monitor-grace-period={grace}")).collect();
             host.cluster.config.extra_flags.insert(Component::ControllerManager, flags);
             host.machine.control_plane = control_plane;
+            host.cluster.defaults = defaults;
             schedule.observe(&host, &node);
             assert!((longest * 3 / 4..=longest + 2).contains(&millis().await), "{ttl}");
             schedule.request_probe();
