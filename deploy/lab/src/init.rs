@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use deploy::command::spawn_error;
-use deploy::config::HttpProxy;
+use deploy::config::{Component, HttpProxy};
 use deploy::files::write_json;
 use deploy::node::supervisor::SERVICE_PATH;
 use deploy::node::supervisor::lab::{self, ServiceReport, State};
@@ -115,6 +115,10 @@ impl Unit {
         Self { service, report, not_before: now, started: now, delay: BACKOFF.initial, retired: None }
     }
 
+    fn is(&self, component: Component) -> bool {
+        self.service.name == component.name()
+    }
+
     fn ended(&mut self, how: WaitStatus) {
         let (succeeded, text) = match how {
             WaitStatus::Exited(_, code) => (code == 0, format!("exit code {code}")),
@@ -154,14 +158,20 @@ impl Unit {
 }
 
 /// Stops the units whose definition changed or was removed. A new definition takes effect once the old process has
-/// exited.
+/// exited. The store stops after the API server, which needs it during a shutdown delay.
 fn converge(units: &mut Vec<Unit>, wanted: &[Service]) {
+    let is_draining = units.iter().any(|unit| {
+        unit.is(Component::Apiserver)
+            && unit.report.state != State::Waiting
+            && !wanted.contains(&unit.service)
+    });
     units.retain_mut(|unit| {
         if unit.retired.is_none() && wanted.contains(&unit.service) {
             return true;
         }
         let State::Running(pid, _) = unit.report.state else { return false };
         let signal = match unit.retired {
+            None if is_draining && unit.is(Component::Store) => return true,
             None => Some(Signal::SIGTERM),
             Some(since) => (since.elapsed() > STOP_TIMEOUT).then_some(Signal::SIGKILL),
         };
@@ -200,7 +210,11 @@ fn start_due(units: &mut [Unit], logs: &Path) {
         .filter(|unit| unit.report.state == State::Finished)
         .map(|unit| unit.service.name.clone())
         .collect();
+    let is_store_stopping = units.iter().any(|unit| unit.is(Component::Store) && unit.retired.is_some());
     for unit in units.iter_mut().filter(|unit| unit.report.state == State::Waiting) {
+        if is_store_stopping && unit.is(Component::Apiserver) {
+            continue;
+        }
         if Instant::now() >= unit.not_before && unit.service.after.iter().all(|one| is_met(one, &finished)) {
             unit.start(logs);
         }
@@ -250,5 +264,32 @@ fn rotate_logs(units: &[Unit], logs: &Path) {
         {
             let _ = OpenOptions::new().write(true).truncate(true).open(&path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    #[test]
+    fn the_store_stops_after_the_api_server() {
+        let mut units = Vec::new();
+        let [mut store, mut server] = ["store", "apiserver"].map(|name| {
+            let child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+            let (arguments, after) = Default::default();
+            let mut unit =
+                Unit::new(Service { name: name.into(), binary: "cat".into(), arguments, once: false, after });
+            unit.report.state = State::Running(child.id() as i32, Timestamp::now());
+            units.push(unit);
+            child
+        });
+        converge(&mut units, &[]);
+        assert_eq!(server.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
+        assert_eq!(units[0].retired, None);
+        units[1].retry();
+        converge(&mut units, &[]);
+        assert_eq!(store.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
     }
 }

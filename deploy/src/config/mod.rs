@@ -334,7 +334,7 @@ impl Component {
         [Self::Store, Self::Apiserver, Self::Scheduler, Self::ControllerManager, Self::Kubelet, Self::Proxy];
 
     /// The name of the component's service; its binary is `windlass-NAME`.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Store => "store",
             Self::Apiserver => "apiserver",

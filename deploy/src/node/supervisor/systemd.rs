@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::ServiceHealth;
 use crate::command::run;
+use crate::config::Component;
 use crate::files;
 use crate::node::services::CONTAINERD;
 use crate::node::{Service, http_proxy};
@@ -42,7 +43,10 @@ const LOGIND: &str = "/etc/systemd/logind.conf.d/windlass.conf";
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn start(services: &[Service]) -> Result<()> {
-    for service in services {
+    // An API server with a shutdown delay still needs its store.
+    let (store, others): (Vec<_>, Vec<_>) =
+        services.iter().partition(|one| one.name == Component::Store.name());
+    for service in others.into_iter().chain(store) {
         let (name, unit) = (&service.name, unit(&service.name));
         let text =
             UNITS.iter().find(|(own, _)| own == name).with_context(|| format!("no unit for {name}"))?.1;
@@ -219,8 +223,7 @@ mod tests {
 
     #[test]
     fn logind_waits_for_the_configured_grace_period() {
-        let (mut host, kubelet) =
-            (crate::node::Host::example(Path::new("/")), crate::config::Component::Kubelet);
+        let (mut host, kubelet) = (crate::node::Host::example(Path::new("/")), Component::Kubelet);
         host.cluster.config.extra_flags.insert(kubelet, vec!["--shutdown-grace-period=240s".to_owned()]);
         let text = needed_delay(&crate::node::services::component(&host, kubelet)).map(logind_text);
         assert_eq!(text.as_deref(), Some("[Login]\nInhibitDelayMaxSec=243000ms\n"));
