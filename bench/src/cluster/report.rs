@@ -53,7 +53,7 @@ impl Report {
             (cost.control_plane().peak_mib, cost.write_p99(), cost.failed_writes());
         self.peak_mib = (self.peak_mib.0.max(memory), self.peak_mib.1.max(memory + cost.generator.peak_mib));
         let kinds = cost.writes.iter().filter(|(_, samples)| samples.failed > 0);
-        let kinds = String::from_iter(kinds.map(|(kind, samples)| format!("; {kind}: {}", samples.failed)));
+        let kinds = String::from_iter(kinds.map(|(kind, samples)| format!(" ({kind}: {})", samples.failed)));
         let row = format!(
             "| {name} | {:.1} | {cells} | {memory:.0} | {slowest:.0} | {failed}{kinds} |",
             cost.seconds
@@ -154,7 +154,7 @@ mod tests {
             report.memory(101.0);
             let found: Vec<usize> = (0..5).filter(|row| report.verdicts[*row].contains("MISSED")).collect();
             assert_eq!(found, missed);
-            assert!(report.phases[0].ends_with(&format!("| {failed}; common: {failed} |")));
+            assert!(report.phases[0].ends_with(&format!("| {failed} (common: {failed}) |")));
         }
     }
 }

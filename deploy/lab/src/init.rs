@@ -119,6 +119,10 @@ impl Unit {
         self.service.name == component.name()
     }
 
+    fn is_current(&self, wanted: &[Service]) -> bool {
+        self.retired.is_none() && wanted.contains(&self.service)
+    }
+
     fn ended(&mut self, how: WaitStatus) {
         let (succeeded, text) = match how {
             WaitStatus::Exited(_, code) => (code == 0, format!("exit code {code}")),
@@ -161,12 +165,10 @@ impl Unit {
 /// exited. The store stops after the API server, which needs it during a shutdown delay.
 fn converge(units: &mut Vec<Unit>, wanted: &[Service]) {
     let is_draining = units.iter().any(|unit| {
-        unit.is(Component::Apiserver)
-            && unit.report.state != State::Waiting
-            && !wanted.contains(&unit.service)
+        unit.is(Component::Apiserver) && unit.report.state != State::Waiting && !unit.is_current(wanted)
     });
     units.retain_mut(|unit| {
-        if unit.retired.is_none() && wanted.contains(&unit.service) {
+        if unit.is_current(wanted) {
             return true;
         }
         let State::Running(pid, _) = unit.report.state else { return false };
@@ -212,6 +214,7 @@ fn start_due(units: &mut [Unit], logs: &Path) {
         .collect();
     let is_store_stopping = units.iter().any(|unit| unit.is(Component::Store) && unit.retired.is_some());
     for unit in units.iter_mut().filter(|unit| unit.report.state == State::Waiting) {
+        // The old store's port would meet the API server's start condition.
         if is_store_stopping && unit.is(Component::Apiserver) {
             continue;
         }
@@ -289,7 +292,10 @@ mod tests {
         assert_eq!(server.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
         assert_eq!(units[0].retired, None);
         units[1].retry();
-        converge(&mut units, &[]);
+        let wanted = [units[1].service.clone()];
+        converge(&mut units, &wanted);
+        start_due(&mut units, Path::new("/nonexistent"));
+        assert_eq!(units[1].report, Unit::new(wanted[0].clone()).report, "no start is attempted yet");
         assert_eq!(store.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
     }
 }

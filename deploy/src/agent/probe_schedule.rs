@@ -29,7 +29,8 @@ pub(super) struct ProbeSchedule {
 }
 
 impl ProbeSchedule {
-    /// Takes the cluster's size from the host's own Node. Control planes keep the minimum, as do clusters of earlier defaults.
+    /// Takes the cluster's size from the host's own Node. Control planes keep the minimum, as do clusters created
+    /// before 0.3.0.
     pub(super) fn observe(&self, host: &Host, node: &Node) {
         let ttl = node.metadata.annotations.as_ref().and_then(|all| all.get(TTL_ANNOTATION)?.parse().ok());
         let scales = !host.machine.control_plane && host.cluster.defaults >= SCALED_DEFAULTS;
