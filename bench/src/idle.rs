@@ -14,6 +14,8 @@ const GROUPS: [(&str, &str, &[&str]); 2] = [
     ("control plane", "cp1", &["store", "apiserver", "scheduler", "controller-manager"]),
     ("worker", "worker1", &["kubelet", "proxy", "agent"]),
 ];
+/// These count as part of the control plane, though the peer has neither.
+const INGRESS: [&str; 2] = ["ingress", "ingress-controller"];
 /// How long the cluster settles, and then how long its CPU time is measured.
 const IDLE: Duration = Duration::from_secs(30);
 const STORE_DATA: &str = "/var/lib/windlass/store";
@@ -84,8 +86,7 @@ async fn measure(lab: &Lab, store: Option<&Disk>) -> Result<Measurements> {
     tokio::time::sleep(IDLE).await;
     let pids = GROUPS.map(|(_, host, services)| services.iter().map(|one| lab.pid(host, one)).collect());
     let mut groups = pids.into_iter().collect::<Result<Vec<Vec<u32>>>>()?;
-    // The ingress counts as part of the control plane, but the peer has none.
-    groups[0].extend(lab.pid("cp1", "ingress").ok());
+    groups[0].extend(INGRESS.iter().filter_map(|service| lab.pid("cp1", service).ok()));
     let sum = |pids: &[u32], of: fn(u32) -> Result<f64>| pids.iter().map(|pid| of(*pid)).sum::<Result<f64>>();
     let before = groups.iter().map(|pids| sum(pids, cost::cpu_seconds)).collect::<Result<Vec<_>>>()?;
     tokio::time::sleep(IDLE).await;
