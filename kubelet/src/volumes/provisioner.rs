@@ -36,7 +36,7 @@ enum Order {
     CreateSized(u64),
     Grow(u64),
     Delete,
-    /// What a `delete` becomes if no PersistentVolume confirms it.
+    /// For a claim that has left the node. Also what a `delete` becomes if no PersistentVolume confirms it.
     DeleteIfEmpty,
 }
 
@@ -61,6 +61,7 @@ fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
             ("create", bytes) => Order::CreateSized(bytes.parse().ok()?),
             ("grow", bytes) => Order::Grow(bytes.parse().ok()?),
             ("delete", "") => Order::Delete,
+            ("delete-if-empty", "") => Order::DeleteIfEmpty,
             _ => return None,
         };
         Some((key.strip_prefix(PREFIX)?, order))
@@ -111,6 +112,9 @@ impl Provisioner {
         };
         let order = match order {
             Order::Delete => confirm(self.live_volume(&name).await?.as_ref(), &self.node.name),
+            Order::DeleteIfEmpty => {
+                confirm_abandoned(self.live_volume(&name).await?.as_ref(), &self.node.name)
+            }
             Order::Grow(bytes) => {
                 confirm_grow(self.live_volume(&name).await?.as_ref(), &self.node.name, bytes)
             }
@@ -151,6 +155,15 @@ fn confirm_grow(volume: Option<&PersistentVolume>, node: &str, bytes: u64) -> Re
         return Ok(Order::Grow(bytes));
     }
     Err("this node can read no PersistentVolume that gives the volume an enforced size here".to_owned())
+}
+
+/// Even an empty directory must stay while its PersistentVolume may be on this node.
+fn confirm_abandoned(volume: Option<&PersistentVolume>, node: &str) -> Result<Order, String> {
+    let owner = volume.and_then(|volume| volume.metadata.annotations.as_ref()?.get(NODE));
+    if volume.is_none() || owner.is_some_and(|owner| owner != node) {
+        return Ok(Order::DeleteIfEmpty);
+    }
+    Err("the directory has a PersistentVolume".to_owned())
 }
 
 /// What the live PersistentVolume allows of an order to delete its directory.
@@ -195,7 +208,18 @@ fn execute(
     };
     match order {
         Order::Create => created(create(&parent, &path, || create_directory(&path))),
-        Order::CreateSized(bytes) => created(create(&parent, &path, || sized.lock(&path)?.create(bytes))),
+        Order::CreateSized(bytes) => {
+            let is_new = !path.exists() && !sized::has_image(&path);
+            let result = create(&parent, &path, || sized.lock(&path)?.create(bytes));
+            // The controller reschedules the claim, and sends this node no further order.
+            if result.is_err()
+                && is_new
+                && let Err(error) = remove_empty(&path, users, sized)
+            {
+                warn!(volume = name, error = error_chain(&error), "cannot clean up a failed volume");
+            }
+            created(result)
+        }
         Order::Grow(bytes) => sized.lock(&path)?.grow(bytes).map(|()| format!("grown:{bytes}")),
         Order::Delete => delete(&parent, name, users, sized).map(|()| "deleted".to_owned()),
         Order::DeleteIfEmpty => remove_empty(&path, users, sized).map(|()| "deleted".to_owned()),
@@ -323,6 +347,30 @@ mod tests {
         execute(Order::Create, &parent, NAME, &users).unwrap();
         let error = execute(Order::CreateSized(16 << 20), &parent, NAME, &users).unwrap_err();
         assert!(error_chain(&error).contains("without an image"));
+    }
+
+    #[test]
+    fn a_failed_or_abandoned_sized_volume_leaves_no_files() {
+        let (_root, parent, users) = node();
+        let files = || std::fs::read_dir(&parent).unwrap().count();
+        execute(Order::CreateSized(1 << 60), &parent, NAME, &users).unwrap_err();
+        assert_eq!(files(), 0);
+        execute(Order::CreateSized(16 << 20), &parent, NAME, &users).unwrap();
+        execute(Order::CreateSized(1 << 60), &parent, NAME, &users).unwrap_err();
+        assert!(sized::has_image(&parent.join(NAME)));
+        execute(Order::DeleteIfEmpty, &parent, NAME, &users).unwrap();
+        assert_eq!(files(), 0);
+    }
+
+    #[test]
+    fn an_empty_directory_stays_while_its_volume_may_be_on_this_node() {
+        for (annotations, expected) in
+            [(json!({NODE: "n2"}), true), (json!({NODE: "n1"}), false), (json!({}), false)]
+        {
+            let volume = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
+            assert_eq!(confirm_abandoned(Some(&volume), "n1").is_ok(), expected, "{annotations}");
+        }
+        assert_eq!(confirm_abandoned(None, "n1"), Ok(Order::DeleteIfEmpty));
     }
 
     #[test]

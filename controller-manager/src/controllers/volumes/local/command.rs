@@ -18,6 +18,8 @@ pub(super) enum Command<'a> {
     /// The volume now has at least this many bytes.
     Grown(i64),
     Delete,
+    /// Deletes the directory only if it is empty. A kubelet of 0.2.0 ignores this, whereas its `delete` erases data.
+    DeleteIfEmpty,
     Deleted,
     /// The command failed, for this reason.
     Failed(&'a str),
@@ -31,6 +33,7 @@ impl<'a> Command<'a> {
             ("grow", _) => Self::Grow,
             ("grown", bytes) => bytes.parse().map_or(MALFORMED, Self::Grown),
             ("delete", "") => Self::Delete,
+            ("delete-if-empty", "") => Self::DeleteIfEmpty,
             ("deleted", "") => Self::Deleted,
             ("created", path) if is_directory_of(Path::new(path), volume) => Self::Created(path),
             ("failed", why) => Self::Failed(why),

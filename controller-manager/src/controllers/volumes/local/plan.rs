@@ -80,20 +80,24 @@ impl Plan {
 pub(super) fn plan(observed: &Observed, now: Timestamp) -> Plan {
     let command = observed.node.as_ref().and_then(|node| Command::read(node, &observed.name));
     if let Some(volume) = &observed.volume {
-        let is_here = volume::node(volume) == Some(&*observed.node_name);
-        return if is_here { existing(observed, volume, command, now) } else { leave(command) };
+        return match volume::node(volume) {
+            Some(node) if node == observed.node_name => existing(observed, volume, command, now),
+            Some(_) => abandon(command),
+            // An administrator's volume may point to this directory.
+            None => Plan::of(command.map(|_| Step::Withdraw)),
+        };
     }
     let Some(claim) = observed.claim.as_deref().filter(|claim| !claim.is_terminating()) else {
         return discard(observed, command);
     };
     if !volume::is_requested(claim) || selected_node(claim).unwrap_or_default() != observed.node_name {
-        return leave(command);
+        return abandon(command);
     }
     match volume::check(claim, observed.class.as_deref()) {
         // The scheduler has yet to choose again.
         Ok(_) if observed.node_name.is_empty() => Plan::default(),
         Ok(class) => provision(observed, claim, class, command),
-        Err(_) if command.is_some() => leave(command),
+        Err(_) if command.is_some_and(|command| command != Command::DeleteIfEmpty) => abandon(command),
         Err(why) => {
             Plan { recheck: Some(RESYNC_PERIOD), ..Plan::default() }.warn(claim, "ProvisioningFailed", why)
         }
@@ -125,7 +129,7 @@ fn provision(
             failed(Plan::of([Step::Reschedule]), "the node is not ready")
         }
         Some(Command::Create | Command::Delete) => Plan::default(),
-        None | Some(Command::Deleted | Command::Grow | Command::Grown(_)) => {
+        None | Some(Command::DeleteIfEmpty | Command::Deleted | Command::Grow | Command::Grown(_)) => {
             let message = format!("Waiting for the kubelet of node {node_name:?} to create volume {name}");
             let sized = volume::enforces_size(class)
                 .then(|| Step::SizedCommand("create", volume::size(claim).value()));
@@ -134,10 +138,15 @@ fn provision(
     }
 }
 
-/// Gives up a directory without removing it. It is usually empty, but a restore from before its volume was
-/// created makes one with the claim's data look the same.
-fn leave(command: Option<Command<'_>>) -> Plan {
-    Plan::of(command.map(|_| Step::Withdraw))
+/// Removes a directory that its claim no longer needs, if it is empty. After a restore from before its volume was
+/// created, it may hold the claim's data.
+fn abandon(command: Option<Command<'_>>) -> Plan {
+    match command {
+        // The response to `create` may have been lost.
+        Some(Command::Create | Command::Created(_)) => Plan::of([Step::Command("delete-if-empty")]),
+        None | Some(Command::DeleteIfEmpty) => Plan::default(),
+        Some(_) => Plan::of([Step::Withdraw]),
+    }
 }
 
 /// Removes the directory of a claim that was deleted before it had a volume.
@@ -145,7 +154,7 @@ fn discard(observed: &Observed, command: Option<Command<'_>>) -> Plan {
     let (Some(node), Some(command)) = (&observed.node, command) else { return Plan::default() };
     match command {
         Command::Create | Command::Created(_) => Plan::of([Step::Command("delete")]),
-        Command::Delete => Plan::default(),
+        Command::Delete | Command::DeleteIfEmpty => Plan::default(),
         Command::Deleted | Command::Grow | Command::Grown(_) => Plan::of([Step::Withdraw]),
         Command::Failed(why) => {
             let message = format!("failed to remove the unused directory {}: {why}", observed.name);
@@ -205,9 +214,14 @@ fn reclaim(
         return forget().warn(volume, "VolumeFailedDelete", message);
     }
     match command {
-        None | Some(Command::Create | Command::Created(_) | Command::Grow | Command::Grown(_)) => {
-            Plan::of([Step::Command("delete")])
-        }
+        None
+        | Some(
+            Command::Create
+            | Command::Created(_)
+            | Command::DeleteIfEmpty
+            | Command::Grow
+            | Command::Grown(_),
+        ) => Plan::of([Step::Command("delete")]),
         Some(Command::Delete) => Plan::default(),
         Some(Command::Deleted) => forget(),
         Some(Command::Failed(why)) => {

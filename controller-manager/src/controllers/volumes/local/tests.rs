@@ -72,6 +72,7 @@ fn a_claim_gets_a_directory_and_then_a_volume() {
         (node(Some("created:/etc")), "Reschedule Withdraw (ProvisioningFailed)"),
         (node(Some("created:/a/../pvc-u")), "Reschedule Withdraw (ProvisioningFailed)"),
         (node(Some("delete")), ""),
+        (node(Some("delete-if-empty")), "create (Provisioning)"),
         (node(Some("deleted")), "create (Provisioning)"),
         (unready, "Reschedule (ProvisioningFailed)"),
         (Value::Null, "Reschedule (ProvisioningFailed)"),
@@ -110,7 +111,7 @@ fn a_claim_that_was_sent_back_to_the_scheduler_waits_without_a_warning() {
 }
 
 #[test]
-fn a_directory_without_a_volume_stays_while_its_claim_exists() {
+fn a_directory_that_its_claim_no_longer_needs_is_removed_only_if_empty() {
     let mut moved = claim();
     moved["metadata"]["annotations"][SELECTED_NODE] = json!("other");
     let mut elsewhere = volume("Bound");
@@ -121,10 +122,20 @@ fn a_directory_without_a_volume_stays_while_its_claim_exists() {
         (Value::Null, moved),
         (elsewhere, bound()),
     ] {
-        for command in ["create", PATH, "delete", "failed:busy", "deleted"] {
+        for (command, expected) in [
+            ("create", "delete-if-empty"),
+            (PATH, "delete-if-empty"),
+            (
+                "delete-if-empty",
+                if claim["spec"]["volumeMode"] == "Block" { "(ProvisioningFailed)" } else { "" },
+            ),
+            ("delete", "Withdraw"),
+            ("failed:holds data", "Withdraw"),
+            ("deleted", "Withdraw"),
+        ] {
             assert_eq!(
                 decide(&node(Some(command)), &volume, &claim, 0),
-                "Withdraw",
+                expected,
                 "{command} {volume} {claim}"
             );
         }
@@ -139,6 +150,7 @@ fn the_directory_of_a_claim_that_was_deleted_early_is_removed() {
             (Some("create"), "delete"),
             (Some(PATH), "delete"),
             (Some("delete"), ""),
+            (Some("delete-if-empty"), ""),
             (Some("failed:busy"), "delete (VolumeFailedDelete)"),
             (Some("deleted"), "Withdraw"),
         ] {
