@@ -157,7 +157,7 @@ fn confirm_grow(volume: Option<&PersistentVolume>, node: &str, bytes: u64) -> Re
     Err("this node can read no PersistentVolume that gives the volume an enforced size here".to_owned())
 }
 
-/// Even an empty directory must stay while its PersistentVolume may be on this node.
+/// Even an empty directory stays if a readable PersistentVolume of its name may be on this node.
 fn confirm_abandoned(volume: Option<&PersistentVolume>, node: &str) -> Result<Order, String> {
     let owner = volume.and_then(|volume| volume.metadata.annotations.as_ref()?.get(NODE));
     if volume.is_none() || owner.is_some_and(|owner| owner != node) {
@@ -202,24 +202,20 @@ fn execute(
     }
     let parent = std::path::absolute(parent)?;
     let path = parent.join(name);
+    let is_new = !path.exists() && !sized::has_image(&path);
     let created = |result: io::Result<()>| match result {
         Ok(()) => Ok(format!("created:{}", path.display())),
-        Err(error) => Err(io_error(format!("cannot create {}", path.display()), error)),
+        Err(error) => {
+            // The controller reschedules the claim, and sends this node no further order.
+            if is_new && let Err(error) = remove_empty(&path, users, sized) {
+                warn!(volume = name, error = error_chain(&error), "cannot clean up a failed volume");
+            }
+            Err(io_error(format!("cannot create {}", path.display()), error))
+        }
     };
     match order {
         Order::Create => created(create(&parent, &path, || create_directory(&path))),
-        Order::CreateSized(bytes) => {
-            let is_new = !path.exists() && !sized::has_image(&path);
-            let result = create(&parent, &path, || sized.lock(&path)?.create(bytes));
-            // The controller reschedules the claim, and sends this node no further order.
-            if result.is_err()
-                && is_new
-                && let Err(error) = remove_empty(&path, users, sized)
-            {
-                warn!(volume = name, error = error_chain(&error), "cannot clean up a failed volume");
-            }
-            created(result)
-        }
+        Order::CreateSized(bytes) => created(create(&parent, &path, || sized.lock(&path)?.create(bytes))),
         Order::Grow(bytes) => sized.lock(&path)?.grow(bytes).map(|()| format!("grown:{bytes}")),
         Order::Delete => delete(&parent, name, users, sized).map(|()| "deleted".to_owned()),
         Order::DeleteIfEmpty => remove_empty(&path, users, sized).map(|()| "deleted".to_owned()),

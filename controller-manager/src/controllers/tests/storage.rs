@@ -17,7 +17,7 @@ fn claim_reference() -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_directory_is_removed_that_a_volume_or_claim_still_has() {
+async fn no_data_is_erased_that_a_volume_or_claim_still_has() {
     let annotations =
         json!({"pv.kubernetes.io/provisioned-by": "windlass.dev/local", "local.windlass.dev/node": "n"});
     let released = json!({
@@ -33,7 +33,9 @@ async fn no_directory_is_removed_that_a_volume_or_claim_still_has() {
     }
     let created =
         with(&node, "metadata.annotations", json!({"local.windlass.dev/pvc-c": "created:/v/pvc-c"}));
-    for owner in [retained, object("PersistentVolumeClaim", "c", json!({}))] {
+    let claim = object("PersistentVolumeClaim", "c", json!({}));
+    guarded(local, "delete-if-empty", json!([created, claim]), json!([created, claim, retained])).await;
+    for owner in [retained, claim] {
         guarded(local, DELETE_COMMAND, json!([created]), json!([created, owner])).await;
     }
     guarded(local, "DELETE persistentvolumes", json!([released]), json!([released, node])).await;

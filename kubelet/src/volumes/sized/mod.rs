@@ -106,7 +106,7 @@ impl SizedVolume<'_> {
                 return Err(io::Error::other("it exists without an image: move it away"));
             }
             fs::rename(self.build(bytes, None)?, &self.image)?;
-            self.sync_directory()?;
+            return self.sync_directory().and_then(|()| self.grow(bytes)).inspect_err(|_| _ = self.delete());
         }
         self.grow(bytes)
     }
