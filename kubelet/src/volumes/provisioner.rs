@@ -354,6 +354,9 @@ mod tests {
         execute(Order::CreateSized(16 << 20), &parent, NAME, &users).unwrap();
         execute(Order::CreateSized(1 << 60), &parent, NAME, &users).unwrap_err();
         assert!(sized::has_image(&parent.join(NAME)));
+        let node = json!({"metadata": {"annotations": {format!("{PREFIX}{NAME}"): "delete-if-empty"}}});
+        let node = serde_json::from_value(node).unwrap();
+        assert_eq!(Vec::from_iter(orders(&node)), [(NAME, Order::DeleteIfEmpty)]);
         execute(Order::DeleteIfEmpty, &parent, NAME, &users).unwrap();
         assert_eq!(files(), 0);
     }
