@@ -1,5 +1,6 @@
 //! What controllers read from a node.
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 
 use crate::taints;
@@ -15,6 +16,12 @@ pub(crate) fn readiness(node: &Node) -> Option<bool> {
 
 pub(crate) fn is_ready(node: &Node) -> bool {
     readiness(node) == Some(true)
+}
+
+/// When the node last became ready; `None` while it is not.
+pub(crate) fn ready_since(node: &Node) -> Option<Timestamp> {
+    let ready = conditions(node).iter().find(|one| one.type_ == "Ready" && one.status == "True")?;
+    Some(ready.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0))
 }
 
 /// Whether an administrator has declared that the node is shut down (KEP-2268).

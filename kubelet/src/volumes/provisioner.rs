@@ -61,7 +61,7 @@ fn orders(node: &Node) -> impl Iterator<Item = (&str, Order)> {
             ("create", bytes) => Order::CreateSized(bytes.parse().ok()?),
             ("grow", bytes) => Order::Grow(bytes.parse().ok()?),
             ("delete", "") => Order::Delete,
-            ("delete-if-empty", "") => Order::DeleteIfEmpty,
+            ("delete-if-empty", _) => Order::DeleteIfEmpty,
             _ => return None,
         };
         Some((key.strip_prefix(PREFIX)?, order))
@@ -354,7 +354,7 @@ mod tests {
         execute(Order::CreateSized(16 << 20), &parent, NAME, &users).unwrap();
         execute(Order::CreateSized(1 << 60), &parent, NAME, &users).unwrap_err();
         assert!(sized::has_image(&parent.join(NAME)));
-        let node = json!({"metadata": {"annotations": {format!("{PREFIX}{NAME}"): "delete-if-empty"}}});
+        let node = json!({"metadata": {"annotations": {format!("{PREFIX}{NAME}"): "delete-if-empty:2026-01-01T00:00:00Z"}}});
         let node = serde_json::from_value(node).unwrap();
         assert_eq!(Vec::from_iter(orders(&node)), [(NAME, Order::DeleteIfEmpty)]);
         execute(Order::DeleteIfEmpty, &parent, NAME, &users).unwrap();

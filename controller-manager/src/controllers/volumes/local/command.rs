@@ -2,6 +2,7 @@
 
 use std::path::{Component, Path};
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::annotations;
@@ -19,7 +20,9 @@ pub(super) enum Command<'a> {
     Grown(i64),
     Delete,
     /// Deletes the directory only if it is empty. A kubelet of 0.2.0 ignores this, whereas its `delete` erases data.
-    DeleteIfEmpty,
+    DeleteIfEmpty {
+        sent: Timestamp,
+    },
     Deleted,
     /// The command failed, for this reason.
     Failed(&'a str),
@@ -33,7 +36,7 @@ impl<'a> Command<'a> {
             ("grow", _) => Self::Grow,
             ("grown", bytes) => bytes.parse().map_or(MALFORMED, Self::Grown),
             ("delete", "") => Self::Delete,
-            ("delete-if-empty", "") => Self::DeleteIfEmpty,
+            ("delete-if-empty", sent) => sent.parse().map_or(MALFORMED, |sent| Self::DeleteIfEmpty { sent }),
             ("deleted", "") => Self::Deleted,
             ("created", path) if is_directory_of(Path::new(path), volume) => Self::Created(path),
             ("failed", why) => Self::Failed(why),

@@ -175,6 +175,9 @@ impl Provisioner {
             (Step::SizedCommand(command, bytes), ..) => {
                 self.command(observed, Some(&format!("{command}:{bytes}"))).await?
             }
+            (Step::DeleteIfEmpty, ..) => {
+                self.command(observed, Some(&format!("delete-if-empty:{:.0}", Timestamp::now()))).await?
+            }
             (Step::Withdraw, ..) => self.command(observed, None).await?,
             (Step::CreateVolume(volume), ..) => drop(ctx.create(&**volume).await?),
             (Step::Reschedule, _, Some(claim)) => {

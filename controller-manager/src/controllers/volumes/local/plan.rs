@@ -16,6 +16,8 @@ use crate::{nodes, pods};
 
 /// How long a released volume waits for its Node to be registered again.
 const NODE_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// How long a Ready node may leave `delete-if-empty` without a response.
+const RESPONSE_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 /// The state that decides what happens to the directory `name` on the node `node_name`.
 pub(super) struct Observed {
@@ -35,6 +37,8 @@ pub(super) enum Step {
     Command(&'static str),
     /// Sends the kubelet a command with a size in bytes.
     SizedCommand(&'static str, i64),
+    /// Sends the kubelet `delete-if-empty` with the current time.
+    DeleteIfEmpty,
     /// Removes the command's annotation from the Node.
     Withdraw,
     /// Removes the claim's selected node, so that the scheduler chooses again.
@@ -71,9 +75,9 @@ impl Plan {
 
     /// Whether a lasting failure would repeat the plan, so that it is subject to back-off.
     pub(super) fn is_attempt(&self) -> bool {
-        self.steps
-            .iter()
-            .any(|step| matches!(step, Step::Command(_) | Step::SizedCommand(..) | Step::Reschedule))
+        self.steps.iter().any(|step| {
+            matches!(step, Step::Command(_) | Step::SizedCommand(..) | Step::DeleteIfEmpty | Step::Reschedule)
+        })
     }
 }
 
@@ -82,23 +86,26 @@ pub(super) fn plan(observed: &Observed, now: Timestamp) -> Plan {
     if let Some(volume) = &observed.volume {
         return match volume::node(volume) {
             Some(node) if node == observed.node_name => existing(observed, volume, command, now),
-            Some(_) => abandon(command),
+            Some(_) => abandon(observed, command, now),
             // An administrator's volume may point to this directory.
             None => Plan::of(command.map(|_| Step::Withdraw)),
         };
     }
     let Some(claim) = observed.claim.as_deref().filter(|claim| !claim.is_terminating()) else {
-        return discard(observed, command);
+        return discard(observed, command, now);
     };
     if !volume::is_requested(claim) || selected_node(claim).unwrap_or_default() != observed.node_name {
-        return abandon(command);
+        return abandon(observed, command, now);
     }
     match volume::check(claim, observed.class.as_deref()) {
         // The scheduler has yet to choose again.
         Ok(_) if observed.node_name.is_empty() => Plan::default(),
         Ok(class) => provision(observed, claim, class, command),
-        Err(_) if command.is_some_and(|command| command != Command::DeleteIfEmpty) => abandon(command),
         Err(why) => {
+            let cleanup = abandon(observed, command, now);
+            if !cleanup.steps.is_empty() {
+                return cleanup;
+            }
             Plan { recheck: Some(RESYNC_PERIOD), ..Plan::default() }.warn(claim, "ProvisioningFailed", why)
         }
     }
@@ -129,7 +136,7 @@ fn provision(
             failed(Plan::of([Step::Reschedule]), "the node is not ready")
         }
         Some(Command::Create | Command::Delete) => Plan::default(),
-        None | Some(Command::DeleteIfEmpty | Command::Deleted | Command::Grow | Command::Grown(_)) => {
+        None | Some(Command::DeleteIfEmpty { .. } | Command::Deleted | Command::Grow | Command::Grown(_)) => {
             let message = format!("Waiting for the kubelet of node {node_name:?} to create volume {name}");
             let sized = volume::enforces_size(class)
                 .then(|| Step::SizedCommand("create", volume::size(claim).value()));
@@ -140,21 +147,38 @@ fn provision(
 
 /// Removes a directory that its claim no longer needs, if it is empty. After a restore from before its volume was
 /// created, it may hold the claim's data.
-fn abandon(command: Option<Command<'_>>) -> Plan {
+fn abandon(observed: &Observed, command: Option<Command<'_>>, now: Timestamp) -> Plan {
+    let (Some(node), Some(command)) = (observed.node.as_deref(), command) else { return Plan::default() };
+    let give_up = |why: &str| {
+        let message = format!("the unused directory {} may remain on the node: {why}", observed.name);
+        Plan::of([Step::Withdraw]).warn(node, "VolumeFailedDelete", message)
+    };
     match command {
         // The response to `create` may have been lost.
-        Some(Command::Create | Command::Created(_)) => Plan::of([Step::Command("delete-if-empty")]),
-        None | Some(Command::DeleteIfEmpty) => Plan::default(),
-        Some(_) => Plan::of([Step::Withdraw]),
+        Command::Create | Command::Created(_) => Plan::of([Step::DeleteIfEmpty]),
+        Command::DeleteIfEmpty { sent } => {
+            let Some(ready) = nodes::ready_since(node) else { return Plan::default() };
+            let remaining = RESPONSE_TIMEOUT - now.duration_since(sent.max(ready));
+            if remaining.is_positive() {
+                return Plan {
+                    recheck: Some(remaining.min(RESPONSE_TIMEOUT).unsigned_abs()),
+                    ..Plan::default()
+                };
+            }
+            give_up("no response to delete-if-empty, which needs windlass-kubelet 0.3.0 or later")
+        }
+        Command::Failed(why) => give_up(why),
+        Command::Delete | Command::Deleted | Command::Grow | Command::Grown(_) => Plan::of([Step::Withdraw]),
     }
 }
 
 /// Removes the directory of a claim that was deleted before it had a volume.
-fn discard(observed: &Observed, command: Option<Command<'_>>) -> Plan {
+fn discard(observed: &Observed, command: Option<Command<'_>>, now: Timestamp) -> Plan {
     let (Some(node), Some(command)) = (&observed.node, command) else { return Plan::default() };
     match command {
         Command::Create | Command::Created(_) => Plan::of([Step::Command("delete")]),
-        Command::Delete | Command::DeleteIfEmpty => Plan::default(),
+        Command::Delete => Plan::default(),
+        Command::DeleteIfEmpty { .. } => abandon(observed, Some(command), now),
         Command::Deleted | Command::Grow | Command::Grown(_) => Plan::of([Step::Withdraw]),
         Command::Failed(why) => {
             let message = format!("failed to remove the unused directory {}: {why}", observed.name);
@@ -218,7 +242,7 @@ fn reclaim(
         | Some(
             Command::Create
             | Command::Created(_)
-            | Command::DeleteIfEmpty
+            | Command::DeleteIfEmpty { .. }
             | Command::Grow
             | Command::Grown(_),
         ) => Plan::of([Step::Command("delete")]),

@@ -6,6 +6,7 @@ use super::*;
 use crate::tests::fixtures::{parse, with};
 
 const PATH: &str = "created:/volumes/pvc-u";
+const DELETE_IF_EMPTY: &str = "delete-if-empty:1970-01-01T00:01:40Z";
 const PAST: &str = "1970-01-01T00:00:00Z";
 
 fn node(command: Option<&str>) -> Value {
@@ -72,7 +73,7 @@ fn a_claim_gets_a_directory_and_then_a_volume() {
         (node(Some("created:/etc")), "Reschedule Withdraw (ProvisioningFailed)"),
         (node(Some("created:/a/../pvc-u")), "Reschedule Withdraw (ProvisioningFailed)"),
         (node(Some("delete")), ""),
-        (node(Some("delete-if-empty")), "create (Provisioning)"),
+        (node(Some(DELETE_IF_EMPTY)), "create (Provisioning)"),
         (node(Some("deleted")), "create (Provisioning)"),
         (unready, "Reschedule (ProvisioningFailed)"),
         (Value::Null, "Reschedule (ProvisioningFailed)"),
@@ -123,14 +124,14 @@ fn a_directory_that_its_claim_no_longer_needs_is_removed_only_if_empty() {
         (elsewhere, bound()),
     ] {
         for (command, expected) in [
-            ("create", "delete-if-empty"),
-            (PATH, "delete-if-empty"),
+            ("create", "DeleteIfEmpty"),
+            (PATH, "DeleteIfEmpty"),
             (
-                "delete-if-empty",
+                DELETE_IF_EMPTY,
                 if claim["spec"]["volumeMode"] == "Block" { "(ProvisioningFailed)" } else { "" },
             ),
             ("delete", "Withdraw"),
-            ("failed:holds data", "Withdraw"),
+            ("failed:holds data", "Withdraw (VolumeFailedDelete)"),
             ("deleted", "Withdraw"),
         ] {
             assert_eq!(
@@ -143,6 +144,25 @@ fn a_directory_that_its_claim_no_longer_needs_is_removed_only_if_empty() {
 }
 
 #[test]
+fn delete_if_empty_times_out_only_on_a_ready_node() {
+    let withdrawn = "Withdraw (VolumeFailedDelete)";
+    for claim in [Value::Null, with(&claim(), "spec.volumeName", json!("static"))] {
+        for (status, since, now, expected) in [
+            ("True", 0, 219, ""),
+            ("True", 0, 220, withdrawn),
+            ("True", 1000, 1119, ""),
+            ("True", 1000, 1120, withdrawn),
+            ("Unknown", 0, 9999, ""),
+        ] {
+            let since = Timestamp::from_second(since).unwrap().to_string();
+            let conditions = json!([{"type": "Ready", "status": status, "lastTransitionTime": since}]);
+            let node = with(&node(Some(DELETE_IF_EMPTY)), "status.conditions", conditions);
+            assert_eq!(decide(&node, &Value::Null, &claim, now), expected, "{now} {node} {claim}");
+        }
+    }
+}
+
+#[test]
 fn the_directory_of_a_claim_that_was_deleted_early_is_removed() {
     for claim in [Value::Null, deleted(&claim())] {
         for (command, expected) in [
@@ -150,7 +170,7 @@ fn the_directory_of_a_claim_that_was_deleted_early_is_removed() {
             (Some("create"), "delete"),
             (Some(PATH), "delete"),
             (Some("delete"), ""),
-            (Some("delete-if-empty"), ""),
+            (Some(DELETE_IF_EMPTY), ""),
             (Some("failed:busy"), "delete (VolumeFailedDelete)"),
             (Some("deleted"), "Withdraw"),
         ] {
