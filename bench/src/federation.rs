@@ -1,6 +1,6 @@
 //! A federation's hub sends Deployments to members that are API servers alone, joined by wladm.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -48,14 +48,15 @@ pub(crate) async fn run(flags: &Flags) -> Result<()> {
     let directory = flags.directory.clone().unwrap_or_else(std::env::temp_dir);
     let hub = Servers::start(&Peer::ours(&flags.ours), &directory).await?;
     let mut command = Command::new(flags.ours.join("windlass-controller-manager"));
-    command.arg("--kubeconfig").arg(hub.write_kubeconfig(None)?);
+    let kubeconfig = hub.write_kubeconfig(None)?;
+    command.arg("--kubeconfig").arg(&kubeconfig);
     command.args(["--secure-port=0", "--v=0", "--ops-bind-address=127.0.0.1:0"]);
     command.arg("--use-service-account-credentials=true");
     let manager = Daemon::start(command, hub.directory(), "controller-manager")?;
     let mut members = Vec::new();
     for index in 0..flags.members {
         let member = Servers::start(&Peer::ours(&flags.ours), &directory).await?;
-        join(flags, &hub, &member, &format!("member-{index}")).await?;
+        join(flags, &kubeconfig, &member, &format!("member-{index}")).await?;
         members.push(member);
     }
     match tokio::time::timeout(flags.timeout, measure(flags, &hub, &members, &manager)).await {
@@ -64,7 +65,7 @@ pub(crate) async fn run(flags: &Flags) -> Result<()> {
     }
 }
 
-async fn join(flags: &Flags, hub: &Servers, member: &Servers, name: &str) -> Result<()> {
+async fn join(flags: &Flags, kubeconfig: &Path, member: &Servers, name: &str) -> Result<()> {
     let (client, node) = (member.client()?, objects::node(0));
     let target = node.0.clone().named(&objects::node_name(0));
     objects::create_all(&client, [node]).await?;
@@ -72,7 +73,7 @@ async fn join(flags: &Flags, hub: &Servers, member: &Servers, name: &str) -> Res
     let untainted = json!({"spec": {"taints": null}}).to_string();
     client.patch(&target, PatchKind::Merge, untainted.into(), &WriteOptions::default()).await?;
     let mut command = tokio::process::Command::new(flags.ours.join("wladm"));
-    command.args(["federation", "join", name, "--kubeconfig"]).arg(hub.directory().join("admin.conf"));
+    command.args(["federation", "join", name, "--kubeconfig"]).arg(kubeconfig);
     command.arg("--member-kubeconfig").arg(member.write_kubeconfig(None)?);
     let output = command.kill_on_drop(true).output().await.context("cannot start wladm")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
