@@ -105,6 +105,24 @@ impl Lab {
             .map(drop)
     }
 
+    /// Starts a cluster of `cp1` to `cp3` and `worker1`, and returns its virtual IP.
+    pub(crate) fn start_ha_cluster(&self, kubeconfig: &Path) -> Result<String> {
+        let address =
+            format!("{}.100", self.subnet.strip_suffix(".0/24").context("--subnet must be A.B.C.0/24")?);
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, format!("apiVersion: wladm/v1\nkind: ClusterConfig\nvirtualIP: {address}\n"))?;
+        let config = format!("--config={}", file.path().display());
+        let kubeconfig = format!("--kubeconfig={}", kubeconfig.display());
+        let hosts = ["up", "--isolated", "--control-planes=3", "--workers=1"];
+        self.run(&[&hosts[..], &["--subnet", &self.subnet, &self.programs, &config, &kubeconfig]].concat())?;
+        Ok(address)
+    }
+
+    /// Runs `wladm lab node VERB HOST`.
+    pub(crate) fn node(&self, verb: &str, host: &str) -> Result<()> {
+        self.run(&["node", verb, host]).map(drop)
+    }
+
     /// The PID of a service on a host.
     pub(crate) fn pid(&self, host: &str, service: &str) -> Result<u32> {
         fn named<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {

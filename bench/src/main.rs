@@ -6,6 +6,7 @@ mod contest;
 mod controllers;
 mod cost;
 mod disk;
+mod failover;
 mod federation;
 mod idle;
 mod ingress;
@@ -41,6 +42,8 @@ enum Subject {
     Cluster(cluster::Flags),
     /// Compare the controller manager with kube-controller-manager: from Deployments to pods.
     Controllers(controllers::Flags),
+    /// Measure how long writes pause when one of three control planes fails.
+    Failover(lab::Flags),
     /// Measure a federation that places 1,000 Deployments in 10 members.
     Federation(federation::Flags),
     /// Measure an empty cluster: time to Ready, memory, CPU time and disk writes.
@@ -68,6 +71,7 @@ async fn main() -> anyhow::Result<()> {
         Subject::Api(flags) => api::run(flags).await,
         Subject::Cluster(flags) => cluster::run(&flags).await,
         Subject::Controllers(flags) => servers::until_signal(controllers::run(&flags)).await,
+        Subject::Failover(flags) => failover::run(&flags).await,
         Subject::Federation(flags) => servers::until_signal(federation::run(&flags)).await,
         Subject::Idle(flags) => idle::run(&flags).await,
         Subject::Ingress(flags) => ingress::run(&flags).await,
