@@ -36,7 +36,8 @@ impl<'a> Command<'a> {
             ("grow", _) => Self::Grow,
             ("grown", bytes) => bytes.parse().map_or(MALFORMED, Self::Grown),
             ("delete", "") => Self::Delete,
-            ("delete-if-empty", sent) => sent.parse().map_or(MALFORMED, |sent| Self::DeleteIfEmpty { sent }),
+            // Never `MALFORMED`, which may be retried as `delete`.
+            ("delete-if-empty", sent) => Self::DeleteIfEmpty { sent: sent.parse().unwrap_or_default() },
             ("deleted", "") => Self::Deleted,
             ("created", path) if is_directory_of(Path::new(path), volume) => Self::Created(path),
             ("failed", why) => Self::Failed(why),

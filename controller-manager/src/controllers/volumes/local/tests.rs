@@ -171,6 +171,7 @@ fn the_directory_of_a_claim_that_was_deleted_early_is_removed() {
             (Some(PATH), "delete"),
             (Some("delete"), ""),
             (Some(DELETE_IF_EMPTY), ""),
+            (Some("delete-if-empty"), ""),
             (Some("failed:busy"), "delete (VolumeFailedDelete)"),
             (Some("deleted"), "Withdraw"),
         ] {
