@@ -29,6 +29,7 @@ struct Stored {
     writes: usize,
     in_flight: usize,
     max_in_flight: usize,
+    is_down: bool,
 }
 
 impl Transport for Server {
@@ -47,6 +48,9 @@ impl Transport for Server {
     fn write(&self, target: &Target, write: Write, _: &WriteOptions<'_>) -> Response<Raw> {
         let (Write::Create(json) | Write::Patch(_, json)) = write else { panic!("{write:?}") };
         let (body, mut stored) = (serde_json::from_slice::<Value>(&json).unwrap(), self.0.lock());
+        if stored.is_down {
+            return Box::pin(async { Err(Error::Unreachable("connection refused".into())) });
+        }
         stored.messages.push(body["message"].clone());
         if let Some(name) = body["metadata"]["name"].as_str() {
             assert!(stored.events.insert(name.to_owned(), body).is_none());
@@ -108,6 +112,19 @@ async fn repeated_and_similar_events_share_a_write() {
     assert_eq!(server.counts("(combined from similar events): pod 499"), [491]);
     assert_eq!(server.0.lock().writes, 11);
     assert_eq!(Arc::strong_count(&server.0), 1, "the writer has ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_outlasts_an_outage_of_two_minutes() {
+    for (seconds, expected) in [(119, 1), (140, 0)] {
+        let (server, recorder) = Server::with_recorder("test");
+        server.0.lock().is_down = true;
+        recorder.event(object("a", "pod"), Normal, "Started", "started");
+        sleep(SECOND * seconds).await;
+        server.0.lock().is_down = false;
+        sleep(SECOND * 20).await;
+        assert_eq!(server.0.lock().writes, expected, "after {seconds} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,9 +24,10 @@ use crate::{Client, Error, PatchKind, Target, WriteOptions};
 pub(super) const MAX_CONCURRENT_WRITES: usize = 8;
 /// How much of the object's name goes into the event's, which adds 17 characters and may have 253.
 const MAX_NAME_BYTES: usize = 236;
-/// Attempts to write one event while the server is unreachable, and the delay between them.
-const MAX_ATTEMPTS: usize = 10;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long one event is retried while the server is unreachable: enough for a reboot of its host.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) struct EventWriter {
     pub(super) client: Client,
@@ -79,13 +80,14 @@ impl EventWriter {
     }
 
     async fn write_with_retries(&self, series: &Series) -> Result<(), Error> {
-        for _ in 1..MAX_ATTEMPTS {
+        let (deadline, mut delay) = (Instant::now() + RETRY_TIMEOUT, INITIAL_RETRY_DELAY);
+        loop {
             match self.write(series).await {
-                Err(Error::Unreachable(_)) => sleep(jitter(RETRY_DELAY)).await,
+                Err(Error::Unreachable(_)) if Instant::now() < deadline => sleep(jitter(delay)).await,
                 result => return result,
             }
+            delay = MAX_RETRY_DELAY.min(delay * 2);
         }
-        self.write(series).await
     }
 
     async fn write(&self, series: &Series) -> Result<(), Error> {
