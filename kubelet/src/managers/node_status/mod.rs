@@ -126,6 +126,12 @@ fn health(conditions: &[RuntimeCondition]) -> RuntimeHealth {
     }
 }
 
+/// The time until the next periodic write. It is random after a change, so that nodes that start or recover together
+/// drift apart. Upstream: `calculateDelay`.
+fn report_delay(is_after_change: bool) -> Duration {
+    if is_after_change { REPORT_FREQUENCY.mul_f64(rand::random_range(0.5..1.0)) } else { REPORT_FREQUENCY }
+}
+
 /// Registers the Node and writes its status.
 pub(crate) struct NodeStatusUpdater {
     pub(crate) client: Client,
@@ -146,7 +152,7 @@ impl NodeStatusUpdater {
         info!(node = node.name(), "registered the node");
         self.shared.events.node_normal(&self.shared.node.name, "Starting", "Starting kubelet.");
         let mut warned = HashSet::new();
-        let mut written: Option<Instant> = None;
+        let mut next_report: Option<Instant> = None;
         let mut announced = NodeStatus::default();
         // A write that failed may have been applied, or have been based on a stale copy.
         let mut must_read = false;
@@ -175,11 +181,10 @@ impl NodeStatusUpdater {
             }
             announced = status.clone();
             let mut delay = self.shared.settings.node_status_update_frequency;
-            if written.is_none_or(|written| written.elapsed() >= REPORT_FREQUENCY)
-                || has_changed(&old, &status)
-            {
+            let is_new = next_report.is_none() || has_changed(&old, &status);
+            if is_new || next_report.is_some_and(|due| Instant::now() >= due) {
                 match self.write(&node, &old, &status, is_live).await {
-                    Ok(newer) => (node, written) = (newer, Some(Instant::now())),
+                    Ok(newer) => (node, next_report) = (newer, Some(Instant::now() + report_delay(is_new))),
                     Err(error) if error.is_conflict() && !is_live && !must_read => {
                         (must_read, delay) = (true, Duration::ZERO);
                     }
@@ -370,6 +375,14 @@ mod tests {
     use super::*;
     use crate::cri::CriFuture;
     use crate::cri::message::{StatusResponse, VersionResponse};
+
+    #[test]
+    fn only_the_first_report_after_a_change_is_jittered() {
+        let delays = [true; 20].map(report_delay);
+        assert!(delays.iter().all(|delay| (150..=300).contains(&delay.as_secs())));
+        assert!(delays.iter().any(|delay| *delay != delays[0]));
+        assert_eq!(report_delay(false).as_secs(), 300);
+    }
 
     struct Upgraded;
 

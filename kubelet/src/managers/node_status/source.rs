@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// After a longer gap between two renewals, the node controller may have marked the Node `Unknown`.
-const MAX_RENEWAL_GAP: Duration = Duration::from_secs(30);
+/// After a longer gap between two renewals, the node controller may have marked the Node `Unknown`. It is a lab's
+/// `--node-monitor-grace-period`.
+const MAX_RENEWAL_GAP: Duration = Duration::from_secs(20);
 /// What caused the gap has probably broken the watch too, which gets this long to return.
 const WATCH_RECOVERY: Duration = Duration::from_secs(120);
 
@@ -62,7 +63,7 @@ mod tests {
     #[test]
     fn the_node_is_read_for_two_minutes_after_missed_heartbeats() {
         let (source, node, start) = (NodeSource::default(), node("a", "1"), Instant::now());
-        for second in [0, 10, 35].into_iter().chain((80..220).step_by(10)) {
+        for second in [30, 40, 59].into_iter().chain((80..220).step_by(10)) {
             let now = start + Duration::from_secs(second);
             source.lease_renewed(now);
             assert_eq!(source.trusts(&node, &node, now), !(80..200).contains(&second), "after {second} s");
