@@ -185,6 +185,11 @@ impl Error {
         Self::TooManyRequests { message, retry_after: 1, causes: Vec::new() }
     }
 
+    /// A watch cannot start yet. 429 is the one code on which client-go's reflector keeps its resourceVersion.
+    pub(crate) fn retry_watch(cause: impl std::fmt::Display) -> Self {
+        Self::too_many(cause.to_string())
+    }
+
     /// Whether a write that failed with this error may still have been committed.
     pub(crate) fn is_uncertain(&self) -> bool {
         matches!(self, Self::Timeout { .. })

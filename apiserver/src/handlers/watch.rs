@@ -45,7 +45,7 @@ pub(super) async fn watch(
 ) -> Result<Reply, Error> {
     check_watch(request)?;
     let selection = selection(scheme, request)?;
-    let cache = caches.cache(&scheme.stored(&request.resource)).await?;
+    let cache = caches.cache(&scheme.stored(&request.resource)).await.map_err(Error::retry_watch)?;
     let cacher = caches.cacher(&request.resource);
     let permit = watches.open.enter(&request.user.name, "watches", watches.max_per_user)?;
     let mut redefined = cache.redefined.subscribe();
@@ -67,7 +67,7 @@ pub(super) async fn watch(
         (objects, Ok(watcher))
     } else {
         let from = if from == 0 { cacher.fresh().await? } else { from };
-        let is_known = cacher.has_reached(from).await?;
+        let is_known = cacher.has_reached(from).await.map_err(Error::retry_watch)?;
         cacher.backfill(&cache, from).await?;
         (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).filter(|_| is_known).ok_or(from))
     };

@@ -116,8 +116,7 @@ impl Cacher {
         if revision < self.compacted().max(self.backfill_floor.load(Ordering::Relaxed)) {
             return Ok(());
         }
-        // 429 is the one code on which client-go's reflector keeps its resourceVersion.
-        offload::io(backfill(&self.kv, cache, revision)).await.map_err(|why| Error::too_many(why.to_string()))
+        offload::io(backfill(&self.kv, cache, revision)).await.map_err(Error::retry_watch)
     }
 
     fn start_cache(&self, resource: &Arc<Resource>) -> Arc<Cache> {
