@@ -91,6 +91,8 @@ fn check(for_leases: Store, for_events: Store) -> Result<()> {
     let report = eventually("not ready", || get("/readyz/etcd-override-1", 500).and(get("/readyz", 500)))?;
     assert_contains(report, "[-]etcd-override-1 failed");
     get("/readyz?exclude=etcd", 200)?;
+    // Only the store can tell whether this revision exists.
+    get("/api/v1/events?watch=1&resourceVersion=1000000", 429)?;
     get(LEASES, 200)?;
     post(MAPS, &named("a"), 201)?;
     Ok(())
