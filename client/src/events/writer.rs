@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::{Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use parking_lot::Mutex;
+use process::Backoff;
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -26,8 +27,7 @@ pub(super) const MAX_CONCURRENT_WRITES: usize = 8;
 const MAX_NAME_BYTES: usize = 236;
 /// How long one event is retried while the server is unreachable: enough for a reboot of its host.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
-const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 
 pub(super) struct EventWriter {
     pub(super) client: Client,
@@ -80,13 +80,13 @@ impl EventWriter {
     }
 
     async fn write_with_retries(&self, series: &Series) -> Result<(), Error> {
-        let (deadline, mut delay) = (Instant::now() + RETRY_TIMEOUT, INITIAL_RETRY_DELAY);
+        let (deadline, mut delay) = (Instant::now() + RETRY_TIMEOUT, BACKOFF.initial);
         loop {
             match self.write(series).await {
                 Err(Error::Unreachable(_)) if Instant::now() < deadline => sleep(jitter(delay)).await,
                 result => return result,
             }
-            delay = MAX_RETRY_DELAY.min(delay * 2);
+            delay = BACKOFF.next(delay);
         }
     }
 
