@@ -56,6 +56,22 @@ fn a_job_ends_with_each_pod_counted_once() {
 }
 
 #[test]
+fn a_suspended_job_finishes_with_a_start_time_unless_it_needs_no_pod() {
+    for (completions, counts) in [(1, json!({"failed": 1})), (1, json!({"succeeded": 1})), (0, json!({}))] {
+        let mut job = job(json!({"suspend": true, "backoffLimit": 0, "completions": completions}));
+        job.status = serde_json::from_value(counts).unwrap();
+        let finishes = (0..3).any(|_| {
+            let observed = Observed::new(&job, Vec::new(), Timestamp::UNIX_EPOCH).unwrap();
+            let tracked = track(&observed, &plan(&observed), 0);
+            job.status = Some(tracked.status);
+            tracked.is_finished
+        });
+        let status = job.status.unwrap();
+        assert!(finishes && status.start_time.is_some() == (completions > 0), "{status:?}");
+    }
+}
+
+#[test]
 fn an_indexed_pod_knows_its_index() {
     let job = job(json!({"completions": 2, "parallelism": 2, "completionMode": "Indexed"}));
     let observed = Observed::new(&job, Vec::new(), Timestamp::UNIX_EPOCH).unwrap();

@@ -40,7 +40,9 @@ pub(super) fn track(observed: &Observed<'_>, plan: &Plan, created: usize) -> Tra
     status.ready = Some(count(active.iter().filter(stays).filter(|pod| pods::is_ready(pod))));
     let terminating = observed.terminating() + count(plan.delete.iter());
     status.terminating = Some(terminating);
-    if status.start_time.is_none() && !observed.is_suspended() {
+    // A pod can decide the outcome of a suspended Job, and the API server rejects a finished Job without a start time.
+    let has_run = plan.outcome.is_some() && observed.spec.completions != Some(0);
+    if status.start_time.is_none() && (has_run || !observed.is_suspended()) {
         status.start_time = Some(observed.now.into());
     }
     update_suspended_condition(observed, plan, &mut status);
