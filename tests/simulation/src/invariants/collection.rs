@@ -56,7 +56,7 @@ pub(super) fn volume(store: &Store, change: &Change) -> CheckResult {
     Ok(())
 }
 
-/// By owner's UID, the dependents that it had when it was deleted with the policy `Orphan`.
+/// By owner's UID, the dependents that it had when it was deleted with the policy `Orphan`, until they are orphaned.
 #[derive(Default)]
 pub(super) struct Orphans(BTreeMap<String, Vec<Value>>);
 
@@ -64,6 +64,7 @@ impl Orphans {
     /// No dependent may still refer to the owner when that is removed, since it would be collected next.
     pub(super) fn check(&mut self, store: &Store, change: &Change) -> CheckResult {
         let owner = &change.new.value;
+        self.release(owner);
         if !owner.has_finalizer("orphan") {
             return Ok(());
         }
@@ -79,5 +80,15 @@ impl Orphans {
             );
         }
         Ok(())
+    }
+
+    /// A reference that the user adds again later races with the owner's removal, as any new one does.
+    fn release(&mut self, dependent: &Value) {
+        for (owner, promised) in &mut self.0 {
+            let mut references = dependent.meta("ownerReferences").as_array().into_iter().flatten();
+            if references.all(|reference| reference["uid"] != *owner) {
+                promised.retain(|uid| uid != dependent.meta("uid"));
+            }
+        }
     }
 }
