@@ -4,6 +4,7 @@
 //! Reads Secrets of that type and their service accounts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::{Cache, Change, Error, Informer, Key, Next, Object, WorkQueue, reference};
 use k8s_openapi::ByteString;
@@ -17,6 +18,7 @@ use crate::{annotations, live};
 
 const NAME: &str = "serviceaccount-token-controller";
 const WORKERS: usize = 2;
+const RECHECK_DELAY: Duration = Duration::from_secs(10);
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
@@ -131,7 +133,10 @@ impl Controller {
         } else if filled != *secret {
             self.cache.observe(&self.ctx.api::<Secret>().update(&filled).await?);
         }
-        Ok(Next::Wait)
+        // If a relist skips the account, no event reports its deletion.
+        let cached = self.ctx.caches.service_accounts.get(&account.key());
+        let is_watched = cached.is_some_and(|cached| cached.uid() == account.uid());
+        Ok(if is_watched { Next::Wait } else { Next::After(RECHECK_DELAY) })
     }
 
     /// Removes a deleted token Secret from the `secrets` of the accounts that list it.

@@ -35,6 +35,8 @@ const HASH_LABEL: &str = "controller-revision-hash";
 const MAX_BURST: usize = 250;
 /// A sync reads every node, so a larger cluster gets larger bursts and no more syncs than this.
 const MAX_SYNCS_TO_FILL: usize = 8;
+/// The requeue delay after a node differed from the cache. If a relist skips that state, no event follows.
+const RECHECK_DELAY: Duration = Duration::from_secs(10);
 /// Delay before a failed pod is replaced; it doubles with each further failure on the node.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15 * 60));
 
@@ -101,7 +103,8 @@ impl Controller {
         let owned = self.claim(&set, &selector).await?;
         let nodes = self.ctx.caches.nodes.list();
         let observed = Observed::new(&set, &hash, &nodes, &owned, Timestamp::now());
-        let (mut plan, retry) = self.apply_backoff(&set, self.plan(&observed, &selector, &nodes).await?);
+        let (plan, recheck) = self.plan(&observed, &selector, &nodes).await?;
+        let (mut plan, retry) = self.apply_backoff(&set, plan);
         let burst = MAX_BURST.max(nodes.len().div_ceil(MAX_SYNCS_TO_FILL));
         let (is_partial, had) = (plan.create.len() > burst, owned.len());
         plan.create.truncate(burst);
@@ -126,27 +129,30 @@ impl Controller {
             .next_available()
             .into_iter()
             .chain(retry)
+            .chain(recheck)
             .chain(has_more.then_some(Duration::ZERO))
             .min();
         Ok(soon.map_or(Next::Wait, Next::After))
     }
 
     /// Plans from the caches. A plan that deletes is redone from the live pods, and skips nodes that have changed.
+    /// Also returns when to recheck those.
     async fn plan(
         &self,
         observed: &Observed<'_>,
         selector: &Labels,
         nodes: &[Arc<Node>],
-    ) -> Result<Plan, Error> {
+    ) -> Result<(Plan, Option<Duration>), Error> {
         let plan = plan::plan(observed);
         if plan.delete.is_empty() {
-            return Ok(plan);
+            return Ok((plan, None));
         }
         let pods = live::dependents_of(&self.ctx.client, observed.set, selector).await?;
         let mut plan = plan::plan(&Observed::new(observed.set, observed.hash, nodes, &pods, observed.now));
         let (client, spec) = (&self.ctx.client, placement::spec_with_tolerations(observed.set));
         let fits: HashMap<_, _> =
             observed.entries.iter().map(|entry| (entry.node.as_str(), entry.eligibility)).collect();
+        let mut recheck = None;
         for pod in std::mem::take(&mut plan.delete).into_iter().take(MAX_BURST) {
             let name = placement::target_node_name(&pod).unwrap_or_default();
             let cached = fits.get(name).copied();
@@ -154,9 +160,11 @@ impl Controller {
                 if name.is_empty() { None } else { live::find::<Node>(client, &Key::new("", name)).await? };
             if node.map(|node| placement::eligibility(&spec, &node)) == cached {
                 plan.delete.push(pod);
+            } else {
+                recheck = Some(RECHECK_DELAY);
             }
         }
-        Ok(plan)
+        Ok((plan, recheck))
     }
 
     async fn claim(&self, set: &DaemonSet, selector: &Labels) -> Result<Vec<Arc<Pod>>, Error> {

@@ -26,6 +26,9 @@ const NAME: &str = "garbage-collector-controller";
 const WORKERS: usize = 20;
 /// The requeue delay while the graph has not synced.
 const UNSYNCED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The requeue delay of a dependent whose owner is not in the graph. If a relist skips that owner, no event reports
+/// its deletion.
+const UNWATCHED_OWNER_DELAY: Duration = Duration::from_secs(30);
 
 /// Missing owners that one sync confirms. Removing their references brings the next sync.
 const MAX_MISSING_OWNERS: usize = 500;
@@ -77,8 +80,8 @@ impl Collector {
         let item = Item::new(&known.collection, &meta);
         let lookups: Option<Vec<_>> =
             item.owners.iter().map(|reference| self.lookup(&item, reference)).collect();
-        let Some(lookups) = lookups else { return Ok(Next::After(UNSYNCED_RETRY_DELAY * 30)) };
-        let (mut owners, mut missing) = (Vec::new(), 0);
+        let Some(lookups) = lookups else { return Ok(Next::After(UNWATCHED_OWNER_DELAY)) };
+        let (mut owners, mut missing, mut next) = (Vec::new(), 0, Next::Wait);
         for (reference, lookup) in item.owners.iter().zip(lookups) {
             let owner = match lookup {
                 OwnerLookup::Server(target) if missing < MAX_MISSING_OWNERS => {
@@ -87,6 +90,10 @@ impl Collector {
                 _ => OwnerState::Solid,
             };
             missing += usize::from(owner == OwnerState::Absent);
+            if owner != OwnerState::Absent && self.monitors.read(|graph| graph.get(&reference.uid).is_none())
+            {
+                next = Next::After(UNWATCHED_OWNER_DELAY);
+            }
             owners.push(owner);
         }
         // Not under the graph's lock, which the informers of all kinds need.
@@ -95,7 +102,7 @@ impl Collector {
             plan::plan(&item, &owners, dependents.iter().map(|it| &**it).filter(|it| item.can_own(it)));
         debug!(target = item.target().path(), ?action, "garbage collector processed an object");
         self.execute(&item, &meta, action).await?;
-        Ok(Next::Wait)
+        Ok(next)
     }
 
     async fn read(&self, target: &Target) -> Result<Option<ObjectMeta>, Error> {

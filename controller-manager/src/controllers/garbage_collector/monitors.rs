@@ -124,6 +124,7 @@ impl Monitors {
         }
         let is_served = |target: &Target| resources.iter().any(|one| one.target == *target);
         let State { monitors, graph, .. } = &mut *state;
+        let mut dependents = Vec::new();
         monitors.retain(|target, monitor| {
             let Some(stop) = monitor.stop.as_ref().filter(|_| !is_served(target)) else { return true };
             info!(
@@ -132,10 +133,13 @@ impl Monitors {
                 "resource is no longer served; stopping its garbage collector watch"
             );
             stop.begin();
-            graph.replace(target, Vec::new());
+            dependents.extend(graph.replace(target, Vec::new()));
             false
         });
         state.resources = resources;
+        drop(state);
+        // If the resource returns, as in another version, its first list reports no deletions.
+        self.write(|_| dependents);
     }
 
     fn watch(&self, resource: &ApiResource, client: &Client, stop: &Drain) {

@@ -95,6 +95,19 @@ pub(super) async fn writes_with_lost_response(controller: &str, cached: &[Value]
     run(server, None, controller, &[], 60, cached, live).await
 }
 
+/// Runs a controller for a minute. For the first `seconds`, live reads also find `transient`, which no cache has.
+pub(super) async fn writes_with_transient(
+    controller: &str,
+    flags: &[&str],
+    objects: &[Value],
+    transient: &Value,
+    seconds: u64,
+) -> String {
+    let live = Vec::from_iter(objects.iter().chain([transient]).cloned());
+    let transient = Some((transient.clone(), Instant::now() + Duration::from_secs(seconds)));
+    run(Server { transient, ..Server::default() }, None, controller, flags, 60, objects, &live).await
+}
+
 /// Starts a controller for these pods that calls `sync` with each one's name. The result gives its writes so far.
 pub(super) async fn start_controller(
     pods: &[Value],
@@ -127,6 +140,8 @@ pub(super) async fn writes_without(resource: &'static str, seconds: u64, objects
 struct Server {
     /// A resource whose lists are not found, and until when.
     unserved: Option<(&'static str, Instant)>,
+    /// An object that is deleted, and when.
+    transient: Option<(Value, Instant)>,
     /// When lists fail, and whether they do so by hanging.
     outage: Option<(Range<Instant>, bool)>,
     /// Whether the next creation of a pod gets no response.
@@ -153,6 +168,9 @@ impl Server {
         let is_of = |object: &&Value| {
             resource_of(object["kind"].as_str().unwrap()).is_some_and(|it| it.plural == resource)
         };
+        if let Some((deleted, _)) = self.transient.as_ref().filter(|(_, at)| Instant::now() >= *at) {
+            self.objects.lock().retain(|object| object != deleted);
+        }
         self.objects.lock().iter().filter(is_of).cloned().collect()
     }
 
@@ -228,7 +246,8 @@ impl Transport for Server {
 
     /// Serves pods, and a stale group if there is an APIService.
     fn document(&self, path: &str, _: &str) -> Response<Raw> {
-        let pods = json!({"resource": "pods", "scope": "Namespaced", "verbs": ["list", "watch", "delete"]});
+        let pods = json!({"resource": "pods", "scope": "Namespaced", "verbs": ["list", "watch", "delete"],
+            "responseKind": {"kind": "Pod"}});
         let scalable = json!({"resource": "replicationcontrollers", "scope": "Namespaced",
             "responseKind": {"kind": "ReplicationController"}});
         let versions = match path {

@@ -83,6 +83,31 @@ async fn a_pod_is_untracked_only_if_its_job_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_deletion_of_an_object_that_no_watch_showed_is_noticed() {
+    let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "n", "uid": "n"}]);
+    let dependent = object("Pod", "p", json!({"metadata": {"ownerReferences": owners}}));
+    let annotations = json!({"kubernetes.io/service-account.name": "n"});
+    let token = object("Secret", "s", json!({"metadata": {"annotations": annotations}}));
+    let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n"]}]}]);
+    let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+    let unscheduled = with(&pod("p", "DaemonSet"), "spec", json!({"affinity": {"nodeAffinity": affinity}}));
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../process/testdata/p256.pem");
+    let flags = ["--service-account-private-key-file", key];
+    for (controller, objects, kind) in [
+        ("garbage-collector", vec![dependent], "Pod"),
+        ("serviceaccount-token", vec![token], "ServiceAccount"),
+        ("daemonset", vec![workload("DaemonSet", json!({})), unscheduled], "Node"),
+    ] {
+        for (seconds, deletes) in [(5, true), (100, false)] {
+            let transient = object(kind, "n", json!({}));
+            let writes =
+                server::writes_with_transient(controller, &flags, &objects, &transient, seconds).await;
+            assert_eq!(writes.contains("DELETE"), deletes, "{controller}: {writes}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_recount_keeps_the_charge_of_an_uncached_pod() {
     let one = json!({"pods": "1"});
     let quota =
