@@ -58,6 +58,11 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     let mut plan = Plan { wait: deadline, ..Plan::default() };
     let held = held(observed, &active, failed_indexes.as_ref());
     plan.held = held.values().map(|pod| pod.uid().to_owned()).collect();
+    // Also while suspended. A Job without a number of completions needs one.
+    if succeeded >= observed.spec.completions.unwrap_or(1) && active.is_empty() {
+        let message = "Reached expected number of succeeded pods".to_owned();
+        return Plan { outcome: Outcome::succeeds("CompletionsReached", message), ..plan };
+    }
     if observed.job.is_terminating() {
         return plan;
     }
@@ -78,20 +83,7 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
         let limit = usize::try_from(desired - terminating - running).unwrap_or(0).min(MAX_BURST);
         create(observed, limit, &active, failed_indexes.as_ref(), &held, &mut plan);
     }
-    if observed.spec.completions.is_none_or(|completions| succeeded >= completions)
-        && succeeded_enough(observed, succeeded)
-        && running == 0
-    {
-        plan.create.clear();
-        plan.outcome =
-            Outcome::succeeds("CompletionsReached", "Reached expected number of succeeded pods".to_owned());
-    }
     plan
-}
-
-/// A Job without a number of completions is done when one pod has succeeded and all have ended.
-fn succeeded_enough(observed: &Observed<'_>, succeeded: i32) -> bool {
-    observed.spec.completions.is_some() || succeeded > 0
 }
 
 /// Pods that have succeeded, counted in the status or not.
