@@ -101,12 +101,17 @@ impl<'a> Observed<'a> {
         self.pods.iter().filter(|pod| is_tracked(pod) && is_valid(pod) && ended(pod)).cloned().collect()
     }
 
-    /// The indexes that have succeeded, those not yet in the status among them.
+    /// The indexes that have succeeded, those not yet in the status among them. One that is stored as failed stays so.
     pub(super) fn succeeded_indexes(&self) -> Indexes {
-        let text = self.status.completed_indexes.as_deref().unwrap_or_default();
-        let mut indexes = Indexes::parse(text, self.spec.completions.unwrap_or(0));
+        let [mut indexes, failed] =
+            [&self.status.completed_indexes, &self.status.failed_indexes].map(|text| {
+                Indexes::parse(text.as_deref().unwrap_or_default(), self.spec.completions.unwrap_or(0))
+            });
         let new = self.uncounted(|pod| pods::phase(pod) == "Succeeded");
-        new.iter().filter_map(|pod| self.index(pod)).for_each(|index| indexes.insert(index));
+        new.iter()
+            .filter_map(|pod| self.index(pod))
+            .filter(|index| !failed.contains(*index))
+            .for_each(|index| indexes.insert(index));
         indexes
     }
 

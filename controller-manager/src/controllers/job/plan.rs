@@ -116,13 +116,15 @@ pub(super) fn failed_indexes(observed: &Observed<'_>) -> Option<Indexes> {
     let limit = observed.spec.backoff_limit_per_index.filter(|_| observed.is_indexed())?;
     let text = observed.status.failed_indexes.as_deref().unwrap_or_default();
     let mut indexes = Indexes::parse(text, observed.spec.completions.unwrap_or(0));
+    // The API server rejects an index that is in both lists.
+    let succeeded = observed.succeeded_indexes();
     for pod in observed.uncounted(|pod| observed.has_failed(pod)) {
         let is_last = match match_policy(observed.spec.pod_failure_policy.as_ref(), &pod) {
             FailureAction::FailIndex => true,
             FailureAction::Ignore => false,
             FailureAction::Count | FailureAction::FailJob(_) => earlier_failures(&pod).0 >= limit,
         };
-        if let Some(index) = observed.index(&pod).filter(|_| is_last) {
+        if let Some(index) = observed.index(&pod).filter(|index| is_last && !succeeded.contains(*index)) {
             indexes.insert(index);
         }
     }

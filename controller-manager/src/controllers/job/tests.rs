@@ -71,6 +71,47 @@ fn a_suspended_job_finishes_with_a_start_time_unless_it_needs_no_pod() {
     }
 }
 
+/// The status after one sync. The pods are in these phases, and all have index 0.
+fn next_status(spec: &Value, status: Value, phases: &[&str]) -> Value {
+    let job = Job { status: serde_json::from_value(status).unwrap(), ..job(spec.clone()) };
+    let pod = |phase: &&str| -> Arc<Pod> {
+        let annotations = json!({"batch.kubernetes.io/job-completion-index": "0"});
+        let metadata = json!({"uid": phase, "annotations": annotations, "finalizers": [TRACKING_FINALIZER]});
+        serde_json::from_value(json!({"metadata": metadata, "status": {"phase": phase}})).unwrap()
+    };
+    let observed = Observed::new(&job, phases.iter().map(pod).collect(), Timestamp::UNIX_EPOCH).unwrap();
+    json!(track(&observed, &plan(&observed), 0).status)
+}
+
+#[test]
+fn no_index_is_both_completed_and_failed() {
+    let spec = json!({"completions": 2, "completionMode": "Indexed", "backoffLimitPerIndex": 0});
+    for (stored, phases, expected) in [
+        (json!({"failedIndexes": "0"}), &["Succeeded"][..], json!([null, "0"])),
+        (json!({"completedIndexes": "0"}), &["Failed"], json!(["0", ""])),
+        (json!({}), &["Failed", "Succeeded"], json!(["0", ""])),
+    ] {
+        let status = next_status(&spec, stored, phases);
+        assert_eq!(json!([status["completedIndexes"], status["failedIndexes"]]), expected);
+    }
+}
+
+#[test]
+fn succeeded_decreases_only_while_parallelism_equals_completions() {
+    for (parallelism, succeeded) in [(5, 1), (2, 2)] {
+        let spec = json!({"completions": 5, "parallelism": parallelism, "completionMode": "Indexed"});
+        let status = next_status(&spec, json!({"succeeded": 2, "completedIndexes": "1,7"}), &[]);
+        assert_eq!(json!([status["succeeded"], status["completedIndexes"]]), json!([succeeded, "1"]));
+    }
+}
+
+#[test]
+fn a_job_does_not_complete_before_its_start_time() {
+    let (spec, start) = (json!({}), "1970-01-01T01:00:00Z");
+    let status = next_status(&spec, json!({"succeeded": 1, "startTime": start}), &[]);
+    assert_eq!(next_status(&spec, status, &[])["completionTime"], start);
+}
+
 #[test]
 fn an_indexed_pod_knows_its_index() {
     let job = job(json!({"completions": 2, "parallelism": 2, "completionMode": "Indexed"}));

@@ -65,7 +65,9 @@ pub(super) fn track(observed: &Observed<'_>, plan: &Plan, created: usize) -> Tra
         status == settled && uncounted == UncountedTerminatedPods::default() && terminating == 0;
     if is_finished {
         status.conditions.get_or_insert_default().push(new_condition(end));
-        status.completion_time = outcome.succeeds.then(|| observed.now.into());
+        // A former leader's clock may have been ahead.
+        let end = status.start_time.as_ref().map_or(observed.now, |start| start.0.max(observed.now));
+        status.completion_time = outcome.succeeds.then(|| end.into());
     }
     Tracked { status, release, is_finished }
 }
@@ -123,7 +125,9 @@ fn add_finished(observed: &Observed<'_>, plan: &Plan, status: &mut JobStatus) ->
     }
     if observed.is_indexed() {
         let indexes = observed.succeeded_indexes();
-        status.succeeded = Some(indexes.total()).filter(|total| *total > 0);
+        // After a scale-down, the API server accepts a lower count only while the two are equal.
+        let floor = status.succeeded.filter(|_| observed.spec.completions != observed.spec.parallelism);
+        status.succeeded = Some(indexes.total()).max(floor).filter(|total| *total > 0);
         status.completed_indexes = Some(indexes.to_string()).filter(|text| !text.is_empty());
         status.failed_indexes = failed_indexes(observed).map(|indexes| indexes.to_string());
     }
