@@ -56,15 +56,22 @@ pub(super) fn volume(store: &Store, change: &Change) -> CheckResult {
     Ok(())
 }
 
-/// By owner's UID, the dependents that it had when it was deleted with the policy `Orphan`, until they are orphaned.
+/// By owner's UID, the dependents that it had when it was deleted with the policy `Orphan`.
 #[derive(Default)]
 pub(super) struct Orphans(BTreeMap<String, Vec<Value>>);
 
 impl Orphans {
     /// No dependent may still refer to the owner when that is removed, since it would be collected next.
-    pub(super) fn check(&mut self, store: &Store, change: &Change) -> CheckResult {
+    pub(super) fn check(&mut self, store: &Store, actor: Actor, change: &Change) -> CheckResult {
+        // A reference that the user adds again races with the owner's removal, as any new one does.
+        if let Some(old) = change.old.as_ref().filter(|_| matches!(actor, Actor::User)) {
+            for (owner, promised) in &mut self.0 {
+                if old.value.owners().iter().all(|reference| reference["uid"] != *owner) {
+                    promised.retain(|uid| uid != old.value.meta("uid"));
+                }
+            }
+        }
         let owner = &change.new.value;
-        self.release(owner);
         if !owner.has_finalizer("orphan") {
             return Ok(());
         }
@@ -80,15 +87,5 @@ impl Orphans {
             );
         }
         Ok(())
-    }
-
-    /// A reference that the user adds again later races with the owner's removal, as any new one does.
-    fn release(&mut self, dependent: &Value) {
-        for (owner, promised) in &mut self.0 {
-            let mut references = dependent.meta("ownerReferences").as_array().into_iter().flatten();
-            if references.all(|reference| reference["uid"] != *owner) {
-                promised.retain(|uid| uid != dependent.meta("uid"));
-            }
-        }
     }
 }

@@ -61,7 +61,7 @@ impl Invariants {
             ),
             ("collection", collection::volume(store, change)),
             ("templates", federation::templates(store, change)),
-            ("orphaning", self.orphans.check(store, change)),
+            ("orphaning", self.orphans.check(store, actor, change)),
         ];
         outcomes.into_iter().filter_map(|(name, outcome)| Some((name, outcome.err()?))).collect()
     }
