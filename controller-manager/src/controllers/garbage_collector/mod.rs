@@ -29,6 +29,7 @@ const UNSYNCED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The requeue delay of a dependent whose owner is not in the graph. If a relist skips that owner, no event reports
 /// its deletion.
 const UNWATCHED_OWNER_DELAY: Duration = Duration::from_secs(30);
+const MAX_DELAY_FACTOR: usize = 30;
 
 /// Missing owners that one sync confirms. Removing their references brings the next sync.
 const MAX_MISSING_OWNERS: usize = 500;
@@ -92,7 +93,9 @@ impl Collector {
             missing += usize::from(owner == OwnerState::Absent);
             if owner != OwnerState::Absent && self.monitors.read(|graph| graph.get(&reference.uid).is_none())
             {
-                next = Next::After(UNWATCHED_OWNER_DELAY);
+                // A kind that cannot be listed stays unwatched, so an owner with many dependents is polled less often.
+                let siblings = self.monitors.read(|graph| graph.count_dependents(&reference.uid));
+                next = Next::After(UNWATCHED_OWNER_DELAY * siblings.clamp(1, MAX_DELAY_FACTOR) as u32);
             }
             owners.push(owner);
         }
