@@ -58,7 +58,7 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     let mut plan = Plan { wait: deadline, ..Plan::default() };
     let held = held(observed, &active, failed_indexes.as_ref());
     plan.held = held.values().map(|pod| pod.uid().to_owned()).collect();
-    // Also while suspended. A Job without a number of completions needs one.
+    // Also while suspended. Without `completions`, one succeeded pod is enough.
     if succeeded >= observed.spec.completions.unwrap_or(1) && active.is_empty() {
         let message = "Reached expected number of succeeded pods".to_owned();
         return Plan { outcome: Outcome::succeeds("CompletionsReached", message), ..plan };
