@@ -66,7 +66,8 @@ impl Orphans {
         // A reference that the user adds again races with the owner's removal, as any new one does.
         if let Some(old) = change.old.as_ref().filter(|_| matches!(actor, Actor::User)) {
             for (owner, promised) in &mut self.0 {
-                if old.value.owners().iter().all(|reference| reference["uid"] != *owner) {
+                let refers = |object: &Value| object.owners().iter().any(|it| it["uid"] == *owner);
+                if !refers(&old.value) && refers(&change.new.value) {
                     promised.retain(|uid| uid != old.value.meta("uid"));
                 }
             }
