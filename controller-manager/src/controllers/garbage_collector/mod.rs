@@ -82,7 +82,7 @@ impl Collector {
         let lookups: Option<Vec<_>> =
             item.owners.iter().map(|reference| self.lookup(&item, reference)).collect();
         let Some(lookups) = lookups else { return Ok(Next::After(UNWATCHED_OWNER_DELAY)) };
-        let (mut owners, mut missing, mut next) = (Vec::new(), 0, Next::Wait);
+        let (mut owners, mut missing, mut delays) = (Vec::new(), 0, Vec::new());
         for (reference, lookup) in item.owners.iter().zip(lookups) {
             let owner = match lookup {
                 OwnerLookup::Server(target) if missing < MAX_MISSING_OWNERS => {
@@ -95,7 +95,7 @@ impl Collector {
             {
                 // A kind that cannot be listed stays unwatched, so an owner with many dependents is polled less often.
                 let siblings = self.monitors.read(|graph| graph.count_dependents(&reference.uid));
-                next = Next::After(UNWATCHED_OWNER_DELAY * siblings.clamp(1, MAX_DELAY_FACTOR) as u32);
+                delays.push(UNWATCHED_OWNER_DELAY * siblings.clamp(1, MAX_DELAY_FACTOR) as u32);
             }
             owners.push(owner);
         }
@@ -105,7 +105,7 @@ impl Collector {
             plan::plan(&item, &owners, dependents.iter().map(|it| &**it).filter(|it| item.can_own(it)));
         debug!(target = item.target().path(), ?action, "garbage collector processed an object");
         self.execute(&item, &meta, action).await?;
-        Ok(next)
+        Ok(delays.into_iter().min().map_or(Next::Wait, Next::After))
     }
 
     async fn read(&self, target: &Target) -> Result<Option<ObjectMeta>, Error> {

@@ -100,11 +100,11 @@ pub(super) async fn writes_with_transient(
     controller: &str,
     flags: &[&str],
     objects: &[Value],
-    transient: &Value,
+    transient: &[Value],
     seconds: u64,
 ) -> String {
-    let live = Vec::from_iter(objects.iter().chain([transient]).cloned());
-    let transient = Some((transient.clone(), Instant::now() + Duration::from_secs(seconds)));
+    let live = Vec::from_iter(objects.iter().chain(transient).cloned());
+    let transient = Some((transient.to_vec(), Instant::now() + Duration::from_secs(seconds)));
     run(Server { transient, ..Server::default() }, None, controller, flags, 60, objects, &live).await
 }
 
@@ -140,8 +140,8 @@ pub(super) async fn writes_without(resource: &'static str, seconds: u64, objects
 struct Server {
     /// A resource whose lists are not found, and until when.
     unserved: Option<(&'static str, Instant)>,
-    /// An object that is deleted, and when.
-    transient: Option<(Value, Instant)>,
+    /// Objects that are deleted, and when.
+    transient: Option<(Vec<Value>, Instant)>,
     /// When lists fail, and whether they do so by hanging.
     outage: Option<(Range<Instant>, bool)>,
     /// Whether the next creation of a pod gets no response.
@@ -169,7 +169,7 @@ impl Server {
             resource_of(object["kind"].as_str().unwrap()).is_some_and(|it| it.plural == resource)
         };
         if let Some((deleted, _)) = self.transient.as_ref().filter(|(_, at)| Instant::now() >= *at) {
-            self.objects.lock().retain(|object| object != deleted);
+            self.objects.lock().retain(|object| !deleted.contains(object));
         }
         self.objects.lock().iter().filter(is_of).cloned().collect()
     }

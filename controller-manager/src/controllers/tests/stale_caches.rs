@@ -99,12 +99,25 @@ async fn the_deletion_of_an_object_that_no_watch_showed_is_noticed() {
         ("daemonset", vec![workload("DaemonSet", json!({})), unscheduled], "Node"),
     ] {
         for (seconds, deletes) in [(5, true), (100, false)] {
-            let transient = object(kind, "n", json!({}));
+            let transient = [object(kind, "n", json!({}))];
             let writes =
                 server::writes_with_transient(controller, &flags, &objects, &transient, seconds).await;
             assert_eq!(writes.contains("DELETE"), deletes, "{controller}: {writes}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_unwatched_owner_with_the_fewest_dependents_sets_the_polling_interval() {
+    let dependent = |name, owners: &[&str]| {
+        let owners =
+            owners.iter().map(|it| json!({"apiVersion": "v1", "kind": "Pod", "name": it, "uid": it}));
+        object("Pod", name, json!({"metadata": {"ownerReferences": Vec::from_iter(owners)}}))
+    };
+    let owners = ["few", "many"].map(|name| object("Pod", name, json!({})));
+    let pods = [dependent("a", &["few", "many"]), dependent("b", &["many"]), dependent("c", &["many"])];
+    let writes = server::writes_with_transient("garbage-collector", &[], &pods, &owners, 5).await;
+    assert!(writes.contains("DELETE pods/a") && !writes.contains("DELETE pods/b"), "{writes}");
 }
 
 #[tokio::test(start_paused = true)]
