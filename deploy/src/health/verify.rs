@@ -1,19 +1,20 @@
 //! The last step of `init`, `join` and `upgrade`: waits until the components are ready and the agent's checks pass.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::causes::SOME_PEERS_UNREACHABLE;
 use super::{Outcome, Report, readiness, socket};
 use crate::node::Host;
 use crate::progress::{Progress, Timeout};
 
-/// How long a check may fail while the proxies of all nodes learn of this one.
+/// How long a check may fail once the components are ready, while the proxies of all nodes learn of this one.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The flag of the commands that end with the checks.
 #[derive(Args, Clone, Copy, Debug)]
@@ -56,8 +57,8 @@ pub(crate) async fn warn_of_failures(host: &Host, progress: &mut Progress) {
 
 /// Waits until the checks pass, or fails with their problems.
 pub(crate) async fn verify(host: &Host, progress: &mut Progress, limit: Duration) -> Result<()> {
-    let (services, started) = (host.supervisor.installed()?, Instant::now());
-    loop {
+    let services = host.supervisor.installed()?;
+    let round = async || {
         progress.show("Testing the store, the pod network, a Service and DNS");
         let (report, unready) = tokio::join!(socket::request(host), readiness::problems(host, &services));
         let verdict = match report {
@@ -65,15 +66,31 @@ pub(crate) async fn verify(host: &Host, progress: &mut Progress, limit: Duration
             Ok(None) => Verdict::note("Nothing was tested: the agent is of an earlier release.".to_owned()),
             Err(error) => Verdict { problems: vec![format!("{error:#}")], ..Verdict::default() },
         };
-        // What is only slow gets the time of any other step.
-        let limit = if verdict.has_failed && unready.is_empty() { limit.min(SETTLE_TIMEOUT) } else { limit };
+        (verdict, unready)
+    };
+    poll(limit, round).await?.iter().for_each(|note| progress.note(note));
+    Ok(())
+}
+
+/// Repeats `round`, which returns its verdict and the unready components. Returns the notes of the round that passes.
+async fn poll(limit: Duration, mut round: impl AsyncFnMut() -> (Verdict, Vec<String>)) -> Result<Vec<String>> {
+    let started = Instant::now();
+    let mut last_unready = started;
+    loop {
+        let (verdict, unready) = round().await;
+        if !unready.is_empty() {
+            last_unready = Instant::now();
+        }
         let problems = [verdict.problems, unready].concat();
         if problems.is_empty() {
-            verdict.notes.iter().for_each(|note| progress.note(note));
-            return Ok(());
+            return Ok(verdict.notes);
         }
-        ensure!(started.elapsed() < limit, "{}", problems.join("\n- "));
-        sleep(RETRY_INTERVAL).await;
+        // What is only slow gets the time of any other step.
+        let is_broken = verdict.has_failed && last_unready.elapsed() >= SETTLE_TIMEOUT;
+        let elapsed = started.elapsed();
+        ensure!(!is_broken && elapsed < limit, "{}", problems.join("\n- "));
+        // On a slow host, a round takes CPU from the components that it waits for.
+        sleep((elapsed / 10).clamp(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL).min(limit - elapsed)).await;
     }
 }
 
@@ -117,6 +134,32 @@ impl Verdict {
 mod tests {
     use super::*;
     use crate::health::{Check, Failure};
+
+    /// Polls a host whose proxy is ready, and whose checks pass, from these seconds on. Returns whether that
+    /// succeeded, the seconds that it took, and the number of rounds.
+    async fn poll_host(ready_at: u64, passes_at: u64) -> (bool, u64, u32) {
+        let (started, mut rounds) = (Instant::now(), 0);
+        let until = |second| Vec::from_iter((started.elapsed().as_secs() < second).then(String::new));
+        let round = async || {
+            rounds += 1;
+            let problems = until(passes_at);
+            (Verdict { has_failed: !problems.is_empty(), problems, notes: Vec::new() }, until(ready_at))
+        };
+        (poll(Duration::from_secs(500), round).await.is_ok(), started.elapsed().as_secs(), rounds)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_check_may_fail_for_a_minute_after_the_components_are_ready() {
+        assert!(matches!(poll_host(200, 230).await, (true, 230..=240, _)));
+        assert!(matches!(poll_host(200, u64::MAX).await, (false, 250..=270, _)));
+        assert!(matches!(poll_host(0, u64::MAX).await, (false, 60..=66, _)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_back_off_until_the_timeout() {
+        assert_eq!(poll_host(2, 2).await, (true, 2, 5));
+        assert!(matches!(poll_host(u64::MAX, 0).await, (false, 500, ..100)));
+    }
 
     #[test]
     fn a_skipped_check_or_one_broken_peer_does_not_fail_a_join() {
