@@ -73,22 +73,24 @@ pub(crate) async fn verify(host: &Host, progress: &mut Progress, limit: Duration
 }
 
 /// Repeats `round`, which returns its verdict and the unready components. Returns the notes of the round that passes.
-async fn poll(limit: Duration, mut round: impl AsyncFnMut() -> (Verdict, Vec<String>)) -> Result<Vec<String>> {
+async fn poll(
+    limit: Duration,
+    mut round: impl AsyncFnMut() -> (Verdict, Vec<String>),
+) -> Result<Vec<String>> {
     let started = Instant::now();
-    let mut last_unready = started;
+    let mut failing_since = started;
     loop {
         let (verdict, unready) = round().await;
-        if !unready.is_empty() {
-            last_unready = Instant::now();
+        // What is only slow gets the time of any other step.
+        if !verdict.has_failed || !unready.is_empty() {
+            failing_since = Instant::now();
         }
         let problems = [verdict.problems, unready].concat();
         if problems.is_empty() {
             return Ok(verdict.notes);
         }
-        // What is only slow gets the time of any other step.
-        let is_broken = verdict.has_failed && last_unready.elapsed() >= SETTLE_TIMEOUT;
         let elapsed = started.elapsed();
-        ensure!(!is_broken && elapsed < limit, "{}", problems.join("\n- "));
+        ensure!(failing_since.elapsed() < SETTLE_TIMEOUT && elapsed < limit, "{}", problems.join("\n- "));
         // On a slow host, a round takes CPU from the components that it waits for.
         sleep((elapsed / 10).clamp(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL).min(limit - elapsed)).await;
     }
@@ -153,6 +155,17 @@ mod tests {
         assert!(matches!(poll_host(200, 230).await, (true, 230..=240, _)));
         assert!(matches!(poll_host(200, u64::MAX).await, (false, 250..=270, _)));
         assert!(matches!(poll_host(0, u64::MAX).await, (false, 60..=66, _)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_check_that_was_pending_gets_that_minute_too() {
+        let started = Instant::now();
+        let round = async || {
+            let has_failed = started.elapsed().as_secs() >= 200;
+            (Verdict { has_failed, problems: vec![String::new()], notes: Vec::new() }, Vec::new())
+        };
+        poll(Duration::from_secs(500), round).await.unwrap_err();
+        assert!(matches!(started.elapsed().as_secs(), 250..=270));
     }
 
     #[tokio::test(start_paused = true)]
