@@ -28,32 +28,35 @@ impl Firewalld {
     /// Accepts exactly these pod ranges, or removes the proxy's settings for `None`.
     pub(super) async fn sync(&mut self, socket: &mut Socket, pods: Option<&[IpNet]>) -> io::Result<()> {
         let Some(handle) = socket.nft_table_handle(INET, TABLE)? else { return Ok(()) };
-        let state = Some((handle, pods.map(<[IpNet]>::to_vec)));
-        if state == self.applied {
+        let state = |handle| (handle, pods.map(<[IpNet]>::to_vec));
+        if self.applied == Some(state(handle)) {
             return Ok(());
         }
-        match pods {
-            Some(pods) => apply(pods).await?,
-            None => remove().await?,
-        }
-        tokio::task::spawn_blocking(sync_files).await??;
-        self.applied = state;
+        // An attempt that fails may have changed some settings.
+        self.applied = None;
+        let result = match pods {
+            Some(pods) => apply(pods).await,
+            None => remove().await,
+        };
+        result.and(tokio::task::spawn_blocking(sync_files).await?)?;
+        // The proxy's own reload changes the handle too.
+        self.applied = socket.nft_table_handle(INET, TABLE)?.map(state);
         Ok(())
     }
 }
 
 async fn apply(pods: &[IpNet]) -> io::Result<()> {
-    if !has_policy(&[PERMANENT]).await? {
+    let is_new = !has_policy(&[PERMANENT]).await?;
+    if is_new {
         run(&[PERMANENT, &format!("--new-policy={POLICY_NAME}")]).await?;
     }
-    // A new policy takes effect only with a reload.
-    let needs_reload = !has_policy(&[]).await?;
-    if needs_reload {
+    if is_new || !has_zones(&[PERMANENT]).await? {
         run(&[PERMANENT, POLICY, "--add-ingress-zone=ANY"]).await?;
         run(&[PERMANENT, POLICY, "--add-egress-zone=ANY"]).await?;
     }
     set_ranges(&[PERMANENT], pods).await?;
-    if needs_reload {
+    // A new policy takes effect only with a reload.
+    if !has_policy(&[]).await? || !has_zones(&[]).await? {
         run(&["--reload"]).await?;
         info!(?pods, policy = POLICY_NAME, "added the pod ranges to firewalld and reloaded it");
         return Ok(());
@@ -87,6 +90,11 @@ fn sync_files() -> io::Result<()> {
 /// `scope` is empty for the runtime configuration.
 async fn has_policy(scope: &[&str]) -> io::Result<bool> {
     Ok(run(&[scope, &["--get-policies"]].concat()).await?.split_whitespace().any(|name| name == POLICY_NAME))
+}
+
+/// A policy without both zones is inactive. The egress zone is added last.
+async fn has_zones(scope: &[&str]) -> io::Result<bool> {
+    Ok(!run_in(scope, POLICY, "--list-egress-zones").await?.trim().is_empty())
 }
 
 async fn set_ranges(scope: &[&str], pods: &[IpNet]) -> io::Result<()> {

@@ -12,6 +12,8 @@ use crate::lab::Lab;
 use crate::{service, with_servers};
 
 const FLAGS: &str = "--cluster-dns=10.96.0.10,fd96::a --cluster-cidr=10.244.0.0/16,fd44::/16";
+const NEW_POLICY: &str = "--permanent --new-policy=windlass-pods";
+const ADD_INGRESS_ZONE: &str = "--permanent --policy=windlass-pods --add-ingress-zone=ANY";
 const MORE_OBJECTS: &str = "
 kind: Node
 metadata: {name: there}
@@ -195,7 +197,25 @@ fn pods_work_beside_ufw_and_after_it_has_flushed_the_table() {
 
 #[test]
 fn pods_work_beside_firewalld_and_after_its_reload() {
-    let lab = lab("firewalld");
+    check_firewalld("firewalld", &[]);
+}
+
+#[test]
+fn a_firewalld_policy_that_an_interrupted_proxy_left_is_completed() {
+    check_firewalld("incomplete", &[NEW_POLICY, ADD_INGRESS_ZONE, "--reload"]);
+}
+
+/// As after `wladm reset`, when the host joins again before firewalld has reloaded.
+#[test]
+fn a_firewalld_policy_that_exists_only_at_runtime_is_made_permanent() {
+    let egress = "--permanent --policy=windlass-pods --add-egress-zone=ANY";
+    let delete = "--permanent --delete-policy=windlass-pods";
+    check_firewalld("rejoined", &[NEW_POLICY, ADD_INGRESS_ZONE, egress, "--reload", delete]);
+}
+
+/// Runs firewall-cmd with each line of `setup`, and then the proxy and its cleanup.
+fn check_firewalld(name: &str, setup: &[&str]) {
+    let lab = lab(name);
     let (bus, tool) = (lab.directory().join("bus.conf"), lab.directory().join("bin/firewall-cmd"));
     let config = r#"<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen><policy context="default">
         <allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>"#;
@@ -224,6 +244,9 @@ fn pods_work_beside_firewalld_and_after_its_reload() {
     daemon.wait_until("firewalld runs", || firewall_cmd("--state") == "running\n");
     assert!(lab.call("a", "10.244.1.6:8080").is_err());
     firewall_cmd("--permanent --zone=trusted --add-source=192.0.2.0/24");
+    for arguments in setup {
+        assert_eq!(firewall_cmd(arguments), "success\n");
+    }
     drop(daemon);
     let daemon = start(&lab, "--manage-firewall=true");
     assert_pods_work(&lab);
