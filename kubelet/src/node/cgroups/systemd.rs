@@ -48,6 +48,8 @@ impl Systemd {
         if exists && self.applied.lock().get(&slice) == Some(&properties) {
             return Ok(());
         }
+        // A call that fails or times out may still take effect.
+        self.applied.lock().remove(&slice);
         command::run(self.command().args(["start", "--", &slice])).await?;
         self.set(&slice, &properties).await?;
         self.applied.lock().insert(slice, properties);
@@ -141,4 +143,24 @@ pub(super) fn properties(wanted: &Limits, unified: bool) -> Vec<String> {
         Some(limit) => properties.push(format!("MemorySwapMax={limit}")),
     }
     properties
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_previous_properties_are_set_again_after_a_failed_change() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut systemd = Systemd::recording(directory.path());
+        systemd.systemctl[2].push_str(r#"; [ "$5" != TasksMax=2 ]"#);
+        let apply = |tasks: u32| systemd.apply("/kubepods", true, vec![format!("TasksMax={tasks}")]);
+        apply(1).await.unwrap();
+        apply(2).await.unwrap_err();
+        apply(1).await.unwrap();
+        apply(1).await.unwrap();
+        let calls = std::fs::read_to_string(directory.path().join("calls")).unwrap();
+        let values = calls.lines().filter_map(|call| Some(call.split_once('=')?.1));
+        assert_eq!(Vec::from_iter(values), ["1", "2", "1"]);
+    }
 }
