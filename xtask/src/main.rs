@@ -33,7 +33,7 @@ use clap::Parser;
 enum Task {
     /// Run the pre-commit checks that need no lab: format, clippy, tidy and unit tests.
     Ci,
-    /// Check module docs and the import graph.
+    /// Check module docs, the import graph and the features of `deps`.
     Tidy,
     /// Generate docs/reference from the binaries' --help.
     Reference(reference::ReferenceArgs),

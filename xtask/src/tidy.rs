@@ -1,6 +1,6 @@
-//! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles.
+//! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles, features.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -76,6 +76,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
 /// Prints every violation, and fails if there is one.
 pub(crate) fn check(root: &Path) -> Result<()> {
     let mut violations = imports(root)?;
+    violations.extend(feature_mismatches(root)?);
     let mut texts = Vec::new();
     for path in sources(root)? {
         let text = std::fs::read_to_string(root.join(&path))
@@ -106,6 +107,18 @@ fn import_cycles(files: &[(PathBuf, String)]) -> Vec<String> {
         found.map(|cycle| format!("{directory}/src: import cycle: {cycle}")).collect::<Vec<_>>()
     };
     crates.into_iter().flat_map(of).collect()
+}
+
+/// Finds the libraries that get more features in the workspace than from `deps`, and so are compiled twice.
+fn feature_mismatches(root: &Path) -> Result<Vec<String>> {
+    let libraries = |packages: &str| -> Result<BTreeSet<String>> {
+        let mut command = crate::cargo_command(root, &format!("tree --color never --prefix none {packages}"));
+        let tree = crate::command::output(command.args(["--format", "{p} [{f}]"]))?;
+        Ok(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
+    };
+    let (deps, workspace) = (libraries("--package windlass-deps")?, libraries("--workspace")?);
+    let violation = |library| format!("deps/Cargo.toml: {library} lacks features that other crates enable");
+    Ok(deps.difference(&workspace).map(violation).collect())
 }
 
 /// The Rust files git knows, without generated ones.
