@@ -113,6 +113,8 @@ fn import_cycles(files: &[(PathBuf, String)]) -> Vec<String> {
 fn feature_mismatches(root: &Path) -> Result<Vec<String>> {
     let libraries = |packages: &str| -> Result<BTreeSet<String>> {
         let mut command = crate::cargo_command(root, &format!("tree --color never --prefix none {packages}"));
+        // Without a target, a library that build scripts also use shows the dependencies of one side only.
+        command.args(["--target", "host-tuple"]);
         let tree = crate::command::output(command.args(["--format", "{p} [{f}]"]))?;
         Ok(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
     };
