@@ -1,10 +1,11 @@
 //! Names the process `kubelet`. Longhorn looks for that first argument to read `--root-dir`, and scripts run
 //! `pidof kubelet` or `pgrep -x kubelet`.
 
-use std::ffi::OsString;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::Command;
+use std::convert::Infallible;
+use std::ffi::{CString, NulError, OsStr, OsString};
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 
 const NAME: &str = "kubelet";
 /// Holds the original first argument. It also ends the recursion under an emulator that does not pass the new one on.
@@ -16,12 +17,28 @@ pub(crate) fn rename() -> Vec<OsString> {
     let (first, original) =
         (PathBuf::from(arguments.next().unwrap_or_default()), std::env::var_os(INVOKED_AS));
     if original.is_none() && !first.ends_with(NAME) {
-        let mut again = Command::new("/proc/self/exe");
-        again.arg0(first.with_file_name(NAME)).args(std::env::args_os().skip(1)).env(INVOKED_AS, &first);
-        eprintln!("warning: cannot rename the process to {NAME}: {}", again.exec());
+        let Err(error) = reexec(&first);
+        eprintln!("warning: cannot rename the process to {NAME}: {error}");
     }
     if let Err(error) = std::fs::write("/proc/self/comm", NAME) {
         eprintln!("warning: cannot write /proc/self/comm: {error}");
     }
     [original.unwrap_or(first.into())].into_iter().chain(arguments).collect()
+}
+
+fn reexec(invoked_as: &Path) -> io::Result<Infallible> {
+    // After `ld.so BINARY`, /proc/self/exe is the loader, whose own arguments only the kernel still lists.
+    let command_line = std::fs::read("/proc/self/cmdline")?;
+    if command_line.split_inclusive(|&byte| byte == 0).count() > std::env::args_os().len() {
+        return Err(io::Error::other("it was started through the dynamic loader"));
+    }
+    let arguments = [invoked_as.with_file_name(NAME).into()].into_iter().chain(std::env::args_os().skip(1));
+    let variables = std::env::vars_os().chain([(INVOKED_AS.into(), invoked_as.into())]);
+    let environment = variables.map(|(name, value)| [name, value].join(OsStr::new("=")));
+    // `Command::exec` calls execvp, which runs the binary as a shell script under an emulator without binfmt_misc.
+    Ok(nix::unistd::execve(c"/proc/self/exe", &c_strings(arguments)?, &c_strings(environment)?)?)
+}
+
+fn c_strings(strings: impl Iterator<Item = OsString>) -> Result<Vec<CString>, NulError> {
+    strings.map(|string| CString::new(string.into_vec())).collect()
 }
