@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::toolchain::Toolchain;
 use super::{BINARIES, licenses};
@@ -18,8 +18,9 @@ pub(super) fn stage(root: &Path, toolchain: &Toolchain, binaries: &Path, prefix:
     fs::create_dir_all(&bin)?;
     for name in BINARIES {
         output(toolchain.strip().arg("-o").arg(bin.join(name)).arg(binaries.join(name)))?;
-        output(toolchain.command(&bin.join(name)).arg("--version"))
+        let version = output(toolchain.command(&bin.join(name)).arg("--version"))
             .with_context(|| format!("{name} for {} does not start", toolchain.architecture))?;
+        ensure!(version.starts_with(name), "unexpected output of {name} --version: {version}");
     }
     for name in ["wladm", "wlctl"] {
         for (shell, path) in [
