@@ -120,15 +120,16 @@ impl Toolchain {
         let Some(Gcc { sysroot, libgcc, .. }) = &self.gcc else { return Command::new(binary) };
         let glibc = sysroot.join("lib64");
         let libraries = format!("{}:{}", glibc.display(), libgcc.display());
+        let loader = glibc.join(self.architecture.loader());
         let mut command;
         if self.architecture.is_host() {
-            command = Command::new(glibc.join(self.architecture.loader()));
-            command.args(["--library-path", &libraries]);
+            command = Command::new(loader);
         } else {
             command = Command::new(qemu(self.architecture));
-            command.arg("-L").arg(sysroot).args(["-E", &format!("LD_LIBRARY_PATH={libraries}")]);
+            // With QEMU's `-L` instead, the kubelet would execute itself again and lose the sysroot.
+            command.arg(loader);
         }
-        command.arg(binary);
+        command.args(["--library-path", &libraries]).arg(binary);
         command
     }
 }
