@@ -1,5 +1,7 @@
 # Works around https://github.com/dask/dask-kubernetes/issues/968: the operator can overwrite Running with a stale Pending.
 # A cluster behind a LoadBalancer is excluded, since it is rightly Pending again when it loses its address.
+# The operator logs a harmless "Merge-patching finished with inconsistencies" when the policy applies.
+# Remove it once the operator has https://github.com/dask/dask-kubernetes/pull/977.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata: {name: dask-keep-running}
