@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::Shared;
 use super::error::SyncError;
@@ -21,13 +21,11 @@ pub(super) async fn remove(shared: &Shared, uid: &str) -> Result<(), SyncError> 
     shared.images.forget(uid);
     shared.devices.release(uid).await.map_err(SyncError::ReleaseDevices)?;
     shared.volumes.forget(uid).await.map_err(SyncError::RemoveVolumes)?;
-    let rest = async {
-        shared.cgroups.remove(uid).await?;
-        logs::remove(&shared.settings.pod_logs_dir, uid)
-    };
-    match rest.await {
-        Ok(()) => debug!(uid, "removed the pod's cgroup and logs"),
-        Err(error) => warn!(uid, %error, "cannot remove the cgroup or logs of a deleted pod"),
+    if let Err(error) = shared.cgroups.remove(uid).await {
+        warn!(uid, %error, "cannot remove the cgroup of a deleted pod");
+    }
+    if let Err(error) = logs::remove(&shared.settings.pod_logs_dir, uid) {
+        warn!(uid, %error, "cannot remove the logs of a deleted pod");
     }
     Ok(())
 }

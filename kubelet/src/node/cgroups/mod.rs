@@ -5,6 +5,7 @@
 //! inside a pod's. With the systemd driver each cgroup is a slice.
 
 mod limits;
+mod removal;
 mod stats;
 mod systemd;
 #[cfg(test)]
@@ -22,7 +23,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::machine;
 use crate::cri::config::Driver;
 use crate::cri::message::{HugepageLimit, LinuxContainerResources};
-use crate::host::files::{entries, ignoring, optional, subdirectories};
+use crate::host::files::{entries, ignoring, subdirectories};
 use crate::metrics;
 use crate::spec;
 use crate::spec::resources::{self, DEFAULT_PERIOD, MIN_SHARES, UNLIMITED};
@@ -234,7 +235,7 @@ impl CgroupManager {
         self.set_huge_pages(&self.group(pod), self.huge_pages(&total(spec::of(pod), Side::Limits)))
     }
 
-    /// Removes the pod's group, which must be empty of processes.
+    /// Removes the cgroup of a pod whose containers have stopped, and kills any process that is still in it.
     pub(crate) async fn remove(&self, uid: &str) -> io::Result<()> {
         let _timer = metrics::CGROUP_SECONDS.with_label_values(&["destroy"]).start_timer();
         for group in self.classes().map(|class| format!("{class}/pod{uid}")) {
@@ -242,9 +243,9 @@ impl CgroupManager {
                 systemd.remove(&group, self.exists(&group)).await?;
             }
             // With systemd too: on v1 it does not know every controller that the runtime uses.
-            for tree in self.trees.iter().chain(&self.hybrid) {
-                remove_tree(&join(tree, &self.path(&group)))?;
-            }
+            let trees = self.trees.iter().chain(&self.hybrid);
+            let directories = Vec::from_iter(trees.map(|tree| join(tree, &self.path(&group))));
+            removal::remove(&directories).await?;
         }
         Ok(())
     }
@@ -441,9 +442,4 @@ fn enable_controllers(group: &Path) {
 /// Shares of v1 (2 to 262144) as a weight of v2 (1 to 10000).
 fn weight(shares: i64) -> i64 {
     1 + (shares - MIN_SHARES) * 9999 / 262_142
-}
-
-fn remove_tree(path: &Path) -> io::Result<()> {
-    subdirectories(path).try_for_each(|(_, child)| remove_tree(&child))?;
-    if path.is_dir() { optional(std::fs::remove_dir(path)).map(drop) } else { Ok(()) }
 }
