@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use windlass_tests::lab::{Lab, eventually, expect};
+use windlass_tests::lab::{Lab, call, eventually, expect};
 
 const BUSYBOX: &str = "registry.k8s.io/e2e-test-images/busybox:1.37.0-1";
 const HTTPD: &str = "registry.k8s.io/e2e-test-images/nginx:1.27-0";
@@ -283,5 +283,59 @@ fn any_process_may_be_killed() -> Result<()> {
     let after = containers(&lab)?;
     ensure!(before.len() == 2 && before == after, "containers changed from {before:?} to {after:?}");
     lab.kubectl("delete namespace killing --wait=false")?;
+    Ok(())
+}
+
+/// Sets up what containerd leaves when it is killed during `runc create`.
+#[test]
+fn processes_that_the_runtime_leaked_are_killed() -> Result<()> {
+    let lab = Lab::open()?;
+    lab.namespace("leaking")?;
+    let on = |arguments: &str| lab.kubectl(&format!("-n leaking {arguments}"));
+    let shell = |script: &str| call("wladm", &["lab", "exec", "worker1", "--", "bash", "-ec", script], "");
+    let pod = format!(
+        "{{apiVersion: v1, kind: Pod, metadata: {{name: p}}, spec: {{nodeName: worker1, \
+         terminationGracePeriodSeconds: 1, containers: [{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}]}}}}"
+    );
+    lab.apply("leaking", &pod)?;
+    on("wait pod/p --for=condition=Ready --timeout=180s")?;
+    let uid = on("get pod p -o jsonpath={.metadata.uid}")?;
+    let pod_directories =
+        format!("shopt -s nullglob; echo /sys/fs/cgroup/{{,*/}}kubepods/*/pod{uid} /var/log/pods/*{uid}");
+    let pid = shell(&format!(
+        r#"setsid sleep 3600 </dev/null &>/dev/null &
+        for cgroup in $({pod_directories}); do
+          [ -e $cgroup/pids.max ] || [ -e $cgroup/freezer.state ] || continue
+          mkdir $cgroup/leaked; echo $! >$cgroup/leaked/cgroup.procs
+          [ ! -e $cgroup/freezer.state ] || echo FROZEN >$cgroup/leaked/freezer.state
+        done
+        printf $!"#
+    ))?;
+    on("delete pod p --timeout=180s")?;
+    eventually("the process, the cgroup and the logs to be gone", || {
+        expect(shell(&format!("test ! -e /proc/{pid}; {pod_directories}"))?.trim(), "")
+    })?;
+
+    let socket = "/run/windlass/containerd/containerd.sock";
+    let containers = format!("ctr --address {socket} --namespace k8s.io containers");
+    shell(&format!(
+        "{containers} create {BUSYBOX} test-recorded
+        for id in test-recorded test-deleted; do
+          cd $(mktemp -d); echo '{{}}' >config.json; touch log
+          containerd-shim-runc-v2 -namespace k8s.io -id $id -address {socket} start </dev/null
+        done"
+    ))?;
+    let expect_shims = |expected: &str| {
+        // The agent sweeps when it starts.
+        lab.kill("worker1", "agent")?;
+        eventually("only shims with a container to remain", || {
+            let ids = shell(r"cat /proc/[0-9]*/cmdline | tr '\0' '\n' | sed -n '/^-id$/{n;/^test-/p}'")?;
+            expect(ids.trim(), expected)
+        })
+    };
+    expect_shims("test-recorded")?;
+    shell(&format!("{containers} delete test-recorded"))?;
+    expect_shims("")?;
+    lab.kubectl("delete namespace leaking --wait=false")?;
     Ok(())
 }

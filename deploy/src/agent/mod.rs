@@ -11,6 +11,7 @@ mod pause_image;
 mod probe_schedule;
 mod record_sync;
 mod runtime_classes;
+mod shims;
 mod virtual_ip;
 mod wireguard;
 
@@ -59,6 +60,7 @@ pub async fn run() -> Result<()> {
     wireguard::spawn(&client, &current, &drain);
     let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
+    shims::spawn(&current, &changes, &drain);
     pause_image::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);
     crate::addons::spawn(&client, &current, &changes, &drain);
