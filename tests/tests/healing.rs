@@ -304,6 +304,8 @@ fn processes_that_the_runtime_leaked_are_killed() -> Result<()> {
         format!("shopt -s nullglob; echo /sys/fs/cgroup/{{,*/}}kubepods/*/pod{uid} /var/log/pods/*{uid}");
     let pid = shell(&format!(
         r#"setsid sleep 3600 </dev/null &>/dev/null &
+        # Frozen before its exec, it could keep stdout open.
+        while [ "$(</proc/$!/comm)" != sleep ]; do kill -0 $!; sleep 0.1; done
         for cgroup in $({pod_directories}); do
           [ -e $cgroup/pids.max ] || [ -e $cgroup/freezer.state ] || continue
           mkdir $cgroup/leaked; echo $! >$cgroup/leaked/cgroup.procs
