@@ -22,14 +22,23 @@ const SWEEP_BATCH: usize = 100;
 const MAX_SWEEP_PAUSE: Duration = Duration::from_micros(300);
 /// Bytes of a checkpoint's frame, about; the state is locked while one is gathered.
 const FRAME_SIZE: usize = 256 << 10;
+/// The heap is trimmed after a compaction unless the store has ever been larger than this. A trim blocks the driver's
+/// allocations for a time that grows with the heap, and must stay far below the election timeout.
+const MAX_TRIMMED_STORE_BYTES: usize = 128 << 20;
 
 /// Runs tasks until it gets [`Task::Stop`].
 pub(crate) fn run(inbox: &TaskReceiver, shared: &Arc<Shared>, engine: &dyn Engine) {
+    let mut peak_bytes = 0;
     while let Ok(task) = inbox.0.recv() {
         if let Task::Stop = task {
             return;
         }
+        let is_sweep = matches!(task, Task::Sweep | Task::SweepNow(_));
+        peak_bytes = peak_bytes.max(shared.state.read().kv.size());
         execute(task, shared, engine);
+        if is_sweep && peak_bytes <= MAX_TRIMMED_STORE_BYTES {
+            process::trim_heap();
+        }
     }
 }
 

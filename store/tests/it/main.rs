@@ -11,6 +11,7 @@ mod faults;
 mod formats;
 mod hosts;
 mod limits;
+mod memory;
 mod operating;
 mod operations;
 mod server;
