@@ -39,7 +39,7 @@ use crate::settings::{MAX_CONNECTIONS, Settings};
 /// Objects are trees of small allocations: the system's allocator took a quarter of the time of a write.
 #[cfg(not(test))]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: extremes::Allocator = extremes::Allocator;
@@ -58,6 +58,7 @@ fn main() -> anyhow::Result<()> {
         .enable_all()
         .thread_stack_size(STACK_BYTES)
         .thread_keep_alive(THREAD_KEEP_ALIVE)
+        .on_thread_park(allocator::collect_if_due)
         .build()?
         .block_on(run())
 }

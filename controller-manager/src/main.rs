@@ -9,7 +9,7 @@ use windlass_controller_manager::{ControllerManager, DRAIN_LIMIT};
 
 /// With the system's allocator, the C library took two fifths of the time while Deployments were created.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// The default address for health checks and metrics.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10257);
@@ -20,7 +20,11 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// This runtime holds the Lease and serves health; the controllers have one of their own.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {
-    let workers = Builder::new_multi_thread().enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build()?;
+    let workers = Builder::new_multi_thread()
+        .enable_all()
+        .thread_keep_alive(THREAD_KEEP_ALIVE)
+        .on_thread_park(allocator::collect_if_due)
+        .build()?;
     process::count_tasks("workers", workers.handle());
     let result = run(workers.handle()).await;
     workers.shutdown_background();

@@ -11,11 +11,12 @@ use client::leader::LeaderArgs;
 use client::secure_port::SecurePortArgs;
 use process::logging::{self, LogArgs};
 use process::{Drain, Health, OpsArgs};
+use tokio::runtime::Builder;
 use tracing::warn;
 use windlass_scheduler::Config;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// The Kubernetes scheduler: filters and scores nodes for each pending pod, binds it to the best one, and preempts
 /// pods of lower priority if none fits.
@@ -65,7 +66,8 @@ fn flags() -> ArgMatches {
 /// This runtime holds the Lease and serves health; scheduling has one of its own.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {
-    let workers = tokio::runtime::Runtime::new()?;
+    let workers =
+        Builder::new_multi_thread().enable_all().on_thread_park(allocator::collect_if_due).build()?;
     process::count_tasks("workers", workers.handle());
     let result = run(workers.handle().clone()).await;
     workers.shutdown_background();

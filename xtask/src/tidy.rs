@@ -13,6 +13,7 @@ use crate::cycles::{self, Source};
 const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-proto", &[]),
     ("windlass-unwind", &[]),
+    ("windlass-allocator", &[]),
     ("windlass-input", &[]),
     ("windlass-api", &["windlass-unwind"]),
     ("windlass-process", &["windlass-unwind"]),
@@ -20,13 +21,20 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-deps", &[]),
     ("windlass-client", &["windlass-api", "windlass-proto", "windlass-process"]),
     ("windlass-store", &["windlass-proto", "windlass-process"]),
-    ("windlass-apiserver", &["windlass-api", "windlass-proto", "windlass-process", "windlass-telemetry"]),
+    (
+        "windlass-apiserver",
+        &["windlass-allocator", "windlass-api", "windlass-proto", "windlass-process", "windlass-telemetry"],
+    ),
     ("windlass-cloud", &["windlass-api", "windlass-proto", "windlass-process"]),
-    ("windlass-scheduler", &["windlass-api", "windlass-client", "windlass-cloud", "windlass-process"]),
+    (
+        "windlass-scheduler",
+        &["windlass-allocator", "windlass-api", "windlass-client", "windlass-cloud", "windlass-process"],
+    ),
     (
         "windlass-controller-manager",
         &[
             "windlass-acme",
+            "windlass-allocator",
             "windlass-api",
             "windlass-client",
             "windlass-cloud",
@@ -36,7 +44,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("windlass-acme", &["windlass-client", "windlass-process"]),
     ("windlass-federation", &["windlass-api", "windlass-client", "windlass-process"]),
-    ("windlass-ingress", &["windlass-api", "windlass-client", "windlass-process"]),
+    ("windlass-ingress", &["windlass-allocator", "windlass-api", "windlass-client", "windlass-process"]),
     (
         "windlass-kubelet",
         &["windlass-api", "windlass-client", "windlass-process", "windlass-proto", "windlass-telemetry"],

@@ -11,12 +11,13 @@ use client::kubeconfig::KubeconfigArgs;
 use client::leader::LeaderArgs;
 use process::logging::{self, LogArgs};
 use process::{Drain, Health, OpsArgs};
+use tokio::runtime::Builder;
 use tracing::info;
 use windlass_ingress::{routes, serve, startup};
 
 /// The system's allocator took a tenth of the time of an HTTP/2 request.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// The default address of health and metrics. It avoids ingress-nginx's host ports, 10245 to 10247 and 10254.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10244);
@@ -70,10 +71,11 @@ fn main() -> anyhow::Result<()> {
         info!(path = %path.display(), "waiting for the kubeconfig to be created");
         startup::wait_for(path).with_context(|| format!("cannot wait for {}", path.display()))?;
     }
-    run(flags)
+    let runtime =
+        Builder::new_current_thread().enable_all().on_thread_park(allocator::collect_if_due).build()?;
+    runtime.block_on(run(flags))
 }
 
-#[tokio::main(flavor = "current_thread")]
 async fn run(flags: Flags) -> anyhow::Result<()> {
     let (drain, serving, health) = (Drain::new(), Drain::new(), Health::new());
     let (synced, limit) = (health.check("routes"), flags.serve.drain_timeout + Duration::from_secs(1));

@@ -60,7 +60,9 @@ fn start(shared: &Arc<Shared>, number: usize, stop: CancellationToken) -> io::Re
     let shared = shared.clone();
     // The runtime is built on its thread, since it may not be dropped inside of the caller's.
     std::thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
-        let runtime = match Builder::new_current_thread().enable_all().build() {
+        let runtime =
+            Builder::new_current_thread().enable_all().on_thread_park(allocator::collect_if_due).build();
+        let runtime = match runtime {
             Ok(runtime) => runtime,
             Err(error) => return drop(started.send(Err(error))),
         };
