@@ -33,10 +33,10 @@ pub(crate) fn run(inbox: &TaskReceiver, shared: &Arc<Shared>, engine: &dyn Engin
         if let Task::Stop = task {
             return;
         }
-        let is_sweep = matches!(task, Task::Sweep | Task::SweepNow(_));
+        let is_compaction = matches!(task, Task::Sweep);
         peak_bytes = peak_bytes.max(shared.state.read().kv.size());
         execute(task, shared, engine);
-        if is_sweep && peak_bytes <= MAX_TRIMMED_STORE_BYTES {
+        if is_compaction && peak_bytes <= MAX_TRIMMED_STORE_BYTES {
             process::trim_heap();
         }
     }
