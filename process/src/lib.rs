@@ -38,7 +38,7 @@ pub use coalesce::Coalescing;
 pub use drain::Drain;
 pub use error_chain::error_chain;
 pub use health::Health;
-pub use heap::trim_heap;
+pub use heap::{configure_heap, trim_heap};
 pub use ops::{OpsArgs, PLATFORM, VERSION, metrics, routes as ops_routes, slis, version};
 pub use panics::{Panicked, contain, contained};
 pub use reloading::Reloading;

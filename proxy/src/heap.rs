@@ -1,22 +1,16 @@
 //! Returns the memory that relists, full syncs and DNS snapshots have freed to the kernel.
 
-#![allow(unsafe_code, reason = "mallopt has no safe wrapper")]
-
 use std::time::Duration;
 
 use process::Drain;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
+/// glibc's default.
+const MMAP_THRESHOLD_BYTES: i32 = 128 << 10;
 
 /// Configures glibc's allocator. Call it before any thread starts.
 pub(crate) fn configure() {
-    // `malloc_trim` leaves the free top of a thread's arena alone. `free` releases it, but not for a block in a fast bin,
-    // and only above a threshold that grows up to 64 MiB unless it is set.
-    #[cfg(target_env = "gnu")]
-    for (parameter, bytes) in [(libc::M_MXFAST, 0), (libc::M_TRIM_THRESHOLD, 512 << 10)] {
-        // SAFETY: it takes no pointer, and no other thread allocates yet.
-        unsafe { libc::mallopt(parameter, bytes) };
-    }
+    process::configure_heap(MMAP_THRESHOLD_BYTES);
 }
 
 /// Trims the heap periodically until the drain.

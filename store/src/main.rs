@@ -9,6 +9,8 @@ use windlass_store::{Member, MemberFlags, SnapshotCommand};
 
 /// Time for open requests to finish and for leadership to be transferred.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+/// Above the size of most responses, so that they can reuse free blocks.
+const MMAP_THRESHOLD_BYTES: i32 = 16 << 20;
 
 /// Replicated key-value store with the API of etcd v3.
 ///
@@ -35,6 +37,7 @@ fn main() -> anyhow::Result<()> {
     if let Some(Command::Snapshot(command)) = command {
         return command.run();
     }
+    process::configure_heap(MMAP_THRESHOLD_BYTES);
     logging::init(&flags.log);
     windlass_store::drop_privileges(&flags.config)?;
     tokio::runtime::Runtime::new()?.block_on(async {
