@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::schedule::{ELECTED, Fault};
+use super::schedule::{ELECTED, Fault, LEADER};
 
 /// A service in `wladm lab status -o json`.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -30,7 +30,7 @@ pub fn unexpected(before: &Daemons, after: &Daemons, fault: Option<Fault>) -> Ve
         let allowed = match fault {
             Some(Fault::Stop(stopped, _)) if stopped == host => 0,
             Some(Fault::Cut(cut, _)) if cut == host && may_have_lost_lease => earlier + 1,
-            Some(Fault::MoveLeaders) if may_have_lost_lease => earlier + 1,
+            Some(Fault::MoveLeaders) if host != LEADER && may_have_lost_lease => earlier + 1,
             _ => earlier + u32::from(fault == Some(Fault::Kill(host, service))),
         };
         if daemon.restarts > allowed {
@@ -45,6 +45,19 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn only_a_former_leader_may_exit_when_the_leaders_move() {
+        for (host, expected) in [("cp1", 0), (LEADER, 1)] {
+            let exited = Daemon { pid: None, restarts: 1, last_end: Some("exit code 1".into()) };
+            let after = Daemons::from([((host, "scheduler"), exited)]);
+            assert_eq!(
+                unexpected(&Daemons::new(), &after, Some(Fault::MoveLeaders)).len(),
+                expected,
+                "{host}"
+            );
+        }
+    }
 
     #[test]
     fn a_crash_is_found_during_any_fault() {

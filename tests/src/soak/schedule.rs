@@ -35,9 +35,7 @@ pub enum Fault {
 /// The faults with their earliest times, in order. The leaders move after a third of the run.
 pub fn plan(seed: u64, duration: Duration) -> Vec<(Duration, Fault)> {
     let mut random = StdRng::seed_from_u64(seed);
-    // A restarted agent forwards to its own host's API server. Otherwise the leaders would reach that at some later
-    // failover, and their load would look like growth.
-    let mut faults = vec![(duration / 3, Fault::Kill(LEADER, "agent")), (duration / 3, Fault::MoveLeaders)];
+    let mut faults = vec![(duration / 3, Fault::MoveLeaders)];
     // Drawn without replacement, so that a short run has every kind.
     let mut kinds = [Kind::Cut, Kind::Stop, Kind::Kill];
     for (number, second) in (0..duration.as_secs()).step_by(INTERVAL_SECONDS).enumerate() {
@@ -104,19 +102,9 @@ mod tests {
     #[test]
     fn three_minutes_have_every_kind_of_fault() {
         for seed in 0..50 {
-            let mut faults = plan(seed, HOUR / 20);
-            faults.retain(|fault| *fault != (HOUR / 60, Fault::Kill(LEADER, "agent")));
+            let faults = plan(seed, HOUR / 20);
             let kinds: HashSet<_> = faults.iter().map(|(_, fault)| std::mem::discriminant(fault)).collect();
             assert_eq!(kinds.len(), 4, "{faults:?}");
-        }
-    }
-
-    #[test]
-    fn no_fault_comes_between_the_agent_restart_and_the_move_of_the_leaders() {
-        for seed in 0..50 {
-            let faults = plan(seed, HOUR + Duration::from_secs(seed));
-            let moved = faults.iter().position(|(_, fault)| *fault == Fault::MoveLeaders).unwrap();
-            assert_eq!(faults[moved - 1].1, Fault::Kill(LEADER, "agent"));
         }
     }
 

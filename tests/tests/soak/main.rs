@@ -3,6 +3,7 @@
 mod api;
 mod churn;
 mod cluster;
+mod failback;
 mod faults;
 mod http;
 mod run;
