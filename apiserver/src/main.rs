@@ -1,4 +1,4 @@
-//! `windlass-apiserver`: the Kubernetes API server. docs/architecture.md shows its layers.
+//! `windlass-apiserver`: the Kubernetes API server. docs/develop/architecture.md shows its layers.
 
 mod admission;
 mod aggregator;

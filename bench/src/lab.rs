@@ -23,7 +23,7 @@ pub(crate) struct Flags {
     /// Directory of the Windlass binaries, including wladm.
     #[arg(long, default_value = "target/release")]
     ours: PathBuf,
-    /// Directory of scripts that have the Windlass binaries' names and run the peer's: see docs/compatibility.md.
+    /// Directory of scripts that have the Windlass binaries' names and run the peer's: see docs/reference/compatibility.md.
     #[arg(long)]
     peer: Option<PathBuf>,
     /// The subnet of the lab, which is isolated.

@@ -1,7 +1,7 @@
 //! A Raft-replicated key-value store that speaks the etcd v3 API.
 //!
 //! [`Member`] is one server. `mvcc` holds the state, `raft` and `driver` replicate its changes, `wal` and `engine`
-//! persist it, and `rpc` serves it. See `docs/store.md`.
+//! persist it, and `rpc` serves it. See `docs/reference/store.md`.
 
 mod auth;
 mod backup;

@@ -16,7 +16,7 @@ pub mod wire;
 
 use anyhow::Context;
 
-/// A path among the recordings of upstream, which are not part of the project: see docs/testing.md.
+/// A path among the recordings of upstream, which are not part of the project: see docs/develop/testing.md.
 pub fn recordings(below: &str) -> anyhow::Result<std::path::PathBuf> {
     let root = std::env::var_os("WINDLASS_RECORDINGS").context("WINDLASS_RECORDINGS is not set")?;
     Ok(std::path::Path::new(&root).join(below))

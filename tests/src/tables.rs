@@ -1,4 +1,4 @@
-//! Runs the tables of `tests/tables`: a row for each rule of validation and admission. docs/testing.md has the format.
+//! Runs the tables of `tests/tables`: a row for each rule of validation and admission. docs/develop/testing.md has the format.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `kubectl top`, and Debian's Prometheus with the configuration of docs/monitoring.md.
+//! `kubectl top`, and Debian's Prometheus with the configuration of docs/operate/monitoring.md.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -103,7 +103,7 @@ fn address(lab: &Lab, node: &str) -> Result<String> {
     ))
 }
 
-/// Writes the files of docs/monitoring.md. The shared lab has the store and the proxy on loopback only.
+/// Writes the files of docs/operate/monitoring.md. The shared lab has the store and the proxy on loopback only.
 fn configure(lab: &Lab, directory: &Path) -> Result<()> {
     let config = CONFIG
         .replace("30s", "2s")

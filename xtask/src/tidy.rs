@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cycles::{self, Source};
 
-/// The workspace crates that each crate may depend on; see docs/architecture.md. `deps` has no code.
+/// The workspace crates that each crate may depend on; see docs/develop/architecture.md. `deps` has no code.
 const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-proto", &[]),
     ("windlass-unwind", &[]),

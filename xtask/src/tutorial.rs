@@ -1,4 +1,4 @@
-//! `cargo xtask tutorial`: runs the commands of `docs/tutorial.md` in one shell, and fails where one fails.
+//! `cargo xtask tutorial`: runs the commands of `docs/start/tutorial.md` in one shell, and fails where one fails.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use clap::Args;
 use crate::binaries::BinariesArgs;
 use crate::command::{missing_packages, output};
 
-const PAGE: &str = "docs/tutorial.md";
+const PAGE: &str = "docs/start/tutorial.md";
 const PACKAGES: [&str; 9] = [
     "apache2-utils",
     "buildah",
@@ -52,7 +52,7 @@ set -euo pipefail
 pub(crate) struct TutorialArgs {
     #[command(flatten)]
     binaries: BinariesArgs,
-    /// The lab's subnet [default: the one in docs/tutorial.md].
+    /// The lab's subnet [default: the one in docs/start/tutorial.md].
     #[arg(long, value_name = "A.B.C.0/24", value_parser = network)]
     subnet: Option<String>,
 }
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_page_is_valid_bash() {
-        let script = script(include_str!("../../docs/tutorial.md")).unwrap();
+        let script = script(include_str!("../../docs/start/tutorial.md")).unwrap();
         output(Command::new("bash").args(["-n", "-c", &script])).unwrap();
         assert!(script.contains("helm install"));
     }

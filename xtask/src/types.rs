@@ -1,7 +1,7 @@
 //! Updates `api/src/schema/types.txt` from the source of k8s-openapi.
 //!
 //! That crate has types, fields and merge strategies, but not Go's names, `omitempty` or protobuf numbers. So
-//! existing lines stay, and every difference gets a mark for a person to resolve: see docs/kubernetes-release.md.
+//! existing lines stay, and every difference gets a mark for a person to resolve: see docs/develop/kubernetes-release.md.
 
 use std::collections::BTreeMap;
 use std::fs;

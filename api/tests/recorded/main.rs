@@ -1,4 +1,4 @@
-//! The API's rules against recordings of upstream, which are not part of the project: see docs/testing.md.
+//! The API's rules against recordings of upstream, which are not part of the project: see docs/develop/testing.md.
 
 // A recording that cannot be read is a failed test.
 #![allow(clippy::unwrap_used)]

@@ -1,5 +1,5 @@
 // Measures the console with 10,000 pods, which it creates: give it an API server without controllers or nodes.
-// docs/performance.md has the command and the results.
+// docs/reference/performance.md has the command and the results.
 
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';

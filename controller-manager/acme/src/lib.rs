@@ -1,5 +1,5 @@
 //! Certificates for Ingresses from an ACME CA (RFC 8555), by HTTP-01 through the built-in ingress. See
-//! `docs/acme.md`. Kubernetes has no counterpart; the closest is cert-manager with its ingress-shim.
+//! `docs/network/acme.md`. Kubernetes has no counterpart; the closest is cert-manager with its ingress-shim.
 
 mod account;
 mod certificate;

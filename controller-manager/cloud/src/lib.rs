@@ -1,5 +1,5 @@
 //! The cloud provider interfaces, their gRPC client and server, and the bare-metal provider. Upstream:
-//! `cloudprovider.Interface`. See docs/cloud-providers.md.
+//! `cloudprovider.Interface`. See docs/install/cloud-providers.md.
 
 pub mod bare_metal;
 pub mod instances;

@@ -1,5 +1,5 @@
 //! Federation: a hub places the templates in some of its namespaces in member clusters, and moves their replicas
-//! when a member is lost. See `docs/federation.md`. Kubernetes has no counterpart; the closest are KubeFed and
+//! when a member is lost. See `docs/federation/federation.md`. Kubernetes has no counterpart; the closest are KubeFed and
 //! Karmada.
 
 mod events;

@@ -1,4 +1,4 @@
-# JupyterLab for one user; see docs/data-science.md.
+# JupyterLab for one user; see docs/workloads/data-science.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: work}

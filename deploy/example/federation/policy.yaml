@@ -1,5 +1,5 @@
 # Spreads ../web.yaml over all members, and names it web.NAMESPACE.svc.clusterset.local in each.
-# Its ConfigMap and Secret follow the Deployment. See docs/federation.md.
+# Its ConfigMap and Secret follow the Deployment. See docs/federation/federation.md.
 apiVersion: federation.windlass.dev/v1alpha1
 kind: PlacementPolicy
 metadata:

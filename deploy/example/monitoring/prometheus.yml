@@ -1,5 +1,5 @@
 # Scrapes a control plane at 192.0.2.10 and a worker at 192.0.2.11, with the job labels that the rules and dashboards
-# of kube-prometheus expect. `token` and `ca.crt` are beside this file. See docs/monitoring.md.
+# of kube-prometheus expect. `token` and `ca.crt` are beside this file. See docs/operate/monitoring.md.
 global:
   scrape_interval: 30s
 scrape_configs:

@@ -1,4 +1,4 @@
-# An account that may read the metrics of every component. See docs/monitoring.md.
+# An account that may read the metrics of every component. See docs/operate/monitoring.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

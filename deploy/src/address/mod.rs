@@ -1,4 +1,4 @@
-//! `wladm address`: moves a host to another IP address, and updates its cluster. See docs/recovery.md.
+//! `wladm address`: moves a host to another IP address, and updates its cluster. See docs/operate/recovery.md.
 
 mod allow;
 mod change;

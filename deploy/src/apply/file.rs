@@ -1,4 +1,4 @@
-//! The cluster file: a configuration and the hosts that run it. See docs/cluster-file.md.
+//! The cluster file: a configuration and the hosts that run it. See docs/install/cluster-file.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! `wladm apply`: takes hosts to the state of a cluster file over SSH, like `k0sctl apply`. See docs/cluster-file.md.
+//! `wladm apply`: takes hosts to the state of a cluster file over SSH, like `k0sctl apply`. See docs/install/cluster-file.md.
 //!
 //! The workstation keeps no state. Each run reads the `file`, collects what is `observed` on the hosts, makes a `plan`
 //! and has `execute` send its steps through `ssh` to the `remote` helper.

@@ -1,4 +1,4 @@
-//! `wladm backup` and `wladm restore`: the cluster's state, keys and local volumes in one archive. See docs/backup.md.
+//! `wladm backup` and `wladm restore`: the cluster's state, keys and local volumes in one archive. See docs/operate/backup.md.
 
 mod annotations;
 mod archive;

@@ -1,4 +1,4 @@
-//! The cluster's configuration: the one optional YAML file of `wladm init`. See docs/configuration.md.
+//! The cluster's configuration: the one optional YAML file of `wladm init`. See docs/install/configuration.md.
 
 mod acme;
 mod backup;

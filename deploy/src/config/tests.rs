@@ -9,7 +9,7 @@ fn parse(fields: &str) -> Result<Config> {
 
 #[test]
 fn the_documented_example_loads_and_survives_a_round_trip() {
-    let page = include_str!("../../../docs/configuration.md");
+    let page = include_str!("../../../docs/install/configuration.md");
     let example = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let ca = crate::pki::Ca::create("registry").unwrap().public;

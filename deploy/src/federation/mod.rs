@@ -1,4 +1,4 @@
-//! `wladm federation`: registers clusters with a hub. See docs/federation.md.
+//! `wladm federation`: registers clusters with a hub. See docs/federation/federation.md.
 
 mod cluster;
 mod grants;

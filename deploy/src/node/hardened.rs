@@ -1,4 +1,4 @@
-//! What `profile: hardened` adds to a host: flags, and the files that they name. See docs/security.md.
+//! What `profile: hardened` adds to a host: flags, and the files that they name. See docs/operate/security.md.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;

@@ -1,4 +1,4 @@
-//! `wladm upgrade`: moves this host to other binaries, one service at a time. See docs/upgrading.md.
+//! `wladm upgrade`: moves this host to other binaries, one service at a time. See docs/operate/upgrading.md.
 //!
 //! `checks` and `lease` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
 //! and `releases::journal` lets a run that was killed be completed or undone.

@@ -60,7 +60,7 @@ impl Feature {
 /// Upstream's `--feature-gates`. As there, every component accepts the gates of all components.
 #[derive(Args, Clone, Debug, Default)]
 pub struct FeatureArgs {
-    /// Comma-separated feature gates. A value that Windlass does not honour is an error; see docs/feature-gates.md.
+    /// Comma-separated feature gates. A value that Windlass does not honour is an error; see docs/reference/feature-gates.md.
     #[arg(long, value_name = "NAME=BOOL")]
     feature_gates: Vec<Gates>,
 }

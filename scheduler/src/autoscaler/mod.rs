@@ -1,5 +1,5 @@
 //! The node autoscaler, as cluster-autoscaler: adds nodes for pods that fit nowhere, and removes nodes whose pods fit
-//! elsewhere. It lives here to use the scheduler's own filters and cache. See docs/node-autoscaling.md.
+//! elsewhere. It lives here to use the scheduler's own filters and cache. See docs/operate/node-autoscaling.md.
 
 mod actuator;
 mod args;

@@ -66,7 +66,7 @@ profiles:
 
 #[test]
 fn the_documented_example_loads_without_warnings_however_it_was_saved() {
-    let page = include_str!("../../../docs/scheduler-configuration.md");
+    let page = include_str!("../../../docs/workloads/scheduler-configuration.md");
     let example = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
     let json = api::yaml::read(example.as_bytes()).unwrap().0.to_string();
     for text in [example.to_owned(), format!("\u{feff}---\r\n{}---\r\n", example.replace('\n', "\r\n")), json]

@@ -1,4 +1,4 @@
-//! The controllers and the scheduler under simulation: see docs/simulation.md.
+//! The controllers and the scheduler under simulation: see docs/develop/simulation.md.
 
 mod cluster;
 mod daemon;

@@ -1,4 +1,4 @@
-//! Replays golden scenarios: requests with the responses they must get. docs/testing.md has the file format.
+//! Replays golden scenarios: requests with the responses they must get. docs/develop/testing.md has the file format.
 
 mod expectation;
 mod request;

@@ -1,4 +1,4 @@
-//! The driver of `cargo xtask soak`, which creates the lab and sets the environment: see docs/testing.md.
+//! The driver of `cargo xtask soak`, which creates the lab and sets the environment: see docs/develop/testing.md.
 
 mod api;
 mod churn;

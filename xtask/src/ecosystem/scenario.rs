@@ -15,7 +15,7 @@ const DIRECTORY: &str = "xtask/ecosystem";
 const RUN_TIMEOUT: &str = "20m";
 const DIAGNOSE_TIMEOUT: &str = "3m";
 
-/// A use of third-party software; see docs/ecosystem.md.
+/// A use of third-party software; see docs/reference/ecosystem.md.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(super) enum Scenario {
     /// The JavaScript client's requests, informer and streams.
@@ -28,7 +28,7 @@ pub(super) enum Scenario {
     Dask,
     /// A JupyterHub session whose files survive a respawn.
     Jupyterhub,
-    /// The commands of docs/data-science.md.
+    /// The commands of docs/workloads/data-science.md.
     Guide,
     /// A Spark job in cluster mode.
     Spark,
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn the_page_lists_the_pinned_versions() {
         let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("..");
-        let page = fs::read_to_string(root.join("docs/ecosystem.md")).unwrap();
+        let page = fs::read_to_string(root.join("docs/reference/ecosystem.md")).unwrap();
         for scenario in Scenario::value_variants() {
             let start = format!("| `{}` |", scenario.name());
             let row = page.lines().find(|line| line.starts_with(&start)).expect(&start);

@@ -1,4 +1,4 @@
-//! `wladm store`: shows and repairs the store's members. See docs/recovery.md.
+//! `wladm store`: shows and repairs the store's members. See docs/operate/recovery.md.
 
 mod rebuild;
 

@@ -1,4 +1,4 @@
-//! The `containerd` section. See docs/container-runtime.md.
+//! The `containerd` section. See docs/install/container-runtime.md.
 
 pub(crate) mod schema;
 

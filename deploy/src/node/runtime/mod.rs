@@ -1,4 +1,4 @@
-//! A host's container runtime: its own containerd, or one that the user runs. See docs/container-runtime.md.
+//! A host's container runtime: its own containerd, or one that the user runs. See docs/install/container-runtime.md.
 
 pub mod cni;
 pub mod images;

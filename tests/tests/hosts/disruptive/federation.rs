@@ -1,4 +1,4 @@
-//! The guide of docs/federation.md: a hub and two members, one of which is lost and returns.
+//! The guide of docs/federation/federation.md: a hub and two members, one of which is lost and returns.
 
 use anyhow::{Result, anyhow, ensure};
 use windlass_tests::lab::{Lab, LabGuard, call, eventually, expect};
