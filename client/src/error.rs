@@ -82,6 +82,32 @@ impl Error {
         (seconds > 0).then(|| Duration::from_secs(seconds))
     }
 
+    /// Replaces the server's text with its reason and the rejected fields, for a write of a Secret: validation and
+    /// admission quote what they reject, in any encoding. The predicates are unaffected.
+    #[must_use]
+    pub fn redacted(self) -> Self {
+        const WITHHELD: &str = "the message is withheld, since it may quote the Secret";
+        const HINTS: [&str; 4] =
+            ["exceeded quota", "immutable", "admission webhook", "ValidatingAdmissionPolicy"];
+        let code = self.code().and_then(|code| StatusCode::from_u16(code).ok());
+        match self {
+            Self::Api(mut status) => {
+                let text = status.message.take().unwrap_or_default();
+                let mut parts = vec![code.map_or("rejected".to_owned(), |code| code.to_string())];
+                for cause in status.details.iter_mut().flat_map(|details| &mut details.causes).flatten() {
+                    cause.message = None;
+                    parts.extend(cause.field.clone());
+                }
+                parts.extend(HINTS.into_iter().filter(|hint| text.contains(hint)).map(str::to_owned));
+                parts.dedup();
+                status.message = Some(format!("{} ({WITHHELD})", parts.join(", ")));
+                Self::Api(status)
+            }
+            Self::Protocol(_) => Self::Protocol(WITHHELD.to_owned()),
+            other => other,
+        }
+    }
+
     fn has_cause(&self, reason: &str) -> bool {
         let Self::Api(status) = self else { return false };
         let causes =
@@ -146,6 +172,15 @@ mod tests {
             let error = crate::Client::new(&config).unwrap().get(&target).await.unwrap_err();
             assert!(error.to_string().contains("Connection refused"), "{protocol:?}: {error}");
         }
+    }
+
+    #[test]
+    fn a_redacted_error_names_the_field_and_quotes_nothing() {
+        let status = br#"{"code": 422, "message": "MARKER is immutable",
+            "details": {"causes": [{"field": "data", "message": "MARKER"}]}}"#;
+        let errors = [&status[..], b"MARKER"].map(|body| Error::from_status_json(body).redacted());
+        assert!(errors[0].to_string().starts_with("422 Unprocessable Entity, data, immutable ("));
+        assert!(!format!("{errors:?}").contains("MARKER"));
     }
 
     #[test]
