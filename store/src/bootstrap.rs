@@ -34,6 +34,8 @@ pub(crate) struct Restored {
     pub(crate) state: State,
     pub(crate) wal: Wal,
     pub(crate) log: Recovered,
+    /// Whether this start founded a store without data, which so cannot be a restored one.
+    pub(crate) began_empty: bool,
 }
 
 /// Locks the data and WAL directories, which may be one, for as long as the files are open.
@@ -85,7 +87,9 @@ pub(crate) async fn restore(
     if !is_restart {
         write_identity(config, &identity)?;
     }
-    Ok(Restored { identity, state, wal, log })
+    let began_empty =
+        !is_restart && config.initial_cluster_state == ClusterState::New && config.initial_snapshot.is_none();
+    Ok(Restored { identity, state, wal, log, began_empty })
 }
 
 /// Fills empty directories as the first start of an initial member would. `first` is the initial state and a string

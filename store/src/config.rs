@@ -154,7 +154,8 @@ pub struct Config {
     /// Interval of progress notifications for idle watches that request them.
     #[arg(long, alias = "experimental-watch-progress-notify-interval", env = "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", value_name = "DURATION", value_parser = duration, default_value = "10m")]
     pub watch_progress_notify_interval: Duration,
-    /// Bytes of keys and values at which the NOSPACE alarm stops writes; 0 means 8 GiB.
+    /// Bytes of keys and values at which the history is compacted or, if live data takes over three quarters of them,
+    /// the NOSPACE alarm stops writes; 0 means 8 GiB.
     #[arg(long, env = "ETCD_QUOTA_BACKEND_BYTES", value_name = "BYTES", default_value_t = 0)]
     pub quota_backend_bytes: usize,
     /// Maximum size of a request in bytes.

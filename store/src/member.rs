@@ -86,7 +86,7 @@ impl Member {
         peers.update(restored.state.members.values().cloned().collect());
         let (tasks, inbox) = HousekeepingQueue::new(housekeeping::LOG_BETWEEN_CHECKPOINTS);
         let quota = if config.quota_backend_bytes == 0 { DEFAULT_QUOTA } else { config.quota_backend_bytes };
-        let Restored { state, wal, log, .. } = restored;
+        let Restored { state, wal, log, began_empty, .. } = restored;
         let tokens = SimpleTokens::new(Duration::from_secs(config.auth_token_ttl));
         let shared = Arc::new(Shared::new(identity, state, quota, tokens, inputs, tasks));
         let node = Node::new(settings(config, identity.member), log, rand::random())?;
@@ -116,6 +116,8 @@ impl Member {
             times_calls: config.metrics == "extensive",
             drain: drain.clone(),
             forwards: true,
+            began_empty,
+            reclaiming: Arc::default(),
         };
         metrics::register_identity(identity.member, rpc::ETCD_VERSION);
         let (client_addresses, listeners) = listen(config, &api, drain).await?;

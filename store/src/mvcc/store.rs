@@ -54,6 +54,22 @@ impl Store {
         self.size
     }
 
+    /// The part of [`Store::size`] that no compaction frees. Visits every key.
+    pub(crate) fn live_size(&self) -> usize {
+        self.keys.all(self.revision).map(|record| record.size()).sum()
+    }
+
+    /// The revision to compact to, so that about `bytes` of replaced and deleted values remain.
+    pub(crate) fn revision_retaining(&self, bytes: usize) -> i64 {
+        let mut retained = 0;
+        let oldest = self.log.iter().rev().find(|record| {
+            retained += self.previous(record).map_or(0, |previous| previous.size());
+            retained += if record.is_tombstone() { record.size() } else { 0 };
+            retained > bytes
+        });
+        oldest.map_or(self.compacted, |record| record.revision)
+    }
+
     /// Keys in the index, among them deleted ones that are not swept yet.
     pub(crate) fn key_count(&self) -> usize {
         self.keys.len()

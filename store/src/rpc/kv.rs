@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use proto::etcd::alarm_request::AlarmAction;
 use proto::etcd::kv_server::Kv;
 use proto::etcd::request_op::Request as Operation;
 use proto::etcd::{
-    AlarmRequest, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
-    TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use tonic::{Request, Response, Status, async_trait};
-use tracing::warn;
 
 use super::errors::invalid;
 use super::{Api, check};
@@ -35,7 +32,7 @@ impl Api {
         command: Command,
     ) -> Result<(Reply, i64), Status> {
         if command.grows() && self.shared.is_full() {
-            self.raise_no_space().await;
+            Box::pin(self.enforce_quota()).await?;
         }
         let encoded = command.encode_for(auth_info);
         if encoded.len() > self.max_request {
@@ -43,25 +40,6 @@ impl Api {
         }
         let outcome = self.shared.propose(encoded).await?;
         Ok((outcome.reply?, outcome.revision))
-    }
-}
-
-impl Api {
-    /// Activates the NOSPACE alarm, after which every member rejects commands that use more space until an operator
-    /// disarms it.
-    async fn raise_no_space(&self) {
-        let alarm = (self.shared.identity.member, AlarmType::Nospace as i32);
-        if self.shared.state.read().alarms.contains(&alarm) {
-            return;
-        }
-        warn!(
-            quota = self.shared.quota,
-            "keys and values exceed --quota-backend-bytes; activating the NOSPACE alarm"
-        );
-        let (member_id, alarm) = alarm;
-        let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm };
-        // The command itself comes after it in the log. If this is lost, the next one tries again.
-        let _ = self.shared.propose(Command::Alarm(request).encode()).await;
     }
 }
 

@@ -83,6 +83,7 @@ impl Maintenance for Api {
         // A restore restarts every member, so a new API server can tell its clients since when there was none.
         let uptime = STARTED.elapsed().as_millis() as u64;
         response.metadata_mut().insert("windlass-store-uptime-ms", uptime.into());
+        response.metadata_mut().insert("windlass-store-began-empty", u16::from(self.began_empty).into());
         Ok(response)
     }
 

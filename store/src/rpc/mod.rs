@@ -15,6 +15,7 @@ mod lease;
 mod maintenance;
 mod peers;
 mod quorum;
+mod quota;
 mod raw;
 mod watch;
 
@@ -73,6 +74,10 @@ pub(crate) struct Api {
     pub(crate) drain: Drain,
     /// Whether requests for the leader may be forwarded to it; false on the peer URLs.
     pub(crate) forwards: bool,
+    /// Whether this process founded the store, without a snapshot.
+    pub(crate) began_empty: bool,
+    /// Held by the one write that deals with an exceeded quota.
+    pub(crate) reclaiming: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The routes of the client URLs.

@@ -46,6 +46,25 @@ async fn etcdctl_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_live_data_exhausts_the_quota() {
+    let steady = Steady::with_flags(2, &["--quota-backend-bytes=1000000"]).await;
+    let value = "x".repeat(50_000);
+    let rewrite = async |writer: usize| {
+        let mut kv = steady.kv(writer % 2);
+        for _ in 0..25 {
+            put(&mut kv, &writer.to_string(), &value).await.unwrap();
+        }
+    };
+    futures_util::future::join_all((0..8).map(rewrite)).await;
+    let mut results = Vec::new();
+    for key in 8..25 {
+        results.push(put(&mut steady.kv(0), &key.to_string(), &value).await.map_err(|error| error.code()));
+    }
+    assert!(results[..6].iter().all(Result::is_ok), "{results:?}");
+    assert_eq!(results.last(), Some(&Err(Code::ResourceExhausted)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn alarms_stop_writes_and_are_shown() {
     let steady = Steady::start(1).await;
     let (mut kv, port) = (steady.kv(0), steady.ports[0].0);
