@@ -75,8 +75,8 @@ pub(crate) struct StoreArgs {
     /// Interval between compactions of each store's history. 0 disables compaction.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub(crate) etcd_compaction_interval: Duration,
-    /// Approximate limit on the history in each store: writes of half this size end a compaction interval early. 0 is
-    /// no limit.
+    /// Approximate limit on the history in each store: writes of half this size end a compaction interval early. A
+    /// quarter of the store's quota applies if that is less. 0 is no limit.
     #[arg(long, default_value_t = 512 << 20, value_name = "BYTES")]
     pub(crate) etcd_max_history_bytes: u64,
     /// How long an Event is kept after its last write; 0 keeps Events until they are deleted.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api::json::{JsonExt, entries, items_mut};
 use api::pod::{Side, total};
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
-
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{Attributes, Context, Operation, Outcome, Plugin};
@@ -20,8 +21,14 @@ use crate::storage::total_size;
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 /// No further container is checked once there are so many violations.
 const MAX_VIOLATIONS: usize = 100;
+/// How long the cache is believed that a namespace has no LimitRange, after a consistent read has confirmed it.
+const LIVE_LOOKUP_TTL: Duration = Duration::from_secs(30);
 
-pub(super) struct LimitRanger;
+#[derive(Default)]
+pub(super) struct LimitRanger {
+    /// When namespaces were confirmed to have no LimitRange (upstream's `liveLookupCache`).
+    unlimited: Mutex<BTreeMap<String, Instant>>,
+}
 
 impl Plugin for LimitRanger {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
@@ -33,7 +40,7 @@ impl Plugin for LimitRanger {
     async fn mutate(&self, context: &Context, attributes: &Attributes<'_>, object: &mut Value) -> Outcome {
         if attributes.is_of("", "pods") && !is_terminating(attributes.old) {
             let mut budget = MAX_OBJECT_BYTES;
-            for range in ranges(context, attributes, object).await? {
+            for range in ranges(self, context, attributes, object).await? {
                 apply_defaults(object, &range, &mut budget)?;
             }
         }
@@ -44,7 +51,7 @@ impl Plugin for LimitRanger {
         if is_terminating(attributes.old) {
             return Ok(());
         }
-        for range in ranges(context, attributes, object).await? {
+        for range in ranges(self, context, attributes, object).await? {
             let limits = range.spec.iter().flat_map(|spec| &spec.limits);
             let is_pod = attributes.is_of("", "pods");
             if let Some(why) = aggregate(limits.flat_map(|limit| errors(object, limit, is_pod))) {
@@ -61,13 +68,22 @@ fn is_terminating(old: Option<&Value>) -> bool {
 }
 
 async fn ranges(
+    plugin: &LimitRanger,
     context: &Context,
     attributes: &Attributes<'_>,
     object: &Value,
 ) -> Result<Vec<Arc<LimitRange>>, Error> {
     let cache = context.caches.of("", "limitranges").await?;
     cache.check_readable(attributes.namespace, "")?;
-    let ranges = cache.list(attributes.namespace);
+    let mut ranges = cache.list(attributes.namespace);
+    let now = Instant::now();
+    let is_recent = |at: &Instant| now.duration_since(*at) < LIVE_LOOKUP_TTL;
+    if ranges.is_empty() && !plugin.unlimited.lock().get(attributes.namespace).is_some_and(is_recent) {
+        ranges = context.caches.live_list("", "limitranges", attributes.namespace).await?;
+        let mut unlimited = plugin.unlimited.lock();
+        unlimited.retain(|_, at| is_recent(at));
+        unlimited.extend(ranges.is_empty().then(|| (attributes.namespace.to_owned(), now)));
+    }
     let containers = ["containers", "initContainers"].map(|list| object["spec"][list].items().len());
     offload::charge(total_size(&ranges) * (containers[0] + containers[1]).max(1)).await;
     Ok(ranges.into_iter().filter_map(|object| object.typed()).collect())

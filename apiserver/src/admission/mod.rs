@@ -203,7 +203,7 @@ fn plugins(
             Box::new(anti_affinity::LimitPodHardAntiAffinityTopology),
             false,
         ),
-        ("LimitRanger", Box::new(limit_ranger::LimitRanger), true),
+        ("LimitRanger", Box::new(limit_ranger::LimitRanger::default()), true),
         ("ServiceAccount", Box::new(service_account::ServiceAccount), true),
         ("NodeRestriction", Box::new(node_restriction::NodeRestriction), false),
         ("TaintNodesByCondition", Box::new(taint_nodes::TaintNodesByCondition), true),

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::authorize::Decision;
 use crate::error::{Error, aggregate};
 use crate::request::{Access, User};
-use crate::storage::{Cache, Caches, Object};
+use crate::storage::{Cache, Caches, Object, find_by_name};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -119,6 +119,29 @@ impl Rbac {
         *self.cluster_bindings.write() = fresh.clone();
         fresh
     }
+}
+
+/// The rules of [`Rbac::rules`], read consistently: a binding may have been written or deleted a moment ago.
+pub(crate) async fn live_rules(
+    caches: &Caches,
+    user: &User,
+    namespace: &str,
+) -> Result<Vec<PolicyRule>, Error> {
+    let cluster_roles = caches.live_list(GROUP, "clusterroles", "").await?;
+    let mut bindings = caches.live_list(GROUP, "clusterrolebindings", "").await?;
+    let mut roles = Vec::new();
+    if !namespace.is_empty() {
+        roles = caches.live_list(GROUP, "roles", namespace).await?;
+        bindings.extend(caches.live_list(GROUP, "rolebindings", namespace).await?);
+    }
+    let groups = user.groups.iter().map(String::as_str).collect();
+    let grants = bindings.iter().filter_map(|object| Grant::of(object.typed()?, &user.name, &groups));
+    let bound: BTreeSet<_> =
+        grants.map(|grant| (grant.binding.role.kind == "Role", grant.binding.role.name.clone())).collect();
+    let held = bound.iter().filter_map(|(is_local, name)| {
+        find_by_name(if *is_local { &roles } else { &cluster_roles }, name)?.typed::<Role>()
+    });
+    Ok(held.flat_map(|role| role.rules().to_vec()).collect())
 }
 
 /// A RoleBinding or a ClusterRoleBinding, with its subjects indexed.

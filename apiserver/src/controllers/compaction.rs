@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::storage::{Cacher, KvError, Outcome};
@@ -22,6 +22,8 @@ pub(super) async fn run(cacher: Arc<Cacher>, interval: Duration, max_bytes: u64)
     let key = "compact_rev_key";
     let (mut key_revision, mut revision) = (0, 0);
     loop {
+        let quota = timeout(POLL_INTERVAL, cacher.kv.quota()).await.ok().flatten();
+        let max_bytes = quota.map_or(max_bytes, |quota| max_bytes.min(quota / 4));
         wait_until_due(interval, max_bytes, || cacher.written_bytes()).await;
         if let Err(why) = compact(&cacher, key, &mut key_revision, &mut revision).await {
             warn!(error = %why, "cannot compact the store");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use process::health::Check;
 use process::{Drain, Health};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::storage::{Cacher, Caches, sleep_ignoring_pauses};
 
@@ -22,6 +22,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(1500);
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the member may report a leader while reads still fail.
 const MAX_LEADER_CHECKS: usize = 5;
+/// The store serves reads while the caches lag, but watches and authorization depend on them.
+const MAX_CACHE_LAG: Duration = Duration::from_secs(120);
 
 /// Keeps the checks `etcd` and `etcd-override-N` up to date until shutdown.
 pub(super) fn spawn(drain: &Drain, caches: &Caches, health: &Health) {
@@ -33,16 +35,31 @@ pub(super) fn spawn(drain: &Drain, caches: &Caches, health: &Health) {
 
 async fn run(cacher: Arc<Cacher>, check: Check) {
     let interval = if cacher.kv.members > 1 { INTERVAL } else { INTERVAL_SINGLE };
+    // A revision of the store that the caches have yet to reach, and when it was read.
+    let mut awaited = None;
     loop {
         let read = async {
-            while cacher.fresh().await.is_err() {
-                sleep(INTERVAL).await;
+            loop {
+                match cacher.revision().await {
+                    Ok(revision) => return revision,
+                    Err(_) => sleep(INTERVAL).await,
+                }
             }
         };
-        tokio::select! {
+        let newest = tokio::select! {
             biased;
-            () = read => check.pass(),
+            newest = read => newest,
             never = diagnose_delay(&cacher, &check) => match never {},
+        };
+        let (revision, since) = *awaited.get_or_insert((newest, Instant::now()));
+        // A restore lowers the revision.
+        if cacher.wait_for_revision(revision.min(newest), INTERVAL).await {
+            awaited = None;
+        }
+        if awaited.is_some() && since.elapsed() > MAX_CACHE_LAG {
+            check.fail(format!("the watch caches have not reached revision {revision} in {MAX_CACHE_LAG:?}"));
+        } else {
+            check.pass();
         }
         sleep(interval).await;
     }

@@ -5,7 +5,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use crate::error::Error;
 use crate::offload;
-use crate::storage::{Caches, total_size};
+use crate::storage::{Caches, find_by_name, total_size};
 
 /// Which endpoints are eligible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +26,12 @@ pub(crate) async fn pick(
 ) -> Result<(String, u16), Error> {
     let cache = caches.of("", "services").await?;
     let absent = || Error::not_found(&*cache.resource, name);
-    let service =
-        cache.get(namespace, name).and_then(|object| object.typed::<Service>()).ok_or_else(absent)?;
+    // As upstream, the proxy subresource reads consistently, and the aggregator from its caches.
+    let service = match who {
+        Eligible::Pods => Some(caches.live("", "services", namespace, name).await?),
+        Eligible::Any => cache.get(namespace, name),
+    };
+    let service = service.and_then(|object| object.typed::<Service>()).ok_or_else(absent)?;
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let is_wanted = |port: &&ServicePort| {
         wanted.is_empty() || port.name.as_deref() == Some(wanted) || port.port.to_string() == wanted
@@ -39,17 +43,22 @@ pub(crate) async fn pick(
         }
         None => wanted,
     };
-    let slices = caches.of("discovery.k8s.io", "endpointslices").await?.list(namespace);
+    let (slices, pods) = match who {
+        Eligible::Pods => (
+            caches.live_list("discovery.k8s.io", "endpointslices", namespace).await?,
+            caches.live_list("", "pods", namespace).await?,
+        ),
+        Eligible::Any => (caches.of("discovery.k8s.io", "endpointslices").await?.list(namespace), Vec::new()),
+    };
     offload::charge(total_size(&slices)).await;
     let slices = slices.iter().filter_map(|object| object.typed::<EndpointSlice>());
     let slices: Vec<_> = slices.filter(|slice| belongs_to(slice, name)).collect();
     if slices.is_empty() && who == Eligible::Pods {
         return Err(absent());
     }
-    let pods = caches.of("", "pods").await?;
     let is_pod = |endpoint: &Endpoint| {
         let reference = endpoint.target_ref.as_ref().filter(|one| one.kind.as_deref() == Some("Pod"));
-        let pod = reference.and_then(|one| pods.get(namespace, one.name.as_deref()?)?.typed::<Pod>());
+        let pod = reference.and_then(|one| find_by_name(&pods, one.name.as_deref()?)?.typed::<Pod>());
         let status = pod.as_ref().and_then(|pod| pod.status.as_ref());
         let mut addresses = status.and_then(|status| status.pod_ips.as_ref()).into_iter().flatten();
         addresses.any(|own| endpoint.addresses.first() == Some(&own.ip))

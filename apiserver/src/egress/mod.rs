@@ -73,10 +73,8 @@ impl Egress {
 
     /// Resolves the kubelet of a node.
     pub(crate) async fn kubelet(&self, name: &str, path: String) -> Result<Target, Error> {
-        let cache = self.caches.of("", "nodes").await?;
-        let found =
-            cache.get("", name).and_then(|object| api::decode::from_slice::<Node>(&object.json()).ok());
-        let node = found.ok_or_else(|| Error::not_found(&*cache.resource, name))?;
+        let found = self.caches.live("", "nodes", "", name).await?;
+        let node: Node = api::decode::from_slice(&found.json()).map_err(Error::internal)?;
         let status = node.status.unwrap_or_default();
         let addresses = status.addresses.unwrap_or_default();
         let kinds = &self.kubelet_address_types;

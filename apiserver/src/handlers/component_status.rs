@@ -52,7 +52,7 @@ async fn status(egress: &Egress, (name, target): (String, Probe<'_>)) -> Result<
     let checked = async {
         match target {
             Probe::Store(cacher) => {
-                cacher.fresh().await.map(|_| "ok".to_owned()).map_err(|error| error.to_string())
+                cacher.revision().await.map(|_| "ok".to_owned()).map_err(|error| error.to_string())
             }
             Probe::Port(port) => probe(egress, port).await,
         }

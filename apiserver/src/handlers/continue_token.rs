@@ -72,8 +72,8 @@ pub(super) fn read_token(text: &str) -> Result<Token, Error> {
 
 /// The 410 error for a compacted list revision. For a continued list, it has a token that resumes at the newest
 /// revision.
-pub(super) fn expired(after: &Option<String>, scope: &Scope, continues: bool) -> Error {
-    let Some(after) = after.as_deref().filter(|_| continues) else {
+pub(super) fn expired(after: &Option<String>, scope: &Scope) -> Error {
+    let Some(after) = after else {
         return Error::Expired("The resourceVersion for the provided list is too old.".to_owned());
     };
     let text = "The provided continue parameter is too old to display a consistent list result. You can start a new list without \

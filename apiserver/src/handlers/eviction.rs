@@ -118,9 +118,7 @@ async fn budgets(
     request: &Request,
     pod: &Value,
 ) -> Result<Vec<Arc<PodDisruptionBudget>>, Error> {
-    let cache = caches.of("policy", "poddisruptionbudgets").await?;
-    caches.fresh(&cache.resource).await?;
-    let all = cache.list(&request.namespace);
+    let all = caches.live_list("policy", "poddisruptionbudgets", &request.namespace).await?;
     offload::charge(total_size(&all)).await;
     let all = all.into_iter().filter_map(|object| object.typed::<PodDisruptionBudget>());
     let selects = |budget: &Arc<PodDisruptionBudget>| {

@@ -1,4 +1,4 @@
-//! The get and list handlers, served from the watch cache.
+//! The get and list handlers.
 
 use std::sync::Arc;
 
@@ -33,17 +33,12 @@ pub(crate) struct List {
 /// GET of one object.
 pub(super) async fn get(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<Reply, Error> {
     let resource = &request.resource;
-    let cache = caches.cache(&scheme.stored(resource)).await?;
-    let cacher = caches.cacher(resource);
-    match request.query.text("resourceVersion") {
-        "" => cacher.fresh().await?,
-        "0" => 0,
-        version => cacher.at_least(parse_version(version)?).await?,
-    };
-    let Some(object) = cache.get(&request.namespace, &request.name) else {
-        cache.check_readable(&request.namespace, &request.name)?;
-        return Err(Error::not_found(&**resource, &request.name));
-    };
+    let minimum = minimum_version(request)?;
+    let found = caches
+        .cacher(resource)
+        .get(&scheme.stored(resource), &request.namespace, &request.name, minimum)
+        .await?;
+    let object = found.ok_or_else(|| Error::not_found(&**resource, &request.name))?;
     let object = if request.as_stored { object } else { versions::serve(scheme, resource, object).await? };
     Ok(Reply::Object { json: object.json(), created: false, source: Some(object) })
 }
@@ -63,8 +58,8 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
     let (version, token) = (request.query.text("resourceVersion"), request.query.text("continue"));
     let limit = page_size(request, &selection)?;
 
-    let (mut after, mut at) = (None, None);
-    let known = if !token.is_empty() {
+    let mut after = None;
+    let mut at = if !token.is_empty() {
         if !matches!(version, "" | "0") {
             return Err(Error::BadRequest(
                 "specifying resource version is not allowed when using continue".to_owned(),
@@ -72,36 +67,30 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         }
         let token = read_token(token)?;
         after = Some(format!("{}{}", selection.scope.prefix, token.start));
-        at = (token.rv > 0).then_some(token.rv);
         if !cacher.has_reached(token.rv).await? {
-            return Err(expired(&after, &selection.scope, true));
+            return Err(expired(&after, &selection.scope));
         }
-        cacher.applied()
+        if token.rv > 0 { Some(token.rv) } else { cacher.list_revision(&selection, None).await? }
     } else {
-        match version {
-            "" => cacher.fresh().await?,
-            "0" => cacher.applied(),
-            version => {
-                let wanted = parse_version(version).map_err(invalid_version)?;
-                at = (request.query.text("resourceVersionMatch") == "Exact").then_some(wanted);
-                cacher.at_least(wanted).await?
-            }
-        }
+        let minimum = minimum_version(request).map_err(invalid_version)?;
+        let is_exact = match request.query.text("resourceVersionMatch") {
+            "" => limit.is_some(),
+            kind => kind == "Exact",
+        };
+        let delegated = cacher.list_revision(&selection, minimum).await?;
+        minimum.filter(|minimum| is_exact && *minimum > 0).or(delegated)
     };
-    if let Some(at) = at {
-        cacher.backfill(&cache, at).await?;
-    }
+    let start = after.clone();
 
     let mut found: Vec<Arc<Object>> = Vec::new();
     let (take, mut bytes, mut is_full) = (limit.unwrap_or(usize::MAX), 0, false);
     let (revision, remaining, last) = loop {
         let size = if selection.is_filter() && limit.is_some() { SCAN_BATCH } else { take };
-        let page = at
-            .is_none_or(|at| at >= cacher.compacted())
-            .then(|| cache.page(&selection, after.as_deref(), size, at, known));
-        let Some(Page { objects, revision, remaining }) = page.flatten() else {
-            return Err(expired(&after, &selection.scope, !token.is_empty()));
-        };
+        let Page { objects, revision, remaining } =
+            match cacher.page(&cache, &selection, after.as_deref(), size, at).await {
+                Err(Error::Expired(_)) => return Err(expired(&start, &selection.scope)),
+                page => page?,
+            };
         at = Some(revision);
         let objects = if selection.needs_conversion {
             versions::serve_all(scheme, resource, objects).await?
@@ -131,7 +120,6 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         }
         after = last;
     };
-    cache.check_readable(&request.namespace, selection.fields.exact("metadata.name").unwrap_or_default())?;
     let continue_token = match last {
         Some(last) if remaining > 0 => write_token(&last, &selection.scope, revision),
         _ => String::new(),
@@ -186,6 +174,11 @@ pub(super) fn selection(scheme: &Scheme, request: &Request) -> Result<Selection,
     let needs_conversion =
         !fields.is_empty() && scheme.stored(resource).api_version() != resource.api_version();
     Ok(Selection { labels, fields, needs_conversion, ..Selection::of(resource, &request.namespace) })
+}
+
+/// The request's resourceVersion; `None` asks for a consistent read.
+pub(super) fn minimum_version(request: &Request) -> Result<Option<i64>, Error> {
+    Some(request.query.text("resourceVersion")).filter(|text| !text.is_empty()).map(parse_version).transpose()
 }
 
 pub(super) fn parse_version(text: &str) -> Result<i64, Error> {

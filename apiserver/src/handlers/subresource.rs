@@ -125,7 +125,7 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
         return Ok(success());
     }
     // The cached pod saves a read. Only a write proves it current, so a rejection is left to the newest state.
-    if let Some(cached) = handlers.caches.cache(pods).await?.get(&request.namespace, pod) {
+    if let Some(cached) = handlers.caches.peek(pods, &request.namespace, pod) {
         offload::charge(cached.size()).await;
         let mut object = cached.value();
         if assign(&mut object).is_ok()

@@ -30,9 +30,11 @@ const EXTENDED_EXPIRATION_SECONDS: i64 = 365 * 24 * 3600;
 pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
     let mut wanted = read_as(request, "authentication.k8s.io", "v1", "TokenRequest")?;
     check_name(request, &wanted)?;
-    handlers.caches.fresh(&request.resource).await?;
-    let uid =
-        find(handlers, request, "serviceaccounts", &request.namespace, &request.name).await?.metadata.uid;
+    let revision = handlers.caches.cacher(&request.resource).revision().await?;
+    let uid = find(handlers, request, revision, "serviceaccounts", &request.namespace, &request.name)
+        .await?
+        .metadata
+        .uid;
     let given = meta::text(&wanted, "uid");
     if !given.is_empty() && given != uid {
         let on = GroupResource::new("authentication.k8s.io", "TokenRequest");
@@ -62,7 +64,7 @@ pub(super) async fn create(handlers: &Handlers, request: &Request) -> Result<Rep
         serviceaccount: Reference { name: request.name.clone(), uid },
         ..Bound::default()
     };
-    bind(handlers, request, &wanted["spec"]["boundObjectRef"], &mut bound).await?;
+    bind(handlers, request, revision, &wanted["spec"]["boundObjectRef"], &mut bound).await?;
 
     let mut seconds = wanted["spec"]["expirationSeconds"].as_i64().unwrap_or(3600);
     let limit = handlers.authenticator.tokens.max_expiration;
@@ -136,6 +138,7 @@ fn invalid(name: &str, field_error: FieldError) -> Error {
 async fn bind(
     handlers: &Handlers,
     request: &Request,
+    revision: i64,
     wanted: &Value,
     bound: &mut Bound,
 ) -> Result<(), Error> {
@@ -155,7 +158,8 @@ async fn bind(
             )));
         }
     };
-    let Subject { metadata: reference, spec } = find(handlers, request, plural, namespace, name).await?;
+    let Subject { metadata: reference, spec } =
+        find(handlers, request, revision, plural, namespace, name).await?;
     if !text("uid").is_empty() && text("uid") != reference.uid {
         let on = GroupResource::new("", kind);
         let why = format!(
@@ -173,7 +177,8 @@ async fn bind(
                 )));
             }
             if let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) {
-                let known = handlers.caches.of("", "nodes").await?.get("", node);
+                let nodes = api::resource::find("", "v1", "nodes").expect("nodes are built in");
+                let known = handlers.caches.get_or_live(nodes, "", node).await?;
                 let metadata =
                     known.and_then(|node| serde_json::from_slice::<Reference>(&node.metadata()).ok());
                 let uid = metadata.map(|node| node.uid).unwrap_or_default();
@@ -202,10 +207,11 @@ struct PodSpec {
     node_name: Option<String>,
 }
 
-/// Reads an object consistently, provided that the caches of the service accounts' store were awaited for `request`.
+/// Reads an object consistently. `revision` is that of the service accounts' store when the request arrived.
 async fn find(
     handlers: &Handlers,
     request: &Request,
+    revision: i64,
     plural: &str,
     namespace: &str,
     name: &str,
@@ -217,10 +223,10 @@ async fn find(
     }
     // One token is no reason to keep all Secrets in memory.
     let is_cached = plural != "secrets" && store.index_of(resource) == store.index_of(&request.resource);
-    let mut found = if is_cached { caches.cache(resource).await?.get(namespace, name) } else { None };
-    if found.is_none() {
-        found = store.get(resource, namespace, name).await?.map(Arc::new);
-    }
+    let found = match is_cached {
+        true => caches.cacher(resource).get(resource, namespace, name, Some(revision)).await?,
+        false => store.get(resource, namespace, name).await?.map(Arc::new),
+    };
     let object = found.ok_or_else(|| Error::not_found(&**resource, name))?;
     offload::charge(object.size()).await;
     serde_json::from_slice(&object.json()).map_err(Error::internal)

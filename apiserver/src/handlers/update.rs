@@ -58,9 +58,12 @@ pub(super) async fn patch(handlers: &Handlers, request: &Request) -> Result<Repl
 /// Applies a change, retrying on conflicts. Returns the stored object.
 pub(super) async fn change(handlers: &Handlers, request: &Request, change: &Change) -> Result<Reply, Error> {
     let stored = handlers.scheme.stored(&request.resource);
-    let cache = handlers.caches.cache(&stored).await?;
-    let mut current = cache.get(&request.namespace, &request.name);
-    let mut is_live = false;
+    // Only a write would show that the cache is behind.
+    let mut is_live = request.options.dry_run;
+    let mut current = match is_live {
+        true => handlers.store.get(&stored, &request.namespace, &request.name).await?.map(Arc::new),
+        false => handlers.caches.get_or_live(&stored, &request.namespace, &request.name).await?,
+    };
     for _ in 0..MAX_ATTEMPTS {
         match attempt(handlers, request, change, current.clone()).await {
             Ok(Attempt::Done(json, created)) => {
@@ -197,9 +200,9 @@ async fn check_and_put(
     if request.options.dry_run || should_delete_during_update {
         let json = serve(Object::from_value(&object, current.revision).map(Arc::new)?).await?.json();
         if !request.options.dry_run
-            && let Write::Stale(Some(newer)) = handlers.store.delete(&stored, current).await?
+            && let Write::Stale(live) = handlers.store.delete(&stored, current).await?
         {
-            return Ok(Attempt::Conflict(Some(Arc::new(newer))));
+            return Ok(Attempt::Conflict(live.map(Arc::new)));
         }
         if should_delete_during_update && !request.options.dry_run {
             handlers.registry.deleted(resource, old).await;

@@ -14,7 +14,7 @@ use rand::Rng;
 use tokio::time::{Instant, sleep_until};
 
 use super::limits::{PerUserLimit, Permit};
-use super::read::{parse_version, selection};
+use super::read::{minimum_version, selection};
 use super::{Reply, bookmark};
 use crate::error::Error;
 use crate::metrics::GaugeGuard;
@@ -52,21 +52,22 @@ pub(super) async fn watch(
     if *redefined.borrow() || scheme.is_outdated(&request.resource) {
         redefined.mark_changed();
     }
-    let version = request.query.text("resourceVersion");
+    let minimum = minimum_version(request)?;
     let sends_initial_events = request.query.boolean("sendInitialEvents");
     let bookmarks = request.query.boolean("allowWatchBookmarks").unwrap_or_default();
-    let from = match version {
-        "" | "0" => 0,
-        version => parse_version(version)?,
-    };
+    let from = minimum.unwrap_or(0);
     let (initial, watcher) = if sends_initial_events == Some(true)
         || (from == 0 && sends_initial_events.is_none())
     {
-        let known = if version.is_empty() { cacher.fresh().await? } else { cacher.at_least(from).await? };
-        let (objects, watcher) = Watcher::from_now(cache.clone(), selection, known).await;
-        (objects, Ok(watcher))
+        if let Some(at) = cacher.list_revision(&selection, minimum).await? {
+            let objects = Box::pin(cacher.list(&cache, &selection, Some(at))).await?;
+            (objects, Watcher::from_revision(cache.clone(), selection, at).ok_or(at))
+        } else {
+            let (objects, watcher) = Watcher::from_now(cache.clone(), selection, cacher.applied()).await;
+            (objects, Ok(watcher))
+        }
     } else {
-        let from = if from == 0 { cacher.fresh().await? } else { from };
+        let from = if from == 0 { cacher.revision().await? } else { from };
         let is_known = cacher.has_reached(from).await.map_err(Error::retry_watch)?;
         cacher.backfill(&cache, from).await?;
         (Vec::new(), Watcher::from_revision(cache.clone(), selection, from).filter(|_| is_known).ok_or(from))

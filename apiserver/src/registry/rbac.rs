@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{Hook, Registry, Transaction, meta};
 use crate::auth::coverage::{MAX_STEPS, TooExpensive, missing};
+use crate::auth::live_rules;
 use crate::error::Error;
 use crate::offload;
 use crate::request::{Access, Request, User};
@@ -47,8 +48,6 @@ async fn check(
     if registry.authorizer.authorize(user, &bypass).await?.allowed {
         return Ok(());
     }
-    // The role, or a binding that lets the user grant it, may have been written a moment ago.
-    registry.caches.fresh_group(&resource.group).await?;
     let referenced;
     let role = if is_binding(resource) {
         let (kind, namespace) = if bypass.resource == "clusterroles" {
@@ -56,15 +55,17 @@ async fn check(
         } else {
             ("roles", &*bypass.namespace)
         };
-        let role = registry.caches.of(GROUP, kind).await?.get(namespace, &bypass.name);
-        let role = role.ok_or_else(|| Error::not_found(resource, &bypass.name))?;
+        let role = match registry.caches.live(GROUP, kind, namespace, &bypass.name).await {
+            Err(Error::NotFound { .. }) => return Err(Error::not_found(resource, &bypass.name)),
+            role => role?,
+        };
         offload::charge(role.size()).await;
         referenced = role.value();
         &referenced
     } else {
         new
     };
-    let held = registry.authorizer.rules(user, &bypass.namespace).await?;
+    let held = live_rules(&registry.caches, user, &bypass.namespace).await?;
     let aggregates = aggregates(new) || old.is_some_and(aggregates);
     compare(user, &held, role, aggregates, &bypass.verb)
         .await

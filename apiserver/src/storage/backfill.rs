@@ -1,4 +1,4 @@
-//! Extends a cache's history backwards from the store's uncompacted revisions, so that watches and paginated lists
+//! Extends a cache's history backwards from the store's uncompacted revisions, so that watches
 //! continue on a server that has just started. Upstream has no counterpart: it responds with 410.
 
 use std::collections::{HashMap, VecDeque};

@@ -121,7 +121,7 @@ impl Cache {
     }
 
     /// Up to `limit` objects that may be selected, after the key `after`, as they are now or were at revision `at`. `None` if
-    /// the cache does not remember that revision. `known` is the revision the cache is sure to have reached.
+    /// the cache does not have that revision. `known` is the revision the cache is sure to have reached.
     pub(crate) fn page(
         &self,
         selection: &Selection,
@@ -131,6 +131,9 @@ impl Cache {
         known: i64,
     ) -> Option<Page> {
         let contents = self.contents.read();
+        if at.is_some_and(|at| at > known.max(contents.revision)) {
+            return None;
+        }
         let past = match at.filter(|at| *at < contents.revision) {
             Some(at) => contents.past(at)?,
             None => Undo::new(),

@@ -1,7 +1,7 @@
 //! The watch caches of one store, fed by one watch on all its objects (upstream has a reflector per cacher).
 //!
 //! That stream delivers all changes in revision order, so all caches share one applied revision. A consistent read asks
-//! the store for its revision and waits for the caches to reach it; it reads no object from the store.
+//! the store for its revision and waits for the caches to reach it. If they lag, `delegator` reads the store.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -26,8 +26,8 @@ use super::store_watch::{Changes, PROGRESS_DELAY, StoreWatch};
 use crate::error::Error;
 use crate::offload;
 
-/// A read that would have to wait longer for the caches fails.
-const MAX_REVISION_WAIT: Duration = Duration::from_secs(3);
+/// The longest wait of a read for the caches.
+pub(super) const MAX_REVISION_WAIT: Duration = Duration::from_secs(3);
 /// The timeout of a KMS plugin for the seed of a change. All caches wait meanwhile, so it is below [`MAX_REVISION_WAIT`].
 const KMS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often old events are dropped, and records that could not be read are tried again.
@@ -40,10 +40,13 @@ const MAX_FILL_WAIT: Duration = Duration::from_secs(30);
 const RECORD_OVERHEAD: usize = 140;
 /// The revision of a store's first write. Clients use the one before to provoke a 410.
 const FIRST_REVISION: i64 = 2;
+/// A member that started with data may have been restored, and then reuses the revisions that were lost. Clients are
+/// taken to hold such a revision for no longer than this.
+const RESTORE_QUARANTINE: Duration = Duration::from_secs(3_600);
 
 /// The watch caches of one store.
 pub(crate) struct Cacher {
-    store: Store,
+    pub(super) store: Store,
     pub(crate) kv: Kv,
     by_prefix: RwLock<BTreeMap<String, Arc<Cache>>>,
     /// Every change up to this revision is in the caches.
@@ -100,7 +103,7 @@ impl Cacher {
 
     /// The filled cache of a resource. The first call starts it.
     pub(super) async fn cache(&self, resource: &Arc<Resource>) -> Result<Arc<Cache>, Error> {
-        let cache = self.existing(resource).unwrap_or_else(|| self.start_cache(resource));
+        let cache = self.started(resource);
         if !*cache.ready.borrow() {
             let mut ready = cache.ready.subscribe();
             let filled = tokio::time::timeout(MAX_FILL_WAIT, ready.wait_for(|ready| *ready)).await;
@@ -117,6 +120,11 @@ impl Cacher {
             return Ok(());
         }
         offload::io(backfill(&self.kv, cache, revision)).await.map_err(Error::retry_watch)
+    }
+
+    /// The cache of a resource, which may not be filled yet.
+    pub(super) fn started(&self, resource: &Arc<Resource>) -> Arc<Cache> {
+        self.existing(resource).unwrap_or_else(|| self.start_cache(resource))
     }
 
     fn start_cache(&self, resource: &Arc<Resource>) -> Arc<Cache> {
@@ -186,32 +194,26 @@ impl Cacher {
         self.compacted.load(Ordering::Relaxed)
     }
 
-    /// Waits until the caches have every write acknowledged before this call; returns their revision.
-    pub(crate) async fn fresh(&self) -> Result<i64, Error> {
+    /// The store's revision, which includes every write acknowledged before this call.
+    pub(crate) async fn revision(&self) -> Result<i64, Error> {
         let (sender, response) = oneshot::channel();
         let shutting_down = || Error::Unavailable("the server is shutting down".to_owned());
         offload::io(self.readers.send(sender)).await.map_err(|_| shutting_down())?;
-        let newest = response.await.map_err(|_| shutting_down())?.map_err(Error::Unavailable)?;
-        if self.wait_for_revision(newest, MAX_REVISION_WAIT).await {
-            Ok(self.applied())
-        } else {
-            Err(too_large(newest, self.applied()))
-        }
+        response.await.map_err(|_| shutting_down())?.map_err(Error::Unavailable)
     }
 
-    /// Waits for a revision that a client named.
-    pub(crate) async fn at_least(&self, revision: i64) -> Result<i64, Error> {
-        if self.wait_for_revision(revision, MAX_REVISION_WAIT).await {
-            Ok(self.applied())
-        } else {
-            Err(too_large(revision, self.applied()))
-        }
+    /// Waits until the caches have every write acknowledged before this call. Fails if they lag, so it is for
+    /// controllers, which retry, and not for requests.
+    pub(crate) async fn fresh(&self) -> Result<(), Error> {
+        let newest = self.revision().await?;
+        let is_fresh = self.wait_for_revision(newest, MAX_REVISION_WAIT).await;
+        if is_fresh { Ok(()) } else { Err(too_large(newest, self.applied())) }
     }
 
     /// Whether the store has reached a revision that a client wants to continue from. One that it has not
     /// is from before a restore: waiting for it would skip every change on the way.
     pub(crate) async fn has_reached(&self, revision: i64) -> Result<bool, Error> {
-        Ok(revision <= self.applied() || revision <= self.fresh().await?)
+        Ok(revision <= self.applied() || revision <= self.revision().await?)
     }
 
     /// The store's present header, and whether its history differs from the one in the caches.
@@ -238,7 +240,8 @@ impl Cacher {
         Ok(())
     }
 
-    async fn wait_for_revision(&self, revision: i64, limit: Duration) -> bool {
+    /// Whether the caches reach a revision within `limit`.
+    pub(crate) async fn wait_for_revision(&self, revision: i64, limit: Duration) -> bool {
         if self.applied() >= revision {
             return true;
         }
@@ -275,7 +278,11 @@ impl Cacher {
     async fn watch_once(&self) -> Result<(), KvError> {
         if self.applied() == 0 {
             let header = self.kv.header().await?;
-            let (uptime, now) = (self.kv.uptime().await?, Instant::now());
+            let (uptime, began_empty) = self.kv.uptime().await?;
+            if !began_empty && uptime < RESTORE_QUARANTINE {
+                self.backfill_floor.fetch_max(header.revision, Ordering::Relaxed);
+            }
+            let now = Instant::now();
             let since = now.checked_sub(uptime).unwrap_or(now);
             *self.cluster.lock() = Some(Cluster { id: header.cluster_id, since });
             self.applied.send_replace(header.revision);
@@ -382,7 +389,7 @@ async fn notify_readers(
     }
 }
 
-fn too_large(wanted: i64, current: i64) -> Error {
+pub(super) fn too_large(wanted: i64, current: i64) -> Error {
     let cause =
         serde_json::json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
     let message = format!("Too large resource version: {wanted}, current: {current}");

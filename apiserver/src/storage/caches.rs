@@ -7,7 +7,9 @@ use process::Drain;
 
 use super::cache::Cache;
 use super::cacher::Cacher;
+use super::delegator::SHORT_WAIT;
 use super::object::Object;
+use super::select::Selection;
 use super::store::Store;
 use crate::error::Error;
 
@@ -36,11 +38,33 @@ impl Caches {
 
     /// The filled cache of a built-in resource.
     pub(crate) async fn of(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
-        let known =
-            api::builtin().iter().find(|resource| resource.plural == plural && resource.group == group);
-        let resource = known
-            .ok_or_else(|| Error::internal(format!("there is no built-in resource {plural}.{group}")))?;
-        self.cache(resource).await
+        self.cache(builtin(group, plural)?).await
+    }
+
+    /// Reads a built-in object consistently; fails with 404 if it does not exist.
+    pub(crate) async fn live(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<Object>, Error> {
+        let resource = builtin(group, plural)?;
+        let found = self.cacher(resource).get(resource, namespace, name, None).await?;
+        found.ok_or_else(|| Error::not_found(&**resource, name))
+    }
+
+    /// Lists a built-in resource consistently, in the order of keys. An empty `namespace` is all.
+    pub(crate) async fn live_list(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+    ) -> Result<Vec<Arc<Object>>, Error> {
+        let cache = self.of(group, plural).await?;
+        let cacher = self.cacher(&cache.resource);
+        let at = cacher.wait_or_delegate(None, SHORT_WAIT).await?;
+        Box::pin(cacher.list(&cache, &Selection::of(&cache.resource, namespace), at)).await
     }
 
     /// The filled cache of a built-in resource, failing if any object is unreadable. For policies, of which none may be
@@ -57,7 +81,7 @@ impl Caches {
 
     /// Waits until a resource's cache has every write acknowledged before this call.
     pub(crate) async fn fresh(&self, resource: &Resource) -> Result<(), Error> {
-        self.cacher(resource).fresh().await.map(drop)
+        self.cacher(resource).fresh().await
     }
 
     /// Waits as [`Caches::fresh`] does for all resources of a built-in group, with one read of each of their stores.
@@ -90,9 +114,27 @@ impl Caches {
         self.cacher(resource).existing(resource)?.get(namespace, name)
     }
 
+    /// An object, possibly stale, or from the store if the cache lacks it.
+    pub(crate) async fn get_or_live(
+        &self,
+        resource: &Arc<Resource>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Object>>, Error> {
+        match self.cacher(resource).started(resource).get(namespace, name) {
+            None => Ok(self.store.get(resource, namespace, name).await?.map(Arc::new)),
+            found => Ok(found),
+        }
+    }
+
     /// The resources whose caches are in use, and how many objects each has.
     pub(crate) fn counts(&self) -> Vec<(Arc<Resource>, usize)> {
         let caches = self.cachers.iter().flat_map(|cacher| cacher.all());
         caches.map(|cache| (cache.resource.clone(), cache.len())).collect()
     }
+}
+
+fn builtin(group: &str, plural: &str) -> Result<&'static Arc<Resource>, Error> {
+    let known = api::builtin().iter().find(|resource| resource.plural == plural && resource.group == group);
+    known.ok_or_else(|| Error::internal(format!("there is no built-in resource {plural}.{group}")))
 }

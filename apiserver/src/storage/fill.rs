@@ -48,16 +48,17 @@ pub(super) async fn fill(kv: &Kv, cache: &Arc<Cache>, kms_timeout: Duration) -> 
     }
 }
 
-struct Pages<'a> {
-    kv: &'a Kv,
-    end: Vec<u8>,
-    limit: i64,
-    /// 0 for the first page.
-    revision: i64,
+/// A range of keys, read page by page.
+pub(super) struct Pages<'a> {
+    pub(super) kv: &'a Kv,
+    pub(super) end: Vec<u8>,
+    pub(super) limit: i64,
+    /// 0 for the newest.
+    pub(super) revision: i64,
 }
 
 impl Pages<'_> {
-    async fn read(&mut self, from: &[u8]) -> Result<RangeResponse, KvError> {
+    pub(super) async fn read(&mut self, from: &[u8]) -> Result<RangeResponse, KvError> {
         loop {
             match self.kv.range(from, &self.end, self.limit, self.revision).await {
                 // Large objects make a page larger than a message may be.

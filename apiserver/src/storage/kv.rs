@@ -188,12 +188,18 @@ impl Kv {
         Ok(self.status().await?.is_some_and(|status| orders_progress(&status.get_ref().version)))
     }
 
-    /// How long the member in use has been running; zero for etcd, which does not report it.
-    pub(super) async fn uptime(&self) -> Result<Duration, KvError> {
-        let status = self.status().await?;
-        let millis =
-            status.and_then(|status| status.metadata().get(STORE_UPTIME_KEY)?.to_str().ok()?.parse().ok());
-        Ok(Duration::from_millis(millis.unwrap_or(0)))
+    /// How long the member in use has been running, and whether it then founded an empty store. etcd reports neither.
+    pub(super) async fn uptime(&self) -> Result<(Duration, bool), KvError> {
+        let Some(status) = self.status().await? else { return Ok((Duration::ZERO, false)) };
+        let text = |key: &str| status.metadata().get(key)?.to_str().ok();
+        let millis = text(STORE_UPTIME_KEY).and_then(|text| text.parse().ok());
+        Ok((Duration::from_millis(millis.unwrap_or(0)), text("windlass-store-began-empty") == Some("1")))
+    }
+
+    /// The store's quota in bytes. etcd reports it from 3.6 on.
+    pub(crate) async fn quota(&self) -> Option<u64> {
+        let quota = self.status().await.ok()??.get_ref().db_size_quota;
+        u64::try_from(quota).ok().filter(|quota| *quota > 0)
     }
 
     async fn status(&self) -> Result<Option<Response<StatusResponse>>, KvError> {

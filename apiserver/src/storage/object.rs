@@ -235,6 +235,11 @@ impl Object {
     }
 }
 
+/// Finds an object in a list of one namespace, which is ordered by name.
+pub(crate) fn find_by_name<'a>(objects: &'a [Arc<Object>], name: &str) -> Option<&'a Arc<Object>> {
+    objects.binary_search_by(|object| (*object.name).cmp(name)).ok().map(|index| &objects[index])
+}
+
 /// The total size of the objects' JSON.
 pub(crate) fn total_size<'a>(objects: impl IntoIterator<Item = &'a Arc<Object>>) -> usize {
     objects.into_iter().map(|object| object.size()).sum()

@@ -14,6 +14,7 @@ mod fixture;
 mod grpc;
 mod guards;
 mod identity;
+mod lagging_cache;
 mod limits;
 mod outbound_proxy;
 mod peer_pods;

@@ -72,6 +72,13 @@ fn a_new_server_replays_what_its_store_has_and_no_more() -> Result<()> {
         ensure!(Command::new("etcdctl").args(compact).output()?.status.success());
 
         let new = old.start_replica(&[])?.ready()?;
+        let token = page["metadata"]["continue"].as_str().context("no token")?;
+        let page = new.request("admin", &format!("GET {MAPS}?limit=1&continue={token}"), NONE, 200)?;
+        assert_eq!(version(&page["items"][0])?, b);
+        if store == Store::Etcd {
+            assert_eq!(replay(&new, MAPS, "", red)?, ["ERROR 410"], "etcd may have been restored");
+            continue;
+        }
         let live = label(&new, "a", "red")?;
         let event = |text: &str, version: u64| format!("{text}@{version}");
         // Each request reaches further back than the one before.
@@ -80,9 +87,6 @@ fn a_new_server_replays_what_its_store_has_and_no_more() -> Result<()> {
             [event("MODIFIED a", blue), event("MODIFIED a", live)]
         );
         assert_eq!(replay(&new, MAPS, "", compacted)?, ["ERROR 410"]);
-        let token = page["metadata"]["continue"].as_str().context("no token")?;
-        let page = new.request("admin", &format!("GET {MAPS}?limit=1&continue={token}"), NONE, 200)?;
-        assert_eq!(version(&page["items"][0])?, b);
         assert_eq!(
             replay(&new, MAPS, "labelSelector=color=red", a)?,
             [
@@ -205,6 +209,31 @@ fn reflectors_relist_after_a_restore_that_has_passed_their_revision() -> Result<
     }
     let _server = Process(start_server.spawn()?);
     assert_eq!(next(), [None; 2]);
+    Ok(())
+}
+
+#[test]
+fn a_new_server_replays_no_revision_that_a_restore_has_reused() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let old = ApiServer::start(Store::Windlass)?;
+    let snapshot = fixture.path("snapshot");
+    let save = ["--endpoints", &old.store, "snapshot", "save", &snapshot];
+    ensure!(Command::new("etcdctl").args(save).output()?.status.success());
+    let lost = create(&old, "lost")?;
+
+    let store = ApiServer::store_alone(Store::Windlass, &["--initial-snapshot", &snapshot])?;
+    let first = store.start_replica(&[])?.ready()?;
+    let mut revision = 0;
+    while revision <= lost {
+        revision = create(&first, &format!("after-{revision}"))?;
+    }
+    assert_eq!(replay(&store.start_replica(&[])?.ready()?, MAPS, "", lost)?, ["ERROR 410"]);
+
+    // A start on existing data, as after `snapshot restore` or from a copy of the disk.
+    let mut restart = command_of(&store)?;
+    kill(&store)?;
+    let _store = Process(restart.spawn()?);
+    assert_eq!(replay(&store.start_replica(&[])?.ready()?, MAPS, "", lost)?, ["ERROR 410"]);
     Ok(())
 }
 

@@ -37,6 +37,7 @@ fn leases_in_etcd_and_events_in_our_store() -> Result<()> {
 }
 
 fn check(for_leases: Store, for_events: Store) -> Result<()> {
+    let is_etcd = for_leases == Store::Etcd;
     let (leases, events) =
         (ApiServer::store_alone(for_leases, &[])?, ApiServer::store_alone(for_events, &[])?);
     let main = ApiServer::start(Store::Windlass)?;
@@ -72,7 +73,9 @@ fn check(for_leases: Store, for_events: Store) -> Result<()> {
     assert!(record(&events, "events/default/e")?["lease"].is_number(), "an Event expires");
 
     let other = main.start_replica(&[&flag, "--etcd-max-history-bytes=20000"])?.ready()?;
-    assert_eq!(replay(&other, LEASES, "", first)?, [format!("ADDED b@{second}")]);
+    // etcd cannot rule out a restore.
+    let expected = if is_etcd { "ERROR 410".to_owned() } else { format!("ADDED b@{second}") };
+    assert_eq!(replay(&other, LEASES, "", first)?, [expected]);
 
     // Each store is compacted by its own writes.
     let mut round = 0;

@@ -100,10 +100,10 @@ impl NodeWrite<'_> {
             return Ok(pod);
         }
         // The kubelet may have seen the pod through another API server.
-        self.context.caches.fresh(&cache.resource).await?;
+        let live = self.context.store.get(&cache.resource, self.attributes.namespace, name).await?;
         // Upstream's message comes from its lister, which uses the singular.
         let on = GroupResource::new("", "pod");
-        cached().ok_or_else(|| Error::not_found(on, name))
+        live.map(|object| reduced(&object)).ok_or_else(|| Error::not_found(on, name))
     }
 
     async fn check_pod(&self) -> Result<CheckResult, Error> {

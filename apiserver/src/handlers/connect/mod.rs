@@ -147,12 +147,9 @@ async fn admit(
 
 /// Reads a pod consistently.
 async fn pod(caches: &Caches, namespace: &str, name: &str) -> Result<Arc<Pod>, Error> {
-    let cache = caches.of("", "pods").await?;
-    caches.fresh(&cache.resource).await?;
-    let found = cache.get(namespace, name);
-    offload::charge(found.as_ref().map_or(0, |object| object.size())).await;
-    let found = found.and_then(|object| api::decode::from_slice(&object.json()).ok());
-    found.map(Arc::new).ok_or_else(|| Error::not_found(&*cache.resource, name))
+    let found = caches.live("", "pods", namespace, name).await?;
+    offload::charge(found.size()).await;
+    api::decode::from_slice(&found.json()).map(Arc::new).map_err(Error::internal)
 }
 
 async fn log_target(egress: &Egress, access: &Access, query: &Query) -> Result<Option<Target>, Error> {
