@@ -132,11 +132,25 @@ impl Controller {
         let key = Key::new("kube-node-lease", node.name());
         let lease = with_timeout(live::find::<Lease>(&self.shared_client, &key)).await;
         if let Some(lease) =
-            lease.inspect_err(|error| self.monitor.lock().read_failed(error, Instant::now()))?
+            lease.inspect_err(|error| self.monitor.lock().probe_failed(error, Instant::now()))?
         {
-            self.ctx.caches.node_leases.observe_owned(lease);
+            self.ctx.caches.node_leases.observe_owned(lease.clone());
+            if !is_overdue && self.monitor.lock().should_probe_writes() {
+                self.probe_writes(lease).await;
+            }
         }
         Ok(self.is_overdue(node))
+    }
+
+    /// Creates a Lease that exists. That changes nothing, and gives a conflict only if its store accepts writes.
+    async fn probe_writes(&self, mut lease: Lease) {
+        lease.metadata.resource_version = None;
+        if let Err(error) = with_timeout(self.shared_client.api().create(&lease)).await
+            // The webhook may be on the very node that is down.
+            && !error.to_string().contains("failed calling webhook")
+        {
+            self.monitor.lock().probe_failed(&error, Instant::now());
+        }
     }
 
     /// Sets the node's conditions to `Unknown`, and returns the updated node.

@@ -40,13 +40,15 @@ pub(super) struct Monitor {
     late: HashSet<String>,
     /// When the last [`MIN_LATE_NODES`] late nodes renewed after all.
     returns: VecDeque<Instant>,
-    /// The first and last time of the latest run of failed reads. Every grace period restarts at the last.
+    /// The first and last time of the latest run of failed probes. Every grace period restarts at the last.
     failing: Option<(Instant, Instant)>,
-    /// The end of the last run of failed reads that lasted [`RESPONSE_TIMEOUT`]. Only this restarts the recovery time.
+    /// The end of the last run of failed probes that lasted [`RESPONSE_TIMEOUT`]. Only this restarts the recovery time.
     down: Option<Instant>,
     /// The last evidence that kubelets do not get through.
     disrupted: Option<Instant>,
     probed: Option<Instant>,
+    /// When an unmarked node was last seen to have used half of its grace period.
+    suspected: Option<Instant>,
     /// When a node was last checked.
     checked: Option<Instant>,
 }
@@ -91,8 +93,8 @@ impl Monitor {
         }
     }
 
-    /// Notes that a Lease could not be read.
-    pub(super) fn read_failed(&mut self, error: &Error, now: Instant) {
+    /// Notes that a Lease could not be read, or not be written.
+    pub(super) fn probe_failed(&mut self, error: &Error, now: Instant) {
         if !is_outage(error) {
             return;
         }
@@ -122,12 +124,20 @@ impl Monitor {
         now: Instant,
     ) -> bool {
         let is_late = self.nodes.get(name).is_some_and(|known| known.health.silence(now) > grace / 2);
+        if is_late {
+            self.suspected = Some(now);
+        }
         let is_due = (is_late || self.nodes.len() >= MIN_LATE_NODES)
             && self.probed.is_none_or(|probed| now.duration_since(probed) >= period);
         if is_due {
             self.probed = Some(now);
         }
         is_due
+    }
+
+    /// Whether a probe should try a write too: a node is late, perhaps because the store rejects its renewals.
+    pub(super) fn should_probe_writes(&self) -> bool {
+        self.suspected >= self.probed
     }
 
     /// Records the node's heartbeat, and returns the time since its last new one.
@@ -171,9 +181,11 @@ impl Monitor {
     }
 }
 
-/// Whether a kubelet would have met this error too.
+/// Whether a kubelet would have met this error too. `Config` is a write that was not sent, because our own Lease could
+/// not be renewed.
 fn is_outage(error: &Error) -> bool {
-    matches!(error, Error::Unreachable(_)) || error.code().is_some_and(|code| code == 429 || code >= 500)
+    matches!(error, Error::Unreachable(_) | Error::Config(_))
+        || error.code().is_some_and(|code| code == 429 || code >= 500)
 }
 
 #[cfg(test)]
@@ -228,7 +240,7 @@ mod tests {
                 let now = zero + Duration::from_secs(second);
                 monitor.start_check(Duration::from_secs(5), now);
                 if self.down.0.contains(&(second % self.period)) {
-                    monitor.read_failed(&error(self.down.1), now);
+                    monitor.probe_failed(&error(self.down.1), now);
                 }
                 for index in 0..self.nodes {
                     let (name, gap) = (index.to_string(), (self.gap)(index));

@@ -17,6 +17,7 @@ use crate::flags::Flags;
 use crate::setup::Setup;
 
 type Response<T> = BoxFuture<'static, Result<T, Error>>;
+pub(super) type WriteError = fn() -> Error;
 
 /// Runs one controller, or all (`*`), for a minute of paused time. Returns the writes whose preconditions held, a
 /// line each,
@@ -89,6 +90,18 @@ pub(super) async fn writes_after(
     run(Server { outage, ..Server::default() }, None, controller, &[], seconds, objects, objects).await
 }
 
+/// The writes of a controller in `seconds`, if reads work but writes fail with `error` until second `end`.
+pub(super) async fn writes_after_read_only(
+    controller: &str,
+    end: u64,
+    error: WriteError,
+    seconds: u64,
+    objects: &[Value],
+) -> String {
+    let read_only = Some((Instant::now() + Duration::from_secs(end), error));
+    run(Server { read_only, ..Server::default() }, None, controller, &[], seconds, objects, objects).await
+}
+
 /// Runs a controller as [`writes`] does, but the response to its first creation of a pod is lost.
 pub(super) async fn writes_with_lost_response(controller: &str, cached: &[Value], live: &[Value]) -> String {
     let server = Server { loses_response: Mutex::new(true), ..Server::default() };
@@ -144,6 +157,8 @@ struct Server {
     transient: Option<(Vec<Value>, Instant)>,
     /// When lists fail, and whether they do so by hanging.
     outage: Option<(Range<Instant>, bool)>,
+    /// Until when writes fail, and how.
+    read_only: Option<(Instant, WriteError)>,
     /// Whether the next creation of a pod gets no response.
     loses_response: Mutex<bool>,
     objects: Mutex<Vec<Value>>,
@@ -180,6 +195,9 @@ impl Server {
     }
 
     fn record(&self, target: &Target, write: Write) -> Result<Raw, Error> {
+        if let Some((_, error)) = self.read_only.filter(|(end, _)| Instant::now() < *end) {
+            return Err(error());
+        }
         let (verb, body, guard): (_, Value, _) = match write {
             Write::Create(body) => {
                 let event =

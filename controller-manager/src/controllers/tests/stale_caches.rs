@@ -190,6 +190,30 @@ async fn a_node_has_its_grace_period_again_after_an_outage_of_the_api_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_has_its_grace_period_again_when_writes_return() {
+    let node = object("Node", "n", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+    let lease = with(&object("Lease", "n", json!({})), "metadata.namespace", json!("kube-node-lease"));
+    let objects = [node, lease];
+    let no_space = || client::Error::Api(serde_json::from_value(json!({"code": 500})).unwrap());
+    let fenced = || client::Error::Config("write not sent".to_owned());
+    for error in [no_space, fenced] {
+        // Just before the end of a grace period, no attempt to mark the node has failed yet.
+        for end in (33..130).step_by(8) {
+            for (after, is_marked) in [(25, false), (70, true)] {
+                let writes =
+                    server::writes_after_read_only("node-lifecycle", end, error, end + after, &objects).await;
+                assert_eq!(
+                    writes.contains("NodeStatusUnknown"),
+                    is_marked,
+                    "{} until {end}: {writes}",
+                    error()
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_keep_the_fields_that_the_caches_drop() {
     let ready = json!({"type": "Ready", "status": "True"});
     let node = object("Node", "n", json!({"status": {"conditions": [ready], "images": [{"names": ["i"]}]}}));
