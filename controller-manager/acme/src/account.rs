@@ -42,7 +42,8 @@ pub(crate) async fn open(
     let (exists, mut secret) = (stored.is_some(), stored.unwrap_or_default());
     (secret.metadata.namespace, secret.metadata.name) = (Some(key.namespace), Some(key.name));
     secret.data = Some([(ENTRY.to_owned(), ByteString(json))].into());
-    if exists { secrets.update(&secret).await } else { secrets.create(&secret).await }?;
+    let written = if exists { secrets.update(&secret).await } else { secrets.create(&secret).await };
+    written.map_err(client::Error::redacted)?;
     tracing::info!(account = account.id(), "registered an ACME account");
     Ok(account)
 }

@@ -23,7 +23,7 @@ const MAX_RESPONSE_BYTES: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the replicas get before an order, when a failure costs nothing, and during one.
+/// How long the replicas get for a self-check, which is cheap to repeat, and for the CA's challenges.
 const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -58,8 +58,8 @@ impl Challenges {
         Self { client, http, port, replicas, published: Mutex::default() }
     }
 
-    /// Fails unless the ingress serves challenges of the Secret's namespace for all `hosts`. The CA would not notice
-    /// another namespace's host, since it reuses the account's valid authorizations.
+    /// Fails unless the ingress serves challenges of the Secret's namespace for all `hosts`. The CA validates a host
+    /// for the account, which all namespaces share.
     pub(crate) async fn self_check(&self, secret: &Key, hosts: &BTreeSet<String>) -> Result<(), Error> {
         // The response cannot be derived from the request, so no backend can give it.
         let challenge = |host: &String| {
@@ -74,9 +74,9 @@ impl Challenges {
     }
 
     /// Publishes the CA's challenges, and waits until they are served.
-    pub(crate) async fn present(&self, secret: &Key, challenges: &[Challenge]) -> Result<(), Error> {
-        self.publish(secret, challenges).await?;
-        poll(PROPAGATION_TIMEOUT, || self.check(challenges)).await
+    pub(crate) async fn present(&self, secret: &Key, challenges: Vec<Challenge>) -> Result<(), Error> {
+        self.publish(secret, &challenges).await?;
+        poll(PROPAGATION_TIMEOUT, || self.check(&challenges)).await
     }
 
     /// Removes a Secret's challenges.

@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use crate::certificate::{Certificate, MANAGED_BY};
 use crate::challenges::Challenges;
 use crate::error::Error;
+use crate::host_locks::HostLocks;
 use crate::options::Options;
 use crate::rate_limits::{History, Outcome, Record};
 use crate::request::{self, Request};
@@ -67,6 +68,7 @@ pub fn start(
         challenges: Challenges::new(client.clone(), shared, options.http_port, drain),
         recorder: Recorder::new(shared, NAME, "", drain),
         failures: parking_lot::Mutex::default(),
+        host_locks: HostLocks::default(),
         account_lock: Mutex::default(),
         history_lock: Mutex::default(),
         client,
@@ -96,6 +98,7 @@ struct Controller {
     recorder: Recorder,
     /// Consecutive failures of the Secrets that are still requested.
     failures: parking_lot::Mutex<HashMap<Key, u32>>,
+    host_locks: HostLocks,
     account_lock: Mutex<()>,
     history_lock: Mutex<()>,
 }
@@ -106,7 +109,7 @@ impl Controller {
         if (self.is_skipped)(&key.namespace) {
             return Ok(Next::Wait);
         }
-        let request = Request::new(&key.name, self.by_secret.get(&key.to_string()), &self.classes.list());
+        let request = self.request(&key);
         for (ingress, problem) in &request.problems {
             self.report(
                 std::slice::from_ref(ingress),
@@ -133,6 +136,10 @@ impl Controller {
         }
         tracing::warn!(secret = %key, cause = ?message, "no ACME certificate was issued; retrying");
         Ok(Next::After(delay))
+    }
+
+    fn request(&self, key: &Key) -> Request {
+        Request::new(&key.name, self.by_secret.get(&key.to_string()), &self.classes.list())
     }
 
     /// Issues a certificate if one is due, and returns the time of the next renewal.
@@ -167,6 +174,7 @@ impl Controller {
 
     /// Places an order, which the history has before the CA does, and stores the certificate.
     async fn issue(&self, key: &Key, hosts: &BTreeSet<String>) -> Result<Timestamp, Error> {
+        let _ordering = self.host_locks.lock(hosts).await;
         let transport =
             Transport::new(&self.options.ca.as_ref().map(Reloading::current).unwrap_or_default())?;
         let mut order = Record::new(&key.namespace, hosts, Timestamp::now());
@@ -176,7 +184,7 @@ impl Controller {
                 let _registering = self.account_lock.lock().await;
                 account::open(&self.client, &self.options, &transport).await?
             };
-            let certificate = order::place(&account, &self.challenges, key, hosts).await?;
+            let certificate = order::place(&account, hosts, |all| self.challenges.present(key, all)).await?;
             let renewal = certificate.renewal_time(hosts);
             Ok((
                 renewal.ok_or(Error::Protocol("sent a certificate that does not match the order"))?,
@@ -194,12 +202,27 @@ impl Controller {
         }
         let (renewal, certificate) = issued?;
         for attempt in 1..MAX_STORE_ATTEMPTS {
-            match self.write_secret(key, &certificate, false).await {
-                Err(Error::Api(_)) => tokio::time::sleep(RETRY.delay(attempt)).await,
+            match self.store(key, hosts, &certificate).await {
+                Err(Error::Api(_) | Error::SelfCheck(_)) => tokio::time::sleep(RETRY.delay(attempt)).await,
                 written => return written.map(|()| renewal),
             }
         }
-        self.write_secret(key, &certificate, false).await.map(|()| renewal)
+        self.store(key, hosts, &certificate).await.map(|()| renewal)
+    }
+
+    /// Hands over a certificate if its hosts are still the namespace's. An order can take minutes.
+    async fn store(
+        &self,
+        key: &Key,
+        hosts: &BTreeSet<String>,
+        certificate: &Certificate,
+    ) -> Result<(), Error> {
+        // The self-check passes for a host that nobody holds.
+        if !hosts.is_subset(&self.request(key).hosts) {
+            return Err(Error::Withdrawn);
+        }
+        self.challenges.self_check(key, hosts).await?;
+        self.write_secret(key, certificate, false).await
     }
 
     async fn record(
@@ -220,10 +243,13 @@ impl Controller {
         let body = serde_json::to_vec(&secret).expect("API types have string keys only").into();
         let target = Target::of::<Secret>().in_namespace(&key.namespace);
         let options = WriteOptions { dry_run, ..WriteOptions::default() };
-        match secret.metadata.resource_version {
-            Some(_) => self.client.update(&target.named(&key.name), body, &options).await?,
-            None => self.client.create(&target, body, &options).await?,
+        let written = match secret.metadata.resource_version {
+            Some(_) => self.client.update(&target.named(&key.name), body, &options).await,
+            None => self.client.create(&target, body, &options).await,
         };
+        // The dry run of a new Secret has no value to quote.
+        let is_empty = dry_run && secret.metadata.resource_version.is_none();
+        written.map_err(|error| if is_empty { error } else { error.redacted() })?;
         Ok(())
     }
 

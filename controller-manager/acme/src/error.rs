@@ -17,6 +17,10 @@ pub(crate) enum Error {
     Delayed { until: Timestamp, cause: &'static str },
     #[error("the order failed")]
     Acme(#[from] instant_acme::Error),
+    #[error("cannot deactivate an earlier validation, which may be another namespace's")]
+    Deactivation(#[source] instant_acme::Error),
+    #[error("the certificate is discarded, since a host was removed during its order")]
+    Withdrawn,
     #[error("the order was not complete within {0:?}")]
     Timeout(Duration),
     #[error("the CA {0}")]

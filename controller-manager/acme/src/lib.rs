@@ -7,6 +7,7 @@ mod challenges;
 mod config_map;
 mod controller;
 mod error;
+mod host_locks;
 mod options;
 mod order;
 mod rate_limits;
