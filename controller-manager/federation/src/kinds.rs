@@ -81,6 +81,9 @@ pub(crate) const ON_DEMAND: &[&Kind] = &[
     &kind("RoleBinding", "rbac.authorization.k8s.io", "rolebindings"),
 ];
 
+/// The core kinds that limit what else a namespace may hold.
+pub(crate) const LIMITS: [&str; 2] = ["ResourceQuota", "LimitRange"];
+
 impl Kind {
     /// The kind's collection across all namespaces.
     pub fn collection(&self) -> Target {
@@ -119,6 +122,15 @@ impl Kind {
 
     pub(crate) fn is_on_demand(&self) -> bool {
         self.is_discovered || ON_DEMAND.contains(&self)
+    }
+
+    /// Whether a member has to grant it. The role `edit` may write all other kinds, but few of these.
+    pub(crate) fn needs_grant(&self) -> bool {
+        self.is_on_demand() && self.pod_spec.is_none()
+    }
+
+    pub(crate) fn is_limit(&self) -> bool {
+        self.group.is_empty() && LIMITS.contains(&self.name)
     }
 
     /// Whether its objects run to an end, after which they are not sent again.

@@ -15,7 +15,8 @@ pub(crate) const TEMPLATE_UID_ANNOTATION: &str = "federation.windlass.dev/templa
 pub(crate) const PARTITION_ANNOTATION: &str = "federation.windlass.dev/partition";
 /// With the value `true`, marks an object in a template namespace that is meant for the hub and is no template.
 pub(crate) const HUB_ONLY_ANNOTATION: &str = "federation.windlass.dev/hub-only";
-/// With the value `true`, lets policies patch a template of a granted kind, which their authors may be unable to write.
+/// With the value `true`, lets policies patch and remove the copies of a granted kind, which their authors may be
+/// unable to write.
 pub(crate) const ALLOW_OVERRIDES_ANNOTATION: &str = "federation.windlass.dev/allow-overrides";
 /// The scheduling gate that the hub's admission adds to a Pod that is a template.
 pub(crate) const TEMPLATE_GATE: &str = "federation.windlass.dev/template";

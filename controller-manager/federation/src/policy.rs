@@ -81,7 +81,7 @@ impl Policy {
     /// Why the overrides of a template are rejected in a member, if so. The role `edit` may write policies and
     /// workloads, but not Roles, quotas or most custom resources, so the author of such a template has to opt in.
     pub(crate) fn override_error(&self, id: &Id, member: &Member, allows_overrides: bool) -> Option<String> {
-        let kind = Some(id.kind()).filter(|kind| kind.is_on_demand() && kind.pod_spec.is_none())?;
+        let kind = Some(id.kind()).filter(|kind| kind.needs_grant())?;
         self.patches(id, member, false).into_iter().find_map(|(at, _)| {
             if self.object.spec.overrides[at].group.as_deref().unwrap_or_default() != kind.group {
                 return Some(format!(

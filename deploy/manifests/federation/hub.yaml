@@ -242,3 +242,30 @@ metadata:
 spec:
   policyName: placementpolicies.federation.windlass.dev
   validationActions: [Deny]
+---
+# An override can give a Role or RoleBinding all that the hub may do in a member, past RBAC's check for escalation.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: roles.federation.windlass.dev
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {federation.windlass.dev/templates: "true"}
+    resourceRules:
+    - {apiGroups: [rbac.authorization.k8s.io], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [roles, rolebindings]}
+  validations:
+  - expression: >-
+      object.metadata.?annotations[?'federation.windlass.dev/allow-overrides'].orValue('') != 'true' ||
+      oldObject != null && oldObject.metadata.?annotations[?'federation.windlass.dev/allow-overrides'].orValue('') == 'true' ||
+      authorizer.group('rbac.authorization.k8s.io').resource('roles').namespace(namespaceObject.metadata.name).check('escalate').allowed()
+    reason: Forbidden
+    message: only a user who may escalate roles can add federation.windlass.dev/allow-overrides to a Role or RoleBinding
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: roles.federation.windlass.dev
+spec:
+  policyName: roles.federation.windlass.dev
+  validationActions: [Deny]

@@ -66,6 +66,35 @@ spec:
   policyName: hub.federation.windlass.dev
   validationActions: [Deny]
 ---
+# A placed Role must not let a tenant's pods lift their limits, or lock out the hub that maintains them.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: tenants.federation.windlass.dev
+spec:
+  matchConstraints:
+    objectSelector:
+      matchLabels: {federation.windlass.dev/hub: "HUB_ID"}
+    resourceRules:
+    - apiGroups: ["", rbac.authorization.k8s.io]
+      apiVersions: ["*"]
+      operations: [UPDATE, DELETE]
+      resources: [resourcequotas, limitranges, rolebindings]
+  validations:
+  - expression: >-
+      !request.userInfo.username.startsWith('system:serviceaccount:' + namespaceObject.metadata.name + ':') ||
+      request.resource.resource == 'rolebindings' && oldObject.metadata.name != 'windlass:federation:namespace'
+    reason: Forbidden
+    message: a namespace's own ServiceAccounts cannot change the limits that the hub placed there, or the hub's RoleBinding
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: tenants.federation.windlass.dev
+spec:
+  policyName: tenants.federation.windlass.dev
+  validationActions: [Deny]
+---
 # The hub binds this role to itself in each namespace that has its label. `join --grant` adds rules.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -39,6 +39,13 @@ impl MemberCredentials {
         }
     }
 
+    /// Removes the token from an error's text. A proxy's error page may quote the request's headers, or their start.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let start: String = self.token.chars().take(8).collect();
+        let is_token = |word: &str| !start.is_empty() && word.contains(&start);
+        Vec::from_iter(text.split(' ').map(|word| if is_token(word) { "[token]" } else { word })).join(" ")
+    }
+
     /// When the token is to be renewed, which is after a tenth of its life, and when it expires. `None` if it does
     /// not say.
     pub(super) fn validity(&self) -> Option<(Timestamp, Timestamp)> {
@@ -61,12 +68,22 @@ pub(super) async fn renew(member: &Client, hub: &Client, secret: &Secret) -> Res
     let token = token.ok_or_else(|| Error::Protocol("the TokenRequest response has no token".to_owned()))?;
     let mut secret = secret.clone();
     secret.data.get_or_insert_default().insert("token".to_owned(), ByteString(token.into()));
-    hub.api().update(&secret).await
+    hub.api().update(&secret).await.map_err(Error::redacted)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_quoted_token_is_redacted_even_if_it_is_cut_short() {
+        let credentials = MemberCredentials {
+            server: String::new(),
+            ca: Vec::new(),
+            token: "head.claims.signature".into(),
+        };
+        assert_eq!(credentials.redact("bad header: Bearer head.claims.sig"), "bad header: Bearer [token]");
+    }
 
     #[test]
     fn a_token_is_due_after_a_tenth_of_the_life_it_states() {

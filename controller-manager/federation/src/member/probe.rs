@@ -292,7 +292,10 @@ impl Prober {
             (_, Some(error)) => (false, "RenewalFailed", error.as_str()),
             _ => (true, "Renewed", ""),
         };
-        let conditions = [ready, Condition::new("CredentialsRenewed", Some(holds), reason, message)];
+        let mut conditions = [ready, Condition::new("CredentialsRenewed", Some(holds), reason, message)];
+        if let Some((credentials, _)) = &self.settings {
+            conditions.iter_mut().for_each(|one| one.message = credentials.redact(&one.message));
+        }
         let dated = |one: Condition| one.after(&object.status.conditions, generation, Timestamp::now());
         status.conditions = conditions.map(dated).into();
         status.version = self.version.clone().map(|(text, _)| text).or(status.version);

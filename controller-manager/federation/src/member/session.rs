@@ -16,6 +16,7 @@ use process::Drain;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use crate::kinds::SECRET;
 use crate::names::{ACCOUNT, HUB_LABEL, MANAGER, SYSTEM_NAMESPACE, TEMPLATES_LABEL};
 
 /// Makes another connection to the same member.
@@ -66,15 +67,6 @@ struct State {
     /// The UIDs of the namespaces in which the role is bound, by name.
     bound: BTreeMap<String, String>,
     failures: BTreeMap<String, String>,
-}
-
-impl Namespaces {
-    /// Requeues a namespace after a forbidden write, since its RoleBinding may have been deleted.
-    fn requeue_if_forbidden(&self, namespace: &str, error: &Error) {
-        if error.code() == Some(403) {
-            self.queue.add(namespace.to_owned());
-        }
-    }
 }
 
 impl Session {
@@ -238,6 +230,7 @@ impl Session {
         let options = WriteOptions { field_manager: MANAGER, force: true, ..WriteOptions::default() };
         let body = Raw::from(object.to_string());
         let apply = || self.client.patch(target, PatchKind::Apply, body.clone(), &options);
+        let failed = |error| self.write_failed(target, error);
         let mut applied = apply().await;
         // An apply keeps what others added, which may clash with it, as a port whose number they changed does.
         // A merge patch replaces lists whole.
@@ -245,10 +238,18 @@ impl Session {
             let options = WriteOptions { force: false, ..options };
             let merge = |patch: Raw| self.client.patch(target, PatchKind::Merge, patch, &options);
             if merge(body.clone()).await.is_ok() {
-                applied = merge(release_managed_fields(&apply().await?)).await;
+                applied = merge(release_managed_fields(&apply().await.map_err(failed)?)).await;
             }
         }
-        applied.inspect_err(|error| self.namespaces.requeue_if_forbidden(&target.namespace, error))
+        applied.map_err(failed)
+    }
+
+    /// Makes a write's error fit for statuses, events and the log. After a 403, the RoleBinding may have been deleted.
+    fn write_failed(&self, target: &Target, error: Error) -> Error {
+        if error.code() == Some(403) {
+            self.rebind(&target.namespace);
+        }
+        if target.resource == SECRET.resource { error.redacted() } else { error }
     }
 
     /// Whether `object` would be admitted at `target` if its name were free.
@@ -267,10 +268,7 @@ impl Session {
             ..DeleteOptions::default()
         };
         match self.client.delete(target, &DeleteRequest { options: Some(options) }).await {
-            Err(error) if !error.is_not_found() => {
-                self.namespaces.requeue_if_forbidden(&target.namespace, &error);
-                Err(error)
-            }
+            Err(error) if !error.is_not_found() => Err(self.write_failed(target, error)),
             _ => Ok(()),
         }
     }

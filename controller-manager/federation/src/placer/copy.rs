@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::json::JsonExt;
 use client::Raw;
 use serde::Deserialize;
 use serde_json::Value;
@@ -21,6 +22,8 @@ pub(super) struct MemberCopy {
     /// Changes with anything that the hub could have applied.
     pub(super) fingerprint: u64,
     pub(super) is_terminating: bool,
+    /// Whether it is a quota without `status.hard`, which admission does not enforce yet.
+    pub(super) is_uncounted: bool,
     pub(super) running: Running,
     /// Whether pods of an earlier template may be left.
     pub(super) is_rolling: bool,
@@ -50,6 +53,8 @@ struct Spec {
     replicas: Option<u32>,
     #[serde(default)]
     update_strategy: Value,
+    #[serde(default)]
+    hard: Value,
 }
 
 impl Item for MemberCopy {
@@ -64,6 +69,9 @@ impl Item for MemberCopy {
         let spec = parts.get("spec").and_then(|spec| serde_json::from_str::<Spec>(spec.get()).ok());
         let texts: Vec<_> = parts.iter().map(|(key, part)| (key, part.get())).collect();
         let replicas = spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
+        let parsed: Value = serde_json::from_str(status).unwrap_or_default();
+        let is_quota =
+            id.kind().is_limit() && spec.as_ref().is_some_and(|spec| spec.hard.members().next().is_some());
         let undivided = spec.filter(|_| !metadata.annotations.contains_key(PARTITION_ANNOTATION));
         Some(Self {
             undivided_partition: undivided.map(|spec| partition(&spec.update_strategy)),
@@ -71,14 +79,10 @@ impl Item for MemberCopy {
             template_uid: metadata.annotations.remove(TEMPLATE_UID_ANNOTATION).unwrap_or_default(),
             revision: metadata.resource_version.parse().unwrap_or(0),
             is_terminating: metadata.deletion_timestamp.is_some(),
+            is_uncounted: is_quota && parsed["hard"].is_null(),
             uid: metadata.uid,
             status: status.into(),
-            ..Self::of_status(
-                id.kind(),
-                &serde_json::from_str(status).unwrap_or_default(),
-                replicas,
-                metadata.generation,
-            )
+            ..Self::of_status(id.kind(), &parsed, replicas, metadata.generation)
         })
     }
 }

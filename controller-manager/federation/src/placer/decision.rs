@@ -31,6 +31,8 @@ pub(super) struct MemberState {
     pub(super) copy: Option<Arc<MemberCopy>>,
     /// Whether a missing `copy` means that there is none.
     pub(super) is_synced: bool,
+    /// Whether the hub has the template's namespace in the member.
+    pub(super) has_namespace: bool,
     /// The policy of another template that is placed in the member and depends on this one.
     pub(super) inherited: Option<Arc<Policy>>,
 }
@@ -49,7 +51,10 @@ pub(super) struct Decision {
 }
 
 pub(super) struct Slot {
-    pub(super) policy: Arc<Policy>,
+    /// `None` for a protected template that no policy places in the member.
+    pub(super) policy: Option<Arc<Policy>>,
+    /// What to report in place of `Applied`, if the copy is not what the policies ask for.
+    pub(super) notice: Option<Progress>,
     /// The desired copy, or why the existing one is left unchanged.
     pub(super) desired: Result<DesiredCopy, Progress>,
     patched: Patched,
@@ -142,6 +147,11 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
     };
     let mut slots = BTreeMap::new();
     for (at, (member_state, candidate)) in inputs.members.iter().zip(&candidates).enumerate() {
+        if inputs.id.kind().needs_grant() && !inputs.template.allows_overrides {
+            slots
+                .extend(protected(inputs, member_state).map(|slot| (member_state.member.name.clone(), slot)));
+            continue;
+        }
         let (kept, share) =
             counts.as_ref().filter(|_| hold.is_none()).map(|(kept, shares)| (kept[at], shares[at])).unzip();
         let (name, is_surplus) = (&member_state.member.name, kept > share);
@@ -177,8 +187,18 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
             _ if is_unread && share == Some(0) && candidate.recorded.is_none() => None,
             _ => share.or(candidate.recorded),
         };
-        let (policy, copy, progress) = (policy.clone(), member_state.copy.clone(), Progress::default());
-        let slot = Slot { policy, desired, patched, share, is_surplus, copy, progress, is_known: false };
+        let (policy, copy, progress) = (Some(policy.clone()), member_state.copy.clone(), Progress::default());
+        let slot = Slot {
+            policy,
+            notice: None,
+            desired,
+            patched,
+            share,
+            is_surplus,
+            copy,
+            progress,
+            is_known: false,
+        };
         slots.insert(name.clone(), slot);
     }
     let may_fail_over = |(one, member_state): (&Candidate, &MemberState)| {
@@ -194,6 +214,36 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
             || candidates.iter().zip(inputs.members).any(may_fail_over),
         slots,
     }
+}
+
+/// The slot of a template that a policy's author may be unable to write. A policy can send it to a member, but cannot
+/// remove the copy, change it or keep it from being updated. Limits go wherever their namespace is.
+fn protected(
+    inputs: &Inputs<'_>,
+    MemberState { member, copy, has_namespace, .. }: &MemberState,
+) -> Option<Slot> {
+    let policy = inputs.policy.clone().filter(|policy| policy.error.is_none() && policy.targets(member));
+    let notice = match &policy {
+        Some(policy) => policy.override_error(inputs.id, member, false).map(|why| (State::Failed, Some(why))),
+        None if inputs.id.kind().is_limit() && *has_namespace => None,
+        None if copy.is_some() => {
+            let why = "no policy places it here, but the copy stays until the template is deleted";
+            Some((State::Applied, Some(why.to_owned())))
+        }
+        None => return None,
+    };
+    let content = &inputs.template.content;
+    Some(Slot {
+        policy,
+        notice,
+        desired: Ok(DesiredCopy { content: content.clone(), replicas: None, partition: None }),
+        patched: content.patched(inputs.id, &[], None),
+        share: None,
+        is_surplus: false,
+        copy: copy.clone(),
+        progress: Progress::default(),
+        is_known: false,
+    })
 }
 
 /// The rules for dividing a template's replicas; `None` for a kind without replicas.
@@ -252,7 +302,7 @@ pub(super) mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::kinds::{CONFIG_MAP, DEPLOYMENT, JOB, Kind, STATEFUL_SET};
+    use crate::kinds::{CONFIG_MAP, DEPLOYMENT, JOB, Kind, LIMITS, STATEFUL_SET};
     use crate::policy::tests::policy;
     use crate::replicas::Running;
     use crate::store::Item;
@@ -285,6 +335,7 @@ pub(super) mod tests {
             copy: (name == "a")
                 .then(|| Arc::new(MemberCopy { running, undivided_partition, ..MemberCopy::default() })),
             is_synced: true,
+            has_namespace: name != "c",
             inherited: inherited.clone().filter(|_| name == "b"),
         });
         let template = Arc::new(Template::read(&id, &object.to_string().into()).unwrap());
@@ -307,8 +358,15 @@ pub(super) mod tests {
         let bad = json!({"labelSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}, "names": ["c"]});
         let (role, mut of_role) = (Kind::named("Role").unwrap(), by_kind.clone());
         (of_role[0]["kind"], of_role[0]["group"]) = (role.name.into(), role.group.into());
+        let [quota, range] = LIMITS.map(|name| Kind::intern(name, &client::Target::default()).unwrap());
         for (kind, own, inherited, expected) in [
-            (role, Some(json!({"overrides": of_role})), None, "a=4 b=Failed c=4"),
+            (role, Some(json!({"overrides": of_role})), None, "a=4 b=4 c=4"),
+            (role, None, None, "a=4"),
+            (role, Some(json!({"clusters": only(&["c"])})), None, "a=4 c=4"),
+            (role, Some(json!({"clusters": only(&["typo"])})), None, "a=4"),
+            (role, Some(json!({"clusters": bad})), None, "a=4"),
+            (quota, None, None, "a=4 b=4"),
+            (range, Some(json!({"clusters": only(&["a"])})), None, "a=4 b=4"),
             (DEPLOYMENT, None, None, ""),
             (DEPLOYMENT, Some(json!({"overrides": patch("/spec/replicas")})), None, "a=4 b=1 c=4"),
             (DEPLOYMENT, Some(json!({"overrides": patch("/no/such")})), None, "a=4 b=Failed c=4"),

@@ -22,7 +22,7 @@ impl DecisionIndex {
         self.users.get(id)?.iter().find_map(|user| {
             let decision = self.decisions.get(user)?;
             let slot = decision.slots.get(member)?;
-            decision.dependencies_of(slot).binary_search(id).is_ok().then(|| slot.policy.clone())
+            decision.dependencies_of(slot).binary_search(id).is_ok().then(|| slot.policy.clone())?
         })
     }
 
@@ -48,6 +48,10 @@ impl DecisionIndex {
         }
         if before.is_some() != now.is_some() || !progress(before).eq(progress(now)) {
             affected.extend(self.users.get(id).into_iter().flatten().cloned());
+            if id.kind().is_limit() {
+                affected
+                    .extend(self.decisions.keys().filter(|other| other.namespace == id.namespace).cloned());
+            }
         }
         affected
     }
@@ -56,13 +60,9 @@ impl DecisionIndex {
 /// The parts of a decision that affect its dependencies.
 fn demands(decision: Option<&Decision>) -> impl Iterator<Item = (&String, &[Id], &str, Option<i64>)> {
     decision.into_iter().flat_map(|decision| {
-        decision.slots.iter().map(|(name, slot)| {
-            (
-                name,
-                decision.dependencies_of(slot),
-                slot.policy.object.uid(),
-                slot.policy.object.metadata.generation,
-            )
+        decision.slots.iter().filter_map(|(name, slot)| {
+            let policy = &slot.policy.as_ref()?.object;
+            Some((name, decision.dependencies_of(slot), policy.uid(), policy.metadata.generation))
         })
     })
 }

@@ -7,6 +7,7 @@ mod copy;
 mod decision;
 mod hub;
 mod index;
+mod limits;
 mod locator;
 mod report;
 mod status;
@@ -282,6 +283,11 @@ impl Placer {
             is_synced: syncer(&member)
                 .is_some_and(|syncer| syncer.copies.is_synced(id.kind(), &id.namespace)),
             copy: syncer(&member).and_then(|syncer| syncer.copies.get(id)),
+            has_namespace: match syncer(&member).map(|syncer| syncer.session.access(&id.namespace)) {
+                Some(Access::Open) => true,
+                Some(Access::Missing | Access::Foreign) => false,
+                _ => member.collections.read().contains(&collection(id)),
+            },
             inherited: index.inherited(id, &member.name),
             member,
         };
@@ -303,7 +309,9 @@ impl Placer {
             let (is_unwanted, syncer) = (slot.is_none(), syncer(member));
             let is_remembered = copy.is_some() && self.remembers(member, &id.namespace);
             let task = match (slot, &template) {
-                (Some(slot), Some(template)) => self.advance(id, template, member_state, syncer, slot),
+                (Some(slot), Some(template)) => {
+                    self.advance(&index, id, template, member_state, syncer, slot)
+                }
                 _ => {
                     let policies = policies.iter().map(|policy| &policy.object);
                     let is_open =
@@ -368,6 +376,7 @@ impl Placer {
     /// Updates a slot's progress, and returns the task for its member.
     fn advance(
         &self,
+        index: &DecisionIndex,
         id: &Id,
         template: &Template,
         MemberState { member, is_synced, .. }: &MemberState,
@@ -376,9 +385,7 @@ impl Placer {
     ) -> Option<Task> {
         let is_lost = matches!(member.health, Health::Lost { .. });
         slot.is_known = is_lost || *is_synced;
-        if id.kind().is_on_demand()
-            && member.collections.write().insert(format!("{}/{}", id.namespace, id.kind()))
-        {
+        if id.kind().is_on_demand() && member.collections.write().insert(collection(id)) {
             (self.notify)(StoreEvent::Reset);
         }
         let due = match (&slot.desired, syncer) {
@@ -414,9 +421,14 @@ impl Placer {
                 copy.is_none().then(|| format!("the {} has ended, and is not run again", id.kind())),
             ))
         } else if record.is_applied(desired, copy) {
-            Some((if slot.is_surplus { State::Surplus } else { State::Applied }, None))
+            let state = if slot.is_surplus { State::Surplus } else { State::Applied };
+            let uncounted = copy
+                .filter(|copy| copy.is_uncounted)
+                .map(|_| pending("the member has not counted its usage"));
+            Some(uncounted.or(slot.notice.clone()).unwrap_or((state, None)))
         } else {
-            dependencies.find_map(|dependency| syncer.blocker(dependency))
+            let limit = copy.is_none().then(|| limits::blocker(&self.hub, index, id, &member.name));
+            limit.flatten().or_else(|| dependencies.find_map(|dependency| syncer.blocker(dependency)))
         };
         let task = Task::Apply {
             desired: desired.clone(),
@@ -467,6 +479,11 @@ impl Placer {
             self.policy_statuses.add_after(id.namespace.clone(), REPORT_DELAY);
         }
     }
+}
+
+/// The entry of [`Member::collections`] that covers a template.
+fn collection(id: &Id) -> String {
+    format!("{}/{}", id.namespace, id.kind())
 }
 
 fn pending(why: &str) -> Progress {

@@ -9,8 +9,8 @@ use crate::resources::{ClusterStatus, Condition, PlacementStatus, State, Subject
 /// The Placement's status, without a transition time. `None` for an unplaced object that is no workload.
 pub(super) fn placement(id: &Id, decision: &Decision) -> Option<PlacementStatus> {
     let (kind, slots) = (id.kind(), &decision.slots);
-    let policy = decision.policy.as_ref().or(slots.values().next().map(|slot| &slot.policy));
-    if policy.is_none() && kind.pod_spec.is_none() {
+    let policy = decision.policy.as_ref().or(slots.values().next().and_then(|slot| slot.policy.as_ref()));
+    if policy.is_none() && slots.is_empty() && kind.pod_spec.is_none() {
         return None;
     }
     let clusters: Vec<_> = slots.iter().map(|(name, slot)| cluster(kind, name, slot)).collect();
@@ -29,10 +29,11 @@ pub(super) fn placement(id: &Id, decision: &Decision) -> Option<PlacementStatus>
         (state, _) => format!("{}={state:?}", one.name),
     });
     let (reason, message) = match policy {
-        None => ("NoPolicy", "no PlacementPolicy selects it, so it runs nowhere".to_owned()),
-        Some(policy) => policy
-            .error
-            .clone()
+        None if slots.is_empty() => {
+            ("NoPolicy", "no PlacementPolicy selects it, so it runs nowhere".to_owned())
+        }
+        _ => policy
+            .and_then(|policy| policy.error.clone())
             .map_or_else(|| ready_reason(decision, &clusters), |why| ("InvalidPolicy", why)),
     };
     Some(PlacementStatus {

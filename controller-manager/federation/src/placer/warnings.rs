@@ -1,4 +1,4 @@
-//! Warning events on templates that are placed nowhere, or that a member does not take.
+//! Warning events on templates that are placed nowhere, or that a member does not take or keeps without a policy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +57,11 @@ fn warning(id: &Id, decision: &Decision) -> Option<(&'static str, String)> {
         };
         return Some(("NotPlaced", message));
     }
-    rejection(decision).map(|message| ("FailedPlacement", message))
+    let retained = decision.slots.iter().find_map(|(name, slot)| match &slot.notice {
+        Some((State::Applied, Some(why))) => Some(("CopyRetained", format!("{name}: {why}"))),
+        _ => None,
+    });
+    rejection(decision).map(|message| ("FailedPlacement", message)).or(retained)
 }
 
 /// The first member that does not take the template, and why.

@@ -6,7 +6,7 @@ use windlass_tests::lab::{eventually, rejected};
 use super::{HUB_LABEL, Hub, TEMPLATES, User, deployment, policy};
 
 /// Repeats a server-side dry run until it is rejected, since an admission policy takes a moment to come into force.
-fn until_rejected(user: &User, verb: &str, manifest: &str, expected: &str) -> Result<()> {
+pub(super) fn until_rejected(user: &User, verb: &str, manifest: &str, expected: &str) -> Result<()> {
     let words = format!("{verb} --dry-run=server{}", if manifest.is_empty() { "" } else { " -f -" });
     let input = if manifest.is_empty() { String::new() } else { format!("---\n{manifest}") };
     eventually(&format!("a rejection of {verb} {manifest}"), || {

@@ -4,6 +4,7 @@ mod guards;
 mod kinds;
 mod membership;
 mod placement;
+mod tenants;
 mod tools;
 
 use std::fs;

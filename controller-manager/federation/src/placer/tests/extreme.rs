@@ -27,7 +27,7 @@ fn place(object: &Value, policy: &Value) {
     let mut members =
         [("a", ready), ("b", ready), ("c", Health::Lost { since: now })].map(|(name, health)| {
             let member = Arc::new(Member { name: name.to_owned(), health, ..Member::default() });
-            MemberState { member, copy: None, is_synced: true, inherited: None }
+            MemberState { member, copy: None, is_synced: true, has_namespace: true, inherited: None }
         });
     for recorded in [0, u32::MAX] {
         let recorded = BTreeMap::from(["a", "b", "c"].map(|name| (name.to_owned(), recorded)));
