@@ -199,8 +199,10 @@ fn fill(object: &mut Value, defaults: Value) {
 fn parse(bytes: &[u8]) -> Result<Value> {
     let text = crate::text::decode(bytes, "the file")?;
     // YAML lacks the surrogate pairs of JSON.
-    let mut documents =
-        serde_json::from_str(&text).map(|json: Value| vec![json]).or_else(|_| api::yaml::documents(&text))?;
+    let mut documents = serde_json::from_str(&text)
+        .map(|json: Value| vec![json])
+        .or_else(|_| api::yaml::confidential::documents(&text))
+        .map_err(|error| anyhow::anyhow!("{error}{}", input::yaml_hint(&text, &error.to_string())))?;
     ensure!(
         documents.len() < 2,
         "it has {} YAML documents; list separate files in KUBECONFIG",

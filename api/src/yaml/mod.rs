@@ -1,5 +1,6 @@
 //! Reads and writes YAML 1.1 as upstream's `sigs.k8s.io/yaml` does.
 
+pub mod confidential;
 mod printer;
 mod scalar;
 mod tree;
@@ -32,9 +33,10 @@ impl YamlError {
     }
 }
 
-/// Deserializes the first document of a stream.
+/// Deserializes the first document of a configuration file, with the errors of [`confidential`].
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
-    Ok(serde_json::from_value(read(text.as_bytes())?.0)?)
+    let (document, _) = read(text.as_bytes()).map_err(|error| confidential::unquoted(error, text))?;
+    Ok(confidential::from_value(&document)?)
 }
 
 /// Parses a stream of documents separated by `---`; empty ones are left out.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use api::json::JsonExt;
 use api::kubeconfig::{Cluster, User};
+use api::yaml::confidential::from_value;
 use bytes::Bytes;
 use http::StatusCode;
 use http::{Request, Uri, header};
@@ -90,8 +91,8 @@ fn from_text(text: &str, directory: &Path) -> anyhow::Result<Resolved> {
     let cluster = entry(&cluster.unwrap_or(&document["clusters"][0])["cluster"], directory);
     let user = entry(&named("users", &context["user"]).unwrap_or(&document["users"][0])["user"], directory);
     // Rejects fields of the wrong type.
-    Cluster::deserialize(&cluster)?;
-    User::deserialize(&user)?;
+    from_value::<Cluster>(&cluster).context("cluster")?;
+    from_value::<User>(&user).context("user")?;
     Option::<bool>::deserialize(&cluster["insecure-skip-tls-verify"])?;
     Ok(Resolved { cluster, user, namespace: String::new() })
 }
@@ -113,7 +114,7 @@ fn connect(path: &Path) -> anyhow::Result<Server> {
         tls::client(&resolved.ca()?.unwrap_or_default(), identity)?
     };
     let server = cluster["server"].str();
-    let server = server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
+    let server = server.parse().with_context(|| format!("{}: server is not a valid URL", path.display()))?;
     for field in
         ["exec", "auth-provider", "username", "as"].into_iter().filter(|field| !user[field].is_null())
     {
@@ -172,5 +173,15 @@ mod tests {
         assert_eq!(with("insecure-skip-tls-verify: true").unwrap().cluster["insecure-skip-tls-verify"], true);
         assert!(with("certificate-authority: 1").is_err());
         assert!(with("insecure-skip-tls-verify: maybe").is_err());
+    }
+
+    #[test]
+    fn an_error_names_the_field_and_no_credential() {
+        let with =
+            |user| from_text(&format!("{{clusters: [{{}}], users: [{{user: {user}}}]}}"), Path::new(""));
+        let error = with("{token: 7331}").err().unwrap();
+        assert_eq!(format!("{error:#}"), "user: token: invalid type: integer, expected a string");
+        let error = with("{client-key: LS0tLS1CRUdJTMARK}").unwrap().identity().unwrap_err();
+        assert_eq!(error.to_string(), "unable to read client-key (it takes a path; use client-key-data)");
     }
 }

@@ -7,11 +7,11 @@ use std::io::{ErrorKind, IsTerminal};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
+use api::yaml::confidential::from_value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kube_client::config::{ExecConfig, ExecInteractiveMode};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -45,7 +45,7 @@ pub(super) fn validate(settings: &Settings) -> Result<()> {
 
 /// Runs the exec plugin. It inherits standard error, and standard input if it is interactive.
 pub(super) async fn run(settings: &Settings) -> Result<Credential> {
-    let exec = ExecConfig::deserialize(&settings.resolved.user["exec"])?;
+    let exec = from_value::<ExecConfig>(&settings.resolved.user["exec"])?;
     let name = exec.command.as_deref().context("exec plugin: command must be specified")?;
     let version = exec.api_version.as_deref().unwrap_or_default();
     ensure!([V1, V1BETA1].contains(&version), "exec plugin: invalid apiVersion {version:?}");

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
+use api::yaml::confidential::from_value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::rest::escape;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use kube_client::config::{AuthInfo, Cluster};
 use process::kubeconfig::Resolved;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ConnectionArgs;
@@ -67,8 +67,8 @@ impl Settings {
         }
         override_cluster(&mut cluster, args);
         override_user(&mut user, args)?;
-        let typed_cluster = Cluster::deserialize(&cluster).context("invalid cluster in the kubeconfig")?;
-        let typed = AuthInfo::deserialize(&user).context("invalid user in the kubeconfig")?;
+        let typed_cluster = from_value::<Cluster>(&cluster).context("invalid cluster in the kubeconfig")?;
+        let typed = from_value::<AuthInfo>(&user).context("invalid user in the kubeconfig")?;
         let server = server_url(&typed_cluster, &user);
         if server.starts_with("http:") {
             // Plain HTTP gets no credentials, except a token that was configured for this very server.

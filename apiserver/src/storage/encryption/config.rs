@@ -58,8 +58,7 @@ struct NamedKey {
 
 pub(super) fn parse(text: &str) -> Result<Encryption, EncryptionError> {
     let problem = |why: String| EncryptionError::Config(why);
-    let value: serde_json::Value = api::yaml::from_str(text).map_err(|error| problem(error.to_string()))?;
-    let file: Configuration = serde_json::from_value(value).map_err(|error| problem(error.to_string()))?;
+    let file: Configuration = api::yaml::from_str(text).map_err(|error| problem(error.to_string()))?;
     if file.kind != "EncryptionConfiguration" || !file.api_version.starts_with("apiserver.config.k8s.io/") {
         return Err(problem(format!("{} {} is not an EncryptionConfiguration", file.api_version, file.kind)));
     }
@@ -137,4 +136,21 @@ fn kms_key(Service { api_version, name, endpoint, timeout }: Service) -> Result<
         prefix: format!("k8s:enc:kms:v2:{name}:").into_bytes(),
         transformer: Transformer::Service(service.into()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_error_names_the_field_and_no_key() {
+        for (keys, expected) in [
+            ("[MARK]", "resources[0].providers[0].aesgcm.keys[0]: invalid type: string, expected"),
+            ("[{name: a, secret: 7331}]", "keys[0].secret: invalid type: integer, expected"),
+            ("[{name: a, secret:MARK}]", "keys[0]: unknown field, expected"),
+            ("[{name: a, secret: *MARK}]", "line 1: unknown anchor"),
+        ] {
+            let text = format!("resources: [{{providers: [{{aesgcm: {{keys: {keys}}}}}]}}]");
+            let error = super::parse(&text).err().unwrap().to_string();
+            assert!(error.contains(expected) && !error.contains("MARK"), "{error}");
+        }
+    }
 }
