@@ -115,7 +115,7 @@ fn volume_mount(
         let target =
             directories.pod.join("volume-subpaths").join(name).join(&container.name).join(index.to_string());
         subpath::prepare(&volume.base_of(&sub_path), &sub_path, &target).map_err(|error| {
-            tracing::warn!(error = process::error_chain(&error), path = %volume.path.display(), sub_path, "cannot prepare a subPath");
+            tracing::warn!(error = process::error_chain(&error), path = %volume.path.display(), mount_path, "cannot prepare a subPath");
             // The error would expose the node's filesystem to the pod's owner.
             format!("failed to prepare subPath for volumeMount {name:?} of container {:?}", container.name)
         })?

@@ -175,7 +175,12 @@ fn files(directory: &Path) -> std::io::Result<Files> {
 fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     let resource = api::resource::find("", "v1", "pods").expect("pods are built in");
     let decoded = api::decode::yaml(text, &resource.schema, api::decode::FieldValidation::Strict);
-    let mut object = decoded.map_err(|error| error.to_string())?.object;
+    // Errors become Events, and a static pod cannot keep its passwords in a Secret.
+    let unquoted = |error: api::decode::DecodeError| {
+        let syntax = api::yaml::from_str::<serde_json::Value>(&String::from_utf8_lossy(text)).err();
+        syntax.map_or_else(|| error.to_string(), |syntax| syntax.to_string())
+    };
+    let mut object = decoded.map_err(unquoted)?.object;
     let hash = Sha256::new()
         .chain_update(node)
         .chain_update(path.to_string_lossy().as_bytes())
@@ -193,7 +198,13 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     api::resource::app_armor::fill_in(&mut object);
     let failures = api::validation::validate(resource, "", &object, None);
     if !failures.is_empty() {
-        return Err(failures.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
+        let messages = failures.iter().map(|failure| match failure.message.split_once(": ") {
+            Some((cause, _)) if [".env[", ".httpHeaders"].iter().any(|list| failure.field.contains(list)) => {
+                format!("{}: {cause}", failure.field)
+            }
+            _ => failure.to_string(),
+        });
+        return Err(messages.collect::<Vec<_>>().join(", "));
     }
     let mut pod: Pod = serde_json::from_value(object).map_err(|error| error.to_string())?;
     if process::features::Feature::PreventStaticPodAPIReferences.is_enabled()
@@ -320,6 +331,20 @@ mod tests {
             ("", "volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]", "persistentvolumeclaims"),
         ] {
             assert_eq!(parsed(container, spec), Err(format!("static pods may not reference {kind}")));
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_field_and_no_password() {
+        for (variable, expected) in [
+            ("{name: PW, value: *MARK}", "line 4"),
+            ("{name: PW, value: [MARK]}", "env.value"),
+            ("{name: PW=MARK}", "env[0].name: Invalid value"),
+            ("PW=MARK", "containers.env"),
+        ] {
+            let text = EXPORTED.replace("image: web", &format!("image: web, env: [{variable}]"));
+            let error = parse(text.as_bytes(), Path::new("web.yaml"), "n1").unwrap_err();
+            assert!(error.contains(expected) && !error.contains("MARK"), "{error}");
         }
     }
 }

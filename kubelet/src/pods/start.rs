@@ -102,7 +102,7 @@ impl StartContext<'_> {
         }
         let guard = self.uninterruptible.lock().await;
         let id = self.create(config, events).await?;
-        self.run(&id, events).await?;
+        self.run(container, &id, events).await?;
         let log = log_directory.join(format!("{restarts}.log"));
         logs::link(&self.shared.settings.pod_logs_dir, self.pod, &container.name, &id, &log);
         drop(guard);
@@ -144,9 +144,10 @@ impl StartContext<'_> {
         Ok(created.container_id)
     }
 
-    async fn run(&self, id: &str, events: ContainerEvents<'_>) -> Result<(), Failure> {
+    async fn run(&self, container: &Container, id: &str, events: ContainerEvents<'_>) -> Result<(), Failure> {
         let request = StartContainerRequest { container_id: id.to_owned() };
-        self.shared.runtime.start_container(request).await.map_err(|error| {
+        self.shared.runtime.start_container(request).await.map_err(|mut error| {
+            error.message = spec::with_unexpanded_command(&error.message, container);
             events.warning("Failed", format!("Error: {error}"));
             // The container counts as exited, so its restart policy decides on a retry.
             let retry_at = Timestamp::now() + FAILED_START_RETRY;

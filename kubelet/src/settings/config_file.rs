@@ -35,7 +35,7 @@ pub(super) struct Translation {
 
 /// Parses the YAML or JSON text of a file in `directory` into an object of fields, with absolute paths.
 pub(super) fn parse(text: &str, directory: &Path) -> Result<Value, String> {
-    let documents = api::yaml::documents(text).map_err(|error| error.to_string())?;
+    let documents = api::yaml::confidential::documents(text).map_err(|error| error.to_string())?;
     let Ok([Value::Object(mut config)]) = <[Value; 1]>::try_from(documents) else {
         return Err("it must hold exactly one document, a KubeletConfiguration".to_owned());
     };
@@ -140,7 +140,9 @@ impl Translation {
             }
         } else if let Some(values) = harmless(fields::IGNORED) {
             if !is_among(value, values) {
-                let shown = if field == fields::SECRET { String::new() } else { format!(": {value}") };
+                // The URL and its headers may hold credentials.
+                let shown =
+                    if field.starts_with("staticPodURL") { String::new() } else { format!(": {value}") };
                 self.warnings.push(format!("{field}{shown} is not supported and has no effect"));
             }
         } else {

@@ -202,11 +202,8 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("userNamespaces.idsPerPod", &["65536"]),
     ("volumePluginDir", &[]),
     ("volumeStatsAggPeriod", &["0s", "1m"]),
-    (SECRET, &[]),
+    ("staticPodURLHeader", &[]),
 ];
-
-/// The field whose value may hold credentials, and so stays out of the log.
-pub(super) const SECRET: &str = "staticPodURLHeader";
 
 /// The names of all fields.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {

@@ -223,6 +223,7 @@ mod tests {
             ("oomScoreAdj: 0", "oomScoreAdj: 0 is not supported"),
             ("featureGates: {A: false}", "unrecognized feature gate: A"),
             ("authentication: {anonymous: {enabled: true}}", "authentication.anonymous.enabled: true"),
+            ("staticPodURL: 'https://u:pw@a.test'", "staticPodURL is not supported"),
             ("staticPodURLHeader: {Authorization: [x]}", "staticPodURLHeader is not supported"),
             ("evictionHard: {containerfs.available: 1%}", "the signal containerfs.available"),
             ("enforceNodeAllocatable: [pods, kube-reserved]", "\"kube-reserved\" is not supported"),

@@ -110,6 +110,18 @@ pub(crate) fn has_sub_path(mount: &VolumeMount) -> bool {
     mount.sub_path.iter().chain(&mount.sub_path_expr).any(|path| !path.is_empty())
 }
 
+/// Puts the command as written into runc's error that it cannot be executed, since a `$(NAME)` may be a Secret's value.
+pub(crate) fn with_unexpanded_command(message: &str, container: &Container) -> String {
+    let command = container.command.iter().chain(&container.args).flatten().next();
+    match (command.filter(|command| command.contains("$(")), message.split_once(": exec: ")) {
+        (Some(command), Some((before, after))) => {
+            let cause = after.trim_end_matches(": unknown").rsplit(": ").next().unwrap_or_default();
+            format!("{before}: exec: {command:?}: {cause}")
+        }
+        _ => message.to_owned(),
+    }
+}
+
 /// One container by its name, which is unique in the pod.
 pub(crate) fn find_container<'a>(spec: &'a PodSpec, name: &str) -> Option<(Role, Cow<'a, Container>)> {
     let among = |role, list: &'a [Container]| {
@@ -265,5 +277,14 @@ mod tests {
             {"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]});
         assert!(restarted(own.clone(), "Always", 42));
         assert!(!restarted(own, "Always", 1));
+    }
+
+    #[test]
+    fn a_command_that_cannot_run_is_quoted_before_expansion() {
+        let container = Container { command: Some(vec!["/db -p$(PW)".to_owned()]), ..Container::default() };
+        let error = r#"runc: exec: "/db -pMARK": stat /db -pMARK: no such file or directory: unknown"#;
+        let expected = r#"runc: exec: "/db -p$(PW)": no such file or directory"#;
+        assert_eq!(with_unexpanded_command(error, &container), expected);
+        assert_eq!(with_unexpanded_command(error, &Container::default()), error);
     }
 }

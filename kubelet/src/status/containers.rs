@@ -88,7 +88,7 @@ fn from_instance(
         let ended = |state: &Option<ContainerState>| state.clone().filter(|state| state.terminated.is_some());
         ended(state).or_else(|| ended(&old.last_state))
     });
-    let mut last = before.map(|before| state(inputs, before)).or(remembered);
+    let mut last = before.map(|before| state(inputs, container, before)).or(remembered);
     if newest.run_state == RunState::Unknown {
         // Without an end in its status it would look as if it had never started, and the pod as pending.
         last = Some(lost("The container runtime does not know the container's state"));
@@ -96,7 +96,7 @@ fn from_instance(
     let requests = container.resources.as_ref().and_then(|resources| resources.requests.clone());
     ContainerStatus {
         name: container.name.clone(),
-        state: Some(state(inputs, newest)),
+        state: Some(state(inputs, container, newest)),
         last_state: Some(last.unwrap_or_default()),
         restart_count: i32::try_from(newest.restarts).unwrap_or(i32::MAX),
         image: newest.image.clone(),
@@ -115,7 +115,7 @@ fn from_instance(
     }
 }
 
-fn state(inputs: &StatusInputs<'_>, instance: &Instance) -> ContainerState {
+fn state(inputs: &StatusInputs<'_>, container: &Container, instance: &Instance) -> ContainerState {
     match instance.run_state {
         RunState::Running => {
             let running = ContainerStateRunning { started_at: Some(Time(instance.started_at)) };
@@ -123,11 +123,12 @@ fn state(inputs: &StatusInputs<'_>, instance: &Instance) -> ContainerState {
         }
         RunState::Exited => {
             let count = spec::container_count(spec::of(inputs.pod)).max(1);
-            let length = instance.message.floor_char_boundary(MAX_POD_MESSAGE_BYTES / count);
+            let message = spec::with_unexpanded_command(&instance.message, container);
+            let length = message.floor_char_boundary(MAX_POD_MESSAGE_BYTES / count);
             let ended = ContainerStateTerminated {
                 exit_code: instance.exit_code,
                 reason: text(&instance.reason),
-                message: text(&instance.message[..length]),
+                message: text(&message[..length]),
                 started_at: Some(Time(instance.started_at)),
                 finished_at: Some(Time(instance.finished_at)),
                 container_id: Some(format!("{}://{}", inputs.runtime, instance.id)),

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::yaml::confidential;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -116,20 +117,20 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 fn parse(text: &str) -> Result<Vec<Config>, String> {
-    let documents = api::yaml::documents(text).map_err(|error| error.to_string())?;
+    let documents = confidential::documents(text).map_err(|error| error.to_string())?;
     let Ok([document]) = <[Value; 1]>::try_from(documents) else {
         return Err("it must hold exactly one document, a CredentialProviderConfig".to_owned());
     };
     if let Ok((_, Some(duplicates))) = api::yaml::read(text.as_bytes()) {
         return Err(duplicates);
     }
-    let file: File = serde_json::from_value(document).map_err(|error| error.to_string())?;
+    let file: File = confidential::from_value(&document).map_err(|error| error.to_string())?;
     if file.kind != "CredentialProviderConfig" || !is_version_of(CONFIG_GROUP, &file.api_version) {
         let found = format!("{} of {}", file.kind, file.api_version);
         return Err(format!("it is a {found}, and must be a CredentialProviderConfig of {CONFIG_GROUP}v1"));
     }
     let providers = file.providers.into_iter().flatten().enumerate().map(|(index, provider)| {
-        let provider = serde_json::from_value(provider).map_err(|error| error.to_string());
+        let provider = confidential::from_value(&provider).map_err(|error| error.to_string());
         provider.and_then(validate).map_err(|error| format!("providers[{index}]: {error}"))
     });
     providers.collect()
@@ -153,10 +154,10 @@ fn validate(config: Config) -> Result<Config, String> {
     if let Some(pattern) = match_images.iter().find(|pattern| !is_pattern(pattern)) {
         return Err(format!("matchImages: {pattern:?} is not HOST[:PORT][/PATH] with * in the host only"));
     }
-    if let Some(Variable { name, .. }) =
-        config.env.iter().flatten().find(|one| one.name.is_empty() || one.name.contains('='))
+    if let Some(index) =
+        config.env.iter().flatten().position(|one| one.name.is_empty() || one.name.contains('='))
     {
-        return Err(format!("env: {name:?} is not the name of a variable"));
+        return Err(format!("env[{index}].name is not the name of a variable"));
     }
     let Some(token) = &config.token_attributes else { return Ok(config) };
     let required = token.required_service_account_annotation_keys.as_deref().unwrap_or_default();
@@ -216,13 +217,16 @@ providers:
             ("matchImages", "matchImage", "unknown field `matchImage`"),
             (":5000", ":*", "r.test:*/team"),
             ("/team", "/*", "in the host only"),
+            ("{name: PROFILE, value: prod}", "KEY=MARK", "env[0]: invalid type: string"),
+            ("PROFILE", "KEY=MARK", "env[0].name"),
+            ("prod", "*MARK", "line 9: unknown anchor"),
             ("12h", "soon", "soon"),
             ("  defaultCacheDuration: 12h\n", "", "defaultCacheDuration"),
             ("cacheType: Token", "cacheType: Pod", "ServiceAccount"),
             ("false}", "false, requiredServiceAccountAnnotationKeys: [a]}", "requireServiceAccount: true"),
         ] {
             let error = parse(&FILE.replace(right, wrong)).unwrap_err();
-            assert!(error.contains(message), "{wrong}: {error}");
+            assert!(error.contains(message) && !error.contains("MARK"), "{wrong}: {error}");
         }
     }
 

@@ -27,7 +27,7 @@ use config::{Config, GoDuration};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// What is read of a provider's standard output, and what is quoted of its standard error.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
-const MAX_STDERR_BYTES: u64 = 1 << 10;
+const MAX_ERROR_CHARS: usize = 1 << 10;
 /// The limit on cached responses of one provider; the one that expires first is evicted.
 const MAX_CACHE_ENTRIES: usize = 1024;
 const MAX_CACHE_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -202,7 +202,8 @@ impl Provider {
             request["serviceAccountToken"] = identity.token.as_str().into();
             request["serviceAccountAnnotations"] = serde_json::json!(identity.annotations);
         }
-        let output = self.run(format!("{request}\n").as_bytes()).await.map_err(|error| error.to_string())?;
+        let output = self.run(format!("{request}\n").as_bytes()).await;
+        let output = output.map_err(|error| self.without_inputs(error.to_string(), &identity.token))?;
         // The parser's own message could quote a password.
         let response: Response = serde_json::from_slice(&output).map_err(|error| {
             format!(
@@ -215,6 +216,19 @@ impl Provider {
             return Err(format!("its output is no CredentialProviderResponse of {api_version}"));
         }
         Ok(response)
+    }
+
+    /// Removes the token, variables and arguments that the provider was given from its error, which becomes an Event.
+    fn without_inputs(&self, error: String, token: &str) -> String {
+        /// Shorter values are switches and counts.
+        const MIN_BYTES: usize = 6;
+        let variables = self.config.env.iter().flatten().filter_map(|one| one.value.as_deref());
+        let arguments = self.config.args.iter().flatten().flat_map(|one| one.splitn(2, '='));
+        let mut inputs = Vec::from_iter(variables.chain(arguments).chain([token]));
+        inputs.retain(|input| input.len() >= MIN_BYTES);
+        inputs.sort_by_key(|input| std::cmp::Reverse(input.len()));
+        let error = inputs.iter().fold(error, |error, input| error.replace(input, "[REDACTED]"));
+        error.chars().take(MAX_ERROR_CHARS).collect()
     }
 
     /// Runs the provider's binary and returns its output. Cancelling kills it.
@@ -239,7 +253,7 @@ impl Provider {
         let ((), output, stderr) = tokio::join!(
             write,
             read_prefix(child.stdout.take(), MAX_RESPONSE_BYTES),
-            read_prefix(child.stderr.take(), MAX_STDERR_BYTES)
+            read_prefix(child.stderr.take(), MAX_RESPONSE_BYTES)
         );
         let status = child.wait().await?;
         if !status.success() {

@@ -135,6 +135,7 @@ async fn a_response_is_cached_by_its_key_type_for_its_duration() {
 async fn a_failure_names_its_cause_and_no_password() {
     for (script, response, message) in [
         ("echo no role >&2; exit 3", Value::Null, "exit status: 3: no role"),
+        ("echo bad $RESPONSE >&2; exit 3", json!("secret".repeat(300)), "bad [REDACTED]"),
         (RESPOND, json!({"auth": "secret"}), "no CredentialProviderResponse"),
         (RESPOND, response("Pod", None, "secret"), "cacheKeyType is \"Pod\""),
     ] {
