@@ -1,6 +1,7 @@
 //! Versioned JSON documents: a newer one is rejected by name, never reported as damage.
 
 use anyhow::{Context, Result, ensure};
+use api::yaml::confidential::from_value;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +25,8 @@ impl Format {
     /// Parses a document; `origin` says in errors where it came from.
     pub fn decode<T: DeserializeOwned>(self, json: &[u8], origin: &str) -> Result<T> {
         let damaged = || format!("{origin} is damaged");
-        let Versioned { version, state } = serde_json::from_slice(json).with_context(damaged)?;
+        let document = serde_json::from_slice(json).with_context(damaged)?;
+        let Versioned { version, state } = from_value(&document).with_context(damaged)?;
         let version = version.unwrap_or(1);
         ensure!(
             version <= self.version,
@@ -33,7 +35,7 @@ impl Format {
             self.name,
             self.version
         );
-        serde_json::from_value(state).with_context(damaged)
+        from_value(&state).with_context(damaged)
     }
 
     /// Serializes `state`, a struct, with the format's version.

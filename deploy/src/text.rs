@@ -1,9 +1,10 @@
 //! Text helpers, and a serde adapter for values with `Display` and `FromStr`: `#[serde(with = "crate::text")]`.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
+use std::marker::PhantomData;
 use std::str::FromStr;
 
-use serde::de::Error;
+use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A value that is serialized as its `Display` text, for use in lists and options.
@@ -19,8 +20,22 @@ pub fn serialize<T: Display, S: Serializer>(value: &T, serializer: S) -> Result<
 pub fn deserialize<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    text.parse().map_err(|error| D::Error::custom(format!("{text:?}: {error}")))
+    deserializer.deserialize_str(Parser(PhantomData))
+}
+
+/// Fails within the deserializer, which then names the field. The text is not quoted: it may hold a password.
+struct Parser<T>(PhantomData<T>);
+
+impl<T: FromStr<Err: Display>> Visitor<'_> for Parser<T> {
+    type Value = T;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a string")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        text.parse().map_err(E::custom)
+    }
 }
 
 /// The items separated by commas, as flags take lists.

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::yaml::confidential;
 use client::{Client, ListOptions, Object};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
@@ -19,6 +20,7 @@ use tracing::info;
 use super::directory::Listing;
 use super::manifest::{ObjectId, PRUNE};
 use super::objects::{CREATED, deleted_kind, reason_to_keep};
+use super::summary;
 use crate::machine::ETC;
 use crate::node::runtime::installed;
 use crate::node::supervisor::SERVICE_PATH;
@@ -75,21 +77,22 @@ pub(super) struct Release<'a> {
 
 impl Chart {
     /// Validates a document of a file in `directory`.
-    pub(super) fn parse(id: &ObjectId, mut document: Value, directory: &Path) -> Result<Self> {
+    pub(super) fn parse(id: &ObjectId, document: &Value, directory: &Path) -> Result<Self> {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
         ensure!(
             id.name.len() <= MAX_NAME_BYTES && id.name.chars().all(is_allowed) && !id.name.starts_with('-'),
             "a release's name has up to {MAX_NAME_BYTES} lower-case letters, digits, '-' and '.'"
         );
         for (part, known) in [
-            (&document, &["apiVersion", "kind", "metadata", "spec"][..]),
+            (document, &["apiVersion", "kind", "metadata", "spec"][..]),
             (&document["metadata"], &["name", "annotations"][..]),
         ] {
             for key in part.as_object().into_iter().flat_map(Map::keys) {
-                ensure!(known.contains(&key.as_str()), "a HelmChart has no field {key:?} here");
+                let shown = if confidential::is_name(key) { key } else { "..." };
+                ensure!(known.contains(&key.as_str()), "a HelmChart has no field {shown:?} beside {known:?}");
             }
         }
-        let mut spec: Self = serde_json::from_value(document["spec"].take()).context("spec")?;
+        let mut spec: Self = confidential::from_value(&document["spec"]).context("spec")?;
         spec.prune = document["metadata"]["annotations"][PRUNE].as_str().map(str::to_owned);
         ensure!(!spec.chart.is_empty(), "spec.chart is empty");
         let is_versioned = spec.repo.is_some() || spec.chart.starts_with("oci://");
@@ -114,7 +117,7 @@ impl Chart {
             return Ok(String::new());
         }
         let (listing, mut digest) = (Listing::of(Path::new(&self.chart)), Sha256::new());
-        ensure!(!listing.is_missing, "the chart {} does not exist; a remote one needs spec.repo", self.chart);
+        ensure!(!listing.is_missing, "the path in spec.chart does not exist; a remote chart needs spec.repo");
         for (name, stamp) in &listing.files {
             stamp.as_ref().map_err(|why| anyhow!("cannot read {name} of the chart: {why}"))?;
             digest.update(format!("\0{name}\0"));
@@ -186,7 +189,7 @@ impl Release<'_> {
         let Some(newest) = self.newest().await? else { return Ok(None) };
         let mut marks: BTreeMap<_, _> = newest.metadata.labels.unwrap_or_default();
         marks.retain(|_, value| value != "default");
-        let objects = api::yaml::documents(&self.helm(&["get", "manifest", &self.id.name], "").await?)?;
+        let objects = confidential::documents(&self.helm(&["get", "manifest", &self.id.name], "").await?)?;
         let deleted = objects
             .iter()
             .filter(|object| object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep")
@@ -235,9 +238,7 @@ impl Release<'_> {
         let output = tokio::time::timeout(TIMEOUT, command.output()).await;
         let output = output.map_err(|_| anyhow!("helm did not finish within {} s", TIMEOUT.as_secs()))?;
         let output = output.context("cannot run helm")?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        let message = stderr.split_once("Error: ").map_or(&*stderr, |(_warnings, error)| error);
-        ensure!(output.status.success(), "helm failed: {}", message.trim());
+        ensure!(output.status.success(), summary::of_helm(&String::from_utf8_lossy(&output.stderr)));
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }

@@ -54,6 +54,9 @@ pub(super) struct FileStatus {
     pub objects: usize,
     pub applied: usize,
     pub errors: Vec<String>,
+    /// Unset by release 0.3.0, whose errors quote Secrets and chart values.
+    #[serde(default, rename = "omitsValues")]
+    pub omits_values: bool,
 }
 
 /// The inventories of the other control planes, by name.
@@ -80,7 +83,8 @@ impl Inventory {
     }
 
     pub(super) fn fail(&mut self, file: &str, error: &anyhow::Error) {
-        let errors = &mut self.files.entry(file.to_owned()).or_default().errors;
+        let FileStatus { errors, omits_values, .. } = self.files.entry(file.to_owned()).or_default();
+        *omits_values = true;
         if errors.len() < MAX_ERRORS {
             errors.push(format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect());
         }
@@ -94,9 +98,19 @@ impl Inventory {
         self.objects.is_empty() && self.files.is_empty()
     }
 
+    /// Parses a stored inventory, and replaces the errors that may quote a value.
+    pub(super) fn decode(json: &[u8], origin: &str) -> Result<Self> {
+        let mut inventory: Self = FORMAT.decode(json, origin)?;
+        for file in inventory.files.values_mut().filter(|file| !file.omits_values) {
+            file.errors.truncate(1);
+            file.errors.fill("an earlier release's error may quote a password; upgrade this host".to_owned());
+        }
+        Ok(inventory)
+    }
+
     pub(super) fn load(host: &Host) -> Result<Self> {
         let text = files::read_optional(&host.path(FILE))?;
-        text.map_or_else(|| Ok(Self::default()), |text| FORMAT.decode(text.as_bytes(), FILE))
+        text.map_or_else(|| Ok(Self::default()), |text| Self::decode(text.as_bytes(), FILE))
     }
 
     pub(super) fn save(&self, host: &Host) -> Result<()> {
@@ -137,7 +151,10 @@ impl Peers {
             if name != own && members.iter().any(|member| member.name == name) {
                 let json =
                     secret.data.as_ref().and_then(|data| data.get(KEY)).map_or(&[][..], |json| &json.0);
-                peers.insert(name.to_owned(), FORMAT.decode(json, &format!("the Secret {}", secret.key()))?);
+                peers.insert(
+                    name.to_owned(),
+                    Inventory::decode(json, &format!("the Secret {}", secret.key()))?,
+                );
             }
         }
         Ok(Self(peers))

@@ -123,7 +123,9 @@ fn parse(text: &str, directory: &Path) -> Result<Vec<Manifest>> {
     ensure!(!text.trim().is_empty(), "the file is empty; to prune its objects, remove it");
     ensure!(!text.contains('\0'), "the file has NUL bytes: it is damaged, or not UTF-8");
     let mut manifests = Vec::new();
-    for (index, mut document) in api::yaml::documents(text)?.into_iter().enumerate() {
+    let documents = api::yaml::confidential::documents(text)
+        .map_err(|error| anyhow!("{error}{}", input::yaml_hint(text, &error.to_string())))?;
+    for (index, mut document) in documents.into_iter().enumerate() {
         let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
         let items =
             document.get_mut("items").filter(|_| is_list).and_then(Value::as_array_mut).map(std::mem::take);
@@ -165,7 +167,7 @@ fn manifest(mut object: Value, directory: &Path) -> Result<Manifest> {
         return Ok(Manifest { id, version, digest: digest(&json), body: Body::Object(json) });
     }
     ensure!(version == "v1", "a HelmChart has the apiVersion wladm/v1");
-    let chart = Chart::parse(&id, object, directory)?;
+    let chart = Chart::parse(&id, &object, directory)?;
     Ok(Manifest {
         id,
         version,
@@ -182,7 +184,7 @@ fn segment(value: &Value, field: &str) -> Result<String> {
     match value {
         Value::Null => Ok(String::new()),
         Value::String(text) if is_valid(text) => Ok(text.clone()),
-        Value::String(text) => bail!("{field} {text:?} is not a valid name"),
+        Value::String(_) => bail!("{field} is not a valid name"),
         _ => bail!("{field} must be a string"),
     }
 }

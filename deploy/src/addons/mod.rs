@@ -9,6 +9,7 @@ mod manifest;
 mod objects;
 mod reconciler;
 mod status;
+mod summary;
 #[cfg(test)]
 mod tests;
 

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::manifest::{Manifest, ObjectId, PRUNE};
+use super::summary;
 
 /// Marks an object or a release that did not exist before its manifest.
 pub(super) const CREATED: &str = "addons.windlass.dev/created";
@@ -92,8 +93,8 @@ impl Objects {
             field_validation: "Strict",
             dry_run: false,
         };
-        let stored =
-            self.client.patch(&target, PatchKind::Apply, object.to_string().into(), &options).await?;
+        let stored = self.client.patch(&target, PatchKind::Apply, object.to_string().into(), &options).await;
+        let stored = stored.map_err(|error| summary::of_request(error, &object))?;
         Ok(serde_json::from_slice::<PartialObject>(&stored)?.metadata.resource_version.unwrap_or_default())
     }
 
@@ -118,7 +119,7 @@ impl Objects {
             ..DeleteOptions::default()
         };
         match self.client.delete(&target, &DeleteRequest { options: Some(options) }).await {
-            Err(error) if !error.is_not_found() => Err(error.into()),
+            Err(error) if !error.is_not_found() => Err(summary::of_request(error, &Value::Null)),
             _ => Ok(None),
         }
     }

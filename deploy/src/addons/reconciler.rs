@@ -156,7 +156,6 @@ impl Reconciler {
             next.fail(ROOT, &error);
         }
         for (file, status) in &next.files {
-            // An error may quote a Secret, so it stays out of the log.
             if !status.errors.is_empty() && self.inventory.files.get(file) != Some(status) {
                 warn!(file, "cannot apply a manifest; see `wladm addons status`");
             }

@@ -59,6 +59,7 @@ fn namespaces_come_first_and_charts_last() {
 fn a_bad_file_stops_all_pruning_but_no_other_file() {
     for (text, error) in [
         ("a: [".to_owned(), "line"),
+        ("a:\n\tb: c".to_owned(), "spaces, not tabs"),
         (" \n".to_owned(), "empty"),
         ("\0\0".to_owned(), "NUL"),
         ("404: Not Found".to_owned(), "apiVersion is missing"),
@@ -177,4 +178,41 @@ fn state_of_version_1_opens() {
         images::FORMAT.decode::<images::Loaded>(archives, "").unwrap().archives["a.tar"].images,
         ["a:1"]
     );
+}
+
+#[test]
+fn a_parse_error_names_the_place_and_no_value() {
+    let secret =
+        |value| format!("apiVersion: v1\nkind: Secret\nstringData:\n  pw: {value}\nmetadata: {{name: a}}\n");
+    let chart = |fields| CHART.replace("chart: chart", fields);
+    for (text, expected) in [
+        (secret("*MARK"), "line 4: unknown anchor"),
+        (secret("&MARK [*MARK]"), "line 4: an anchor"),
+        (secret("!!int MARK"), "line 4: the value"),
+        (secret("{{MARK}}"), "line 4: invalid map key"),
+        (secret("@MARK"), "line 4"),
+        (
+            chart("chart: c, values: 'pw: MARK, expected MARK'"),
+            "spec: values: invalid type: string, expected a map",
+        ),
+        (chart("chart: c, version: 7331"), "spec: version: invalid type: integer, expected a string"),
+        (chart("chart: c, valuesContent: MARK"), "unknown field `valuesContent`"),
+        (chart("chart: c, pw:MARK"), "spec: unknown field, expected"),
+        (chart("chart: 'u:MARK@a.test/c'"), "spec.chart"),
+        (CHART.replace("name: c", "name: c, pw:MARK"), "has no field"),
+        (format!("{{kind: List, items: [{}]}}", chart("chart: c, values: MARK")), "spec: values"),
+    ] {
+        let error = &inventory(&[("a.yaml", &text)]).files["a.yaml"].errors[0];
+        assert!(error.contains(expected) && !error.contains("MARK"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn only_the_errors_of_an_earlier_release_are_withheld() {
+    let earlier = br#"{"version": 1, "fingerprint": "f", "objects": {},
+        "files": {"a.yaml": {"ignored": false, "objects": 1, "applied": 0, "errors": ["got MARK"]}}}"#;
+    let earlier = Inventory::decode(earlier, "").unwrap();
+    assert!(earlier.has_errors() && !format!("{earlier:?}").contains("MARK"), "{earlier:?}");
+    let own = inventory(&[("a.yaml", "a: [")]);
+    assert_eq!(Inventory::decode(inventory::FORMAT.encode(&own).unwrap().as_bytes(), "").unwrap(), own);
 }

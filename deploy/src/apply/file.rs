@@ -147,7 +147,9 @@ impl HostSpec {
         let ssh = self.destination();
         let is_word = !ssh.is_empty() && !ssh.starts_with('-') && ssh.chars().all(|c| c.is_ascii_graphic());
         let has_bare_port = !ssh.starts_with("ssh://") && ssh.matches(':').count() == 1;
-        ensure!(is_word && !has_bare_port, "ssh: write {ssh:?} as [USER@]HOST or ssh://[USER@]HOST:PORT");
+        let user = ssh.trim_start_matches("ssh://").rsplit_once('@').unwrap_or_default().0;
+        ensure!(!user.contains(':'), "ssh: a password cannot be given here; log in with a key");
+        ensure!(is_word && !has_bare_port, "ssh: write it as [USER@]HOST or ssh://[USER@]HOST:PORT");
         for (key, value) in &self.labels {
             Label::new(key, value).map_err(anyhow::Error::msg).context("labels")?;
         }

@@ -97,6 +97,7 @@ fn mistakes_in_the_file_are_named() {
     for (host, expected) in [
         ("name: c1", "the name c1 is given twice"),
         ("name: w, ssh: c1", "SSH destination c1 is given twice"),
+        ("name: w, ssh: 'ssh://u:pw@w'", "ssh: a password cannot"),
         ("name: w, ssh: -v", "[USER@]HOST"),
         ("name: w, ssh: 'w:2222'", "ssh://"),
         ("name: w, lables: {}", "unknown field `lables`"),

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{API_VERSION, Config, KIND};
+use super::{API_VERSION, Config, KIND, without_userinfo};
 
 /// Decodes the one document of `text` that is not empty.
 pub(super) fn decode(text: &str) -> Result<Config> {
@@ -18,7 +18,8 @@ pub(crate) fn decode_kind<T: DeserializeOwned>(text: &str, kind: &str) -> Result
     only_document(text, kind).map_err(|error| {
         // The hints know the messages of the manifests' parser.
         let syntax = api::yaml::documents(text).err().map(|error| error.to_string()).unwrap_or_default();
-        anyhow!("{error:#}{}", input::yaml_hint(text, &syntax))
+        let message = without_userinfo(&api::yaml::confidential::without_values(&format!("{error:#}")));
+        anyhow!("{message}{}", input::yaml_hint(text, &syntax))
     })
 }
 

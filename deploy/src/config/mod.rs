@@ -166,7 +166,9 @@ impl Config {
     pub(crate) fn resolve(self, directory: &Path) -> Result<Self> {
         let mut config = self;
         for (host, registry) in &mut config.registries {
-            registry.load(host, directory).with_context(|| format!("registries.{host}"))?;
+            registry
+                .load(host, directory)
+                .with_context(|| format!("registries.{}", without_userinfo(host)))?;
         }
         config.acme.iter_mut().try_for_each(|acme| acme.load(directory)).context("acme")?;
         config.backup.load(directory)?;
@@ -276,8 +278,15 @@ impl Config {
 
 /// Reads a file that a user wrote, in any encoding that wlctl takes for manifests.
 pub(crate) fn read_text(path: &Path) -> Result<String> {
+    let is_pem = ["-----BEGIN", "LS0tLS1CRUdJT"].iter().any(|start| path.to_string_lossy().contains(start));
+    ensure!(!is_pem, "expected the path of a file, not its content");
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     input::decode(&bytes, &path.to_string_lossy())
+}
+
+/// Cuts off all up to the `@` of a `USER:PASSWORD@HOST`, which users write for a registry's name.
+fn without_userinfo(text: &str) -> String {
+    text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("***@{host}"))
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -286,10 +295,10 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Parses a file of one YAML document as the scheduler does.
 fn only_document(text: &str) -> Result<serde_json::Value> {
+    let mut documents = api::yaml::confidential::documents(text)?;
     if let (_, Some(duplicates)) = api::yaml::read(text.as_bytes())? {
         anyhow::bail!(duplicates);
     }
-    let mut documents = api::yaml::documents(text)?;
     ensure!(documents.len() == 1, "the file has {} YAML documents, not one", documents.len());
     Ok(documents.remove(0))
 }

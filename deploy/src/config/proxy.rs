@@ -53,10 +53,10 @@ impl HttpProxy {
                 "proxy.{field} is not a URL such as http://USER:PASSWORD@HOST:PORT; percent-encode special characters"
             );
         }
-        for entry in &self.no_proxy {
+        for (index, entry) in self.no_proxy.iter().enumerate() {
             let is_one =
                 is_plain(entry) && !entry.is_empty() && !entry.contains(',') && !entry.contains("://");
-            ensure!(is_one, "proxy.noProxy: {entry:?} is not one host, domain or CIDR");
+            ensure!(is_one, "proxy.noProxy[{index}] is not one host, domain or CIDR");
         }
         ensure!(
             self.no_proxy.is_empty() || self.http.is_some() || self.https.is_some(),

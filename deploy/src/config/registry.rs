@@ -53,7 +53,7 @@ impl Registry {
         ] {
             if let Some(file) = file {
                 ensure!(pem.is_none(), "give {field} or {field}File, not both");
-                *pem = Some(read_text(&directory.join(file))?);
+                *pem = Some(read_text(&directory.join(file)).with_context(|| format!("{field}File"))?);
             }
         }
         ensure!(
@@ -75,10 +75,10 @@ impl Registry {
         let is_host =
             host.parse::<http::uri::Authority>().is_ok() && !host.starts_with('.') && !host.contains('@');
         ensure!(is_host, "a registry is named by HOST or HOST:PORT");
-        for mirror in &self.mirrors {
+        for (index, mirror) in self.mirrors.iter().enumerate() {
             let url = mirror.parse::<http::Uri>().ok();
             let is_url = url.is_some_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
-            ensure!(is_url, "the mirror {mirror:?} is not an http:// or https:// URL");
+            ensure!(is_url, "mirrors[{index}] is not an http:// or https:// URL");
         }
         if let Some(ca) = &self.ca {
             process::tls::certificates(ca.as_bytes())?;

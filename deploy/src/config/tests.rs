@@ -213,3 +213,31 @@ fn init_takes_the_proxy_of_its_environment_unless_the_file_decides() {
     config.remove_secrets();
     assert_eq!(config, Config::default());
 }
+
+#[test]
+fn an_error_names_the_field_and_no_credential() {
+    for (fields, expected) in [
+        ("registries: {a.b: 'u:MARK'}", "registries.a.b: invalid type: string, expected"),
+        ("registries: {a.b: {password:MARK, mirrors: 1}}", "registries.a.b: unknown field, expected"),
+        ("registries: {a.b: {password: !!int MARK}}", "registries.a.b.password"),
+        ("registries: {a.b: {password: *MARK}}", "line 3"),
+        ("registries: {a.b: {mirrors: 'https://u:MARK@m'}}", "registries.a.b.mirrors"),
+        ("registries: {a.b: {mirrors: ['u:MARK@m']}}", "mirrors[0]"),
+        ("registries: {a.b: {keyFile: '-----BEGIN PRIVATE KEY----- MARK'}}", "keyFile: expected the path"),
+        ("registries: {'u:MARK@a.b': {}}", "registries.***@a.b"),
+        ("registries: {'u:MARK@a.b': {mirrors: 1}}", "a.b.mirrors"),
+        ("proxy: 'http://u:MARK@p'", "proxy: invalid type"),
+        ("proxy: {http: 'u:MARK@p'}", "proxy.http"),
+        ("proxy: {http: 'http://p', noProxy: ['http://u:MARK@p']}", "proxy.noProxy[0]"),
+        ("containerd: {settings: 'password = MARK'}", "containerd.settings: invalid TOML in line 1"),
+        ("containerd: {runtimes: {a: {options: MARK}}}", "runtimes.a.options"),
+        ("backup: {s3: {url: 's3://u:MARK@b', endpoint: 'https://e'}}", "backup.s3.url"),
+        ("backup: {recipients: AGE-SECRET-KEY-MARK}", "backup.recipients"),
+        ("acme: 'https://u:MARK@ca'", "acme: invalid type"),
+        ("extraFlags: {kubelet: [token=MARK]}", "extraFlags.kubelet[0]"),
+        ("extraFlags: {kubelet: --token=MARK}", "extraFlags.kubelet"),
+    ] {
+        let error = format!("{:#}", parse(fields).unwrap_err());
+        assert!(error.contains(expected) && !error.contains("MARK"), "{fields}: {error}");
+    }
+}

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;
 use jiff::SignedDuration;
 
-use super::{BuiltIn, Component, Config, PodNetwork};
+use super::{BuiltIn, Component, Config, PodNetwork, without_userinfo};
 use crate::network::{is_dns_name, overlap};
 use crate::text::Text;
 
@@ -45,7 +45,7 @@ impl Config {
             ensure!(is_valid, "extraSANs: {name:?} is neither an IP address nor a lower-case DNS name");
         }
         for (host, registry) in &self.registries {
-            registry.validate(host).with_context(|| format!("registries.{host}"))?;
+            registry.validate(host).with_context(|| format!("registries.{}", without_userinfo(host)))?;
         }
         self.containerd.validate().context("containerd")?;
         ensure!(
@@ -67,9 +67,9 @@ impl Config {
             }
         }
         for (component, flags) in &self.extra_flags {
-            for flag in flags {
+            for (index, flag) in flags.iter().enumerate() {
                 let is_valid = flag.starts_with("--") && !flag.contains(char::is_control);
-                ensure!(is_valid, "extraFlags.{}: write {flag:?} as --name=value", component.name());
+                ensure!(is_valid, "extraFlags.{}[{index}]: write it as --name=value", component.name());
                 ensure!(
                     flag.split('=').next() != Some("--etcd-servers-overrides"),
                     "extraFlags.{}: remove --etcd-servers-overrides: wladm runs, backs up and restores only one store",

@@ -30,8 +30,14 @@ const POD: &str = "spec.nodeName spec.hostNetwork spec.containers.name spec.cont
 const CONTAINER_STATUS: &str = "name ready restartCount state.running state.waiting.reason state.terminated.reason \
     state.terminated.exitCode lastState.terminated.reason lastState.terminated.exitCode";
 const EVENT: &str = "involvedObject type reason message count lastTimestamp source";
-/// The reasons of Events whose message quotes a container's command or output.
-const QUOTING_REASONS: [&str; 4] = ["Unhealthy", "ProbeWarning", "FailedPostStartHook", "FailedPreStopHook"];
+/// The reasons of Events whose message quotes a command or its output.
+const QUOTING_REASONS: [&str; 5] = [
+    "FailedToRetrieveImageCredentials",
+    "Unhealthy",
+    "ProbeWarning",
+    "FailedPostStartHook",
+    "FailedPreStopHook",
+];
 
 /// Adds the objects that the host may read, after giving the values of the cluster's Secrets to the redactor.
 pub(super) async fn collect(host: &Host, bundle: &mut Bundle, progress: &mut Progress) -> Result<()> {

@@ -32,6 +32,11 @@ pub struct SupportBundleArgs {
     log_lines: u32,
 }
 
+/// Replaces whatever has the form of a credential.
+pub(crate) fn redact(text: &str) -> String {
+    Redactor::default().redact(text)
+}
+
 /// Writes the bundle. What cannot be collected is listed in it, and is no error: the cluster may be down.
 pub async fn run(args: SupportBundleArgs) -> Result<()> {
     let host = Host::open()?;

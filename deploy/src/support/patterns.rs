@@ -23,6 +23,24 @@ const NAMES: [&str; 15] = [
     "authorization",
 ];
 
+/// What precedes and follows quoted input in the messages of containerd and of release 0.3.0.
+const QUOTING: [(&str, &str); 14] = [
+    ("Start cri plugin with config ", ""),
+    ("starting cri plugin\" config=", ""),
+    ("Can't convert ", " to "),
+    (": exec: ", ": executable file not found"),
+    ("invalid type: string ", ", expected "),
+    ("invalid type: integer ", ", expected "),
+    ("unknown field `", "`, expected "),
+    ("unknown variant `", "`, expected "),
+    ("anchor '", "' "),
+    ("cannot decode !!", " as a "),
+    ("invalid map key: ", ""),
+    ("]: env: ", " is not the name"),
+    ("].name: Invalid value: ", ""),
+    (" sub_path=", ""),
+];
+
 /// The byte ranges of `text` that look like credentials. They may overlap.
 pub(super) fn find(text: &str) -> Vec<Range<usize>> {
     let (mut found, mut end, mut word_end) = (Vec::new(), 0, 0);
@@ -50,7 +68,24 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
             found.push(value(text, text.len() - after.len(), &mut word_end));
         }
     }
+    found.extend(QUOTING.iter().flat_map(|(before, after)| between(text, before, after)));
     found.retain(|range| !range.is_empty());
+    found
+}
+
+/// The ranges from each `before` to the last `after` of its line or JSON string, or else to the end of that.
+fn between(text: &str, before: &str, after: &str) -> Vec<Range<usize>> {
+    let mut found = Vec::new();
+    let mut end = 0;
+    while let Some(skipped) = text[end..].find(before) {
+        let start = end + skipped + before.len();
+        end = until(text, start, |one| one == '\n');
+        if text[..start].rsplit('\n').next().is_some_and(|line| line.starts_with('{')) {
+            let mut quotes = text[start..end].match_indices('"').map(|(at, _)| start + at);
+            end = quotes.find(|at| !text[..*at].ends_with('\\')).unwrap_or(end);
+        }
+        found.push(start..text[start..end].rfind(after).map_or(end, |length| start + length));
+    }
     found
 }
 

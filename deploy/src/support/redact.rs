@@ -168,6 +168,16 @@ mod tests {
             ("token=a,password='b c' d", "token=#' d"),
             ("--client-secret=a&b --v=2", "--client-secret=# --v=2"),
             ("a -----BEGIN EC PRIVATE KEY-----\nMHc\n-----END", "a #-----END"),
+            (
+                "a.conf: invalid type: string \"MARK\", expected a map\nnext",
+                "a.conf: invalid type: string #, expected a map\nnext",
+            ),
+            ("yaml: unknown anchor 'MARK' referenced", "yaml: unknown anchor '#' referenced"),
+            (
+                r#"{"message":"runc: exec: \"db -pMARK\": executable file not found","b":"c: d"}"#,
+                r#"{"message":"runc: exec: #: executable file not found","b":"c: d"}"#,
+            ),
+            ("Start cri plugin with config {Auth:MARK}", "Start cri plugin with config #"),
             ("--token-auth-file=/a token=", "--token-auth-file=/a token="),
         ] {
             assert_eq!(Redactor::default().redact(text).replace(REDACTED, "#"), expected);

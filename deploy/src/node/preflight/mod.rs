@@ -157,7 +157,9 @@ fn rejection(binary: &Path, flags: &[String], input: &str) -> Option<String> {
     let output = child.wait_with_output().ok()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stderr = stderr.lines().find_map(|line| line.strip_prefix("error: "))?;
-    Some(stderr.replace("invalid value '/dev/stdin' for '--config <FILE>'", "schedulerConfig"))
+    let stderr = stderr.replace("invalid value '/dev/stdin' for '--config <FILE>'", "schedulerConfig");
+    // A flag's value may be a URL with a password.
+    Some(crate::support::redact(&stderr))
 }
 
 fn packages(host: &Host) -> Problems {

@@ -176,7 +176,8 @@ fn check(installed: &Installed, plan: &Plan, settings: &Toml) -> Result<Option<S
         &binary.to_string_lossy(),
         &["--config", &candidate.to_string_lossy(), "config", "dump"],
     );
-    let known = edits::parse(&dump?).context("the output of `containerd config dump`")?;
+    let dump = dump.map_err(|error| without_value(error, &settings.to_string()))?;
+    let known = edits::parse(&dump).context("the output of `containerd config dump`")?;
     for name in plan::snapshotters(&plan.given).filter(|name| !SNAPSHOTTERS.contains(name)) {
         let tables = ["proxy_plugins/", "plugins/io.containerd.snapshotter.v1."]
             .map(|table| key(&format!("{table}{name}")));
@@ -192,6 +193,18 @@ fn check(installed: &Installed, plan: &Plan, settings: &Toml) -> Result<Option<S
     let names = comma_separated(unknown.map(|(key, _)| dotted(key)));
     let (major, minor) = installed.version;
     Ok((!names.is_empty()).then(|| format!("containerd {major}.{minor} ignores these settings: {names}.")))
+}
+
+/// Names the setting of `file` in place of its value, which containerd 1.x quotes if it has the wrong type.
+fn without_value(error: anyhow::Error, file: &str) -> anyhow::Error {
+    let message = error.to_string();
+    let Some((place, cause)) = message.split_once("Can't convert ") else { return error };
+    let number = place.rsplit('(').next().and_then(|position| position.split(',').next()?.parse().ok());
+    let lines = Vec::from_iter(file.lines().take(number.unwrap_or(0)));
+    let table = lines.iter().rfind(|line| line.starts_with('[')).unwrap_or(&"its configuration");
+    let name = lines.last().and_then(|line| line.split_once(" = ")).map_or("a setting", |(name, _)| name);
+    let expected = cause.rsplit_once(") to ").map_or("another type", |(_, expected)| expected);
+    anyhow::anyhow!("{place}{name} in {table}: expected {expected}")
 }
 
 /// A note if NVIDIA's toolkit made its runtime the default of the system's containerd, but not of ours.
@@ -214,4 +227,14 @@ fn is_unedited(text: &str) -> bool {
 
 fn checksum(text: &str) -> String {
     format!("sha256:{}", hex(&Sha256::digest(text)))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_setting_of_the_wrong_type_is_named_without_its_value() {
+        let error = anyhow::anyhow!("containerd: (3, 1): Can't convert 7331(int64) to string");
+        let error = super::without_value(error, "version = 2\n[a.auth]\npassword = 7331\n[b]\n");
+        assert_eq!(error.to_string(), "containerd: (3, 1): password in [a.auth]: expected string");
+    }
 }
