@@ -13,8 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// At each interval, compacts to the previous interval's revision. A key in the store elects one server to do it.
 ///
-/// The store holds up to two intervals of history, so one ends early after writes of half of `max_bytes`.
-pub(super) async fn run(cacher: Arc<Cacher>, interval: Duration, max_bytes: u64) {
+/// The store holds up to two intervals of history, so one ends early after writes of half of its limit.
+pub(super) async fn run(cacher: Arc<Cacher>, interval: Duration) {
     if interval.is_zero() {
         return;
     }
@@ -23,8 +23,7 @@ pub(super) async fn run(cacher: Arc<Cacher>, interval: Duration, max_bytes: u64)
     let (mut key_revision, mut revision) = (0, 0);
     loop {
         let quota = timeout(POLL_INTERVAL, cacher.kv.quota()).await.ok().flatten();
-        let max_bytes = quota.map_or(max_bytes, |quota| max_bytes.min(quota / 4));
-        wait_until_due(interval, max_bytes, || cacher.written_bytes()).await;
+        wait_until_due(interval, cacher.limit_history(quota), || cacher.written_bytes()).await;
         if let Err(why) = compact(&cacher, key, &mut key_revision, &mut revision).await {
             warn!(error = %why, "cannot compact the store");
         }

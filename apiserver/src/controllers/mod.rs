@@ -106,10 +106,9 @@ impl Controllers {
             "authentication trust",
             authentication_trust::run(client.clone(), settings.authentication),
         );
-        let (interval, max_bytes) =
-            (settings.store.etcd_compaction_interval, settings.store.etcd_max_history_bytes);
+        let interval = settings.store.etcd_compaction_interval;
         for cacher in client.caches.cachers() {
-            drain.spawn_until_drain("compaction", compaction::run(cacher.clone(), interval, max_bytes));
+            drain.spawn_until_drain("compaction", compaction::run(cacher.clone(), interval));
         }
         warn_of_hidden_objects(&client).await;
     }

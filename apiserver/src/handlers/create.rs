@@ -54,6 +54,10 @@ pub(super) async fn store_new(
     let name = meta::text(&object, "name").to_owned();
     let attributes = attributes(request, Operation::Create, &name);
     check_crd_not_terminating(&handlers.scheme, request, &name)?;
+    if crate::storage::is_custom(&request.resource) {
+        // So that a watch can start from the new object's resourceVersion.
+        handlers.caches.main().started(&handlers.scheme.stored(&request.resource));
+    }
     bounds::check(&object, None)?;
     if handlers.admission.needs_namespace(&attributes).await? {
         let provisioned = provision_namespace(handlers, &request.namespace).await;

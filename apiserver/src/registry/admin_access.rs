@@ -7,7 +7,6 @@ use serde_json::Value;
 use super::{Hook, Registry, Transaction};
 use crate::error::Error;
 use crate::request::Request;
-use crate::storage;
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
@@ -24,8 +23,7 @@ impl Hook for AdminAccess {
     ) -> Result<Transaction, Error> {
         let Some(path) = requested(&request.resource, new, old) else { return Ok(Transaction::default()) };
         let metadata = &new["metadata"];
-        let namespace =
-            storage::namespace(&registry.store, &registry.caches, metadata["namespace"].str()).await?;
+        let namespace = registry.caches.live("", "namespaces", "", metadata["namespace"].str()).await?;
         if namespace.value()["metadata"]["labels"][LABEL] == "true" {
             return Ok(Transaction::default());
         }

@@ -63,6 +63,8 @@ pub(crate) struct Cache {
     pub(super) ready: watch::Sender<bool>,
     /// Held during a backfill, so that watchers that resume together share it.
     pub(super) backfilling: Arc<Mutex<()>>,
+    /// The caches' revision at the first request for the resource.
+    pub(super) started_at: i64,
     /// Signals a change of the resource's CRD; true if it was deleted.
     pub(crate) redefined: watch::Sender<bool>,
 }
@@ -79,6 +81,7 @@ impl Cache {
             notifier: Arc::default(),
             ready: watch::Sender::new(false),
             backfilling: Arc::default(),
+            started_at: 0,
             redefined: watch::Sender::default(),
         }
     }

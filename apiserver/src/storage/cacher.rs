@@ -58,6 +58,7 @@ pub(crate) struct Cacher {
     /// No history is backfilled from before this revision. After a restore, earlier ones may be of the lost history.
     backfill_floor: AtomicI64,
     written_bytes: AtomicU64,
+    max_history_bytes: AtomicU64,
     /// Asks the watch loop to request a progress notification.
     progress_wanted: Notify,
     readers: mpsc::Sender<oneshot::Sender<Result<i64, String>>>,
@@ -75,6 +76,7 @@ impl Cacher {
     pub(super) fn start(store: Store, kv: Kv, drain: &Drain) -> Arc<Self> {
         let (readers, waiting) = mpsc::channel(MAX_READERS);
         let caches = Arc::new(Self {
+            max_history_bytes: AtomicU64::new(store.max_history_bytes),
             store,
             kv,
             by_prefix: RwLock::default(),
@@ -116,14 +118,19 @@ impl Cacher {
 
     /// Extends a cache's history back to `revision`, if the store still has that and it fits.
     pub(crate) async fn backfill(&self, cache: &Arc<Cache>, revision: i64) -> Result<(), Error> {
-        if revision < self.compacted().max(self.backfill_floor.load(Ordering::Relaxed)) {
+        let mut floor = self.backfill_floor.load(Ordering::Relaxed);
+        // Upstream's history begins with the server, but for a custom resource only with its first request.
+        if floor > FIRST_REVISION && is_custom(&cache.resource) {
+            floor = floor.max(cache.started_at);
+        }
+        if revision < self.compacted().max(floor) {
             return Ok(());
         }
         offload::io(backfill(&self.kv, cache, revision)).await.map_err(Error::retry_watch)
     }
 
     /// The cache of a resource, which may not be filled yet.
-    pub(super) fn started(&self, resource: &Arc<Resource>) -> Arc<Cache> {
+    pub(crate) fn started(&self, resource: &Arc<Resource>) -> Arc<Cache> {
         self.existing(resource).unwrap_or_else(|| self.start_cache(resource))
     }
 
@@ -133,7 +140,9 @@ impl Cacher {
         if let Some(cache) = all.get(&prefix) {
             return cache.clone();
         }
-        let cache = Arc::new(Cache::new(resource.clone(), prefix.clone(), self.store.encryption.clone()));
+        let mut cache = Cache::new(resource.clone(), prefix.clone(), self.store.encryption.clone());
+        cache.started_at = self.applied();
+        let cache = Arc::new(cache);
         all.insert(prefix, cache.clone());
         drop(all);
         let (kv, filling, mut applied) = (self.kv.clone(), cache.clone(), self.applied.subscribe());
@@ -172,6 +181,13 @@ impl Cacher {
     /// The approximate size of all changes that this server has seen.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets and returns the limit on the history: `--etcd-max-history-bytes`, or a quarter of the store's quota.
+    pub(crate) fn limit_history(&self, quota: Option<u64>) -> u64 {
+        let limit = self.store.max_history_bytes.min(quota.map_or(u64::MAX, |quota| quota / 4));
+        self.max_history_bytes.store(limit, Ordering::Relaxed);
+        limit
     }
 
     /// The store's cluster ID, and for how long it is known not to have been restored.
@@ -338,7 +354,7 @@ impl Cacher {
             has_advanced
         });
         // A compaction keeps half of the limit, which fast writes use up between two periodic bookmarks.
-        let round = |written: u64| written.checked_div(self.store.max_history_bytes / 4);
+        let round = |written: u64| written.checked_div(self.max_history_bytes.load(Ordering::Relaxed) / 4);
         if round(written_before) != round(self.written_bytes()) {
             self.all().iter().for_each(|cache| cache.request_bookmarks());
         }

@@ -206,6 +206,17 @@ fn writes_and_subresources_see_the_store() -> Result<()> {
     send("POST", MAPS, &named("new"), 201)?;
     assert_eq!(names(&send("DELETE", MAPS, NONE, 200)?), "new");
 
+    let labels = json!({"resource.kubernetes.io/admin-access": "true"});
+    send(
+        "PUT",
+        "/api/v1/namespaces/default",
+        &json!({"metadata": {"name": "default", "labels": labels}}),
+        200,
+    )?;
+    let requests = json!([{"name": "a", "exactly": {"deviceClassName": "a", "adminAccess": true}}]);
+    let claim = json!({"metadata": {"name": "a"}, "spec": {"devices": {"requests": requests}}});
+    send("POST", "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims", &claim, 201)?;
+
     send("DELETE", &format!("{ACCOUNTS}/default"), NONE, 200)?;
     let account = send("POST", ACCOUNTS, &named("default"), 201)?;
     let token = send("POST", &format!("{ACCOUNTS}/default/token"), &json!({"spec": {}}), 201)?;

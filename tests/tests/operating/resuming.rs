@@ -216,6 +216,8 @@ fn reflectors_relist_after_a_restore_that_has_passed_their_revision() -> Result<
 fn a_new_server_replays_no_revision_that_a_restore_has_reused() -> Result<()> {
     let fixture = Fixture::new()?;
     let old = ApiServer::start(Store::Windlass)?;
+    let crd = windlass_tests::crd::schemaless_crd("a.example", "Widget", "widgets", "Cluster");
+    old.request("admin", "POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions", &crd, 201)?;
     let snapshot = fixture.path("snapshot");
     let save = ["--endpoints", &old.store, "snapshot", "save", &snapshot];
     ensure!(Command::new("etcdctl").args(save).output()?.status.success());
@@ -227,7 +229,10 @@ fn a_new_server_replays_no_revision_that_a_restore_has_reused() -> Result<()> {
     while revision <= lost {
         revision = create(&first, &format!("after-{revision}"))?;
     }
+    first.request("admin", &format!("GET {MAPS}"), NONE, 200)?;
     assert_eq!(replay(&store.start_replica(&[])?.ready()?, MAPS, "", lost)?, ["ERROR 410"]);
+    let custom = eventually("the CRD", || replay(&first, "/apis/a.example/v1/widgets", "", lost))?;
+    assert_eq!(custom, ["ERROR 410"], "its history begins with its first request");
 
     // A start on existing data, as after `snapshot restore` or from a copy of the disk.
     let mut restart = command_of(&store)?;
@@ -240,7 +245,8 @@ fn a_new_server_replays_no_revision_that_a_restore_has_reused() -> Result<()> {
 #[test]
 fn writes_that_hasten_a_compaction_hasten_the_bookmarks_of_other_resources() -> Result<()> {
     let fixture = Fixture::new()?;
-    let server = ApiServer::start_with(Store::Windlass, &["--etcd-max-history-bytes=200000"])?;
+    let store = ApiServer::store_alone(Store::Windlass, &["--quota-backend-bytes=800000"])?;
+    let server = store.start_replica(&[])?.ready()?;
     let _entered = fixture.runtime.enter();
     let client = KubeconfigArgs { kubeconfig: server.kubeconfig()?, api_protocol: ProtocolArg::Rest }
         .client("test")?;
