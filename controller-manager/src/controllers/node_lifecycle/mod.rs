@@ -145,8 +145,9 @@ impl Controller {
     /// Creates a Lease that exists. That changes nothing, and gives a conflict only if its store accepts writes.
     async fn probe_writes(&self, mut lease: Lease) {
         lease.metadata.resource_version = None;
-        if let Err(error) = with_timeout(self.shared_client.api().create(&lease)).await
-            // The webhook may be on the very node that is down.
+        // A webhook that fails or hangs is no outage: it may be on the very node that is down.
+        if let Ok(Err(error)) =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.shared_client.api().create(&lease)).await
             && !error.to_string().contains("failed calling webhook")
         {
             self.monitor.lock().probe_failed(&error, Instant::now());

@@ -102,6 +102,16 @@ pub(super) async fn writes_after_read_only(
     run(Server { read_only, ..Server::default() }, None, controller, &[], seconds, objects, objects).await
 }
 
+/// The writes of a controller in a minute, if those of `resource` hang.
+pub(super) async fn writes_with_hanging(
+    controller: &str,
+    resource: &'static str,
+    objects: &[Value],
+) -> String {
+    run(Server { hanging: Some(resource), ..Server::default() }, None, controller, &[], 60, objects, objects)
+        .await
+}
+
 /// Runs a controller as [`writes`] does, but the response to its first creation of a pod is lost.
 pub(super) async fn writes_with_lost_response(controller: &str, cached: &[Value], live: &[Value]) -> String {
     let server = Server { loses_response: Mutex::new(true), ..Server::default() };
@@ -157,6 +167,8 @@ struct Server {
     transient: Option<(Vec<Value>, Instant)>,
     /// When lists fail, and whether they do so by hanging.
     outage: Option<(Range<Instant>, bool)>,
+    /// A resource whose writes get no response.
+    hanging: Option<&'static str>,
     /// Until when writes fail, and how.
     read_only: Option<(Instant, WriteError)>,
     /// Whether the next creation of a pod gets no response.
@@ -259,6 +271,9 @@ impl Transport for Server {
     }
 
     fn write(&self, target: &Target, write: Write, _: &WriteOptions<'_>) -> Response<Raw> {
+        if self.hanging == Some(&target.resource) {
+            return Box::pin(pending());
+        }
         Box::pin(ready(self.record(target, write)))
     }
 

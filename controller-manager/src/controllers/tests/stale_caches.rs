@@ -194,6 +194,8 @@ async fn a_node_has_its_grace_period_again_when_writes_return() {
     let node = object("Node", "n", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
     let lease = with(&object("Lease", "n", json!({})), "metadata.namespace", json!("kube-node-lease"));
     let objects = [node, lease];
+    let behind_webhook = server::writes_with_hanging("node-lifecycle", "leases", &objects).await;
+    assert!(behind_webhook.contains("NodeStatusUnknown"), "{behind_webhook}");
     let no_space = || client::Error::Api(serde_json::from_value(json!({"code": 500})).unwrap());
     let fenced = || client::Error::Config("write not sent".to_owned());
     for error in [no_space, fenced] {
