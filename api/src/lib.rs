@@ -2,6 +2,13 @@
 //!
 //! Objects are `serde_json::Value` trees. A [`Resource`] describes a kind: schema, scope, subresources, columns and
 //! strategy. One engine handles built-in kinds and custom resources alike.
+//!
+//! - `resource`, `descriptor`, `schema`: kinds, their strategies and type trees
+//! - `decode`, `yaml`, `protobuf`: serializers
+//! - `defaults`, `validation`, `cel`, `limits`: what an object must satisfy
+//! - `apply`, `patch`: server-side apply and patches
+//! - `printing`, `columns`, `openapi`: tables and OpenAPI documents
+//! - `pod`, `node`, `volume`, `quota`, `selector`: rules that several components share
 
 pub mod apply;
 pub mod cel;

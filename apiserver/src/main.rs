@@ -1,4 +1,21 @@
-//! `windlass-apiserver`: the Kubernetes API server. docs/develop/architecture.md shows its layers.
+//! `windlass-apiserver`: the Kubernetes API server.
+//!
+//! A layer imports only the layers below it:
+//!
+//! - `server`: builds the layers from the flags
+//! - `controllers`: bootstrap objects, CRDs, APIServices, compaction
+//! - `transport`: REST and gRPC
+//! - `filters`: the handler chain
+//! - `handlers`: verbs and subresources
+//! - `admission`: plugins, policies, webhooks
+//! - `registry`: strategies and allocators
+//! - `audit`, `auth`, `flowcontrol`: what the filters run
+//! - `scheme`: served resources and their conversion
+//! - `aggregator`, `resource_metrics`, `egress`: calls to other servers
+//! - `storage`: the etcd client, encryption, watch caches
+//! - `revocation`: revoked client certificates
+//! - `offload`: expensive requests; await `offload::charge` before work that grows with a user's data
+//! - `request`, `error`, `settings`: shared types
 
 mod admission;
 mod aggregator;

@@ -1,4 +1,11 @@
 //! `wlctl`: kubectl's commands for Windlass and any other Kubernetes API server.
+//!
+//! - `commands`: a module for each subcommand
+//! - `session`, `kubeconfig`, `kuberc`: connections, credentials, preferences
+//! - `discovery`, `selection`, `manifests`: the objects that a command line names
+//! - `writing`, `output`, `failures`: patches, printers, exit codes
+//! - `diagnosis`, `progress`: `why` and `apply --wait`
+//! - `console`: the web console's server; its page is in `cli/console`
 
 // First, so that its macros are in scope in all other modules.
 #[macro_use]

@@ -1,5 +1,10 @@
 //! The Kubernetes client of every component and command, as client-go: typed calls over gRPC or REST, reflectors and
 //! informers, work queues, leader election and events.
+//!
+//! - `connection`, `rest`, `grpc`, `typed`: calls
+//! - `reflector`, `cache`, `store`: list, watch and local copies
+//! - `projection`, `cached`, `interner`: compact forms of objects
+//! - `leader`, `fence`, `standby`, `catch_up`: election and takeover
 
 pub mod delegation;
 pub mod discovery;

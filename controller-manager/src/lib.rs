@@ -1,4 +1,10 @@
 //! All controllers of a cluster in one leader-elected process: the counterpart of kube-controller-manager.
+//!
+//! - `controllers`: each has event handlers, a pure `plan`, and a `sync` that executes the plan
+//! - `caches`, `context`, `setup`: shared informers, clients and workers
+//! - `controller_ref`, `pod_control`, `history`: adoption, pod writes, ControllerRevisions
+//! - `live`: uncached reads before a destructive write
+//! - `pods`, `selection`: the cached form of a pod, and selectors as index lookups
 
 mod annotations;
 mod batch;

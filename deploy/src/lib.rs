@@ -2,6 +2,16 @@
 //! counterpart of kubeadm's phases.
 //!
 //! The `wladm` binary (`deploy/wladm`) and the lab (`deploy/lab`) are its only users; it is not a stable API.
+//!
+//! A command saves the host's state before its first change, so that it can be run again.
+//!
+//! - `commands`, `config`, `cluster`: host commands, the ClusterConfig, the cluster record and tokens
+//! - `node`: a host's state, preflight checks and services
+//! - `agent`, `health`: the local API load balancer, CSR approver, virtual IP and health checks
+//! - `pki`, `certs`: CAs, renewal, rotation, revocation
+//! - `backup`, `store`, `address`: backup and recovery
+//! - `apply`, `fleet`: changes to all hosts, over SSH or through the agents
+//! - `upgrade`, `releases`: rollout and rollback
 
 #![allow(missing_docs, reason = "internal to wladm; many fields mirror formats that docs/ describes")]
 

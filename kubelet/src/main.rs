@@ -1,4 +1,17 @@
 //! The kubelet: runs its node's pods through a CRI runtime, and reports their status.
+//!
+//! A layer imports only the layers below it:
+//!
+//! - `daemon`: builds and starts the parts
+//! - `server`: the kubelet API
+//! - `managers`: node-wide loops, such as node status, eviction and garbage collection
+//! - `pods`: pod workers, their plans, admission, resize, PLEG
+//! - `container`: CRI configuration and probes
+//! - `settings`: flags and KubeletConfiguration
+//! - `images`, `volumes`, `devices`, `plugins`: what a pod needs before it starts
+//! - `status`, `node`: pod status; capacity, cgroups and usage
+//! - `cri`, `cluster`: clients of the runtime and the API server
+//! - `spec`, `host`: functions of a pod's spec; host operations
 
 mod cluster;
 mod container;

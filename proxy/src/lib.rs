@@ -1,5 +1,13 @@
 //! `windlass-proxy`: the network of one node. Services and host ports as nftables, the pod network,
 //! load-balancer addresses, cluster DNS.
+//!
+//! - `cluster`, `sync`: informer caches and the sync loop
+//! - `rules`: the desired nftables state, as a function of the cluster
+//! - `services`, `policy`: Services and NetworkPolicies
+//! - `pods`: CNI configuration, routes, VXLAN, WireGuard, host ports
+//! - `balancer`, `dns`: load-balancer addresses and cluster DNS
+//! - `firewall`: accept rules in iptables and firewalld
+//! - `nft`, `netlink`: the kernel's interfaces
 
 mod address;
 pub mod balancer;

@@ -1,4 +1,12 @@
 //! `windlass-scheduler` assigns pods to nodes, as kube-scheduler, and can scale node groups, as cluster-autoscaler.
+//!
+//! - `run`: scheduling and binding cycles, event handlers
+//! - `queue`, `groups`: pending pods and pod groups
+//! - `cache`, `node`: nodes and their pods
+//! - `framework`, `plugins`, `extenders`: filters and scores
+//! - `preemption`, `devices`: victims and device allocation
+//! - `config`, `profile`: KubeSchedulerConfiguration
+//! - `autoscaler`: scales node groups with the same filters
 
 mod autoscaler;
 mod cache;

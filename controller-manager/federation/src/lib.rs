@@ -1,6 +1,11 @@
 //! Federation: a hub places the templates in some of its namespaces in member clusters, and moves their replicas
 //! when a member is lost. See `docs/federation/federation.md`. Kubernetes has no counterpart; the closest are KubeFed and
 //! Karmada.
+//!
+//! - `placer`: decides where each template belongs, and syncs its copies
+//! - `services`: ServiceExports and ServiceImports
+//! - `replicas`, `policy`, `template`: division of replicas, selection, overrides
+//! - `member`: health, capacity and token renewal
 
 mod events;
 mod kinds;

@@ -1,4 +1,4 @@
-//! The `ingress` section of the cluster's configuration. See docs/network/ingress.md.
+//! The `ingress` section of the cluster's configuration. See docs/network/ingress-configuration.md.
 
 use std::collections::BTreeSet;
 

@@ -11,13 +11,13 @@ wladm apply -f cluster.yaml --dry-run
 Create a cluster with the default configuration
 wladm init
 Create a cluster from a configuration file, on a chosen address
-wladm init --config cluster.yaml --address 192.0.2.11
+wladm init --config config.yaml --address 192.0.2.11
 Join as a worker, with the token that `wladm token create` printed
 wladm join 192.0.2.11:6443 --token TOKEN
 Join as another control plane, under a chosen name
 wladm join 192.0.2.11:6443 --token TOKEN --control-plane --name cp2
 Check that this host can create a cluster with this configuration
-wladm preflight --config cluster.yaml
+wladm preflight --config config.yaml
 Check that this host can join, and reaches the control planes
 wladm preflight 192.0.2.11:6443 --token TOKEN
 Check this host, the control planes and the nodes
@@ -35,13 +35,13 @@ wladm token delete abc123
 Give the user ann, of the group developers, a kubeconfig for 30 days
 wladm kubeconfig ann --group developers --ttl 720h > ann.conf
 Start a configuration file from the defaults
-wladm config defaults > cluster.yaml
+wladm config defaults > config.yaml
 Save the running cluster's configuration, to edit it
-wladm config show > cluster.yaml
+wladm config show > config.yaml
 Change the configuration of all hosts
-wladm config apply --all cluster.yaml
+wladm config apply --all config.yaml
 Change the configuration, on one control plane
-wladm config apply cluster.yaml
+wladm config apply config.yaml
 Bring each other host in line afterwards
 wladm config apply
 Show when this host's certificates expire

@@ -58,7 +58,7 @@ pub(super) const DISABLED: &str = "
     UserNamespacesHostNetworkSupport VolumeLimitScaling WindowsCPUAndMemoryAffinity WindowsHostNetwork
     WorkloadAwarePreemption WorkloadWithJob";
 
-/// On by default upstream, and absent: docs/reference/differences.md has the reasons.
+/// On by default upstream, and absent: see docs/reference/differences.md.
 pub(super) const ABSENT: &str = "
     DRASchedulerFilterTimeout ExtendWebSocketsToKubelet ExternalServiceAccountTokenSigner KubeletSeparateDiskGC
     SELinuxChangePolicy SELinuxMountReadWriteOncePod SizeBasedListCostEstimate

@@ -1,4 +1,4 @@
-//! The peer list: a ConfigMap with each node's WireGuard key and addresses. See docs/network/networking.md.
+//! The peer list: a ConfigMap with each node's WireGuard key and addresses. See docs/network/wireguard.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
 //! Accounts for every field of a pod's spec, and names those that this node does not honour.
 //!
 //! No pattern here has `..`: a field that a newer API adds fails to compile until it is implemented or
-//! reported. Comments name the code that honours a field; docs/reference/pod-fields.md is the table for users.
+//! reported. Comments name the code that honours a field; docs/reference/pod-fields.md lists the exceptions.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
