@@ -1,4 +1,4 @@
-//! Runs the fuzz targets of `api/fuzz`, starting from their checked-in corpora.
+//! Runs the fuzz targets of `tests/fuzz`, starting from their checked-in corpora.
 
 use std::fs;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use crate::dist::tree::entries;
 
 /// Flags of cargo-fuzz. Safe code needs no sanitizer, and without one a stable toolchain is enough.
-const CARGO_FUZZ: &str = "--fuzz-dir api/fuzz --sanitizer none";
+const CARGO_FUZZ: &str = "--fuzz-dir tests/fuzz --sanitizer none";
 /// libFuzzer's limits: seconds per input, and MiB of memory for the process.
 const LIMITS: &str = "-timeout=25 -rss_limit_mb=2048";
 /// The number of seeded mutations of the corpus that each target gets in a run without `--seconds`.
@@ -36,7 +36,7 @@ pub(crate) struct FuzzArgs {
 
 /// Fails with the first crash, whose input it names.
 pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
-    let (target, corpora) = (crate::target_directory(root), root.join("api/fuzz/corpus"));
+    let (target, corpora) = (crate::target_directory(root), root.join("tests/fuzz/corpus"));
     let corpora: Vec<_> = match args.targets.as_slice() {
         [] => entries(&corpora)?,
         names => names.iter().map(|name| corpora.join(name)).collect(),

@@ -1,4 +1,4 @@
-//! Updates `api/src/schema/types.txt` from the source of k8s-openapi.
+//! Updates `lib/api/src/schema/types.txt` from the source of k8s-openapi.
 //!
 //! That crate has types, fields and merge strategies, but not Go's names, `omitempty` or protobuf numbers. So
 //! existing lines stay, and every difference gets a mark for a person to resolve: see docs/develop/kubernetes-release.md.
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-const TABLE: &str = "api/src/schema/types.txt";
+const TABLE: &str = "lib/api/src/schema/types.txt";
 const NEW: &str = " ?new";
 const REMOVED: &str = " ?removed";
 

@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn tokens_are_signed_with_keys_of_older_forms_and_verified_with_certificates() {
         for name in ["p256", "p384", "rsa"] {
-            let path = format!("{}/../process/testdata/{name}.pem", env!("CARGO_MANIFEST_DIR"));
+            let path = format!("{}/../lib/process/testdata/{name}.pem", env!("CARGO_MANIFEST_DIR"));
             let private = std::fs::read(path).unwrap();
             let pair = KeyPair::try_from(&tls::private_key(&private).unwrap()).unwrap();
             let names = vec!["tokens".to_owned()];

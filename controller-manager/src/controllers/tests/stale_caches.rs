@@ -91,7 +91,7 @@ async fn the_deletion_of_an_object_that_no_watch_showed_is_noticed() {
     let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n"]}]}]);
     let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
     let unscheduled = with(&pod("p", "DaemonSet"), "spec", json!({"affinity": {"nodeAffinity": affinity}}));
-    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../process/testdata/p256.pem");
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/process/testdata/p256.pem");
     let flags = ["--service-account-private-key-file", key];
     for (controller, objects, kind) in [
         ("garbage-collector", vec![dependent], "Pod"),

@@ -1,0 +1,368 @@
+//! What a lab consists of, and where it is kept.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use deploy::config::{Component, Config};
+use deploy::files;
+use deploy::format::Format;
+use deploy::machine::{API_PORT, Machine};
+use deploy::node::Binaries;
+use deploy::text::Text;
+use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
+
+use super::autoscaling::Autoscaling;
+use super::node_group::{NodeGroup, Stage};
+use super::subnet::host;
+
+/// The most control planes that a lab's subnet has addresses for.
+pub(crate) const MAX_CONTROL_PLANES: u8 = 9;
+/// The most fixed workers that a lab's subnet has addresses for.
+pub(crate) const MAX_WORKERS: u8 = 100;
+const FIRST_CONTROL_PLANE: u8 = 11;
+const FIRST_WORKER: u8 = 21;
+const PROVIDER_PORT: u16 = 8086;
+const LOAD_BALANCER_RANGE: (u8, u8) = (200, 250);
+/// The format of `lab.json` and of the directory around it. Version 2 added [`Setup`], `worker_subnet`, `config`
+/// and each node's host state. Version 3 added `autoscaling`; a lab without it is still written as version 2, so that
+/// the release before can take it back.
+const FORMAT: Format = Format { name: "lab state", version: 3 };
+
+/// The state of a lab, in `lab.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Lab {
+    /// Distinguishes the labs on one machine.
+    pub name: String,
+    /// Addresses of the machines; this machine has the first.
+    #[serde(with = "deploy::text")]
+    pub subnet: Ipv4Net,
+    /// The cluster-wide settings.
+    pub cluster: Cluster,
+    /// All nodes. The file lacks those of `group`.
+    pub machines: Vec<Machine>,
+    /// The binaries that the nodes run.
+    #[serde(rename = "programs")]
+    pub binaries: Binaries,
+    /// Whether the nodes reach nothing outside.
+    pub isolated: bool,
+    /// Whether this machine routes between this lab and other peered labs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub peered: bool,
+    /// Whether to start without the binaries that are not built yet.
+    pub partial: bool,
+    /// The kubeconfig that `lab up` wrote outside the lab's directory.
+    pub kubeconfig: Option<PathBuf>,
+    /// Whether IP forwarding was on before the lab was created.
+    pub forwarded_before: bool,
+    /// How the machines become nodes.
+    #[serde(default)]
+    pub setup: Setup,
+    /// Where the workers are, if not in `subnet`; this machine routes between the two.
+    pub worker_subnet: Option<Text<Ipv4Net>>,
+    /// The configuration from `--config`.
+    pub config: Option<Config>,
+    /// The settings from `--max-workers` and `--scale-down-after`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<Autoscaling>,
+    /// The workers that the autoscaler has added, from their own file.
+    #[serde(skip)]
+    pub group: NodeGroup,
+    /// The lab's state directory; not part of the file.
+    #[serde(skip)]
+    pub directory: PathBuf,
+}
+
+/// The cluster-wide settings of a lab.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Cluster {
+    /// The cluster's name in kubeconfig files.
+    pub name: String,
+    /// The address of the load balancer for the API servers.
+    pub endpoint: SocketAddr,
+    /// The control planes.
+    pub members: Vec<Machine>,
+    /// The pod CIDR.
+    #[serde(with = "deploy::text")]
+    pub pod_range: IpNet,
+    /// The Service CIDR.
+    #[serde(with = "deploy::text")]
+    pub service_range: IpNet,
+    /// Addresses for services of type LoadBalancer, as `first-last`.
+    pub load_balancer_range: String,
+    /// The controller manager's `--node-monitor-grace-period`, in seconds.
+    pub node_grace_seconds: u32,
+}
+
+/// How a lab's machines become nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Setup {
+    /// `wladm init` and `wladm join` run on them.
+    Join,
+    /// The lab keeps the CAs and writes their files, which needs no running control plane: labs of the first
+    /// release, and `--partial`.
+    #[default]
+    Direct,
+    /// The machines stay empty hosts.
+    Empty,
+}
+
+/// The options of a new lab; [`Lab`] documents the fields of the same names.
+#[derive(Clone, Debug)]
+pub(crate) struct LabOptions {
+    pub subnet: Ipv4Net,
+    pub control_planes: u8,
+    pub workers: u8,
+    pub binaries: Binaries,
+    pub isolated: bool,
+    pub partial: bool,
+    pub node_grace_seconds: u32,
+    pub setup: Setup,
+    pub worker_subnet: Option<Ipv4Net>,
+    pub config: Option<Config>,
+}
+
+impl Lab {
+    /// Plans a lab's names and addresses, and creates nothing.
+    pub(crate) fn plan(directory: PathBuf, name: &str, options: LabOptions) -> Result<Self> {
+        let subnet = options.subnet.trunc();
+        ensure!(subnet.prefix_len() == 24, "--subnet must be a /24, as 10.211.0.0/24, not {subnet}");
+        ensure!(
+            (1..=MAX_CONTROL_PLANES).contains(&options.control_planes),
+            "--control-planes goes from 1 to {MAX_CONTROL_PLANES}"
+        );
+        ensure!(options.workers <= MAX_WORKERS, "a lab has at most {MAX_WORKERS} workers");
+        let worker_subnet = options.worker_subnet.map(|workers| workers.trunc());
+        let is_apart = |workers: Ipv4Net| workers.prefix_len() == 24 && workers != subnet;
+        ensure!(worker_subnet.is_none_or(is_apart), "--worker-subnet must be another /24 than --subnet");
+        let machine = |role: &str, first: u8, control_plane: bool| {
+            let role = role.to_owned();
+            let subnet = worker_subnet.filter(|_| !control_plane).unwrap_or(subnet);
+            move |n: u8| Machine {
+                name: format!("{role}{}", n + 1),
+                address: IpAddr::V4(host(subnet, first + n)),
+                control_plane,
+            }
+        };
+        let members: Vec<_> =
+            (0..options.control_planes).map(machine("cp", FIRST_CONTROL_PLANE, true)).collect();
+        let workers = (0..options.workers).map(machine("worker", FIRST_WORKER, false));
+        let machines = members.iter().cloned().chain(workers).collect();
+        let config = options.config.clone().unwrap_or_default();
+        let cluster = Cluster {
+            name: format!("windlass-{name}"),
+            endpoint: SocketAddr::new(host(subnet, 1).into(), API_PORT),
+            members,
+            pod_range: config.pod_ranges[0].0,
+            service_range: config.service_ranges[0].0,
+            load_balancer_range: format!(
+                "{}-{}",
+                host(subnet, LOAD_BALANCER_RANGE.0),
+                host(subnet, LOAD_BALANCER_RANGE.1)
+            ),
+            node_grace_seconds: options.node_grace_seconds,
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            subnet,
+            cluster,
+            machines,
+            binaries: options.binaries,
+            isolated: options.isolated,
+            peered: false,
+            partial: options.partial,
+            kubeconfig: None,
+            forwarded_before: false,
+            setup: options.setup,
+            worker_subnet: worker_subnet.map(Text),
+            config: options.config,
+            autoscaling: None,
+            group: NodeGroup::default(),
+            directory,
+        })
+    }
+
+    /// Loads the lab in `directory`, if there is one.
+    pub(crate) fn find(directory: &Path) -> Result<Option<Self>> {
+        let path = directory.join("lab.json");
+        let Some(text) = files::read_optional(&path)? else { return Ok(None) };
+        let mut lab: Self = FORMAT.decode(text.as_bytes(), &path.to_string_lossy())?;
+        directory.clone_into(&mut lab.directory);
+        lab.group = NodeGroup::open(directory)?;
+        lab.machines.extend(lab.group.members.iter().map(|member| member.machine.clone()));
+        Ok(Some(lab))
+    }
+
+    /// Loads the lab in `directory`, and fails if there is none.
+    pub(crate) fn open(directory: &Path) -> Result<Self> {
+        match Self::find(directory)? {
+            Some(lab) => Ok(lab),
+            None => bail!("there is no lab in {}; `wladm lab up` creates one", directory.display()),
+        }
+    }
+
+    /// Writes `lab.json` atomically.
+    pub(crate) fn save(&self) -> Result<()> {
+        let format = if self.autoscaling.is_some() { FORMAT } else { Format { version: 2, ..FORMAT } };
+        files::write_secret(
+            &self.directory.join("lab.json"),
+            format.encode(&self.clone().without_autoscaled())?,
+        )
+        .map(drop)
+    }
+
+    /// Returns the lab without the machines that the autoscaler has added.
+    pub(crate) fn without_autoscaled(mut self) -> Self {
+        self.machines.retain(|one| self.group.stage(&one.name).is_none());
+        self
+    }
+
+    /// Returns the lab without the autoscaled machines that are being created or deleted, or have failed.
+    pub(crate) fn without_transient(mut self) -> Self {
+        self.machines.retain(|one| self.group.stage(&one.name).is_none_or(|stage| *stage == Stage::Running));
+        self
+    }
+
+    /// Counts the workers that the autoscaler did not add.
+    pub(crate) fn fixed_workers(&self) -> usize {
+        self.machines.iter().filter(|one| !one.control_plane && self.group.stage(&one.name).is_none()).count()
+    }
+
+    /// The initial cluster configuration: the user's, with the lab's additions.
+    pub(crate) fn cluster_config(&self) -> Config {
+        let cluster = &self.cluster;
+        let mut config = self.config.clone().unwrap_or_else(|| Config {
+            pod_ranges: vec![Text(cluster.pod_range)],
+            service_ranges: vec![Text(cluster.service_range)],
+            taint_control_planes: true,
+            ..Config::default()
+        });
+        config.name.clone_from(&cluster.name);
+        config.extra_sans.push(cluster.endpoint.ip().to_string());
+        if config.cloud_provider.is_none() && config.node_load_balancer != Some(true) {
+            config.load_balancer_range.get_or_insert_with(|| cluster.load_balancer_range.clone());
+        }
+        if let Some(autoscaling) = self.autoscaling {
+            autoscaling.configure(&mut config, self.config.as_ref());
+        }
+        let flags = config.extra_flags.entry(Component::ControllerManager).or_default();
+        if !flags.iter().any(|flag| flag.starts_with("--node-monitor-grace-period=")) {
+            flags.push(format!("--node-monitor-grace-period={}s", cluster.node_grace_seconds));
+        }
+        config
+    }
+
+    /// The lab's subnets; this machine has the first address of each.
+    pub(crate) fn subnets(&self) -> impl Iterator<Item = Ipv4Net> {
+        std::iter::once(self.subnet).chain(self.worker_subnet.map(|workers| workers.0))
+    }
+
+    /// The directory that holds a machine's own `etc`, `var/lib` and `var/log`.
+    pub(crate) fn root(&self, name: &str) -> PathBuf {
+        self.machine_directory(name).join("root")
+    }
+
+    /// This machine's address in the lab.
+    pub(crate) fn gateway(&self) -> Ipv4Addr {
+        host(self.subnet, 1)
+    }
+
+    /// Where the lab's cloud provider listens.
+    pub(crate) fn provider_address(&self) -> SocketAddr {
+        SocketAddr::new(self.gateway().into(), PROVIDER_PORT)
+    }
+
+    /// The name of the lab's bridge, within the kernel's limit of 15 characters.
+    pub(crate) fn bridge(&self) -> String {
+        if self.name == "lab" { "wlbr0".to_owned() } else { format!("wlbr-{}", self.name) }
+    }
+
+    /// The machine of that name.
+    pub(crate) fn machine(&self, name: &str) -> Result<&Machine> {
+        let names = || self.machines.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+        self.machines
+            .iter()
+            .find(|one| one.name == name)
+            .with_context(|| format!("the lab has no node {name:?}; its nodes are {}", names()))
+    }
+
+    /// Where a machine's files are.
+    pub(crate) fn machine_directory(&self, name: &str) -> PathBuf {
+        self.directory.join("nodes").join(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn plan(control_planes: u8, workers: u8) -> Result<Lab> {
+        let binaries = Binaries { directory: "/bin".into(), store: "etcd".into() };
+        let options = LabOptions {
+            subnet: "10.9.8.0/24".parse()?,
+            control_planes,
+            workers,
+            binaries,
+            isolated: true,
+            partial: false,
+            node_grace_seconds: 20,
+            setup: Setup::Join,
+            worker_subnet: None,
+            config: None,
+        };
+        Lab::plan("/lab".into(), "lab", options)
+    }
+
+    #[test]
+    fn state_of_the_first_release_opens_whole_and_a_newer_one_is_rejected_by_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, released) =
+            (directory.path().join("lab.json"), include_str!("../../wladm/testdata/lab-v1.json"));
+        fs::write(&path, released).unwrap();
+        Lab::open(directory.path()).unwrap().save().unwrap();
+        let mut expected: serde_json::Value = serde_json::from_str(released).unwrap();
+        expected["version"] = 2.into();
+        expected["setup"] = "Direct".into();
+        (expected["worker_subnet"], expected["config"]) = Default::default();
+        assert_eq!(expected, serde_json::from_slice::<serde_json::Value>(&fs::read(&path).unwrap()).unwrap());
+
+        for (text, why) in
+            [(r#"{"version": 4, "hosts": []}"#, "lab state version 4 is newer"), ("{", "is damaged")]
+        {
+            fs::write(&path, text).unwrap();
+            let error = Lab::open(directory.path()).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_save_neither_stores_nor_loses_the_machines_of_the_node_group() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut lab = Lab { directory: directory.path().to_owned(), ..plan(1, 1).unwrap() };
+        lab.autoscaling = Some(Autoscaling { max_workers: 3, scale_down_seconds: 1 });
+        lab.save().unwrap();
+        lab.group.add(lab.subnet).unwrap();
+        lab.group.save(&lab.directory).unwrap();
+        Lab::open(&lab.directory).unwrap().save().unwrap();
+        let opened = Lab::open(&lab.directory).unwrap();
+        assert_eq!(Vec::from_iter(opened.machines.iter().map(|one| &one.name)), ["cp1", "worker1", "auto1"]);
+        assert_eq!((opened.autoscaling, opened.fixed_workers()), (lab.autoscaling, 1));
+    }
+
+    #[test]
+    fn adding_workers_changes_nothing_for_those_there_are() {
+        let (small, large) = (plan(3, 2).unwrap(), plan(3, 100).unwrap());
+        assert_eq!(large.machines[..5], small.machines[..]);
+        let balanced = "10.9.8.200".parse::<IpAddr>().unwrap();
+        assert!(large.machines.iter().all(|machine| machine.address < balanced));
+        assert_eq!(small.cluster.endpoint.to_string(), "10.9.8.1:6443");
+    }
+
+    #[test]
+    fn node_counts_are_limited() {
+        assert!(plan(0, 2).is_err() && plan(10, 2).is_err() && plan(1, 101).is_err());
+    }
+}

@@ -1,0 +1,17 @@
+//! A volume's data in a backup, which a worker sends: its chunks, and the records that are unpacked as files.
+#![no_main]
+#![allow(dead_code, unused_imports)]
+
+// The included modules name this crate.
+extern crate self as process;
+
+mod backup;
+#[path = "../../../../lib/process/src/remove.rs"]
+mod remove;
+
+use remove::remove_tree;
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    backup::volumes::check_chunks(input);
+    backup::volumes::check_records(input);
+});

@@ -1,0 +1,229 @@
+//! The cluster record: what every host needs to know, in the Secret `windlass-cluster`. Compare kubeadm's
+//! `kubeadm-config` and `cluster-info`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result};
+use client::{Client, Key};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+
+use super::NAMESPACE;
+use crate::config::Config;
+use crate::format::Format;
+use crate::machine::{API_PORT, Machine};
+
+/// The name of the Secret.
+pub(crate) const NAME: &str = "windlass-cluster";
+/// The Secret with the part of the record that a join token may read.
+const FOR_TOKENS: &str = "windlass-join";
+/// The format in the Secret and in each host's copy.
+pub(crate) const FORMAT: Format = Format { name: "cluster record", version: 1 };
+const ENTRY: &str = "cluster.json";
+/// The [`Cluster::defaults`] of a new cluster.
+pub(crate) const CURRENT_DEFAULTS: u32 = 3;
+
+/// The entries of a Secret.
+pub(crate) type Data = BTreeMap<String, ByteString>;
+
+/// The cluster record: configuration, control planes and CA bundle.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Cluster {
+    pub config: Config,
+    /// The hosts that run an API server and a store member.
+    pub control_planes: Vec<Machine>,
+    /// The PEM bundle of cluster CAs that every host trusts.
+    pub ca: String,
+    /// The generation of defaults that the cluster was created with; 0 before release 0.3.0. Defaults that could
+    /// disturb a running cluster apply from some generation on.
+    #[serde(default)]
+    pub defaults: u32,
+}
+
+impl Cluster {
+    /// Reads the record from the API server.
+    pub(crate) async fn fetch(client: &Client) -> Result<Self> {
+        Self::from_data(&read_secret(client, NAME).await?)
+    }
+
+    /// Reads the record with a join token, or the copy without registries where tokens may read only that.
+    pub(crate) async fn fetch_with_token(client: &Client) -> Result<Self> {
+        Self::fetch_readable(async |name| read_secret(client, name).await).await
+    }
+
+    /// The record comes first: control planes that were rolled back to an earlier release no longer update the copy.
+    async fn fetch_readable(read: impl AsyncFn(&'static str) -> Result<Data, client::Error>) -> Result<Self> {
+        match read(NAME).await {
+            Err(error) if error.code() == Some(403) => Self::from_data(&read(FOR_TOKENS).await?),
+            data => Self::from_data(&data?),
+        }
+    }
+
+    /// Brings the copy that join tokens read up to date.
+    pub(crate) async fn share_with_tokens(client: &Client) -> Result<()> {
+        let mut cluster = Self::fetch(client).await?;
+        loop {
+            let json = ByteString(FORMAT.encode(&cluster.for_tokens())?.into());
+            let copy = |data: &mut Data| {
+                data.insert(ENTRY.to_owned(), json.clone());
+                Ok(())
+            };
+            update_secret(client, FOR_TOKENS, copy).await?;
+            // No transaction covers two Secrets: somebody may have stored and shared a newer record meanwhile.
+            let newest = Self::fetch(client).await?;
+            if newest == cluster {
+                return Ok(());
+            }
+            cluster = newest;
+        }
+    }
+
+    /// Returns the record without the settings that may hold a password.
+    fn for_tokens(&self) -> Self {
+        let mut copy = self.clone();
+        copy.config.remove_secrets();
+        copy
+    }
+
+    /// Decodes and validates the record in a Secret's entries.
+    pub(crate) fn from_data(data: &Data) -> Result<Self> {
+        let origin = format!("the Secret {NAMESPACE}/{NAME}");
+        let json = data.get(ENTRY).with_context(|| format!("{origin} is missing or has no {ENTRY}"))?;
+        let cluster: Self = FORMAT.decode(&json.0, &origin)?;
+        cluster.config.validate().context(origin)?;
+        Ok(cluster)
+    }
+
+    /// Stores the record unless the cluster has one already.
+    pub(crate) async fn publish(&self, client: &Client) -> Result<()> {
+        let json = FORMAT.encode(self)?;
+        let create = |data: &mut Data| {
+            data.entry(ENTRY.to_owned()).or_insert_with(|| ByteString(json.clone().into()));
+            Ok(())
+        };
+        update_secret(client, NAME, create).await?;
+        Self::share_with_tokens(client).await
+    }
+
+    /// Changes the stored record without losing a concurrent change, and returns the result.
+    pub(crate) async fn update(client: &Client, change: impl Fn(&mut Self) -> Result<()>) -> Result<Self> {
+        let change = |data: &mut Data| {
+            let mut cluster = Self::from_data(data)?;
+            change(&mut cluster)?;
+            data.insert(ENTRY.to_owned(), ByteString(FORMAT.encode(&cluster)?.into()));
+            Ok(())
+        };
+        let updated = Self::from_data(&update_secret(client, NAME, change).await?)?;
+        // The agents update the copy too, but a `join` right after `node remove` must not see the removed host.
+        Self::share_with_tokens(client).await?;
+        Ok(updated)
+    }
+
+    /// The addresses of all API servers.
+    pub(crate) fn api_servers(&self) -> Vec<SocketAddr> {
+        self.control_planes.iter().map(|one| SocketAddr::new(one.address, API_PORT)).collect()
+    }
+
+    /// The names and addresses that every API server's certificate has.
+    pub(crate) fn shared_api_names(&self) -> Vec<String> {
+        let config = &self.config;
+        let fixed = ["localhost", "127.0.0.1", "kubernetes", "kubernetes.default", "kubernetes.default.svc"];
+        let mut names = fixed.map(str::to_owned).to_vec();
+        names.push(format!("kubernetes.default.svc.{}", config.cluster_domain));
+        names.push(config.api_service_address().to_string());
+        names.extend(config.virtual_ip.map(|address| address.to_string()));
+        names.extend(config.extra_sans.iter().cloned());
+        names
+    }
+}
+
+/// The entries of one of wladm's Secrets; none if it does not exist.
+pub(crate) async fn read_secret(client: &Client, name: &str) -> Result<Data, client::Error> {
+    let secret = client.api::<Secret>().get(&Key::new(NAMESPACE, name)).await?;
+    Ok(secret.and_then(|secret| secret.data).unwrap_or_default())
+}
+
+/// Creates or changes one of wladm's Secrets. `change` is applied anew after each conflict.
+pub(crate) async fn update_secret(
+    client: &Client,
+    name: &str,
+    change: impl Fn(&mut Data) -> Result<()>,
+) -> Result<Data> {
+    let secrets = client.api::<Secret>();
+    loop {
+        let present = secrets.get(&Key::new(NAMESPACE, name)).await?;
+        let mut secret =
+            present.clone().unwrap_or_else(|| Secret { metadata: named(name), ..Secret::default() });
+        change(secret.data.get_or_insert_default())?;
+        let written = match present {
+            Some(present) if present == secret => Ok(present),
+            Some(_) => secrets.update(&secret).await,
+            None => secrets.create(&secret).await,
+        };
+        match written {
+            Err(error) if error.is_conflict() || error.is_already_exists() => {}
+            written => return Ok(written?.data.unwrap_or_default()),
+        }
+    }
+}
+
+/// The metadata of a new object in wladm's namespace.
+pub(crate) fn named(name: &str) -> ObjectMeta {
+    ObjectMeta { name: Some(name.to_owned()), namespace: Some(NAMESPACE.to_owned()), ..ObjectMeta::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named_cluster(name: &str) -> Data {
+        let cluster =
+            Cluster { config: Config { name: name.to_owned(), ..Config::default() }, ..Cluster::default() };
+        [(ENTRY.to_owned(), ByteString(FORMAT.encode(&cluster).unwrap().into()))].into()
+    }
+
+    #[tokio::test]
+    async fn a_token_reads_the_copy_only_if_the_record_is_forbidden() {
+        for (code, expected) in [(None, Some("record")), (Some(403), Some("copy")), (Some(401), None)] {
+            let read = async |name| match (name, code) {
+                (NAME, None) => Ok(named_cluster("record")),
+                (NAME, Some(code)) => Err(client::Error::Api(
+                    serde_json::from_value(serde_json::json!({ "code": code })).unwrap(),
+                )),
+                _ => Ok(named_cluster("copy")),
+            };
+            let name = Cluster::fetch_readable(read).await.ok().map(|cluster| cluster.config.name);
+            assert_eq!(name.as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_token_of_a_new_cluster_reads_no_registry_password() {
+        let mut cluster = Cluster::default();
+        cluster.config.registries = serde_yaml::from_str(
+            "{a.example: {mirrors: ['https://u:hunter2@m'], username: u, password: hunter2}}",
+        )
+        .unwrap();
+        assert!(!FORMAT.encode(&cluster.for_tokens()).unwrap().contains("hunter2"));
+
+        let objects = api::yaml::documents(include_str!("../../../deploy/manifests/join.yaml")).unwrap();
+        let bindings = objects
+            .iter()
+            .filter(|one| one["subjects"].to_string().contains(r#""system:bootstrappers:windlass""#));
+        let roles = bindings.flat_map(|binding| {
+            let role = &binding["roleRef"];
+            objects
+                .iter()
+                .filter(move |one| one["kind"] == role["kind"] && one["metadata"]["name"] == role["name"])
+        });
+        let rules = roles.flat_map(|role| role["rules"].as_array().unwrap());
+        let secrets = rules.filter(|rule| rule["resources"].to_string().contains("secrets"));
+        assert_eq!(
+            Vec::from_iter(secrets.map(|rule| rule["resourceNames"].to_string())),
+            [r#"["windlass-join"]"#]
+        );
+    }
+}

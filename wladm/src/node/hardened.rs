@@ -1,0 +1,144 @@
+//! What `profile: hardened` adds to a host: flags, and the files that they name. See docs/operate/security.md.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+
+use anyhow::{Context, Result};
+
+use super::services::Flags;
+use super::{Host, store_user};
+use crate::config::Component;
+use crate::files;
+
+const AUDIT_DIRECTORY: &str = "/var/log/windlass/audit";
+const AUDIT_POLICY: (&str, &str) =
+    ("/etc/windlass/audit-policy.yaml", include_str!("../../../deploy/manifests/hardened/audit-policy.yaml"));
+const ADMISSION: (&str, &str) =
+    ("/etc/windlass/admission.yaml", include_str!("../../../deploy/manifests/hardened/admission.yaml"));
+/// For TLS 1.2. The benchmark allows these, in this spelling, for both the API server and the kubelet.
+const CIPHER_SUITES: &str = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,\
+    TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,\
+    TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
+
+/// The profile's flags for `component`, which replace wladm's usual ones of the same name. None is left out for an
+/// older binary: the preflight rejects that.
+pub(super) fn flags(host: &Host, component: Component) -> Flags {
+    let audit_log = format!("{AUDIT_DIRECTORY}/audit.log");
+    let flags: &[(&'static str, &str)] = match component {
+        _ if !host.cluster.config.is_hardened() => &[],
+        Component::Store => {
+            &[("client-cert-auth", "true"), ("peer-client-cert-auth", "true"), ("tls-min-version", "TLS1.2")]
+        }
+        Component::Apiserver => &[
+            ("profiling", "false"),
+            ("enable-admission-plugins", "NodeRestriction,DenyServiceExternalIPs"),
+            ("admission-control-config-file", ADMISSION.0),
+            ("audit-policy-file", AUDIT_POLICY.0),
+            ("audit-log-path", &audit_log),
+            ("audit-log-maxage", "30"),
+            ("audit-log-maxbackup", "10"),
+            ("audit-log-maxsize", "100"),
+            ("service-account-extend-token-expiration", "false"),
+            ("tls-min-version", "VersionTLS12"),
+            ("tls-cipher-suites", CIPHER_SUITES),
+        ],
+        Component::Scheduler => &[("profiling", "false")],
+        Component::ControllerManager => &[
+            ("profiling", "false"),
+            ("use-service-account-credentials", "true"),
+            ("terminated-pod-gc-threshold", "12500"),
+        ],
+        Component::Kubelet => &[
+            ("anonymous-auth", "false"),
+            ("authorization-mode", "Webhook"),
+            ("read-only-port", "0"),
+            ("seccomp-default", "true"),
+            ("pod-max-pids", "4096"),
+            ("tls-min-version", "VersionTLS12"),
+            ("tls-cipher-suites", CIPHER_SUITES),
+        ],
+        Component::Proxy => &[],
+        Component::Ingress => &[
+            ("exclusive-hosts", "true"),
+            ("cross-namespace-backends", "false"),
+            ("external-networks", "none"),
+        ],
+    };
+    let user = (component == Component::Store && store_user::is_wanted(host))
+        .then(|| ("run-as-user", store_user::USER.to_string()));
+    flags.iter().map(|(name, value)| (*name, (*value).to_owned())).chain(user).collect()
+}
+
+/// Writes the files of the store and the API server, and creates the directory of the audit log.
+pub(crate) fn write_files(host: &Host) -> Result<()> {
+    store_user::write_files(host)?;
+    if !host.machine.control_plane || !host.cluster.config.is_hardened() {
+        return Ok(());
+    }
+    for (path, text) in [AUDIT_POLICY, ADMISSION] {
+        files::write_secret(&host.path(path), text)?;
+    }
+    let directory = host.path(AUDIT_DIRECTORY);
+    let parent = directory.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let created = parent.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&directory));
+    created.with_context(|| format!("cannot create {}", directory.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::config::Profile;
+    use crate::machine::ETC;
+    use crate::node::{leaves, services};
+
+    fn values(host: &Host, component: Component, name: &str) -> Vec<String> {
+        let (arguments, prefix) = (services::component(host, component).arguments, format!("--{name}="));
+        arguments.iter().filter_map(|one| one.strip_prefix(&prefix)).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn the_profile_replaces_the_usual_flags_and_yields_to_extra_ones() {
+        let mut host = Host::example("/".as_ref());
+        assert!(values(&host, Component::Apiserver, "audit-log-path").is_empty());
+        assert_eq!(values(&host, Component::Scheduler, "bind-address"), ["192.0.2.11"]);
+        host.cluster.config.profile = Profile::Hardened;
+        host.cluster.config.extra_flags.insert(Component::Kubelet, vec!["--pod-max-pids=99".to_owned()]);
+        let plugins = values(&host, Component::Apiserver, "enable-admission-plugins");
+        assert_eq!(plugins, ["NodeRestriction,DenyServiceExternalIPs"]);
+        assert_eq!(values(&host, Component::Kubelet, "pod-max-pids"), ["99"]);
+        assert!(values(&host, Component::Scheduler, "bind-address").is_empty());
+        assert!(
+            !services::component(&host, Component::Store).arguments.contains(&"--client-cert-auth".into())
+        );
+    }
+
+    #[test]
+    fn the_files_are_private_and_only_wladm_is_in_system_masters() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        // Its files need root, and have a test of their own.
+        host.binaries.store = "etcd".into();
+        let admin = |host: &Host| {
+            host.write_files().unwrap();
+            let text = files::read(&host.path(ETC).join("admin.conf")).unwrap();
+            let used = leaves::required_by(host)
+                .into_iter()
+                .find(|leaf| text.contains(&format!("/{}.crt", leaf.name)));
+            used.unwrap().subject.group.unwrap()
+        };
+        assert_eq!(admin(&host), "system:masters");
+        host.cluster.config.profile = Profile::Hardened;
+        assert_eq!(admin(&host), "windlass:cluster-admins");
+        let mut masters = leaves::required_by(&host);
+        masters.retain(|leaf| leaf.subject.group.as_deref() == Some("system:masters"));
+        assert_eq!(Vec::from_iter(masters.iter().map(|leaf| leaf.name)), [leaves::ADMIN]);
+        for flag in ["audit-policy-file", "admission-control-config-file"] {
+            let path = host.path(&values(&host, Component::Apiserver, flag)[0]);
+            assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
+            api::yaml::documents(&files::read(&path).unwrap()).unwrap();
+        }
+        assert_eq!(host.path(AUDIT_DIRECTORY).metadata().unwrap().mode() & 0o777, 0o700);
+    }
+}
