@@ -8,9 +8,9 @@ use clap::Args;
 use client::Client;
 use client::kubeconfig::Kubeconfig;
 use deploy::cluster::previous_release;
+use deploy::commands::upgrade::{Options, first_release};
 use deploy::machine::Machine;
 use deploy::node::{Binaries, Host, release};
-use deploy::upgrade::{Options, first_release};
 
 use super::state::{Lab, Setup};
 use super::{machine, preflight, status};

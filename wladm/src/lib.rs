@@ -5,29 +5,22 @@
 //!
 //! A command saves the host's state before its first change, so that it can be run again.
 //!
-//! - `commands`, `config`, `cluster`: host commands, the ClusterConfig, the cluster record and tokens
-//! - `node`: a host's state, preflight checks and services
-//! - `agent`, `health`: the local API load balancer, CSR approver, virtual IP and health checks
-//! - `pki`, `certs`: CAs, renewal, rotation, revocation
-//! - `backup`, `store`, `address`: backup and recovery
-//! - `apply`, `fleet`: changes to all hosts, over SSH or through the agents
-//! - `upgrade`, `releases`: rollout and rollback
+//! There are three layers, and none imports one above it:
+//!
+//! 1. `commands`: every command, with its flags and output
+//! 2. `agent`: the tasks of the service that runs on each host
+//! 3. the other modules, such as `node` (a host's state and services), `cluster` (its record and tokens) and `config`
 
 #![allow(missing_docs, reason = "internal to wladm; many fields mirror formats that docs/ describes")]
 
-pub mod addons;
-pub mod address;
 pub mod agent;
-pub mod apply;
-pub mod backup;
-pub mod certs;
+mod backups;
 pub mod cluster;
 pub mod command;
 pub mod commands;
+mod compat;
 pub mod config;
-pub mod federation;
 pub mod files;
-pub mod fleet;
 pub mod format;
 mod health;
 pub mod image;
@@ -35,15 +28,16 @@ mod kubeconfig;
 pub mod machine;
 pub mod network;
 pub mod node;
+mod orders;
 pub mod pki;
 pub mod progress;
 mod releases;
 pub mod store;
-pub mod support;
 mod task;
 pub mod text;
 pub mod toml;
-pub mod upgrade;
+
+pub use compat::*;
 
 /// Runs a future on this thread alone: the lab's commands change namespaces, which a process with several threads may
 /// not.

@@ -6,9 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use deploy::{
-    addons, address, agent, apply, backup, block_on, certs, commands, federation, fleet, support, upgrade,
-};
+use deploy::commands::{self, addons, address, apply, backup, certs, federation, fleet, support, upgrade};
+use deploy::{agent, block_on};
 use process::logging::{self, LogArgs};
 
 /// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.

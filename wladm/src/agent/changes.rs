@@ -23,7 +23,7 @@ const EVENTS: Events =
 /// Starts the task.
 pub(super) fn spawn(drain: &Drain) -> watch::Receiver<()> {
     let (notify, changes) = watch::channel(());
-    let own = || crate::addons::DIRECTORIES.into_iter().chain([ETC]).map(PathBuf::from);
+    let own = || crate::agent::addons::DIRECTORIES.into_iter().chain([ETC]).map(PathBuf::from);
     drain.spawn_until_drain("changes", run(notify, move || own().chain(installed::directories()).collect()));
     changes
 }

@@ -1,7 +1,13 @@
 //! `wladm agent`: the per-host service that balances API connections, renews certificates, runs the health checks
 //! and, on a control plane, approves CSRs, takes backups and holds the virtual IP.
 
+pub(crate) mod addons;
+pub(crate) mod certs;
+pub(crate) mod orders;
+
+mod address;
 mod approver;
+mod backup_schedule;
 mod balancer;
 mod changes;
 mod containerd;
@@ -34,7 +40,7 @@ use crate::task::spawn_restarting;
 pub async fn run() -> Result<()> {
     let host = Host::open()?;
     // The client below needs a certificate to start with.
-    if let Err(error) = crate::certs::repair(&host) {
+    if let Err(error) = certs::repair(&host) {
         warn!("cannot renew certificates: {error:#}");
     }
     let listener =
@@ -55,26 +61,26 @@ pub async fn run() -> Result<()> {
     balancer::spawn(listener, current.clone(), probes.clone(), &drain);
     let own = client.clone();
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
-    crate::certs::spawn(&client, &current, &drain);
-    crate::fleet::executor::spawn(&client, &current, &drain);
+    certs::spawn(&client, &current, &drain);
+    orders::spawn(&client, &current, &drain);
     wireguard::spawn(&client, &current, &drain);
     let changes = changes::spawn(&drain);
     containerd::spawn(&current, &changes, &drain);
     shims::spawn(&current, &changes, &drain);
     pause_image::spawn(&current, &changes, &drain);
     runtime_classes::spawn(&client, &current, &changes, &drain);
-    crate::addons::spawn(&client, &current, &changes, &drain);
+    addons::spawn(&client, &current, &changes, &drain);
     health::spawn(&client, &current, probes, &drain).await;
     let own = (client.clone(), current.clone());
     spawn_restarting(&drain, "ingress", move || ingress::run(own.0.clone(), own.1.clone()));
-    crate::backup::serve_volumes(&client, &current, &drain);
+    crate::backups::volumes::spawn_agent(&client, &current, &drain);
     let last = current.clone();
     if control_plane {
         let own = (client.clone(), current.clone());
         spawn_restarting(&drain, "cluster-info", move || {
             record_sync::publish_info(own.0.clone(), own.1.clone())
         });
-        crate::backup::spawn(&client, &current, &drain);
+        backup_schedule::spawn(&client, &current, &drain);
         let own = current.clone();
         spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));
         let approver = approver::Approver { client, current, claimed: Default::default() };
@@ -82,7 +88,7 @@ pub async fn run() -> Result<()> {
         spawn_restarting(&drain, "claims", move || own.clone().bind_claims());
         spawn_restarting(&drain, "approver", move || approver.clone().run());
     } else {
-        spawn_restarting(&drain, "address", move || crate::address::follow(changes.clone()));
+        spawn_restarting(&drain, "address", move || address::run(changes.clone()));
     }
     drain.until_signal(Duration::from_secs(1)).await?;
     let host = last.borrow().clone();

@@ -9,8 +9,8 @@ use clap::Subcommand;
 use super::setup;
 use crate::cluster;
 use crate::cluster::record::Cluster;
+use crate::commands::fleet::{self, FleetArgs};
 use crate::config::{BuiltIn, Component, Config};
-use crate::fleet::{self, FleetArgs};
 use crate::node::{self, Host, crash_loop, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
 
@@ -80,10 +80,10 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
     if let Some(config) = new {
         config.validate_change(&host.cluster.config)?;
         host.cluster.config = config.clone();
-        crate::certs::ensure_reservable(&client, &before.cluster, &host.cluster).await?;
+        crate::agent::certs::ensure_reservable(&client, &before.cluster, &host.cluster).await?;
     }
     preflight::report(&[preflight::binaries(host), preflight::virtual_ip(host)?].concat())?;
-    crate::store::apply_during_alarm(host, &before, progress).await?;
+    super::store::quota::apply_during_alarm(host, &before, progress).await?;
     if host.machine.control_plane {
         // First, because the new administrator certificates need this binding.
         cluster::bind_admins(&client, &host.cluster.config).await?;

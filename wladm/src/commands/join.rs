@@ -255,7 +255,7 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
         );
         let mut joined = host.cluster.clone();
         joined.control_planes.push(own.clone());
-        crate::certs::ensure_reservable(&host.connect().await?, &host.cluster, &joined).await?;
+        crate::agent::certs::ensure_reservable(&host.connect().await?, &host.cluster, &joined).await?;
         // Recorded before it is a member, so that `wladm node remove` finds it whenever this command dies.
         let add = |cluster: &mut Cluster| {
             if !cluster.control_planes.contains(&own) {

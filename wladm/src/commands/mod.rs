@@ -1,7 +1,14 @@
-//! The commands that act on this host and its cluster, one file each.
+//! The commands of wladm. No other module imports them.
 
+pub mod addons;
+pub mod address;
+pub mod apply;
+pub mod backup;
+pub mod certs;
 pub mod config;
 pub mod example;
+pub mod federation;
+pub mod fleet;
 pub mod init;
 pub mod join;
 pub mod kubeconfig;
@@ -11,4 +18,6 @@ pub mod reset;
 pub mod setup;
 pub mod status;
 pub mod store;
+pub mod support;
 pub mod token;
+pub mod upgrade;

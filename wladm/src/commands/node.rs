@@ -69,10 +69,11 @@ pub async fn run(command: NodeCommand) -> Result<()> {
     if let Some(machine) = control_plane {
         remove_control_plane(&host, machine, &mut progress).await?;
     }
-    let entries = crate::certs::node_entries(&host.cluster, &name);
+    let entries = crate::commands::certs::node_entries(&host.cluster, &name);
     host.cluster.control_planes.retain(|one| one.name != name);
     // Before the deletion, so that the kubelet cannot register again.
-    for problem in crate::certs::revoke_node(&host, &client, &name, &entries, &mut progress).await? {
+    for problem in crate::commands::certs::revoke_node(&host, &client, &name, &entries, &mut progress).await?
+    {
         progress.note(&format!("The certificates of {name} are revoked, but {problem}"));
     }
     if let Some(node) = node {

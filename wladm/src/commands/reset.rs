@@ -83,7 +83,7 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     }
     let warnings = found.as_ref().map(unmount_volumes).transpose()?.unwrap_or_default();
     if supervisor == Supervisor::Systemd {
-        crate::fleet::staging::unlink_commands()?;
+        crate::orders::staging::unlink_commands()?;
     }
     node::selinux::uninstall(supervisor)?;
     files::remove(&Path::new(ETC).join("host.json"))?;

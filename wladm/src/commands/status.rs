@@ -65,7 +65,7 @@ pub async fn run() -> Result<()> {
         Ok(None) => println!("\nThe agent is of an earlier release and runs no checks: see `wladm upgrade`."),
         Err(error) => problems.push(format!("{error:#}")),
     }
-    problems.extend(crate::addons::show(&host));
+    problems.extend(crate::commands::addons::show(&host));
     if *control_plane && problems.is_empty() {
         let reminder = cluster::previous_release::reminder(&host.connect().await?).await?;
         print!("{}", reminder.map(|text| format!("\n{text}\n")).unwrap_or_default());

@@ -259,14 +259,14 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let host = Host::example(root.path());
         leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
-        crate::certs::repair(&host).unwrap();
+        crate::agent::certs::repair(&host).unwrap();
         assert!(!CONTROLLER.is_active(&host));
         if !nix::unistd::geteuid().is_root() {
             return assert!(CONTROLLER.activate(&host).is_err(), "only root can give a file away");
         }
         CONTROLLER.activate(&host).unwrap();
         files::remove(&host.pki("ingress-client.key")).unwrap();
-        crate::certs::repair(&host).unwrap();
+        crate::agent::certs::repair(&host).unwrap();
 
         let path = host.path(CONTROLLER.kubeconfig());
         let config = client::kubeconfig::Kubeconfig::read(&path).unwrap().config(None).unwrap();

@@ -1,4 +1,4 @@
-//! SELinux on a host: what its policy must have, and the module that wladm adds to it. See docs/install/container-runtime.md.
+//! SELinux on a host: what its policy must have, and the module that wladm adds to it. See docs/install/selinux.md.
 
 use std::fs::{self, File};
 use std::io::Write;

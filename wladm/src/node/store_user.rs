@@ -86,7 +86,7 @@ mod tests {
         }
         write_files(&host).unwrap();
         files::remove(&host.pki("store.key")).unwrap();
-        crate::certs::repair(&host).unwrap();
+        crate::agent::certs::repair(&host).unwrap();
         for name in ["store.key", "store.crt"] {
             let copy = host.path(DIRECTORY).join(name);
             assert_eq!(files::read(&copy).unwrap(), files::read(&host.pki(name)).unwrap());

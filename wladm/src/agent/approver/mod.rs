@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use self::probes::{Challenge, Probes, Responses};
 use self::request::Request;
-use crate::certs::issued::{self, ClientKey, Record};
+use crate::agent::certs::issued::{self, ClientKey, Record};
 use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::csr::Signer;
 use crate::cluster::record::Cluster;

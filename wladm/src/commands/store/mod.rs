@@ -1,5 +1,6 @@
 //! `wladm store`: shows and repairs the store's members. See docs/operate/recovery.md.
 
+pub(super) mod quota;
 mod rebuild;
 
 use anyhow::Result;
@@ -25,7 +26,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
     let host = Host::open_control_plane()?;
     match command {
         StoreCommand::Status => store::show(&host).await,
-        StoreCommand::Recover(timeout) => store::recover(&host, Progress::new(timeout)).await,
+        StoreCommand::Recover(timeout) => quota::recover(&host, Progress::new(timeout)).await,
         StoreCommand::Rebuild(timeout) => {
             let _lock = node::lock()?;
             rebuild::run(host, Progress::new(timeout)).await

@@ -159,7 +159,7 @@ fn rejection(binary: &Path, flags: &[String], input: &str) -> Option<String> {
     let stderr = stderr.lines().find_map(|line| line.strip_prefix("error: "))?;
     let stderr = stderr.replace("invalid value '/dev/stdin' for '--config <FILE>'", "schedulerConfig");
     // A flag's value may be a URL with a password.
-    Some(crate::support::redact(&stderr))
+    Some(crate::commands::support::redact(&stderr))
 }
 
 fn packages(host: &Host) -> Problems {

@@ -1,4 +1,4 @@
-//! The `hosts.toml` files and certificates of the cluster's registries. Specified in containerd's docs/hosts.md.
+//! The `hosts.toml` files and certificates of the cluster's registries. Specified in containerd's hosts.md.
 
 use std::collections::BTreeMap;
 use std::fs;

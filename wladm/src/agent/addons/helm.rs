@@ -1,0 +1,252 @@
+//! Installs `HelmChart` documents with the host's Helm. The labels of a release's newest revision say what it was
+//! made from, so all control planes see without running Helm that it is current.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Seek, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::yaml::confidential;
+use client::{Client, ListOptions, Object};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Secret;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
+use tracing::info;
+
+use super::directory::Listing;
+use super::manifest::{ObjectId, PRUNE};
+use super::objects::{CREATED, deleted_kind, reason_to_keep};
+use super::summary;
+use crate::machine::ETC;
+use crate::node::runtime::installed;
+use crate::node::supervisor::SERVICE_PATH;
+use crate::node::{Host, http_proxy, services};
+use crate::text::{comma_separated, hex};
+
+/// A label with the value `REVISION-DIGEST`. Helm copies labels to later revisions, such as a user's.
+pub(crate) const SOURCE: &str = "addons.windlass.dev/source";
+/// Above Helm's own five minutes for a hook.
+const TIMEOUT: Duration = Duration::from_secs(360);
+/// The age at which a pending revision can no longer have a Helm that works on it.
+const ABANDONED_AFTER: SignedDuration = SignedDuration::from_secs(420);
+/// What each revision adds to the back-off. It counts from the failed revision's start, so it exceeds [`TIMEOUT`].
+const BACKOFF_STEP_MINUTES: u64 = 10;
+const MAX_BACKOFF_MINUTES: u64 = 60;
+/// Helm's limit for a release's name.
+const MAX_NAME_BYTES: usize = 53;
+
+/// The `spec` of a `HelmChart`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Chart {
+    chart: String,
+    repo: Option<String>,
+    version: Option<String>,
+    values: Option<Map<String, Value>>,
+    /// Helm acts on the manifests and hooks in a release's Secrets, which its namespace's editors can forge.
+    #[serde(default, rename = "trustNamespace")]
+    trusts_namespace: bool,
+    #[serde(skip)]
+    prune: Option<String>,
+}
+
+/// What a release needs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Nothing,
+    /// Creates the revision with this number.
+    Upgrade(u64),
+    /// The same document has failed, and is retried this many minutes after that attempt began.
+    BackOff(u64),
+    /// Another Helm is at work.
+    Wait,
+    /// Deletes the pending revision of an agent that was interrupted, which blocks all others.
+    Unlock,
+}
+
+/// One release.
+pub(crate) struct Release<'a> {
+    pub client: &'a Client,
+    pub host: &'a Host,
+    pub id: &'a ObjectId,
+}
+
+impl Chart {
+    /// Validates a document of a file in `directory`.
+    pub(crate) fn parse(id: &ObjectId, document: &Value, directory: &Path) -> Result<Self> {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
+        ensure!(
+            id.name.len() <= MAX_NAME_BYTES && id.name.chars().all(is_allowed) && !id.name.starts_with('-'),
+            "a release's name has up to {MAX_NAME_BYTES} lower-case letters, digits, '-' and '.'"
+        );
+        for (part, known) in [
+            (document, &["apiVersion", "kind", "metadata", "spec"][..]),
+            (&document["metadata"], &["name", "annotations"][..]),
+        ] {
+            for key in part.as_object().into_iter().flat_map(Map::keys) {
+                let shown = if confidential::is_name(key) { key } else { "..." };
+                ensure!(known.contains(&key.as_str()), "a HelmChart has no field {shown:?} beside {known:?}");
+            }
+        }
+        let mut spec: Self = confidential::from_value(&document["spec"]).context("spec")?;
+        spec.prune = document["metadata"]["annotations"][PRUNE].as_str().map(str::to_owned);
+        ensure!(!spec.chart.is_empty(), "spec.chart is empty");
+        let is_versioned = spec.repo.is_some() || spec.chart.starts_with("oci://");
+        ensure!(
+            spec.version.is_some() == is_versioned,
+            "spec.version is required with spec.repo or an oci:// chart, and has no effect on others"
+        );
+        ensure!(
+            spec.trusts_namespace || id.namespace == "kube-system",
+            "whoever may write Secrets in the release's namespace could act as the cluster's administrator through Helm: \
+             use kube-system, or set spec.trustNamespace: true if only administrators may"
+        );
+        if spec.is_local() {
+            spec.chart = std::path::absolute(directory.join(&spec.chart))?.display().to_string();
+        }
+        Ok(spec)
+    }
+
+    /// The digest of a local chart's files; empty for a remote chart.
+    pub(crate) fn content_digest(&self) -> Result<String> {
+        if !self.is_local() {
+            return Ok(String::new());
+        }
+        let (listing, mut digest) = (Listing::of(Path::new(&self.chart)), Sha256::new());
+        ensure!(!listing.is_missing, "the path in spec.chart does not exist; a remote chart needs spec.repo");
+        for (name, stamp) in &listing.files {
+            stamp.as_ref().map_err(|why| anyhow!("cannot read {name} of the chart: {why}"))?;
+            digest.update(format!("\0{name}\0"));
+            std::io::copy(&mut File::open(listing.path(name))?, &mut digest)?;
+        }
+        Ok(hex(&digest.finalize()))
+    }
+
+    fn is_local(&self) -> bool {
+        self.repo.is_none() && !self.chart.contains("://")
+    }
+}
+
+/// Compares the newest revision of a release with the digest of its document.
+pub(crate) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp) -> Action {
+    let Some(newest) = newest else { return Action::Upgrade(1) };
+    let source = label(newest, SOURCE).strip_prefix(&format!("{}-", revision(newest)));
+    let created = newest.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    let minutes = revision(newest).saturating_mul(BACKOFF_STEP_MINUTES).min(MAX_BACKOFF_MINUTES);
+    let is_due = now.duration_since(created).unsigned_abs().as_secs() >= minutes * 60;
+    match label(newest, "status") {
+        "failed" if source == Some(digest) && !is_due => Action::BackOff(minutes),
+        "deployed" if source == Some(digest) => Action::Nothing,
+        status if !status.starts_with("pending-") => Action::Upgrade(revision(newest).saturating_add(1)),
+        _ if source.is_some() && now.duration_since(created) > ABANDONED_AFTER => Action::Unlock,
+        _ => Action::Wait,
+    }
+}
+
+impl Release<'_> {
+    /// Installs or upgrades the release, unless it is current.
+    pub(crate) async fn apply(&self, chart: &Chart, digest: &str) -> Result<()> {
+        let newest = self.newest().await?;
+        let revision = match (plan(newest.as_ref(), digest, Timestamp::now()), &newest) {
+            (Action::Nothing, _) => return Ok(()),
+            (Action::Upgrade(revision), _) => revision,
+            (Action::BackOff(minutes), _) => {
+                bail!("helm failed, and is retried after {minutes} minutes; see `helm history`")
+            }
+            (Action::Unlock, Some(pending)) => {
+                self.client.api::<Secret>().delete(&pending.key(), pending.uid()).await?;
+                revision(pending)
+            }
+            _ => bail!("another Helm operation on the release is in progress; see `helm history`"),
+        };
+        let mut labels = vec![format!("{SOURCE}={revision}-{digest}")];
+        if newest.as_ref().is_none_or(|newest| !label(newest, CREATED).is_empty()) {
+            labels.push(format!("{CREATED}=true"));
+        }
+        // Always set, since Helm would keep the previous value.
+        labels.push(format!("{PRUNE}={}", chart.prune.as_deref().unwrap_or("default")));
+        let mut flags = vec![format!("--labels={}", comma_separated(labels))];
+        flags.extend(chart.repo.iter().map(|repo| format!("--repo={repo}")));
+        flags.extend(chart.version.iter().map(|version| format!("--version={version}")));
+        // Helm 4 applies on the server, where a field that somebody has edited is a conflict.
+        if !self.helm(&["version", "--short"], "").await?.starts_with("v3.") {
+            flags.extend(["--server-side=true", "--force-conflicts"].map(str::to_owned));
+        }
+        let mut arguments =
+            vec!["upgrade", "--install", "--create-namespace", "--reset-values", "--values=-"];
+        arguments.extend(flags.iter().map(String::as_str).chain(["--", &self.id.name, &chart.chart]));
+        self.helm(&arguments, &Value::from(chart.values.clone().unwrap_or_default()).to_string()).await?;
+        info!(release = %self.id, revision, "installed a chart");
+        Ok(())
+    }
+
+    /// Uninstalls the release, or returns the reason to keep it.
+    pub(crate) async fn prune(&self) -> Result<Option<String>> {
+        let Some(newest) = self.newest().await? else { return Ok(None) };
+        let mut marks: BTreeMap<_, _> = newest.metadata.labels.unwrap_or_default();
+        marks.retain(|_, value| value != "default");
+        let objects = confidential::documents(&self.helm(&["get", "manifest", &self.id.name], "").await?)?;
+        let deleted = objects
+            .iter()
+            .filter(|object| object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep")
+            .flat_map(|object| {
+                object["items"].as_array().map_or(std::slice::from_ref(object), Vec::as_slice)
+            });
+        let kinds =
+            deleted.filter_map(|object| Some(deleted_kind(object["kind"].as_str()?, &object["spec"])));
+        let reason = reason_to_keep(&marks, &Vec::from_iter(kinds));
+        if reason.is_none() {
+            self.helm(&["uninstall", &self.id.name], "").await?;
+        }
+        Ok(reason)
+    }
+
+    async fn newest(&self) -> Result<Option<Secret>> {
+        let labels = format!("owner=helm,name={},status!=superseded", self.id.name);
+        let options = ListOptions { labels, ..ListOptions::default() };
+        Ok(self
+            .client
+            .api::<Secret>()
+            .list(&self.id.namespace, &options)
+            .await?
+            .into_iter()
+            .max_by_key(revision))
+    }
+
+    async fn helm(&self, arguments: &[&str], input: &str) -> Result<String> {
+        let binary = installed::find("helm")
+            .with_context(|| format!("charts need Helm 3.13 or later in {SERVICE_PATH}"))?;
+        // Values may be secret: the file has no name, and is in memory.
+        let mut stdin = tempfile::tempfile_in("/run")?;
+        stdin.write_all(input.as_bytes())?;
+        stdin.rewind()?;
+        // Helm prefers a path in its working directory to a repository's chart of that name.
+        let scratch = tempfile::tempdir()?;
+        let mut command = tokio::process::Command::new(binary);
+        command.args(arguments).current_dir(scratch.path()).stdin(stdin).kill_on_drop(true).env_clear();
+        command.envs([("PATH", SERVICE_PATH), ("HOME", "/root"), ("HELM_NAMESPACE", &self.id.namespace)]);
+        command.env("KUBECONFIG", self.host.path(ETC).join("admin.conf"));
+        command
+            .env("HELM_CACHE_HOME", scratch.path().join(".helm"))
+            .env("KUBECACHEDIR", scratch.path().join(".kube"));
+        // Charts are downloaded through the same proxy as images.
+        command.envs(http_proxy::variables(services::CONTAINERD)?);
+        let output = tokio::time::timeout(TIMEOUT, command.output()).await;
+        let output = output.map_err(|_| anyhow!("helm did not finish within {} s", TIMEOUT.as_secs()))?;
+        let output = output.context("cannot run helm")?;
+        ensure!(output.status.success(), summary::of_helm(&String::from_utf8_lossy(&output.stderr)));
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+}
+
+fn label<'a>(secret: &'a Secret, name: &str) -> &'a str {
+    secret.metadata.labels.as_ref().and_then(|labels| labels.get(name)).map_or("", String::as_str)
+}
+
+fn revision(secret: &Secret) -> u64 {
+    label(secret, "version").parse().unwrap_or_default()
+}

@@ -1,0 +1,244 @@
+//! Scheduled backups. The archives on disk and in the bucket are the schedule's only state, so a restart does not
+//! shift it.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use client::{Client, Key};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use process::{Backoff, Drain};
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::{debug, error, info, warn};
+
+use crate::backups::blocking::detached;
+use crate::backups::catalog::{self, INCOMPLETE, Name, SCHEDULED, VOLUMES};
+use crate::backups::s3::Bucket;
+use crate::backups::volumes::{self, Transfers};
+use crate::backups::{annotations, save, store_binary};
+use crate::config::S3Config;
+use crate::health::backups::{Report, Series, annotation};
+use crate::machine::ETC;
+use crate::node::Host;
+use crate::task::{self, HostWatch};
+
+/// Delay from the setup of a host to its first backup, unless the interval is shorter.
+const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
+/// Each attempt may copy all volumes again.
+const MAX_VOLUMES_RETRY_DELAY: Duration = Duration::from_mins(30);
+/// The wall clock may jump, so it is read at least this often.
+const MAX_SLEEP: Duration = Duration::from_secs(300);
+/// Delay after a report could not be stored, as before the Node is registered.
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How often a standby checks its predecessors, unless the interval is shorter.
+const STANDBY_INTERVAL: Duration = Duration::from_mins(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The timing and retention of a series.
+pub(super) struct Policy {
+    series: Series,
+    interval: SignedDuration,
+    keep: usize,
+    keep_in_bucket: usize,
+    /// Delay after a failure, unless the interval is shorter.
+    backoff: Backoff,
+    /// How long after its due time a backup may still be running.
+    grace: SignedDuration,
+}
+
+/// Starts the agent's tasks that write, upload and prune archives as the cluster's configuration says.
+pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
+    if let Err(error) = store_binary::ensure_windlass(&current.borrow()) {
+        return warn!("no scheduled backups: {error:#}");
+    }
+    for series in Series::ALL {
+        let (client, current) = (client.clone(), current.clone());
+        task::spawn_restarting(drain, series.name(), move || {
+            Runner { series, client: client.clone(), uploaded: None, unsaved: None, failures: 0 }
+                .run(current.clone())
+        });
+    }
+}
+
+impl Series {
+    /// The policy, if the control plane `node` writes this series.
+    pub(super) fn policy(self, host: &Host, node: &str) -> Option<Policy> {
+        let (cluster, minutes) = (&host.cluster, SignedDuration::from_mins);
+        let config = self.is_written_by(cluster, node).then_some(&cluster.config.backup)?;
+        match self {
+            Self::State => Some(Policy {
+                series: self,
+                interval: config.interval.0,
+                keep: config.keep,
+                keep_in_bucket: config.s3.as_ref().and_then(|s3| s3.keep).unwrap_or(config.keep),
+                backoff: Backoff::new(RETRY_DELAY, RETRY_DELAY),
+                grace: config.interval.0.clamp(minutes(1), minutes(15)),
+            }),
+            Self::Volumes => config.volumes.as_ref().map(|volumes| Policy {
+                series: self,
+                interval: volumes.interval.0,
+                keep: volumes.keep,
+                keep_in_bucket: volumes.keep,
+                backoff: Backoff::new(RETRY_DELAY, MAX_VOLUMES_RETRY_DELAY),
+                grace: volumes.interval.0.max(minutes(15)),
+            }),
+        }
+    }
+}
+
+impl Policy {
+    /// When the next archive is due.
+    pub(super) fn due(&self, host: &Host, now: Timestamp) -> Result<Timestamp> {
+        let Some(newest) = self.newest(host, now)? else {
+            let set_up = Timestamp::try_from(host.path(ETC).join("host.json").metadata()?.modified()?)?;
+            return Ok(if set_up > now {
+                now
+            } else {
+                set_up.saturating_add(self.interval.min(FIRST_DELAY))?
+            });
+        };
+        let interval = match newest.reason.ends_with(INCOMPLETE) {
+            true => self.interval / 4,
+            false => self.interval,
+        };
+        let needs_encryption =
+            newest.cluster_id.is_none() && !host.cluster.config.backup.recipients.is_empty();
+        Ok(if needs_encryption { now } else { newest.created.saturating_add(interval)? })
+    }
+
+    /// The newest archive. Dates in the future, left by a wrong clock, do not count.
+    fn newest(&self, host: &Host, now: Timestamp) -> Result<Option<Name>> {
+        let is_member = |name: &Name| {
+            matches!(
+                (self.series, name.reason.strip_prefix(SCHEDULED)),
+                (Series::State, Some("")) | (Series::Volumes, Some(VOLUMES | INCOMPLETE))
+            )
+        };
+        Ok(catalog::scheduled(host)?.into_iter().rfind(|name| is_member(name) && name.created <= now))
+    }
+}
+
+struct Runner {
+    series: Series,
+    client: Client,
+    /// The archive last seen in the bucket.
+    uploaded: Option<(Name, S3Config)>,
+    /// Why the last archive that this process wrote lacks volumes.
+    unsaved: Option<String>,
+    /// Consecutive failed rounds.
+    failures: u32,
+}
+
+impl Runner {
+    async fn run(mut self, mut current: HostWatch) -> Result<()> {
+        loop {
+            let host = current.borrow_and_update().clone();
+            let (report, pause) = match self.series.policy(&host, &host.machine.name) {
+                Some(policy) if self.is_standby(&host).await => {
+                    (None, STANDBY_INTERVAL.min(policy.interval.unsigned_abs()))
+                }
+                Some(policy) => self.round(&host, &policy).await,
+                None => (None, MAX_SLEEP),
+            };
+            let wake = Instant::now() + pause;
+            while let Err(error) =
+                annotations::publish(&self.client, &host, self.series, report.as_ref()).await
+            {
+                debug!("cannot store the backup status in the Node: {error:#}");
+                if Instant::now() + REPORT_RETRY_DELAY > wake || current.has_changed()? {
+                    break;
+                }
+                tokio::time::sleep(REPORT_RETRY_DELAY).await;
+            }
+            if let Ok(changed) = timeout_at(wake, current.changed()).await {
+                changed?;
+            }
+        }
+    }
+
+    /// Whether another control plane covers the series. Without the API, this one could not copy volumes either.
+    async fn is_standby(&self, host: &Host) -> bool {
+        let nodes = self.client.api::<Node>();
+        for name in self.series.predecessors(&host.cluster, &host.machine.name) {
+            let Ok(Ok(node)) = timeout(READ_TIMEOUT, nodes.get(&Key::new("", name))).await else {
+                warn!(node = name, "cannot read the Node; not taking over its volume backups");
+                return true;
+            };
+            if node.is_some_and(|node| self.series.is_covered_by(&node, Timestamp::now())) {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn lacks_report(&self, host: &Host) -> bool {
+        let (nodes, key) = (self.client.api::<Node>(), Key::new("", &host.machine.name));
+        let Ok(Ok(Some(node))) = timeout(READ_TIMEOUT, nodes.get(&key)).await else { return false };
+        !node.metadata.annotations.unwrap_or_default().contains_key(&annotation(self.series))
+    }
+
+    /// Does what is due, and returns the report and how long to sleep.
+    async fn round(&mut self, host: &Host, policy: &Policy) -> (Option<Report>, Duration) {
+        if self.series == Series::Volumes && self.lacks_report(host).await {
+            // Without a deadline, a first round that hangs would be noticed by no standby.
+            let report = Report::new(Timestamp::now(), policy.grace, None);
+            if let Err(error) = annotations::publish(&self.client, host, self.series, Some(&report)).await {
+                debug!("cannot store the backup deadline in the Node: {error:#}");
+            }
+        }
+        let result = self.reconcile(host, policy).await;
+        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+        let now = Timestamp::now();
+        let due = policy.due(host, now).unwrap_or(now);
+        let (failure, pause) = match result {
+            Ok(unsaved) => {
+                (unsaved, Duration::try_from(now.duration_until(due)).unwrap_or_default().min(MAX_SLEEP))
+            }
+            Err(error) => {
+                error!("the scheduled {} failed: {error:#}", self.series.name());
+                (
+                    Some(format!("{error:#}")),
+                    policy.backoff.delay(self.failures).min(policy.interval.unsigned_abs()),
+                )
+            }
+        };
+        (Some(Report::new(due, policy.grace, failure.as_deref())), pause)
+    }
+
+    /// Returns what the newest archive lacks. A failed upload is retried with the same archive, as a new one for each
+    /// attempt would displace the older ones on disk.
+    async fn reconcile(&mut self, host: &Host, policy: &Policy) -> Result<Option<String>> {
+        let directory = catalog::directory(host);
+        detached(move || {
+            save::remove_abandoned(&directory);
+            Ok(())
+        })
+        .await?;
+        let now = Timestamp::now();
+        if policy.due(host, now)? <= now {
+            let transfers = match self.series {
+                Series::State => None,
+                Series::Volumes => {
+                    Some(Transfers::listen(host, self.client.clone(), volumes::IDLE_TIMEOUT).await?)
+                }
+            };
+            let saved = save::from_store(host, SCHEDULED, None, transfers).await?;
+            info!(path = %saved.path.display(), "wrote a backup");
+            self.unsaved = volumes::failures(&saved.volumes).inspect(|text| error!("{text}"));
+        }
+        let Some(newest) = policy.newest(host, Timestamp::now())? else { return Ok(None) };
+        catalog::prune(host, &newest, policy.keep)?;
+        if let Some(s3) = &host.cluster.config.backup.s3 {
+            let wanted = Some((newest.clone(), s3.clone()));
+            if self.uploaded != wanted {
+                let bucket = Bucket::of_cluster(host, &self.client, s3).await?;
+                let synced = bucket.sync(&catalog::directory(host), &newest, policy.keep_in_bucket).await;
+                synced.with_context(|| format!("{newest} is on this host's disk"))?;
+                self.uploaded = wanted;
+            }
+        }
+        let unknown = || format!("{newest} lacks some volumes, which `wladm backup verify` names");
+        Ok(newest.reason.ends_with(INCOMPLETE).then(|| self.unsaved.clone().unwrap_or_else(unknown)))
+    }
+}

@@ -1,0 +1,209 @@
+//! Renews a host's leaf certificates when they are due.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use client::Client;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use process::Backoff;
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::report;
+use crate::node::leaves::{self, KUBELET_CLIENT, Leaf, RenewalReason};
+use crate::node::{self, Host};
+use crate::task::HostWatch;
+use crate::{files, pki};
+
+/// Leaves are polled, not scheduled: the clock may jump, and files may vanish.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Back-off after a failed renewal. Each attempt of a worker may leave a CSR behind.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+/// Timeout for a CSR to be approved and signed.
+const CSR_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Does what needs no API server: a control plane signs the leaves that need it, a worker installs the record's
+/// CA bundle. The agent calls it before it reads its own certificate.
+pub(crate) fn repair(host: &Host) -> Result<()> {
+    if !host.machine.control_plane {
+        pki::certificate::Certificate::parse_all(&host.cluster.ca).context("the record's CA bundle")?;
+        files::write_public(&host.pki("ca.crt"), &host.cluster.ca)?;
+        return node::ingress::refresh(host);
+    }
+    let keys = host.keys()?;
+    for (leaf, renewal_reason) in due_leaves(host)? {
+        if renewal_reason != RenewalReason::Subject || is_configuration_final(host)? {
+            leaf.sign(host, &keys)?;
+            info!(leaf = leaf.name, reason = ?renewal_reason, "renewed a certificate");
+        }
+    }
+    node::store_user::refresh(host)?;
+    node::ingress::refresh(host)
+}
+
+/// The agent's task that renews this host's certificates.
+pub(super) struct Renewer {
+    pub client: Client,
+    pub current: HostWatch,
+    pub new_keys: Arc<Notify>,
+    /// The value for the Node's trust annotation; see [`report`].
+    pub state: watch::Sender<Option<String>>,
+}
+
+impl Renewer {
+    /// Checks the certificates periodically and after each change of keys or configuration. Never returns.
+    pub(super) async fn run(mut self) {
+        let mut retry = BACKOFF.initial;
+        loop {
+            let (root, lifetime) = {
+                let host = self.current.borrow_and_update();
+                (host.root.clone(), host.cluster.config.lifetime())
+            };
+            // From the disk: `wladm join` and `wladm config apply` know of a change before the agent does.
+            let renew_due =
+                async { self.renew_due(Host::find(&root)?.context("the host's state is gone")?).await };
+            let delay = match renew_due.await {
+                Ok(()) => {
+                    retry = BACKOFF.initial;
+                    POLL_INTERVAL
+                }
+                Err(error) => {
+                    warn!("cannot renew certificates: {error:#}");
+                    let next = BACKOFF.next(retry);
+                    std::mem::replace(&mut retry, next)
+                }
+            };
+            // The jitter spreads the CSRs of hosts that joined together.
+            let delay = delay.min(lifetime / 40).mul_f64(rand::random_range(0.8..1.2));
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = self.new_keys.notified() => {}
+                Ok(()) = self.current.changed() => retry = BACKOFF.initial,
+            }
+        }
+    }
+
+    async fn renew_due(&self, host: Host) -> Result<()> {
+        let own = host.clone();
+        // The balancer shares this thread, and must not wait for the disk.
+        spawn_blocking(move || repair(&own)).await??;
+        let due = self.publish(&host)?;
+        if host.machine.control_plane || due.is_empty() {
+            return Ok(());
+        }
+        ensure_identity(&host)?;
+        let results =
+            join_all(due.iter().map(|(leaf, renewal_reason)| self.request(&host, leaf, *renewal_reason)))
+                .await;
+        node::ingress::refresh(&host)?;
+        self.publish(&host)?;
+        due.iter().zip(results).try_for_each(|((leaf, _), result)| result.context(leaf.name))
+    }
+
+    async fn request(&self, host: &Host, leaf: &Leaf, renewal_reason: RenewalReason) -> Result<()> {
+        let limit = CSR_TIMEOUT.min(host.cluster.config.lifetime() / 4);
+        let issued = timeout(limit, leaf.request(host, &self.client)).await;
+        issued.with_context(|| format!("the CSR was not approved and signed in {limit:?}"))??;
+        // In a rotation the controller manager may get the new CA a moment after this host.
+        if let Some(renewal_reason) = leaf.renewal_reason(host, Timestamp::now())? {
+            bail!("the new certificate needs renewal too: {renewal_reason:?}");
+        }
+        info!(leaf = leaf.name, reason = ?renewal_reason, "renewed a certificate");
+        Ok(())
+    }
+
+    /// Updates the state to report, and returns the leaves that need renewal.
+    fn publish(&self, host: &Host) -> Result<Vec<(Leaf, RenewalReason)>> {
+        // The digest first: if keys arrive in between, it is that of the earlier ones.
+        let (installed, due) = (report::installed(host)?, due_leaves(host)?);
+        let is_behind = due.iter().any(|(_, renewal_reason)| {
+            matches!(renewal_reason, RenewalReason::Issuer | RenewalReason::Unreadable)
+        });
+        let state = Some(if is_behind { report::REISSUING.to_owned() } else { installed });
+        self.state.send_if_modified(|present| std::mem::replace(present, state.clone()) != state);
+        Ok(due)
+    }
+}
+
+fn due_leaves(host: &Host) -> Result<Vec<(Leaf, RenewalReason)>> {
+    let mut found = Vec::new();
+    for leaf in leaves::required_by(host) {
+        let unrecorded = leaf.is_unrecorded(host).then_some(RenewalReason::Unrecorded);
+        found
+            .extend(leaf.renewal_reason(host, Timestamp::now())?.or(unrecorded).map(|reason| (leaf, reason)));
+    }
+    Ok(found)
+}
+
+/// Whether no command is changing the configuration. `wladm config apply` holds the host's lock from signing with new
+/// names until it has saved them.
+fn is_configuration_final(host: &Host) -> Result<bool> {
+    let is_idle = node::lock().is_ok();
+    Ok(is_idle && Host::find(&host.root)?.is_some_and(|saved| saved.cluster == host.cluster))
+}
+
+/// Fails unless a worker can still prove who it is.
+pub(crate) fn ensure_identity(host: &Host) -> Result<()> {
+    let own = leaves::required_by(host).into_iter().find(|leaf| leaf.name == KUBELET_CLIENT);
+    let is_valid = |leaf: Leaf| leaf.read(host).is_ok_and(|chain| Timestamp::now() <= chain[0].not_after);
+    ensure!(
+        own.is_some_and(is_valid),
+        "{KUBELET_CLIENT}.crt is expired or unreadable: run `wladm token create --node {}` on a control plane, and \
+         the command that it prints on this host",
+        host.machine.name
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::PKI;
+    use crate::pki::keys::Keys;
+
+    #[test]
+    fn a_control_plane_replaces_expired_and_missing_leaves_without_an_api_server() {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::example(root.path());
+        let keys = Keys::create(&host.path(PKI)).unwrap();
+        let mut brief = host.clone();
+        brief.cluster.config.certificate_lifetime.0 = jiff::SignedDuration::ZERO;
+        leaves::sign_all(&brief, &keys).unwrap();
+        files::remove(&host.pki("admin.key")).unwrap();
+        assert_eq!(due_leaves(&host).unwrap().len(), leaves::required_by(&host).len());
+        assert!(ensure_identity(&host).unwrap_err().to_string().contains("wladm token create"));
+
+        repair(&host).unwrap();
+        assert!(due_leaves(&host).unwrap().is_empty() && ensure_identity(&host).is_ok());
+        let renewed = leaves::identity(&host, leaves::ADMIN).unwrap();
+        repair(&host).unwrap();
+        assert_eq!(leaves::identity(&host, leaves::ADMIN).unwrap(), renewed);
+    }
+
+    #[test]
+    fn an_upgraded_worker_renews_its_proxys_certificate_to_have_the_key_recorded() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        leaves::sign_all(&host, &Keys::create(&host.path(PKI)).unwrap()).unwrap();
+        host.machine.control_plane = false;
+        let due =
+            Vec::from_iter(due_leaves(&host).unwrap().into_iter().map(|(leaf, reason)| (leaf.name, reason)));
+        assert_eq!(due, [("proxy-client", RenewalReason::Unrecorded)]);
+    }
+
+    #[test]
+    fn a_worker_installs_the_records_bundle_unless_it_is_damaged() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        let bundle = pki::Ca::create("ca").unwrap().public;
+        (host.machine.control_plane, host.cluster.ca) = (false, bundle.clone());
+        repair(&host).unwrap();
+        host.cluster.ca = "nonsense".to_owned();
+        assert!(repair(&host).is_err());
+        assert_eq!(files::read(&host.pki("ca.crt")).unwrap(), bundle);
+    }
+}

@@ -1,0 +1,150 @@
+//! How archives are named, in the backup directory and in a bucket, and which ones retention removes.
+
+use std::fmt;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::archive;
+use crate::files;
+use crate::node::Host;
+use crate::pki::keys::Keys;
+
+/// The reason of the archives that the agent writes and removes.
+pub(crate) const SCHEDULED: &str = "scheduled";
+/// Appended to the reason of an archive with all local volumes.
+pub(crate) const VOLUMES: &str = "-volumes";
+/// Appended to the reason of an archive that lacks some local volumes.
+pub(crate) const INCOMPLETE: &str = "-incomplete";
+const PLAIN: &str = ".backup";
+const ENCRYPTED: &str = ".backup.age";
+const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
+
+/// `CLUSTER_NODE_TIME_REASON.backup`, or `CLUSTER_NODE_TIME_REASON.ID.backup.age`. DNS names have no underscore, so
+/// hosts can share a directory. Sorts by time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Name {
+    pub created: Timestamp,
+    cluster: String,
+    node: String,
+    pub reason: String,
+    /// Present if the archive is encrypted, as retention then cannot read whose it is.
+    pub cluster_id: Option<String>,
+}
+
+impl Name {
+    /// The name of a new archive of `host`.
+    pub(crate) fn new(host: &Host, created: Timestamp, reason: &str) -> Result<Self> {
+        let config = &host.cluster.config;
+        Ok(Self {
+            created,
+            cluster: config.name.clone(),
+            node: host.machine.name.clone(),
+            reason: reason.replace(|one: char| !one.is_ascii_alphanumeric(), "-"),
+            cluster_id: if config.backup.recipients.is_empty() {
+                None
+            } else {
+                Some(cluster_id(&host.keys()?))
+            },
+        })
+    }
+
+    /// Parses a file name, unless wladm would not have written it.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (stem, id) = match text.strip_suffix(ENCRYPTED) {
+            Some(rest) => rest.rsplit_once('.').map(|(stem, id)| (stem, Some(id.to_owned())))?,
+            None => (text.strip_suffix(PLAIN)?, None),
+        };
+        let [cluster, node, time, reason] =
+            Vec::from_iter(stem.split('_').map(str::to_owned)).try_into().ok()?;
+        let created = TimeZone::UTC.to_timestamp(DateTime::strptime(TIME, time).ok()?).ok()?;
+        Some(Self { created, cluster, node, reason, cluster_id: id }).filter(|name| name.to_string() == text)
+    }
+
+    /// Where `host` keeps this archive.
+    pub(crate) fn path(&self, host: &Host) -> PathBuf {
+        directory(host).join(self.to_string())
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}_{}_{}_{}", self.cluster, self.node, self.created.strftime(TIME), self.reason)?;
+        match &self.cluster_id {
+            Some(id) => write!(formatter, ".{id}{ENCRYPTED}"),
+            None => formatter.write_str(PLAIN),
+        }
+    }
+}
+
+/// Where `host` keeps its archives.
+pub(crate) fn directory(host: &Host) -> PathBuf {
+    host.path(&host.cluster.config.backup.directory)
+}
+
+/// Whether a file name has an archive's extension.
+pub(crate) fn is_archive(name: &str) -> bool {
+    name.ends_with(PLAIN) || name.ends_with(ENCRYPTED)
+}
+
+/// The names of the archives in `directory`.
+pub(crate) fn archives(directory: &Path) -> Result<Vec<String>> {
+    let names = match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect()),
+    };
+    let names: Vec<_> = names.with_context(|| format!("cannot read {}", directory.display()))?;
+    Ok(names.into_iter().filter_map(|name| name.into_string().ok()).filter(|name| is_archive(name)).collect())
+}
+
+/// The scheduled archives that `host` wrote of this cluster, oldest first. One that was renamed is not among them.
+pub(crate) fn scheduled(host: &Host) -> Result<Vec<Name>> {
+    // An earlier cluster on this host may have had the same name, and its archives may be all that is left of it.
+    let own = cluster_id(&host.keys()?);
+    let is_own = |name: &Name| {
+        let from_manifest = || Some(cluster_id(&archive::manifest(&name.path(host)).ok()?.keys));
+        name.cluster == host.cluster.config.name
+            && name.node == host.machine.name
+            && name.reason.starts_with(SCHEDULED)
+            && name.cluster_id.clone().or_else(from_manifest).is_none_or(|id| id == own)
+    };
+    let mut all = Vec::from_iter(
+        archives(&directory(host))?.iter().filter_map(|name| Name::parse(name)).filter(is_own),
+    );
+    all.sort();
+    Ok(all)
+}
+
+/// The archives with the writer and series of `verified` that have `keep` newer ones. An incomplete archive does not
+/// count against a complete one. `verified` is the newest even if the clock was set back.
+pub(crate) fn expired(mut names: Vec<Name>, verified: &Name, keep: usize) -> Vec<Name> {
+    let series =
+        |name: &Name| (name.cluster.clone(), name.node.clone(), name.reason.replace(INCOMPLETE, VOLUMES));
+    names.retain(|name| name != verified && series(name) == series(verified));
+    names.sort();
+    let (mut expired, mut newer_complete) = (Vec::new(), usize::from(!verified.reason.ends_with(INCOMPLETE)));
+    for (newer, name) in (1..).zip(names.into_iter().rev()) {
+        let is_complete = !name.reason.ends_with(INCOMPLETE);
+        let successors = if is_complete { newer_complete } else { newer };
+        expired.extend((successors >= keep).then_some(name));
+        newer_complete += usize::from(is_complete);
+    }
+    expired
+}
+
+/// Removes the [`expired`] archives from the backup directory.
+pub(crate) fn prune(host: &Host, verified: &Name, keep: usize) -> Result<()> {
+    expired(scheduled(host)?, verified, keep)
+        .iter()
+        .try_for_each(|name| files::remove(&name.path(host)).map(drop))
+}
+
+/// Distinguishes clusters of the same name.
+fn cluster_id(keys: &Keys) -> String {
+    keys.cluster_id().chars().take(8).collect()
+}

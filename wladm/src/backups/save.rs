@@ -1,0 +1,216 @@
+//! Writes an archive under a temporary name, reads it back, and only then gives it its name.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use jiff::Timestamp;
+use proto::etcd::kv_client::KvClient;
+use proto::etcd::maintenance_client::MaintenanceClient;
+use proto::etcd::{RangeRequest, SnapshotRequest};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::archive::{Archive, Manifest};
+use super::blocking::detached;
+use super::catalog::{self, INCOMPLETE, Name, VOLUMES};
+use super::store_binary::{self, StoreBinary};
+use super::volumes::{self, Entry, Transfers};
+use super::{encryption, framing};
+use crate::node::{Host, members};
+
+const PARTIAL_PREFIX: &str = ".wladm-backup-";
+/// The age from which an empty temporary file has no writer that is about to lock it.
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
+/// Timeout for each chunk of a snapshot. The store writes a checkpoint before the first.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
+/// Chunks of a snapshot that may wait to be written.
+const MAX_QUEUED_CHUNKS: usize = 4;
+/// A chunk holds up to 256 KiB and one more value.
+const MAX_CHUNK_BYTES: usize = 64 << 20;
+
+/// A new archive.
+pub(crate) struct Saved {
+    pub path: PathBuf,
+    pub volumes: Vec<Entry>,
+}
+
+/// Writes a verified archive into the configured directory of a control plane. It holds every write that was
+/// acknowledged before the call. `reason` becomes part of its name.
+pub(crate) async fn create(host: &Host, reason: &str) -> Result<PathBuf> {
+    Ok(from_store(host, reason, None, None).await?.path)
+}
+
+/// As [`create`], but to `output` if that is given, and with the volumes that `transfers` can fetch.
+pub(crate) async fn from_store(
+    host: &Host,
+    reason: &str,
+    output: Option<&Path>,
+    transfers: Option<Transfers>,
+) -> Result<Saved> {
+    store_binary::ensure_windlass(host)?;
+    let draft = PartialArchive::new(host, reason, output)?;
+    let (keys, channel) = (draft.manifest.keys.clone(), members::channel(host, &host.machine)?);
+    // A member that is cut off would give an old state. After a linearizable read it has caught up.
+    let read = RangeRequest { key: "/".into(), count_only: true, ..RangeRequest::default() };
+    members::call(KvClient::new(channel.clone()).range(read)).await.context(
+        "this host's store member is down or reaches no quorum; if the other control planes are lost for good, \
+         run `wladm restore --from-local-data`",
+    )?;
+
+    let (send, mut chunks) = mpsc::channel::<Result<proto::etcd::SnapshotResponse>>(MAX_QUEUED_CHUNKS);
+    let writer = detached(move || {
+        draft.write(transfers, |out| {
+            while let Some(chunk) = chunks.blocking_recv() {
+                out.write_all(&chunk?.blob)?;
+            }
+            Ok(())
+        })
+    });
+    let fetch = async {
+        let mut client = MaintenanceClient::new(channel).max_decoding_message_size(MAX_CHUNK_BYTES);
+        let mut stream = members::call(client.snapshot(SnapshotRequest {})).await?;
+        loop {
+            let chunk =
+                timeout(CHUNK_TIMEOUT, stream.message()).await.context("the store stopped sending")?;
+            let Some(chunk) = chunk.map_err(|status| anyhow!("{}", status.message()))? else { break };
+            send.send(Ok(chunk)).await.ok().context("the writer has failed")?;
+        }
+        ensure!(host.keys()? == keys, "the cluster's keys changed meanwhile: try again");
+        Ok(())
+    };
+    if let Err(error) = fetch.await {
+        // A writer that has failed reports its own error.
+        let _ = send.send(Err(error)).await;
+    }
+    drop(send);
+    writer.await
+}
+
+/// An archive that is being written. Dropping it removes the temporary file.
+pub(crate) struct PartialArchive {
+    host: Host,
+    manifest: Manifest,
+    path: PathBuf,
+    /// `None` if the user chose the file's name.
+    name: Option<Name>,
+    partial: PathBuf,
+    /// Locked, which distinguishes it from the file of a killed run.
+    file: File,
+}
+
+impl PartialArchive {
+    /// Creates the temporary file for `output`, which is a file or a directory; by default the configured directory.
+    pub(crate) fn new(host: &Host, reason: &str, output: Option<&Path>) -> Result<Self> {
+        let manifest = Manifest {
+            created: Timestamp::now(),
+            reason: reason.to_owned(),
+            node: host.machine.name.clone(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster: host.cluster.clone(),
+            keys: host.keys()?,
+            has_volumes: false,
+        };
+        let name = Name::new(host, manifest.created, reason)?;
+        let is_directory = |path: &Path| path.is_dir() || path.to_string_lossy().ends_with('/');
+        let path = std::path::absolute(match output {
+            Some(directory) if is_directory(directory) => directory.join(name.to_string()),
+            Some(file) => file.to_owned(),
+            None => catalog::directory(host).join(name.to_string()),
+        })?;
+        ensure!(output.is_none_or(|path| path != "-"), "an archive is read back, so it needs a file");
+        ensure!(
+            path.symlink_metadata().is_err(),
+            "{} exists: remove it, or choose another name",
+            path.display()
+        );
+        let directory = path.parent().context("an archive is in a directory")?;
+        let partial = directory.join(format!("{PARTIAL_PREFIX}{:016x}", rand::random::<u64>()));
+        let begin = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            remove_abandoned(directory);
+            let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+            file.lock().map(|()| file)
+        };
+        let file = begin().with_context(|| format!("cannot write to {}", directory.display()))?;
+        let name = output.is_none_or(is_directory).then_some(name);
+        Ok(Self { host: host.clone(), manifest, path, name, partial, file })
+    }
+
+    /// Creates the temporary file for an unencrypted archive. If archives are meant to be encrypted, it avoids the
+    /// configured directory, which may be shared.
+    pub(crate) fn unencrypted(host: &Host, reason: &str) -> Result<Self> {
+        let mut writer = host.clone();
+        if !host.cluster.config.backup.recipients.is_empty() {
+            writer.cluster.config.backup = Default::default();
+        }
+        let mut draft = Self::new(&writer, reason, None)?;
+        draft.manifest.cluster = host.cluster.clone();
+        Ok(draft)
+    }
+
+    /// Completes the archive with the snapshot that `fill` supplies, and the volumes. Blocks.
+    pub(crate) fn write(
+        mut self,
+        transfers: Option<Transfers>,
+        fill: impl FnOnce(&mut dyn Write) -> Result<()>,
+    ) -> Result<Saved> {
+        self.manifest.has_volumes = transfers.is_some();
+        let write = || {
+            let manifest = serde_json::to_string(&self.manifest)?;
+            let identities =
+                encryption::write(&self.file, &self.host.cluster.config.backup, |out| match transfers {
+                    None => framing::write(out, &manifest, fill),
+                    Some(transfers) => {
+                        framing::write_version(framing::VERSION, out, &manifest, fill, |out| {
+                            volumes::save_all(transfers, out, &self.file)
+                        })
+                    }
+                })?;
+            self.file.sync_all()?;
+            let archive = Archive::open(&self.partial, identities)?;
+            match StoreBinary::find(Some(&self.host)) {
+                Ok(binary) => binary.verify(&archive).map(|_summary| ())?,
+                Err(error) => eprintln!("warning: only the archive's checksums are verified: {error:#}"),
+            }
+            let path = self.final_path(&archive.volumes);
+            fs::rename(&self.partial, &path)?;
+            File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
+            anyhow::Ok(Saved { path, volumes: archive.volumes })
+        };
+        write().with_context(|| format!("cannot write {}", self.path.display()))
+    }
+
+    /// The path, with a name that says whether the archive has all volumes.
+    fn final_path(&self, entries: &[Entry]) -> PathBuf {
+        let Some(mut name) = self.name.clone().filter(|_| self.manifest.has_volumes) else {
+            return self.path.clone();
+        };
+        name.reason += if volumes::failures(entries).is_some() { INCOMPLETE } else { VOLUMES };
+        self.path.with_file_name(name.to_string())
+    }
+}
+
+impl Drop for PartialArchive {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.partial);
+    }
+}
+
+/// Removes the temporary files of killed runs.
+pub(crate) fn remove_abandoned(directory: &Path) {
+    let was_locked = |file: &fs::Metadata| {
+        file.len() > 0
+            || file.modified().is_ok_and(|time| time.elapsed().is_ok_and(|age| age > ABANDONED_AFTER))
+    };
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let is_partial = entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX)
+            && entry.metadata().is_ok_and(|metadata| metadata.is_file() && was_locked(&metadata));
+        if is_partial && File::open(entry.path()).is_ok_and(|file| file.try_lock_shared().is_ok()) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A node's end of volume transfers: watches its Node for invitations, and serves one request for each.
+
+use std::io::{BufWriter, Write};
+use std::sync::Mutex;
+
+use anyhow::{Result, anyhow};
+use client::{Client, ListOptions, Target};
+use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::Node;
+use process::Drain;
+use tokio::sync::Semaphore;
+use tracing::{info, warn};
+
+use super::demand::Demand;
+use super::disk::{self, Destination};
+use super::transfer::{self, Connection, INVITATION, Request, respond};
+use super::volume::Volume;
+use super::wire::{CHUNK_BYTES, ChunkReader, ChunkWriter, read_line};
+use crate::backups::blocking::detached;
+use crate::node::Host;
+use crate::task::{HostWatch, spawn_restarting};
+
+const MAX_TRANSFERS: usize = 4;
+
+static TRANSFERS: Semaphore = Semaphore::const_new(MAX_TRANSFERS);
+/// Restores share a staging directory.
+static RESTORING: Mutex<()> = Mutex::new(());
+
+/// Starts the agent's task that sends and receives this node's volumes.
+pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
+    let (client, current) = (client.clone(), current.clone());
+    spawn_restarting(drain, "volume-transfer", move || watch(client.clone(), current.clone()));
+}
+
+async fn watch(client: Client, current: HostWatch) -> Result<()> {
+    let fields = format!("metadata.name={}", current.borrow().machine.name);
+    let mut events =
+        client.watch(&Target::of::<Node>(), &ListOptions { fields, ..ListOptions::default() }).await?;
+    let mut last = String::new();
+    while let Some(event) = events.next().await.transpose()? {
+        let node: Node = client::decode(&event.object)?;
+        let invitation = node.metadata.annotations.unwrap_or_default().remove(INVITATION);
+        let Some(invitation) = invitation.filter(|invitation| *invitation != last) else { continue };
+        last.clone_from(&invitation);
+        let permit = TRANSFERS.acquire().await?;
+        let host = current.borrow().clone();
+        // A transfer outlives this watch.
+        drop(detached(move || {
+            let _permit = permit;
+            serve(&host, &invitation).inspect_err(|error| warn!("a volume transfer failed: {error:#}"))
+        }));
+    }
+    Ok(())
+}
+
+fn serve(host: &Host, invitation: &str) -> Result<()> {
+    let mut connection = transfer::dial(host, invitation)?;
+    match read_line(&mut connection)? {
+        Request::Save(volume) => send(&mut connection, &volume),
+        Request::Restore { volume, overwrite, demand } => {
+            receive(&mut connection, host, &volume, overwrite, demand)
+        }
+    }
+}
+
+fn send(connection: &mut Connection, volume: &Volume) -> Result<()> {
+    let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(connection.get_mut()));
+    let packed = disk::read(volume, &mut chunks);
+    chunks.flush()?;
+    chunks.into_parts().0.finish()?;
+    let stats = respond(connection, packed)?;
+    info!(volume = volume.name(), stats.bytes, "sent a volume for a backup");
+    Ok(())
+}
+
+fn receive(
+    connection: &mut Connection,
+    host: &Host,
+    volume: &Volume,
+    overwrite: bool,
+    demand: Demand,
+) -> Result<()> {
+    let Ok(_guard) = RESTORING.try_lock() else {
+        return respond(connection, Err(anyhow!("another volume is being restored on that node")));
+    };
+    let destination = Destination::new(host, volume, overwrite);
+    if !respond(connection, destination.admits(demand))? {
+        return Ok(());
+    }
+    let mut chunks = ChunkReader::new(connection);
+    let written = destination.write(&mut chunks);
+    chunks.finish()?;
+    let restored = respond(connection, written)?;
+    info!(volume = volume.name(), ?restored, "restored a volume");
+    Ok(())
+}

@@ -1,0 +1,133 @@
+//! The data of local volumes in an archive. A control plane fetches it from the nodes' agents and sends it back, so no
+//! node needs S3 credentials or a private key, or sees another node's data.
+//!
+//! Each volume is a section: its PersistentVolume as a line of JSON, its [`tree`] in chunks, and its [`Outcome`]. The
+//! line `null` ends the sections.
+
+mod agent;
+mod demand;
+mod disk;
+mod plan;
+mod restore;
+mod save;
+mod socket;
+mod transfer;
+mod tree;
+mod volume;
+mod wire;
+
+use std::io::{BufRead, Read};
+
+use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::agent::spawn as spawn_agent;
+pub(crate) use self::plan::VolumeArgs;
+pub(crate) use self::restore::restore_all;
+pub(crate) use self::save::save_all;
+pub(crate) use self::transfer::{IDLE_TIMEOUT, Transfers};
+use self::tree::Stats;
+use self::volume::Volume;
+use self::wire::{ChunkReader, read_line};
+use super::space;
+
+const MAX_VOLUMES: usize = 100_000;
+
+/// A volume in an archive.
+pub(crate) struct Entry {
+    volume: Volume,
+    outcome: Outcome,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Outcome {
+    Saved(Stats),
+    /// The section's data is partial or empty, and is never restored.
+    Failed(String),
+    /// The volume is not of the built-in provisioner.
+    Foreign,
+}
+
+/// Reads all sections, and passes the index and the data of each to `visit`.
+pub(crate) fn read_sections(
+    input: &mut dyn BufRead,
+    visit: &mut dyn FnMut(usize, &mut dyn Read),
+) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    while let Some(volume) = read_line(input)? {
+        ensure!(entries.len() < MAX_VOLUMES, "there are more than {MAX_VOLUMES} volumes");
+        let mut data = ChunkReader::new(input);
+        visit(entries.len(), &mut data);
+        data.finish()?;
+        entries.push(Entry { volume, outcome: read_line(input)? });
+    }
+    Ok(entries)
+}
+
+/// A table of the volumes, with the consistency of each copy.
+pub(crate) fn describe(entries: &[Entry]) -> String {
+    if entries.is_empty() {
+        return "The cluster had no persistent volumes.".to_owned();
+    }
+    let width = entries.iter().map(|entry| entry.volume.label().len()).max().unwrap_or_default().max(5);
+    let row = |claim: &str, node: &str, size: &str, copy: &str| {
+        format!("{claim:<width$}  {node:<16}{size:>10}  {copy}")
+    };
+    let rows = entries.iter().map(|Entry { volume, outcome }| {
+        let (size, copy) = match outcome {
+            Outcome::Saved(Stats { bytes, changed: 0, .. }) => (Some(*bytes), "point-in-time".to_owned()),
+            Outcome::Saved(Stats { bytes, changed, files, .. }) => (
+                Some(*bytes),
+                format!("live: {changed} of {files} files changed meanwhile, so it may be inconsistent"),
+            ),
+            Outcome::Failed(why) => (None, format!("NOT SAVED: {why}")),
+            Outcome::Foreign => (None, "not included: not of a built-in StorageClass".to_owned()),
+        };
+        row(
+            &volume.label(),
+            volume.node().unwrap_or("-"),
+            &size.map_or("-".to_owned(), space::display),
+            &copy,
+        )
+    });
+    Vec::from_iter([row("CLAIM", "NODE", "SIZE", "COPY")].into_iter().chain(rows)).join("\n")
+}
+
+/// A message if a local volume was not saved.
+pub(crate) fn failures(entries: &[Entry]) -> Option<String> {
+    let mut failed = entries.iter().filter_map(|Entry { volume, outcome }| match outcome {
+        Outcome::Failed(why) => Some(format!("the archive lacks the volume {} ({why})", volume.label())),
+        _ => None,
+    });
+    let first = failed.next()?;
+    Some(match failed.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sections_of_format_version_2_open() {
+        let sections =
+            std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/backup-volumes-v2")).unwrap();
+        let staging = tempfile::tempdir().unwrap();
+        let mut roots = Vec::new();
+        let entries = read_sections(&mut &sections[..], &mut |_, data| {
+            roots.extend(tree::unpack(data, staging.path()))
+        });
+        assert!(failures(&entries.unwrap()).unwrap().contains("default/lost"));
+        for name in ["file", "hard", "soft"] {
+            assert_eq!(std::fs::read_to_string(roots[0].join(name)).unwrap(), "hello\n");
+        }
+        assert!(
+            (0..sections.len())
+                .step_by(37)
+                .all(|end| read_sections(&mut &sections[..end], &mut |_, _| {}).is_err())
+        );
+    }
+}

@@ -1,0 +1,261 @@
+//! The connection that carries one volume between a control plane and a node's agent.
+//!
+//! The control plane listens only during a backup or restore, and invites the agent through an annotation of its Node.
+//! So workers open no port, and may be behind NAT. The annotation orders nothing: the request comes over mutual TLS,
+//! from a server with an API server's certificate.
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use client::{Client, Key};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use k8s_openapi::api::core::v1::Node;
+use process::tls;
+use rustls::{ClientConnection, StreamOwned};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::demand::Demand;
+use super::socket::Socket;
+use super::volume::Volume;
+use super::wire::{read_line, write_line};
+use crate::backups::annotations::annotate;
+use crate::config::Backup;
+use crate::health::backups::printable;
+use crate::machine::LOCAL_API;
+use crate::node::{Host, leaves};
+use crate::{cluster, files};
+
+/// The Node annotation, whose value is `CONTROL-PLANE/NONCE`. A new protocol gets a new name.
+pub(super) const INVITATION: &str = "windlass.dev/volume-transfer";
+/// How long an agent waits for a silent peer.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+const PORT: u16 = 10241;
+const INVITATION_TIMEOUT: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_HANDSHAKES: usize = 64;
+const MAX_HANDSHAKES_PER_ADDRESS: usize = 4;
+pub(super) const MAX_TRANSFER_TIME: Duration = Backup::MAX_NODE_TIMEOUT;
+
+/// The first message, from the control plane.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Request {
+    /// The agent sends the data in chunks, and responds with its `Stats`.
+    Save(Volume),
+    /// The agent responds whether it takes the data. If so, it reads the chunks and responds with [`Restored`].
+    Restore {
+        volume: Volume,
+        overwrite: bool,
+        #[serde(default)]
+        demand: Demand,
+    },
+}
+
+/// Where an agent has put a volume.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Restored {
+    pub path: PathBuf,
+    /// Where the earlier data is now.
+    pub replaced: Option<PathBuf>,
+}
+
+/// Either end of a TLS connection over a [`Socket`].
+pub(super) trait Duplex: Read + Write {}
+
+impl<T: Read + Write> Duplex for T {}
+
+pub(super) type Connection = BufReader<Box<dyn Duplex>>;
+
+/// The control plane's end. Its methods block, and must run outside the runtime's thread.
+pub(crate) struct Transfers {
+    pub(super) client: Client,
+    pub(super) runtime: Handle,
+    pub(super) host: Host,
+    listener: TcpListener,
+    idle_timeout: Duration,
+    /// Why a node could not be reached, so that each costs one timeout.
+    unreachable: BTreeMap<String, String>,
+}
+
+impl Transfers {
+    /// Opens the port.
+    pub(crate) async fn listen(host: &Host, client: Client, idle_timeout: Duration) -> Result<Self> {
+        let listener = TcpListener::bind((host.machine.address, PORT)).await.with_context(|| {
+            format!(
+                "cannot listen on port {PORT}; a backup or restore of volumes may be running on this host"
+            )
+        })?;
+        let (host, runtime) = (host.clone(), Handle::current());
+        Ok(Self { client, runtime, host, listener, idle_timeout, unreachable: BTreeMap::new() })
+    }
+
+    /// Sends a request to the agent of `node`. The connection fails after `time_limit`.
+    pub(super) fn request(
+        &mut self,
+        node: &str,
+        request: &Request,
+        time_limit: Duration,
+    ) -> Result<Connection> {
+        if let Some(why) = self.unreachable.get(node) {
+            bail!("{why}");
+        }
+        let invited = self.runtime.block_on(self.invite(node, time_limit));
+        let mut connection = invited
+            .inspect_err(|error| drop(self.unreachable.insert(node.to_owned(), format!("{error:#}"))))?;
+        write_line(connection.get_mut(), request)?;
+        Ok(connection)
+    }
+
+    async fn invite(&self, node: &str, time_limit: Duration) -> Result<Connection> {
+        let found = self.client.api::<Node>().get(&Key::new("", node)).await?;
+        ensure!(
+            found.as_ref().is_some_and(cluster::is_ready),
+            "the node {node} is not Ready, or was removed"
+        );
+        let own = &self.host.machine;
+        let invitation = format!("{}/{:032x}", own.name, rand::random::<u128>());
+        annotate(&self.client, node, INVITATION, Some(invitation.clone())).await?;
+        let accepted = timeout(INVITATION_TIMEOUT, self.accept(node, &invitation, time_limit)).await;
+        annotate(&self.client, node, INVITATION, None).await?;
+        accepted.map_err(|_| {
+            anyhow!(
+                "the agent of {node} did not connect to TCP port {PORT} of {}: open that port, check that {node} runs \
+                 this release, and see its agent's log",
+                own.name
+            )
+        })?
+    }
+
+    async fn accept(&self, node: &str, invitation: &str, time_limit: Duration) -> Result<Connection> {
+        let (certificate, key) = leaves::identity(&self.host, "apiserver")?;
+        let ca = files::read(&self.host.pki("ca.crt"))?;
+        let acceptor = TlsAcceptor::from(tls::server_config(&certificate, &key, Some(ca.as_bytes()))?);
+        let handshake = async |socket: tokio::net::TcpStream| {
+            let (mut stream, mut echo) = (acceptor.accept(socket).await?, vec![0; invitation.len()]);
+            stream.read_exact(&mut echo).await?;
+            let (socket, tls) = stream.into_inner();
+            let peer = tls.peer_certificates().and_then(|chain| node_name(chain.first()?));
+            ensure!(
+                peer.as_deref() == Some(node) && echo == invitation.as_bytes(),
+                "the client was not invited"
+            );
+            Ok(buffered(StreamOwned::new(
+                tls,
+                Socket::new(socket.into_std()?, self.idle_timeout, time_limit)?,
+            )))
+        };
+        let (mut pending, mut peers) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            tokio::select! {
+                accepted = self.listener.accept(), if pending.len() < MAX_HANDSHAKES => {
+                    let (socket, peer) = accepted?;
+                    if peers.iter().filter(|other: &&SocketAddr| other.ip() == peer.ip()).count() < MAX_HANDSHAKES_PER_ADDRESS {
+                        peers.push(peer);
+                        let attempt = timeout(HANDSHAKE_TIMEOUT, handshake(socket));
+                        pending.push(async move { (peer, attempt.await) });
+                    }
+                }
+                Some((peer, result)) = pending.next() => match result {
+                    Ok(Ok(connection)) => return Ok(connection),
+                    _ => peers.retain(|other| *other != peer),
+                },
+            }
+        }
+    }
+}
+
+/// Connects to the control plane that an invitation names. Blocks.
+pub(super) fn dial(host: &Host, invitation: &str) -> Result<Connection> {
+    let name = invitation.split_once('/').unwrap_or_default().0;
+    let server = host.cluster.control_planes.iter().find(|one| one.name == name);
+    let address = SocketAddr::new(server.context("the invitation names no control plane")?.address, PORT);
+    let socket = TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT);
+    connect(host, socket.with_context(|| format!("cannot connect to {address}"))?, invitation)
+}
+
+/// Sends the agent's response.
+pub(super) fn respond<T: Serialize>(connection: &mut Connection, result: Result<T>) -> Result<T> {
+    write_line(connection.get_mut(), &result.as_ref().map_err(|error| format!("{error:#}")))?;
+    connection.get_mut().flush()?;
+    result
+}
+
+/// Reads the agent's response.
+pub(super) fn response<T: DeserializeOwned>(connection: &mut Connection) -> Result<T> {
+    let response: Result<T, String> = read_line(connection).context("the agent did not respond")?;
+    response.map_err(|why| anyhow!(printable(&why)))
+}
+
+fn connect(host: &Host, socket: TcpStream, invitation: &str) -> Result<Connection> {
+    let (certificate, key) = leaves::identity(host, leaves::KUBELET_CLIENT)?;
+    let config =
+        tls::client_config(files::read(&host.pki("ca.crt"))?.as_bytes(), Some((&certificate, &key)))?;
+    // The name by which the kubelet verifies API servers, and which no node's certificate can have.
+    let tls = ClientConnection::new(Arc::new(config), LOCAL_API.ip().into())?;
+    let mut connection =
+        buffered(StreamOwned::new(tls, Socket::new(socket, IDLE_TIMEOUT, MAX_TRANSFER_TIME)?));
+    connection.get_mut().write_all(invitation.as_bytes())?;
+    Ok(connection)
+}
+
+fn node_name(certificate: &[u8]) -> Option<String> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+    let subject = certificate.subject();
+    subject.iter_organization().find(|group| group.as_str() == Ok("system:nodes"))?;
+    Some(subject.iter_common_name().next()?.as_str().ok()?.strip_prefix("system:node:")?.to_owned())
+}
+
+fn buffered(tls: impl Duplex + 'static) -> Connection {
+    BufReader::new(Box::new(tls))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backups::blocking::detached;
+    use crate::machine::PKI;
+    use crate::pki::keys::Keys;
+
+    #[tokio::test]
+    async fn only_the_invited_node_is_accepted() {
+        let root = tempfile::tempdir().unwrap();
+        let keys = Keys::create(root.path()).unwrap();
+        let [host, invited, other] = ["cp1", "w1", "w2"].map(|name| {
+            let mut host = Host::example(&root.path().join(name));
+            host.machine.name = name.to_owned();
+            keys.write(&host.path(PKI)).unwrap();
+            leaves::sign_all(&host, &keys).unwrap();
+            host
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, ca) = (listener.local_addr().unwrap(), files::read(&host.pki("ca.crt")).unwrap());
+        let client = cluster::connect::client(&address.to_string(), &ca, Default::default()).unwrap();
+        let (runtime, unreachable) = (Handle::current(), BTreeMap::new());
+        let transfers =
+            Transfers { client, runtime, host, listener, idle_timeout: IDLE_TIMEOUT, unreachable };
+        let clients = detached(move || {
+            let _silent = TcpStream::connect(address)?;
+            let greeting = |host, invitation| {
+                read_line::<u8>(&mut connect(host, TcpStream::connect(address)?, invitation)?)
+            };
+            Ok([greeting(&other, "cp1/1"), greeting(&invited, "cp1/2"), greeting(&invited, "cp1/1")]
+                .map(Result::ok))
+        });
+        write_line(transfers.accept("w1", "cp1/1", MAX_TRANSFER_TIME).await.unwrap().get_mut(), &7).unwrap();
+        drop(transfers);
+        assert_eq!(clients.await.unwrap(), [None, None, Some(7)]);
+    }
+}

@@ -1,0 +1,182 @@
+//! Carries out a plan's steps on the hosts.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::file::{ClusterFile, HostSpec, State};
+use super::observed::ClusterView;
+use super::plan::{self, Change, Members, Step};
+use super::remote::{Invitation, Request};
+use super::ssh::Connection;
+use crate::commands::upgrade::Options;
+use crate::orders::action::Action;
+
+/// Hosts that are contacted at once; below sshd's default MaxStartups, since all may call on one control plane.
+const MAX_PARALLEL: usize = 8;
+
+/// What the steps need.
+pub(super) struct Executor<'a> {
+    pub file: &'a ClusterFile,
+    pub members: &'a Members,
+    pub cluster: &'a ClusterView,
+    pub connections: &'a BTreeMap<String, Connection<'a>>,
+    pub leader: &'a Connection<'a>,
+    pub options: Options,
+}
+
+/// Runs all `tasks` to their ends, several at once, and fails with all errors.
+pub(super) async fn in_parallel<T>(
+    tasks: impl Iterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
+    let results: Vec<_> = stream::iter(tasks).buffer_unordered(MAX_PARALLEL).collect().await;
+    let errors =
+        Vec::from_iter(results.iter().filter_map(|one| one.as_ref().err()).map(|error| format!("{error:#}")));
+    ensure!(errors.is_empty(), errors.join("\n"));
+    results.into_iter().collect()
+}
+
+/// Runs the first `serial` tasks in turn until one fails, and meanwhile the others [`in_parallel`]. The store takes one
+/// learner at a time, but a worker needs only one control plane.
+pub(super) async fn overlap<T>(
+    mut tasks: impl Iterator<Item = impl Future<Output = Result<T>>>,
+    serial: usize,
+) -> Result<Vec<T>> {
+    let in_turn =
+        stream::iter(Vec::from_iter(tasks.by_ref().take(serial))).buffered(1).try_collect::<Vec<_>>();
+    match tokio::join!(in_turn, in_parallel(tasks)) {
+        (Err(first), Err(others)) => bail!("{first:#}\n{others:#}"),
+        (first, others) => Ok(first?.into_iter().chain(others?).collect()),
+    }
+}
+
+impl Executor<'_> {
+    /// Sends the binaries to all hosts that need them, then runs the steps until one fails. Only joins overlap.
+    pub(super) async fn run(&self, steps: &[Step<'_>]) -> Result<()> {
+        let needs_binaries = |host: &&HostSpec| {
+            let mut own = steps.iter().filter(|step| step.host.name == host.name);
+            own.any(|step| {
+                matches!(step.change, Change::Init | Change::Join | Change::Resume | Change::Upgrade)
+            })
+        };
+        let prepare = async |host: &HostSpec| self.prepare(host).await.with_context(|| host.name.clone());
+        in_parallel(self.file.hosts.iter().filter(needs_binaries).map(prepare)).await?;
+
+        let (mut started, mut upgraded) = (0, Vec::new());
+        for batch in steps.chunk_by(|a, b| a.change == Change::Join && b.change == Change::Join) {
+            let tasks = batch.iter().zip(started + 1..).map(|(step, number)| async move {
+                eprintln!("[{number}/{}] {step}", steps.len());
+                self.step(step).await.with_context(|| step.host.name.clone())
+            });
+            let Step { host, change } = &batch[0];
+            let upgrades_control_plane = *change == Change::Upgrade && host.is_control_plane();
+            let control_planes = batch.iter().take_while(|step| step.host.is_control_plane()).count();
+            match overlap(tasks, control_planes).await {
+                Ok(changed) => upgraded.extend((upgrades_control_plane && changed[0]).then_some(*host)),
+                Err(error) if upgrades_control_plane => bail!("{error:#}{}", self.roll_back(&upgraded).await),
+                Err(error)
+                    if matches!(change, Change::Upgrade | Change::Converge) && !host.is_control_plane() =>
+                {
+                    bail!("{error:#}\nTo go on without {}, leave it out of the file.", host.name)
+                }
+                Err(error) => return Err(error),
+            }
+            started += batch.len();
+        }
+        Ok(())
+    }
+
+    async fn prepare(&self, host: &HostSpec) -> Result<()> {
+        let connection = &self.connections[&host.name];
+        // The packages include containerd. With a runtime of the user's, the preflight names what else is missing.
+        if self.members[&host.name].is_none() && self.file.config.container_runtime_endpoint.is_none() {
+            connection.call::<()>(Request::InstallPackages).await?;
+        }
+        connection.stage().await
+    }
+
+    /// Returns false for an upgrade that had nothing to do.
+    async fn step(&self, Step { host, change }: &Step<'_>) -> Result<bool> {
+        let (own, name) = (|| &self.connections[&host.name], host.name.clone());
+        match change {
+            Change::Init => self.install(host, None).await?,
+            Change::Join | Change::Resume => self.join(host).await?,
+            Change::Upgrade => {
+                let (releases, flags) = (vec![own().source.manifest.clone()], self.options.flags());
+                return own().call(Request::Perform(Action::Upgrade { releases, flags })).await;
+            }
+            Change::Configure(_) | Change::MoveIngress => {
+                let config = Box::new(match change {
+                    Change::MoveIngress => self.file.config.clone(),
+                    _ => plan::config_before_joins(self.file, self.members, self.cluster)?,
+                });
+                self.leader.call::<()>(Request::ConfigureAll { config, skip: self.other_workers() }).await?;
+            }
+            Change::Converge => own().call::<()>(Request::Converge(host.settings())).await?,
+            Change::Label => self.leader.call::<()>(Request::Label(name, host.metadata())).await?,
+            Change::Forget | Change::Remove => {
+                self.leader.call::<()>(Request::Remove { name, force: *change == Change::Forget }).await?;
+            }
+            Change::Reset => {
+                let timeout = format!("--timeout={}", self.options.timeout.timeout);
+                own().wladm(&["reset", "--yes", "--force", &timeout]).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// The workers that are not in the file, or about to be drained.
+    fn other_workers(&self) -> Vec<String> {
+        let is_listed =
+            |name: &str| self.file.hosts.iter().any(|host| host.name == name && host.state != State::Absent);
+        let others = self.cluster.nodes.iter().filter(|(name, node)| !node.control_plane && !is_listed(name));
+        others.map(|(name, _)| name.clone()).collect()
+    }
+
+    async fn join(&self, host: &HostSpec) -> Result<()> {
+        let invite = Request::Invite { name: host.name.clone(), control_plane: host.is_control_plane() };
+        let invitation: Invitation = self.leader.call(invite).await?;
+        let id = invitation.token.split('.').next().unwrap_or_default().to_owned();
+        let joined = self.install(host, Some(invitation)).await;
+        let revoked = self.leader.wladm(&["token", "delete", &id]).await;
+        joined.and(revoked)?;
+        // The file vouches for an address that a worker behind NAT cannot prove.
+        let addresses = crate::text::comma_separated(host.addresses());
+        if self.file.config.has_wireguard() && !host.is_control_plane() && !addresses.is_empty() {
+            self.leader.wladm(&["address", "allow", &host.name, &addresses]).await?;
+        }
+        Ok(())
+    }
+
+    async fn install(&self, host: &HostSpec, invitation: Option<Invitation>) -> Result<()> {
+        // An interrupted host keeps what it began with; later steps change that.
+        let (connection, is_new) = (&self.connections[&host.name], self.members[&host.name].is_none());
+        let mut flags = if is_new { host.settings().flags() } else { Vec::new() };
+        flags.push(format!("--name={}", host.name));
+        flags.extend(host.addresses().map(|address| format!("--address={address}")));
+        flags.extend((invitation.is_some() && host.is_control_plane()).then(|| "--control-plane".to_owned()));
+        let config = (is_new && invitation.is_none()).then(|| Box::new(self.file.config.clone()));
+        connection
+            .call(Request::Install { release: connection.source.manifest.clone(), flags, config, invitation })
+            .await.map_err(|error| {
+anyhow!(
+"{error:#}\nThe next run resumes with the values that this host began with. To install it with \
+                     corrected ones, run `wladm reset` there first."
+)
+})
+    }
+
+    /// Returns a line for each host.
+    async fn roll_back(&self, upgraded: &[&HostSpec]) -> String {
+        let mut lines = String::new();
+        for HostSpec { name, .. } in upgraded.iter().rev() {
+            let request = Request::Perform(Action::RollBack { only_from: None });
+            lines += &match self.connections[name].call::<bool>(request).await {
+                Ok(_) => format!("\n{name} was rolled back too."),
+                Err(error) => format!("\nThe rollback of {name} failed: {error:#}"),
+            };
+        }
+        lines
+    }
+}

@@ -1,0 +1,226 @@
+//! `wladm apply-step`: the host's side of `wladm apply`. It reads one request from standard input, so that no token or
+//! password is on a command line, and prints the response as a line of JSON.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use tokio::process::Command;
+
+use super::labels::NodeMetadata;
+use super::observed::{ClusterView, INSTALLING, Member};
+use crate::cluster::token::{Token, TokenKind};
+use crate::config::{Config, HttpProxy};
+use crate::files;
+use crate::format::Format;
+use crate::machine::API_PORT;
+use crate::node::settings::HostSettings;
+use crate::node::supervisor::Supervisor;
+use crate::node::{self, Host, services};
+use crate::orders::action::{self, Action};
+use crate::orders::staging::{Manifest, Staging};
+use crate::progress::{Progress, Timeout};
+
+pub(super) const FORMAT: Format = Format { name: "apply request", version: 1 };
+const MAX_REQUEST_BYTES: u64 = 16 << 20;
+/// A token is deleted after its join. This bounds that of an interrupted run.
+const TOKEN_TTL: Duration = Duration::from_secs(30 * 60);
+const INSTALL_SCRIPT: &str = include_str!("../../../../deploy/package/install.sh");
+
+/// Followed by a NUL byte.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Envelope {
+    pub timeout: u64,
+    pub request: Request,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Responds with an optional [`Member`].
+    Inspect(Manifest),
+    /// Responds with a [`ClusterView`].
+    InspectCluster {
+        is_unfinished: bool,
+    },
+    /// Responds with the names of the binaries to send.
+    Stage(Manifest),
+    /// The content of these binaries follows the request.
+    Receive(Manifest, Vec<String>),
+    /// Installs containerd and the other packages, where they are missing.
+    InstallPackages,
+    /// Responds with an [`Invitation`].
+    Invite {
+        name: String,
+        control_plane: bool,
+    },
+    /// Runs `init`, or with an invitation `join`.
+    Install {
+        release: Manifest,
+        flags: Vec<String>,
+        config: Option<Box<Config>>,
+        invitation: Option<Invitation>,
+    },
+    /// Responds with whether the host changed.
+    Perform(Action),
+    ConfigureAll {
+        config: Box<Config>,
+        skip: Vec<String>,
+    },
+    Converge(HostSettings),
+    Label(String, NodeMetadata),
+    Remove {
+        name: String,
+        force: bool,
+    },
+    /// Runs wladm, and responds with its output.
+    Run(Vec<String>),
+}
+
+/// What one host joins with.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Invitation {
+    server: std::net::SocketAddr,
+    pub token: String,
+}
+
+/// Runs `wladm apply-step`.
+pub async fn run() -> Result<()> {
+    node::preflight::ensure_root()?;
+    let (mut input, mut json) = (BufReader::new(tokio::io::stdin()), Vec::new());
+    (&mut input).take(MAX_REQUEST_BYTES).read_until(0, &mut json).await?;
+    let json = json.strip_suffix(&[0]).context("the request is incomplete")?;
+    let Envelope { timeout, request } = FORMAT.decode(json, "the request of `wladm apply`")?;
+    let _lock = action::lock(Timeout { timeout }).await?;
+    // A login script may have printed something without a newline.
+    println!("\n{}", respond(request, input, Timeout { timeout }).await?);
+    Ok(())
+}
+
+async fn respond(request: Request, mut input: impl AsyncRead + Unpin, timeout: Timeout) -> Result<Value> {
+    let own = std::env::current_exe()?;
+    match request {
+        Request::Inspect(release) => {
+            return Ok(json!(
+                Host::find(Path::new("/"))?.map(|host| Member::of(&host, &release)).transpose()?
+            ));
+        }
+        Request::InspectCluster { is_unfinished } => {
+            let host = Host::open_control_plane()?;
+            return Ok(json!(match ClusterView::fetch(&host).await {
+                Err(_) if is_unfinished =>
+                    ClusterView { config: host.cluster.config, ..ClusterView::default() },
+                view => view?,
+            }));
+        }
+        Request::Stage(release) => return Ok(json!(Staging::open()?.begin(&release)?)),
+        Request::Invite { name, control_plane } => return Ok(json!(invite(name, control_plane).await?)),
+        Request::Perform(action) => return Ok(json!(action.perform(timeout).await?)),
+        Request::Run(arguments) => return Ok(json!(action::run(Command::new(own).args(arguments)).await?)),
+        Request::Receive(release, names) => {
+            let staging = Staging::open()?;
+            for name in names {
+                staging.receive(&release, &name, &mut input).await?;
+            }
+        }
+        Request::InstallPackages => {
+            action::run(Command::new("sh").args(["-c", &packages_script()]))
+                .await
+                .context("cannot install packages")?;
+        }
+        Request::Install { release, flags, config, invitation } => {
+            install(&release, &flags, config.as_deref(), invitation, timeout).await?;
+        }
+        Request::ConfigureAll { config, skip } => {
+            let (file, skip) =
+                (action::config_file(&config)?, skip.iter().map(|name| format!("--skip={name}")));
+            action::run(
+                action::wladm(&own, &["config", "apply", "--all"], timeout).arg(file.path()).args(skip),
+            )
+            .await?;
+        }
+        Request::Converge(settings) => converge(settings, timeout).await?,
+        Request::Label(name, metadata) => {
+            let apply = async || metadata.apply(&Host::open()?.connect().await?, &name).await;
+            Progress::new(timeout).until(&format!("Updating the Node {name}"), apply).await?;
+        }
+        Request::Remove { name, force } => {
+            action::run(
+                action::wladm(&own, &["node", "remove", &name], timeout).args(force.then_some("--force")),
+            )
+            .await?;
+            NodeMetadata::default().record(&Host::open()?.connect().await?, &name).await?;
+        }
+    }
+    Ok(Value::Null)
+}
+
+/// The functions of install.sh, with a call of the one that installs what a tarball needs.
+pub(super) fn packages_script() -> String {
+    let functions = INSTALL_SCRIPT.strip_suffix("main \"$@\"\n").expect("install.sh ends by calling main");
+    format!("{functions}install_dependencies\n")
+}
+
+async fn invite(name: String, control_plane: bool) -> Result<Invitation> {
+    let host = Host::open_control_plane()?;
+    let kind = if control_plane { TokenKind::ControlPlanes } else { TokenKind::Node(name) };
+    let token = Token::create(&host.connect().await?, &host.keys()?, &kind, TOKEN_TTL).await?;
+    Ok(Invitation { server: (host.machine.address, API_PORT).into(), token: token.to_string() })
+}
+
+async fn install(
+    release: &Manifest,
+    flags: &[String],
+    config: Option<&Config>,
+    invitation: Option<Invitation>,
+    timeout: Timeout,
+) -> Result<()> {
+    let staging = Staging::open()?;
+    let verb = if invitation.is_some() { "join" } else { "init" };
+    let mut command = action::wladm(&staging.verified_wladm(release)?, &[verb], timeout);
+    // A lab's nodes share the machine's /usr.
+    if Supervisor::detect()? == Supervisor::Systemd
+        && let Err(error) = staging.link_commands()
+    {
+        Progress::new(timeout).note(&format!("Warning: {error:#}"));
+    }
+    match invitation {
+        Some(Invitation { server, token }) => command.arg(server.to_string()).env("WLADM_TOKEN", token),
+        None => command.arg("--no-tokens"),
+    };
+    let file = config.map(action::config_file).transpose()?;
+    if let Some(file) = &file {
+        command.arg("--config").arg(file.path());
+    }
+    // `init` would add the login's proxy to the configuration, which then differs from the file.
+    for name in HttpProxy::VARIABLES {
+        command.env_remove(name);
+    }
+    files::write_public(Path::new(INSTALLING), "")?;
+    action::run(command.args(flags)).await?;
+    files::remove(Path::new(INSTALLING)).map(drop)
+}
+
+/// Applies the cluster's configuration with `settings`, and returns to the earlier ones if that fails.
+async fn converge(settings: HostSettings, timeout: Timeout) -> Result<()> {
+    let before = Host::open()?;
+    let apply = async |host: &Host| {
+        let stored = Host::open()?;
+        host.save_settings()?;
+        // The agent rewrites containerd's configuration from the settings that it started with.
+        if stored.containerd() != host.containerd() {
+            host.supervisor.restart(services::AGENT)?;
+        }
+        Action::Configure { config: None }.perform(timeout).await.map(drop)
+    };
+    let wanted = Host { settings, ..before.clone() };
+    match apply(&wanted).await {
+        Err(error) if wanted.settings != before.settings => {
+            apply(&before).await.with_context(|| format!("{error:#}\nThe rollback failed too"))?;
+            bail!("{error:#}\nThe host's earlier settings are in force again.")
+        }
+        applied => applied,
+    }
+}

@@ -1,0 +1,104 @@
+//! `wladm backup list`: the archives on this host and in a bucket.
+
+use anyhow::Result;
+use jiff::Timestamp;
+
+use super::source::S3Args;
+use crate::backups::catalog::{self, Name};
+use crate::backups::s3::Bucket;
+use crate::backups::{archive, space};
+use crate::config::{BuiltIn, S3Url};
+use crate::health::backups::{Series, printable};
+use crate::node::Host;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Row {
+    /// The date and the reason; unknown for an encrypted archive that was renamed.
+    origin: Option<(Timestamp, String)>,
+    location: String,
+    size: u64,
+}
+
+/// Lists the archives at `url`, or else those of this control plane and of the configured bucket.
+pub(super) async fn run(url: Option<S3Url>, s3: &S3Args) -> Result<()> {
+    if let Some(url) = url {
+        print(in_bucket(&s3.bucket(url.clone()).await?).await?, &url.to_string());
+        return Ok(());
+    }
+    s3.ensure_unset()?;
+    let host = Host::open_control_plane()?;
+    let mut rows = on_disk(&host)?;
+    let remote = async {
+        if let Some(config) = &host.cluster.config.backup.s3 {
+            rows.extend(in_bucket(&s3.bucket(config.url.0.clone()).await?).await?);
+        }
+        Ok(())
+    };
+    // The local archives are shown even if the bucket cannot be reached.
+    let remote = remote.await;
+    print(rows, &catalog::directory(&host).to_string_lossy());
+    print_schedule(&host)?;
+    remote
+}
+
+fn on_disk(host: &Host) -> Result<Vec<Row>> {
+    let directory = catalog::directory(host);
+    let row = |name: String| {
+        let path = directory.join(&name);
+        let manifest = (!name.ends_with(".age")).then(|| archive::manifest(&path)).transpose()?;
+        let origin = origin(&name).or(manifest.map(|manifest| (manifest.created, manifest.reason)));
+        anyhow::Ok(Row { origin, location: path.display().to_string(), size: path.metadata()?.len() })
+    };
+    let rows = catalog::archives(&directory)?.into_iter().map(row);
+    Ok(rows.filter_map(|row| row.inspect_err(|error| eprintln!("warning: {error:#}")).ok()).collect())
+}
+
+async fn in_bucket(bucket: &Bucket) -> Result<Vec<Row>> {
+    let row = |(name, size): (String, u64)| Row {
+        origin: origin(&name),
+        location: format!("{}{name}", bucket.url),
+        size,
+    };
+    Ok(bucket.list().await?.into_iter().map(row).collect())
+}
+
+fn origin(name: &str) -> Option<(Timestamp, String)> {
+    Name::parse(name).map(|name| (name.created, name.reason))
+}
+
+fn print(mut rows: Vec<Row>, place: &str) {
+    if rows.is_empty() {
+        return eprintln!("There are no archives in {place}.");
+    }
+    rows.sort();
+    println!("{:<22}{:<21}{:>10}  FILE", "CREATED", "REASON", "SIZE");
+    for Row { origin, location, size } in rows {
+        let (created, reason) =
+            origin.map_or(("-".into(), "-".into()), |(time, reason)| (format!("{time:.0}"), reason));
+        println!(
+            "{created:<22}{:<21}{:>10}  {}",
+            printable(&reason),
+            space::display(size),
+            printable(&location)
+        );
+    }
+}
+
+fn print_schedule(host: &Host) -> Result<()> {
+    if !host.cluster.config.has(BuiltIn::Backups) {
+        eprintln!("Scheduled backups are disabled.");
+    }
+    for series in Series::ALL {
+        let Some(policy) = series.policy(host, &host.machine.name) else { continue };
+        let (name, now) = (series.name(), Timestamp::now());
+        if let Some(first) = series.predecessors(&host.cluster, &host.machine.name).first() {
+            eprintln!("For the scheduled {name}, this host is a standby of {first}.");
+            continue;
+        }
+        match policy.due(host, now)? {
+            due if due < now => eprintln!("A scheduled {name} is due since {due:.0}: see the agent's log."),
+            due => eprintln!("The next scheduled {name} is due at {due:.0}."),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! `wladm backup` and `wladm restore`: the cluster's state, keys and local volumes in one archive. See docs/operate/backup.md.
+
+mod list;
+mod restore;
+mod source;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::{Args, Subcommand};
+
+use crate::backups::archive::Archive;
+use crate::backups::s3::Bucket;
+use crate::backups::save;
+use crate::backups::store_binary::StoreBinary;
+use crate::backups::volumes::{self, Transfers};
+use crate::config::S3Url;
+use crate::node::Host;
+use crate::progress::{Progress, Timeout};
+use crate::text::comma_separated;
+pub use restore::{RestoreArgs, restore};
+use source::{S3Args, SourceArgs};
+
+/// Flags of `wladm backup`.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct BackupArgs {
+    /// Where to write the archive: a new file, or a directory [default: the configuration's backup.directory,
+    /// and its backup.s3]
+    #[arg(long, short, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Include the local volumes of all nodes. Their files are copied while pods run, which is not a snapshot.
+    #[arg(long)]
+    volumes: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Check an archive as a restore would, and show its contents. Needs no cluster.
+    Verify {
+        /// The archive to check: a file or an s3:// URL.
+        file: PathBuf,
+        #[command(flatten)]
+        source: SourceArgs,
+    },
+    /// List the archives in the backup directory and the bucket, and show when the next one is due.
+    List {
+        /// List only s3://BUCKET/PREFIX. Needs no cluster.
+        url: Option<S3Url>,
+        #[command(flatten)]
+        s3: S3Args,
+    },
+}
+
+/// Runs `wladm backup`. Only a new archive's path, or its URL once it is uploaded, goes to standard output.
+pub async fn run(args: BackupArgs) -> Result<()> {
+    match args.command {
+        Some(BackupCommand::Verify { file, source }) => verify(&source.open(&file).await?),
+        Some(BackupCommand::List { url, s3 }) => list::run(url, &s3).await,
+        None => back_up(&Host::open_control_plane()?, &args).await,
+    }
+}
+
+async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
+    let (config, output) = (&host.cluster.config.backup, args.output.as_deref());
+    ensure!(
+        output.and_then(source::as_s3_url).is_none(),
+        "--output takes a file or a directory: set backup.s3 in the configuration to upload"
+    );
+    let mut progress = Progress::new(args.timeout);
+    let saved = if args.volumes {
+        progress.show("Writing and verifying the archive, with the volumes of all nodes");
+        let idle_timeout = Duration::from_secs(args.timeout.timeout);
+        let transfers = Transfers::listen(host, host.connect().await?, idle_timeout).await?;
+        save::from_store(host, "manual", output, Some(transfers)).await?
+    } else {
+        progress
+            .step("Writing and verifying the archive", save::from_store(host, "manual", output, None))
+            .await?
+    };
+    if args.volumes {
+        progress.note(&volumes::describe(&saved.volumes));
+    }
+    let mut location = saved.path.display().to_string();
+    if let Some(s3) = config.s3.as_ref().filter(|_| output.is_none()) {
+        progress.show("Uploading the archive");
+        let name = saved.path.file_name().unwrap_or_default().to_string_lossy();
+        let upload = async {
+            Bucket::of_cluster(host, &host.connect().await?, s3).await?.upload(&saved.path, &name).await
+        };
+        upload.await.with_context(|| format!("the archive is only at {location}"))?;
+        progress.note(&format!("A copy stays at {location}."));
+        location = format!("{}{name}", s3.url.0);
+    }
+    drop(progress);
+    if config.recipients.is_empty() {
+        eprintln!("The archive holds all of the cluster's keys: keep a copy on another host, as a secret.");
+    }
+    println!("{location}");
+    volumes::failures(&saved.volumes).map_or(Ok(()), |text| Err(anyhow!(text)))
+}
+
+fn verify(archive: &Archive) -> Result<()> {
+    // Only root can read the host's state, and a host need not have any.
+    let host = Host::find(Path::new("/")).ok().flatten();
+    let summary = StoreBinary::find(host.as_ref())?.verify(archive)?;
+    let manifest = &archive.manifest;
+    let planes = manifest.cluster.control_planes.iter().map(|one| format!("{} ({})", one.name, one.address));
+    println!("{} is intact.", archive.path.display());
+    println!("Cluster:         {}", manifest.cluster.config.name);
+    println!("Created:         {:.0} on {} ({})", manifest.created, manifest.node, manifest.reason);
+    println!("Written by:      wladm {}", manifest.release);
+    println!("Control planes:  {}", comma_separated(planes));
+    println!("State:           {} keys at revision {}", summary.keys, summary.revision);
+    if manifest.has_volumes {
+        println!("\n{}", volumes::describe(&archive.volumes));
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! The restore journal, which lets an interrupted restore resume.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use crate::backups::archive::Archive;
+use crate::commands::backup::source::as_s3_url;
+use crate::files;
+use crate::format::Format;
+use crate::machine::{ETC, Machine};
+use crate::node::Host;
+use crate::node::data_directory::aside_name;
+
+const FORMAT: Format = Format { name: "restore journal", version: 1 };
+
+/// `restore.json`, which exists while a restore is unfinished.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Journal {
+    pub archive: PathBuf,
+    /// The archive's checksum.
+    pub sum: String,
+    /// Whether the archive was made from this member's own data.
+    pub is_local: bool,
+    /// The control planes before the restore.
+    pub former: Vec<Machine>,
+    /// The subdirectory for the old data.
+    pub aside: String,
+    pub stage: Stage,
+}
+
+/// The last completed step of a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    #[serde(rename = "Begun")]
+    Started,
+    /// The old data and keys are set aside.
+    Emptied,
+    /// The data directory holds the archive's state, and may have taken writes since.
+    Loaded,
+}
+
+impl Journal {
+    /// Starts the journal for a restore of `archive`, replacing that of an abandoned `earlier` restore.
+    pub(super) fn new(
+        archive: &Archive,
+        is_local: bool,
+        former: Vec<Machine>,
+        earlier: Option<Self>,
+    ) -> Self {
+        // Old data that is half moved must end up in one place.
+        let half_moved = earlier.filter(|earlier| earlier.stage == Stage::Started);
+        let absolute = std::path::absolute(&archive.path).ok().filter(|_| as_s3_url(&archive.path).is_none());
+        Self {
+            archive: absolute.unwrap_or_else(|| archive.path.clone()),
+            sum: archive.sum.clone(),
+            is_local,
+            former,
+            aside: half_moved.map_or_else(aside_name, |earlier| earlier.aside),
+            stage: Stage::Started,
+        }
+    }
+
+    /// Loads the journal of an unfinished restore.
+    pub(super) fn find(host: &Host) -> Result<Option<Self>> {
+        let path = path(host);
+        let text = files::read_optional(&path)?;
+        text.map(|text| FORMAT.decode(text.as_bytes(), &path.to_string_lossy())).transpose()
+    }
+
+    /// Records a stage durably.
+    pub(super) fn record_stage(&mut self, stage: Stage, host: &Host) -> Result<()> {
+        self.stage = stage;
+        files::write_public(&path(host), FORMAT.encode(self)?).map(drop)
+    }
+
+    /// Marks the restore on `host` as complete.
+    pub(super) fn close(host: &Host) -> Result<()> {
+        files::remove(&path(host)).map(drop)
+    }
+}
+
+fn path(host: &Host) -> PathBuf {
+    host.path(ETC).join("restore.json")
+}

@@ -1,0 +1,294 @@
+//! `wladm restore`: decides what to restore, and checks all it can before the host changes.
+
+mod journal;
+mod steps;
+
+use std::io::IsTerminal;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::{ArgGroup, Args};
+use futures_util::future::join_all;
+use jiff::{SignedDuration, Timestamp};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::source::SourceArgs;
+use crate::backups::archive::Archive;
+use crate::backups::encryption::Identities;
+use crate::backups::save::PartialArchive;
+use crate::backups::store_binary::{self, StoreBinary};
+use crate::backups::volumes::{self, Transfers, VolumeArgs};
+use crate::commands::address::reconnect;
+use crate::commands::setup::{self, HostArgs};
+use crate::config::Component;
+use crate::machine::{Machine, STORE_PORT};
+use crate::node::data_directory::DataDirectory;
+use crate::node::{self, Host, StoreStart, preflight, services};
+use crate::progress::Progress;
+use crate::text::comma_separated;
+use journal::{Journal, Stage};
+use steps::RestorePlan;
+
+/// Timeout for another control plane's store to accept a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// By how much this host's clock may be behind that of the archive's writer.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+
+/// Flags of `wladm restore`.
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("source").required(true).args(["file", "from_local_data", "reconnect"])))]
+pub struct RestoreArgs {
+    /// An archive of `wladm backup`: a file or an s3:// URL. This host becomes the only control plane, with the
+    /// archive's state.
+    file: Option<PathBuf>,
+    /// After the other control planes are lost, continue alone with this control plane's own data.
+    #[arg(long)]
+    from_local_data: bool,
+    /// On a worker: the same as `wladm address reconnect IP`.
+    #[arg(long, value_name = "IP", conflicts_with_all = ["name", "address", "bin_dir", "store", "HostSettings"])]
+    reconnect: Option<IpAddr>,
+    /// Do not ask before replacing a control plane's data.
+    #[arg(long, short)]
+    yes: bool,
+    /// Restore only the archive's local volumes, into the running cluster.
+    #[arg(long, conflicts_with_all = ["from_local_data", "reconnect", "name", "address", "bin_dir", "store", "HostSettings"])]
+    volumes: bool,
+    #[command(flatten)]
+    selection: VolumeArgs,
+    #[command(flatten)]
+    reader: SourceArgs,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// Restores the cluster, or completes what an earlier run began.
+pub async fn restore(args: RestoreArgs) -> Result<()> {
+    ensure!(
+        args.file.is_some() || args.reader == SourceArgs::default(),
+        "--identity and --s3-endpoint need an archive"
+    );
+    ensure!(
+        args.volumes || args.selection == VolumeArgs::default(),
+        "--claim, --to-node and --overwrite need --volumes"
+    );
+    let _lock = node::lock()?;
+    let mut progress = Progress::new(args.host.timeout);
+    if let Some(address) = args.reconnect {
+        return reconnect::run(address, progress).await;
+    }
+    let mut plan = match &args.file {
+        Some(file) if args.volumes => return restore_volumes(file, &args, progress).await,
+        Some(file) => from_archive(file, &args, &mut progress).await?,
+        None => from_local_data(&args, &mut progress).await?,
+    };
+    plan.execute(&mut progress).await.map_err(|error| {
+        anyhow!("{error:#}{}\nRun the command again to go on.", plan.host.supervisor.diagnosis())
+    })?;
+    drop(progress);
+    if plan.journal.is_local && !plan.host.cluster.config.backup.recipients.is_empty() {
+        // It is not encrypted.
+        crate::files::remove(&plan.archive.path)?;
+    }
+    report(&plan)
+}
+
+async fn restore_volumes(file: &Path, args: &RestoreArgs, mut progress: Progress) -> Result<()> {
+    ensure!(
+        Host::find(Path::new("/"))?.is_some(),
+        "--volumes needs a running cluster: restore without it first, and join the workers"
+    );
+    let host = Host::open_control_plane()?;
+    progress.show("Verifying the archive");
+    let archive = args.reader.open(file).await?;
+    ensure!(archive.manifest.has_volumes, "the archive has no volumes: it was written without --volumes");
+    drop(progress);
+    let idle_timeout = Duration::from_secs(args.host.timeout.timeout);
+    let transfers = Transfers::listen(&host, host.connect().await?, idle_timeout).await?;
+    let selection = args.selection.clone();
+    crate::backups::blocking::detached(move || volumes::restore_all(transfers, &archive, &selection)).await
+}
+
+async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) -> Result<RestorePlan> {
+    progress.show("Verifying the archive");
+    let archive = args.reader.open(file).await?;
+    let (cluster, created) = (&archive.manifest.cluster, archive.manifest.created);
+    let present = Host::find(Path::new("/"))?;
+    let mut host = match &present {
+        Some(present) => {
+            ensure_replaceable(present, &archive)?;
+            let mut host = present.clone();
+            args.host.readdress(&mut host)?;
+            Host { cluster: cluster.clone(), ..host }
+        }
+        None => args.host.plan(cluster.clone(), true, None)?,
+    };
+    make_only_control_plane(&mut host);
+    store_binary::ensure_windlass(&host)?;
+    let binary = StoreBinary::find(Some(&host))?;
+    let revision = binary.verify(&archive)?.revision;
+
+    progress.show("Checking this host");
+    let findings =
+        if present.is_some() { preflight::binaries(&host).into() } else { args.host.examine(&host)? };
+    let mut problems = Vec::new();
+    if Timestamp::now().duration_until(created) > MAX_CLOCK_SKEW {
+        problems.push(format!("this host's clock is before the archive's date, {created:.0}: set the clock"));
+    }
+    let known = present.iter().flat_map(|present| &present.cluster.control_planes);
+    let former: Vec<_> = cluster.control_planes.iter().chain(known).cloned().collect();
+    problems.extend(still_running(&host, &former).await);
+    preflight::Findings::from_iter([findings, problems.into()]).report(progress)?;
+
+    let journal = match Journal::find(&host)?.filter(|_| present.is_some()) {
+        Some(journal) if journal.sum == archive.sum => journal,
+        earlier => {
+            if present.as_ref().is_some_and(|present| DataDirectory::of(present).has_member()) {
+                confirm(&format!("this takes the whole cluster back to {created:.0}"), args.yes)?;
+            }
+            Journal::new(&archive, false, former, earlier)
+        }
+    };
+    if present.is_none() {
+        args.host.claim(&mut host)?;
+    }
+    Ok(RestorePlan { host, archive, binary, revision, journal })
+}
+
+/// Makes an archive of the member's data, which is then restored like any other.
+async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<RestorePlan> {
+    let mut host = Host::open_control_plane()?;
+    // With this host's old address, which is all that the workers know.
+    let former = host.cluster.control_planes.clone();
+    args.host.readdress(&mut host)?;
+    store_binary::ensure_windlass(&host)?;
+    let binary = StoreBinary::find(Some(&host))?;
+    let (archive, journal) = match Journal::find(&host)? {
+        Some(journal) if journal.is_local => {
+            (Archive::open(&journal.archive, Identities::default())?, journal)
+        }
+        Some(Journal { archive, stage: Stage::Started | Stage::Emptied, .. }) => {
+            anyhow::bail!("a restore was interrupted: complete it with `wladm restore {}`", archive.display())
+        }
+        _ => {
+            let data = DataDirectory::of(&host);
+            ensure!(data.has_member(), "{} holds no member's data: restore an archive", data.path.display());
+            progress.show("Checking the other control planes");
+            preflight::report(&still_running(&host, &host.cluster.control_planes).await)?;
+            confirm("this removes all other control planes, and writes that only they have", args.yes)?;
+            progress.show("Saving this member's data");
+            let archive = export(&host, &binary)?;
+            let journal = Journal::new(&archive, true, former, None);
+            (archive, journal)
+        }
+    };
+    let revision = binary.verify(&archive)?.revision;
+    make_only_control_plane(&mut host);
+    Ok(RestorePlan { host, archive, binary, revision, journal })
+}
+
+/// Archives the local member's data. The member stays stopped, unless that fails. The archive is not encrypted, as
+/// an interrupted restore must read it again without a key.
+fn export(host: &Host, binary: &StoreBinary) -> Result<Archive> {
+    let draft = PartialArchive::unencrypted(host, "local-data")?;
+    node::hardened::write_files(host)?;
+    host.supervisor.retain(|name| name != Component::Store.name())?;
+    let archive = draft
+        .write(None, |out| binary.export(host, out))
+        .and_then(|saved| Archive::open(&saved.path, Identities::default()));
+    if archive.is_err() {
+        host.supervisor.start(&[services::component(host, Component::Store)])?;
+    }
+    archive.context("nothing was changed")
+}
+
+fn make_only_control_plane(host: &mut Host) {
+    host.cluster.control_planes = vec![host.machine.clone()];
+    // As an existing member, the store rejects the request to start on an empty data directory.
+    host.store = Some(StoreStart { existing: true, ..StoreStart::new_cluster(&host.cluster.control_planes) });
+    // Keeps `wladm init` from starting an empty store with these keys: workers would stop all their pods.
+    host.joined = true;
+}
+
+fn ensure_replaceable(present: &Host, archive: &Archive) -> Result<()> {
+    ensure!(
+        present.machine.control_plane,
+        "this host is a worker: restore on a control plane or a fresh host"
+    );
+    let manifest = &archive.manifest;
+    // The CA may have been rotated since.
+    let is_same = present.cluster.ca == manifest.cluster.ca
+        || present.keys().is_ok_and(|keys| keys.cluster_id() == manifest.keys.cluster_id());
+    ensure!(
+        is_same,
+        "the archive is of another cluster than this host: restore it on a fresh host. `wladm reset` makes this one \
+         fresh, and deletes its cluster's data"
+    );
+    Ok(())
+}
+
+/// Reports the other `planes` whose store still runs: with the same keys and different state they would split the
+/// workers between them.
+async fn still_running(host: &Host, planes: &[Machine]) -> preflight::Problems {
+    let probe = async |one: &Machine| {
+        let connected = timeout(PROBE_TIMEOUT, TcpStream::connect((one.address, STORE_PORT))).await;
+        matches!(connected, Ok(Ok(_))).then(|| {
+            format!(
+                "the store of {} still runs at {}: power that host off, or run \
+                 `systemctl disable --now windlass-store` there",
+                one.name, one.address
+            )
+        })
+    };
+    let others = planes.iter().filter(|one| host.addresses().all(|own| own != one.address));
+    let mut problems: Vec<_> = join_all(others.map(probe)).await.into_iter().flatten().collect();
+    problems.sort();
+    problems.dedup();
+    problems
+}
+
+fn confirm(effect: &str, yes: bool) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    ensure!(std::io::stdin().is_terminal(), "{effect}: add --yes to go ahead");
+    eprint!("\nWarning: {effect}. Type yes to go ahead: ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    ensure!(line.trim() == "yes", "nothing was changed");
+    Ok(())
+}
+
+fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan) -> Result<()> {
+    let own = &host.machine;
+    println!("{} is the only control plane, with the state of {:.0}.", own.name, archive.manifest.created);
+    println!("Try: {}", setup::link_kubeconfig(host)?);
+    let aside = DataDirectory::of(host).path.join(&journal.aside);
+    if aside.exists() {
+        println!("The earlier data is in {}; delete it when you no longer need it.", aside.display());
+    }
+    if journal.former.iter().all(|one| one.address != own.address) {
+        println!(
+            "\nNo earlier control plane had this address. Run on each worker:\n  wladm address reconnect {}",
+            own.address
+        );
+    }
+    let mut lost: Vec<_> =
+        journal.former.iter().map(|one| &one.name).filter(|name| **name != own.name).collect();
+    lost.sort();
+    lost.dedup();
+    if !lost.is_empty() {
+        println!("\nNo longer in the cluster: {}.", comma_separated(lost));
+        println!("If such a host comes back, run `wladm reset --force` on it at once.");
+        println!("To add control planes: wladm token create --control-plane");
+    }
+    if !archive.volumes.is_empty() {
+        println!(
+            "\nThe volumes are not restored yet. Once their nodes have joined, run, with --identity if needed:"
+        );
+        println!("  wladm restore --volumes {}", archive.path.display());
+    }
+    Ok(())
+}

@@ -1,0 +1,186 @@
+//! The changes of a restore, in an order that allows a kill or a reboot between any two.
+
+use anyhow::{Result, ensure};
+use client::{Client, Key, Object};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+
+use super::journal::{Journal, Stage};
+use crate::backups::archive::Archive;
+use crate::backups::store_binary::StoreBinary;
+use crate::cluster::record::Cluster;
+use crate::cluster::{self, shared_keys};
+use crate::commands::setup;
+use crate::config::Component;
+use crate::machine::{Machine, PKI};
+use crate::node::data_directory::{DataDirectory, aside_name};
+use crate::node::{Host, hardened, leaves, services};
+use crate::progress::Progress;
+
+/// The bump of a snapshot whose revision is ahead of the clock.
+const FALLBACK_BUMP: i64 = 1_000_000_000;
+
+/// A restore that has passed its checks.
+pub(super) struct RestorePlan {
+    /// The host state after the restore.
+    pub host: Host,
+    pub archive: Archive,
+    pub binary: StoreBinary,
+    /// The revision of the archive's snapshot.
+    pub revision: i64,
+    pub journal: Journal,
+}
+
+impl RestorePlan {
+    /// Runs the steps that the journal does not list as done.
+    pub(super) async fn execute(&mut self, progress: &mut Progress) -> Result<()> {
+        if self.journal.stage != Stage::Loaded {
+            self.replace_data(progress).await?;
+        }
+        let host = &mut self.host;
+        setup::start_runtime(host, progress)?;
+        progress.show("Starting the store and the API server");
+        host.supervisor
+            .start(&[Component::Store, Component::Apiserver].map(|one| services::component(host, one)))?;
+        let client = setup::own_api_server(host, progress).await?;
+        ensure_own_name(&client, host, &self.journal.former).await?;
+        let heartbeat = heartbeat(&client, host).await?;
+        progress
+            .until("Releasing the old leaders' Leases", async || release(&client, self.revision).await)
+            .await?;
+        host.cluster =
+            progress.until("Updating the cluster's record", async || adopt(&client, host).await).await?;
+        host.save_cluster()?;
+        // The stored configuration may be newer than the copy in the manifest.
+        if host.cluster.config != self.archive.manifest.cluster.config {
+            leaves::sign_all(host, &host.keys()?)?;
+            setup::start_runtime(host, progress)?;
+        }
+        setup::finish(host, progress).await?;
+        // The restored Node may be Ready before its kubelet has reported.
+        let has_reported = async || {
+            ensure!(
+                self::heartbeat(&client, host).await? != heartbeat,
+                "the kubelet has not renewed its Lease"
+            );
+            Ok(())
+        };
+        progress.until("Waiting for the kubelet", has_reported).await?;
+        crate::node::address::Journal::close(host)?;
+        Journal::close(host)
+    }
+
+    async fn replace_data(&mut self, progress: &mut Progress) -> Result<()> {
+        let Self { host, journal, .. } = self;
+        let data = DataDirectory::of(host);
+        journal.record_stage(journal.stage, host)?;
+        // Uninstalled, not only stopped: a reboot must not start it on half of the data.
+        progress.show("Stopping the control plane");
+        let stopped =
+            [Component::Store, Component::Apiserver, Component::Scheduler, Component::ControllerManager];
+        host.supervisor
+            .retain(|name| name != services::AGENT && stopped.iter().all(|one| one.name() != name))?;
+        host.save()?;
+
+        // After `Emptied` there can only be what an interrupted load has left.
+        let name = if journal.stage == Stage::Started { journal.aside.clone() } else { aside_name() };
+        progress.until("Setting the old data aside", async || data.set_aside(&name)).await?;
+        if journal.stage == Stage::Started {
+            let aside = data.path.join(&name);
+            if let Some(keys) = host.keys().ok().filter(|_| aside.exists()) {
+                // The old Secrets cannot be read without them.
+                keys.write(&aside.join("pki"))?;
+            }
+            journal.record_stage(Stage::Emptied, host)?;
+        }
+
+        progress.show("Loading the archive");
+        let keys = &self.archive.manifest.keys;
+        keys.write(&host.path(PKI))?;
+        leaves::sign_all(host, keys)?;
+        hardened::write_files(host)?;
+        self.binary.restore(host, &self.archive, bump(self.revision, Timestamp::now()))?;
+        journal.record_stage(Stage::Loaded, host)
+    }
+}
+
+/// Computes the bump that lifts a revision to the microseconds since 1970. No store takes a million writes a second, so
+/// that is above all that clients have seen, also after earlier restores, which a fixed amount is not.
+fn bump(revision: i64, now: Timestamp) -> i64 {
+    Some(now.as_microsecond() - revision).filter(|bump| *bump > 0).unwrap_or(FALLBACK_BUMP)
+}
+
+/// Makes `host` the only control plane in the stored record. The others' Nodes are deleted first, while the record
+/// still names them.
+async fn adopt(client: &Client, host: &Host) -> Result<Cluster> {
+    // A lab of the first release has neither the record nor the shared keys.
+    host.cluster.publish(client).await?;
+    shared_keys::publish(client, &host.keys()?).await?;
+    let stored = Cluster::fetch(client).await?;
+    cluster::apply_manifests(client, &stored.config).await?;
+    let nodes = client.api::<Node>();
+    for lost in stored.control_planes.iter().filter(|one| one.name != host.machine.name) {
+        if let Some(node) = nodes.get(&Key::new("", &lost.name)).await? {
+            nodes.delete(&node.key(), node.uid()).await?;
+        }
+    }
+    let alone = |cluster: &mut Cluster| {
+        cluster.control_planes = vec![host.machine.clone()];
+        Ok(())
+    };
+    Cluster::update(client, alone).await
+}
+
+/// Fails if the host would take over the Node, and so the pods, of a worker elsewhere.
+async fn ensure_own_name(client: &Client, host: &Host, former: &[Machine]) -> Result<()> {
+    let Machine { name, address, .. } = &host.machine;
+    let Some(node) = client.api::<Node>().get(&Key::new("", name)).await? else { return Ok(()) };
+    ensure!(
+        former.iter().any(|one| one.name == *name)
+            || cluster::addresses(&node).any(|one| one == address.to_string()),
+        "{name} is the name of a worker at another address: undo this restore with `wladm reset`, which keeps \
+         the archive, and restore with another --name"
+    );
+    Ok(())
+}
+
+/// Releases the leader-election Leases that nobody has renewed since `revision`, so that no component waits for them to
+/// expire.
+async fn release(client: &Client, revision: i64) -> Result<()> {
+    let leases = client.api::<Lease>();
+    for name in ["kube-scheduler", "kube-controller-manager"] {
+        let Some(mut lease) = leases.get(&Key::new(cluster::NAMESPACE, name)).await? else { continue };
+        if lease.metadata.resource_version.as_deref().unwrap_or_default().parse::<i64>()? <= revision {
+            lease.spec.get_or_insert_default().holder_identity = None;
+            leases.update(&lease).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the resourceVersion of the node's Lease.
+async fn heartbeat(client: &Client, host: &Host) -> Result<Option<String>> {
+    let lease = client.api::<Lease>().get(&Key::new("kube-node-lease", &host.machine.name)).await?;
+    Ok(lease.and_then(|lease| lease.metadata.resource_version))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_restore_lands_above_all_that_came_before() {
+        let at = |second: i64| Timestamp::from_second(1_800_000_000 + second).unwrap();
+        let restored = |revision: i64, second| revision + bump(revision, at(second));
+        let first = restored(5_000, 0);
+        // A minute at 100,000 writes a second; then the same archive again, or one made meanwhile.
+        let seen = first + 6_000_000;
+        assert!(first > 5_000 + FALLBACK_BUMP);
+        assert!(restored(5_000, 60) > seen && restored(first + 10, 60) > seen);
+        // With a clock that is behind.
+        assert!(restored(first + 10, -60) > seen);
+        // JSON tools keep such numbers exact.
+        assert!(restored(seen, 60) < 1 << 53);
+    }
+}

@@ -1,0 +1,112 @@
+//! The flags that say how to reach and decrypt an archive, which is a file or an `s3://` URL.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::Args;
+
+use crate::backups::archive::Archive;
+use crate::backups::encryption::Identities;
+use crate::backups::reserve::Reserve;
+use crate::backups::s3::{self, Bucket};
+use crate::config::{S3Config, S3Url, read_text};
+use crate::node::Host;
+use crate::text::Text;
+
+/// Where downloads go unless TMPDIR is set. /tmp is often in memory.
+const DOWNLOAD_DIRECTORY: &str = "/var/tmp";
+
+/// Flags for reading an archive.
+#[derive(Args, Debug, Default, PartialEq)]
+pub(super) struct SourceArgs {
+    /// A private key file of `age-keygen`, to decrypt the archive. Can be repeated.
+    #[arg(long, short, value_name = "FILE")]
+    identity: Vec<PathBuf>,
+    #[command(flatten)]
+    s3: S3Args,
+}
+
+/// Flags for reaching a bucket without the cluster's configuration.
+#[derive(Args, Debug, Default, PartialEq)]
+pub(super) struct S3Args {
+    /// The server of an s3:// URL; needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY [default: the configuration's
+    /// backup.s3]
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// The bucket's region [default: us-east-1]
+    #[arg(long, value_name = "REGION", requires = "s3_endpoint")]
+    s3_region: Option<String>,
+    /// The PEM bundle that verifies the S3 server [default: the system's]
+    #[arg(long, value_name = "FILE", requires = "s3_endpoint")]
+    s3_ca_file: Option<PathBuf>,
+    /// Put the bucket in the host name instead of the path.
+    #[arg(long, requires = "s3_endpoint")]
+    s3_virtual_hosted: bool,
+}
+
+/// The location as text, if it is an `s3://` URL.
+pub(super) fn as_s3_url(location: &Path) -> Option<&str> {
+    location.to_str().filter(|text| text.starts_with("s3://"))
+}
+
+impl SourceArgs {
+    /// Opens and verifies an archive. A download stays encrypted, in a file without a name.
+    pub(super) async fn open(&self, location: &Path) -> Result<Archive> {
+        let identities = Identities::read(&self.identity)?;
+        let Some(url) = as_s3_url(location) else {
+            self.s3.ensure_unset()?;
+            return Archive::open(location, identities);
+        };
+        let split = url.rsplit_once('/').filter(|(prefix, name)| *prefix != "s3:/" && !name.is_empty());
+        let (prefix, name) =
+            split.with_context(|| format!("name an archive that `wladm backup list {url}` shows"))?;
+        ensure!(
+            !name.ends_with(".age") || !self.identity.is_empty(),
+            "{name} is encrypted: give --identity FILE"
+        );
+        let bucket = self.s3.bucket(prefix.parse().map_err(|error| anyhow!("{url}: {error}"))?).await?;
+        let directory = std::env::var_os("TMPDIR").map_or_else(|| DOWNLOAD_DIRECTORY.into(), PathBuf::from);
+        let failed = || format!("cannot download {url} to {} (TMPDIR)", directory.display());
+        let file = tempfile::tempfile_in(&directory).with_context(failed)?;
+        // Only root can read the host's state, and a host need not have any.
+        let reserve = Host::open().and_then(|host| Reserve::of(&host)).unwrap_or_default();
+        bucket.download(name, &file, &reserve).await.with_context(failed)?;
+        Archive::from_file(file, location, identities)
+    }
+}
+
+impl S3Args {
+    /// Fails if a flag is given that has no effect without a URL.
+    pub(super) fn ensure_unset(&self) -> Result<()> {
+        ensure!(self.s3_endpoint.is_none(), "--s3-endpoint needs an s3:// URL");
+        Ok(())
+    }
+
+    /// The bucket at `url`. The cluster's credentials are used for its configured endpoint only.
+    pub(super) async fn bucket(&self, url: S3Url) -> Result<Bucket> {
+        const VARIABLES: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+        let credentials = s3::environment_credentials()?;
+        if let Some(endpoint) = &self.s3_endpoint {
+            let config = S3Config {
+                region: self.s3_region.clone(),
+                ca: self.s3_ca_file.as_deref().map(read_text).transpose()?,
+                virtual_hosted: self.s3_virtual_hosted,
+                ..S3Config::new(url, endpoint.clone())
+            };
+            let missing = || format!("--s3-endpoint needs credentials: {VARIABLES}");
+            return Bucket::new(&config, credentials.with_context(missing)?, None);
+        }
+        let unknown = || format!("the server of {url} is unknown: give --s3-endpoint, and {VARIABLES}");
+        let host = Host::open_control_plane().ok().with_context(unknown)?;
+        let configured = host.cluster.config.backup.s3.clone().with_context(unknown)?;
+        let config = S3Config { url: Text(url), ..configured };
+        if let Some(credentials) = credentials {
+            return Bucket::new(&config, credentials, host.cluster.config.proxy.as_ref());
+        }
+        let client = host
+            .connect()
+            .await
+            .with_context(|| format!("cannot read the S3 credentials, so {VARIABLES}"))?;
+        Bucket::of_cluster(&host, &client, &config).await
+    }
+}

@@ -1,0 +1,199 @@
+//! The control plane's side of a rollout: publishes orders and waits for their reports.
+
+use std::fs::File;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use client::{Client, Key};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use tokio::time::{sleep, timeout};
+
+use super::sequence::{self, Phase, Summary, Target};
+use crate::cluster::claims::NodeIdentity;
+use crate::cluster::record::{self, Cluster};
+use crate::node::{Host, probe};
+use crate::orders::action::Action;
+use crate::orders::order::{self, Order, State};
+use crate::progress::{Progress, Timeout};
+
+const LOCK: &str = "/run/windlass/coordinator.lock";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for an agent to acknowledge an order.
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(45);
+/// An order may take so many times `--timeout`, which covers a step that times out and the rollback.
+const MAX_STEPS: u64 = 5;
+
+/// One run of a command with `--all`.
+pub(super) struct Coordinator {
+    pub host: Host,
+    /// This host, the other control planes, then the workers.
+    pub targets: Vec<Target>,
+    timeout: Timeout,
+    progress: Progress,
+    _lock: File,
+}
+
+impl Coordinator {
+    pub(super) async fn open(skip: &[String], timeout: Timeout) -> Result<Self> {
+        let mut host = Host::open_control_plane()?;
+        let lock = crate::orders::action::open_lock(LOCK)?;
+        lock.try_lock().ok().context("another wladm command is changing all hosts; wait for it")?;
+        let client = host.connect().await?;
+        let data = record::read_secret(&client, record::NAME).await?;
+        let own = host.machine.name.clone();
+        order::ensure_free(&data, &own, Timestamp::now())?;
+        host.cluster = Cluster::from_data(&data)?;
+        // Roles come from the record: a worker can label its own Node.
+        let mut control_planes =
+            Vec::from_iter(host.cluster.control_planes.iter().map(|one| one.name.as_str()));
+        ensure!(control_planes.contains(&&*own), "the cluster no longer has the control plane {own}");
+        control_planes.sort_by_key(|name| *name != own);
+        // A typed list would silently omit a Node that does not decode.
+        let nodes = NodeIdentity::list(&client).await?;
+        let mut workers = Vec::from_iter(
+            nodes
+                .iter()
+                .map(|node| node.metadata.name.as_str())
+                .filter(|name| !control_planes.contains(name)),
+        );
+        for name in skip {
+            ensure!(workers.contains(&name.as_str()), "--skip: the cluster has no worker {name}");
+        }
+        workers.retain(|name| skip.iter().all(|one| one != name));
+        let target =
+            |name: &&str| Target { name: (*name).to_owned(), control_plane: control_planes.contains(name) };
+        let targets = control_planes.iter().chain(&workers).map(target).collect();
+        Ok(Self { host, targets, timeout, progress: Progress::new(timeout), _lock: lock })
+    }
+
+    /// Has each host perform `prepare` and then `change`.
+    pub(super) async fn roll(&mut self, prepare: &Action, change: &Action) -> Summary {
+        let targets = self.targets.clone();
+        let send = async |target: &Target, phase| {
+            if phase == Phase::Prepare {
+                return self.send(target, prepare).await;
+            }
+            // An upgrade checks this itself, and a rollback needs no healthy cluster.
+            if target.control_plane && matches!(change, Action::Configure { .. }) {
+                self.wait_for_others(target).await?;
+            }
+            self.send(target, change).await
+        };
+        sequence::run(&targets, send).await
+    }
+
+    /// Has each of `targets` perform `action`, whatever becomes of the others.
+    pub(super) async fn undo(&mut self, targets: Vec<Target>, action: &Action, summary: &mut Summary) {
+        if let Some((failed, _)) = summary.failure.as_ref().filter(|_| !targets.is_empty()) {
+            self.progress.note(&format!("{} failed; rolling back", failed.name));
+        }
+        for target in targets {
+            match self.send(&target, action).await {
+                Ok(_) => summary.undone.push(target.name),
+                Err(error) => {
+                    summary.problems.push(format!("The rollback of {} failed: {error:#}", target.name))
+                }
+            }
+        }
+    }
+
+    /// Withdraws the last order, and prints or returns the summary.
+    pub(super) async fn close(self, summary: &Summary, done: &str) -> Result<()> {
+        drop(self.progress);
+        let withdrawn =
+            async { order::publish(&self.host.connect().await?, &self.host.machine.name, None).await }.await;
+        println!("{}", summary.message(done)?);
+        withdrawn
+            .context("cannot withdraw the last order, which blocks other control planes until it expires")
+    }
+
+    /// Waits until the store can spare the member of `target`. An API server is ready only if its member is.
+    async fn wait_for_others(&mut self, target: &Target) -> Result<()> {
+        let host = &self.host;
+        let ready = async || {
+            for (machine, address) in host.cluster.control_planes.iter().zip(host.cluster.api_servers()) {
+                if machine.name != target.name {
+                    probe::api_server(host, address)
+                        .await
+                        .with_context(|| format!("{} is not ready", machine.name))?;
+                }
+            }
+            Ok(())
+        };
+        self.progress.until("Checking the other control planes", ready).await
+    }
+
+    async fn send(&mut self, target: &Target, action: &Action) -> Result<bool> {
+        let position = self.targets.iter().take_while(|one| *one != target).count() + 1;
+        let text = format!("{} {} ({position} of {})", action.verb(), target.name, self.targets.len());
+        let action = match action {
+            // An order would wait for this host's lock, which `wladm apply` holds while it runs this command.
+            Action::Ping if target.name == self.host.machine.name => return Ok(false),
+            // This host tries a configuration and stores it; the others read it from the record.
+            Action::Configure { .. } if target.name == self.host.machine.name => {
+                self.progress.note(&text);
+                return action.perform(self.timeout).await;
+            }
+            Action::Configure { .. } => Action::Configure { config: None },
+            other => other.clone(),
+        };
+        let limit =
+            Duration::from_secs(self.timeout.timeout.saturating_mul(MAX_STEPS)).max(ACKNOWLEDGE_TIMEOUT);
+        let order = Order {
+            id: format!("{:016x}", rand::random::<u64>()),
+            coordinator: self.host.machine.name.clone(),
+            host: target.name.clone(),
+            expires: Timestamp::now().saturating_add(limit)?,
+            timeout: self.timeout.timeout,
+            action,
+        };
+        let publish =
+            async || order::publish(&self.host.connect().await?, &order.coordinator, Some(&order)).await;
+        self.progress.until(&text, publish).await?;
+        self.wait(&order, &text, limit).await
+    }
+
+    async fn wait(&mut self, order: &Order, text: &str, limit: Duration) -> Result<bool> {
+        let (started, mut client, mut is_acknowledged) = (Instant::now(), None, false);
+        let remedy = match order.action {
+            Action::CheckRollBack { .. } | Action::RollBack { .. } => {
+                "run `wladm upgrade --rollback` on each remaining host, workers first"
+            }
+            _ => "`wladm apply` upgrades such a host",
+        };
+        while started.elapsed() < limit {
+            sleep(POLL_INTERVAL).await;
+            self.progress.show(text);
+            // API servers restart during a rollout.
+            let Ok(Ok(node)) = timeout(REQUEST_TIMEOUT, self.node(&mut client, &order.host)).await else {
+                continue;
+            };
+            match order.state(&node.context("it has no Node")?) {
+                Some(State::Done { has_changed }) => return Ok(has_changed),
+                Some(State::Failed(message)) => bail!(message),
+                Some(State::Running) => is_acknowledged = true,
+                None => ensure!(
+                    is_acknowledged || started.elapsed() < ACKNOWLEDGE_TIMEOUT,
+                    "its agent does not respond. The host is down, or its release is older than --all: {remedy}"
+                ),
+            }
+        }
+        bail!(
+            "it has reported no result after {} s, and may still be changing: see `wladm status` there",
+            limit.as_secs()
+        )
+    }
+
+    /// Reads a Node. `cached` keeps the client for as long as it works.
+    async fn node(&self, cached: &mut Option<Client>, name: &str) -> Result<Option<Node>> {
+        let client = match cached.take() {
+            Some(client) => client,
+            None => self.host.connect().await?,
+        };
+        let node = client.api::<Node>().get(&Key::new("", name)).await?;
+        *cached = Some(client);
+        Ok(node)
+    }
+}

@@ -1,0 +1,55 @@
+//! `wladm execute-order`: performs the order that this host's agent has received.
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use jiff::Timestamp;
+
+use crate::agent::orders::started;
+use crate::node::Host;
+use crate::orders::action::{self, Action};
+use crate::orders::order::State;
+use crate::progress::{Progress, Timeout};
+
+/// Runs `wladm execute-order`.
+pub async fn run(id: &str) -> Result<()> {
+    let current = || {
+        started()?.filter(|order| order.id == id).with_context(|| format!("{id} is not this host's order"))
+    };
+    let order = current()?;
+    let timeout = Timeout { timeout: order.timeout };
+    let report = async |state: State| {
+        let write = async || order.report(&Host::open()?.connect().await?, &state).await;
+        Progress::new(timeout).until("Reporting to the coordinator", write).await
+    };
+    report(State::Running).await?;
+    // Held through the last report, which must not overwrite that of a later order.
+    let lock = action::lock(timeout).await;
+    ensure!(current()?.expires > Timestamp::now(), "the order has expired");
+    let result = match &lock {
+        Ok(_) => perform(&order.action, timeout).await,
+        Err(error) => Err(anyhow!("{error:#}")),
+    };
+    match result {
+        Ok(has_changed) => report(State::Done { has_changed }).await,
+        Err(error) => report(State::Failed(format!("{error:#}"))).await.and(Err(error)),
+    }
+}
+
+/// Performs `action`. A worker that fails with a configuration returns its services to their earlier flags, as after a
+/// failed upgrade, since the coordinator reverts nothing for it.
+async fn perform(action: &Action, timeout: Timeout) -> Result<bool> {
+    let host = Host::open()?;
+    if host.machine.control_plane || !matches!(action, Action::Configure { .. }) {
+        return action.perform(timeout).await;
+    }
+    // Applying the configuration is also the repair of services that cannot be read.
+    let earlier = host.supervisor.installed();
+    let Err(error) = action.perform(timeout).await else { return Ok(true) };
+    let restore = || {
+        let (earlier, _lock) = (earlier?, crate::node::lock()?);
+        host.set_converged(false)?;
+        host.supervisor.retain(|name| earlier.iter().any(|one| one.name == name))?;
+        host.supervisor.start(&earlier)
+    };
+    restore().with_context(|| format!("{error:#}\nThe rollback failed too"))?;
+    bail!("{error:#}\nRolled back: the services of {} have their earlier flags again.", host.machine.name)
+}

@@ -1,0 +1,143 @@
+//! `wladm upgrade --all` and `wladm config apply --all`: one control plane changes every host through its agent.
+//!
+//! The `coordinator` publishes one `order` at a time, as `sequence` decides. The addressed host's agent starts an
+//! `executor`, which fetches binaries (`transfer`), verifies them (`staging`) and performs the `action` with the
+//! commands for a single host. `wladm apply` performs the same actions over SSH.
+
+pub mod executor;
+
+mod coordinator;
+mod sequence;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use self::coordinator::Coordinator;
+use crate::cluster::record::Cluster;
+use crate::config::Config;
+use crate::files;
+use crate::format::Format;
+use crate::orders::action::{Action, Running};
+use crate::orders::staging::Source;
+use crate::orders::transfer;
+use crate::progress::Timeout;
+
+const JOURNAL: &str = "/etc/windlass/config-rollout.json";
+/// The configuration from before a rollout that stopped at a worker.
+const PREVIOUS_CONFIG: &str = "/etc/windlass/previous-config.yaml";
+const FORMAT: Format = Format { name: "configuration journal", version: 1 };
+
+/// The flags that extend a command to all hosts.
+#[derive(Args, Debug)]
+pub struct FleetArgs {
+    /// On a control plane: do this on every host in turn, through its agent.
+    #[arg(long)]
+    pub all: bool,
+    /// With --all: leave this worker out; may be repeated.
+    #[arg(long, value_name = "NODE", requires = "all", value_delimiter = ',')]
+    skip: Vec<String>,
+}
+
+/// A change of configuration that has not reached all hosts, so that a repeated run can still undo it.
+#[derive(Serialize, Deserialize)]
+struct Journal {
+    from: Config,
+    to: Config,
+}
+
+impl Journal {
+    /// Only a repetition resumes `unfinished`: that rollout may have been completed in another way long ago.
+    fn resume_or_begin(unfinished: Option<Self>, stored: Config, to: Config) -> Self {
+        let resumed = unfinished.filter(|journal| journal.to == stored && to == stored);
+        resumed.unwrap_or(Self { from: stored, to })
+    }
+}
+
+/// Upgrades all hosts to the binaries in `directories`, one for each architecture. `flags` go to each `wladm upgrade`.
+pub(crate) async fn upgrade(
+    args: &FleetArgs,
+    directories: &[PathBuf],
+    flags: Vec<String>,
+    timeout: Timeout,
+) -> Result<()> {
+    let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
+    ensure!(
+        !crate::node::help_lacks(&coordinator.host.wladm, &["upgrade", "--help"], "--all"),
+        "this host runs a release whose agents take no orders. Upgrade once with `wladm apply`, or with `wladm upgrade` \
+         on each host, control planes first"
+    );
+    let sources = Source::read_all(directories)?;
+    let releases = Vec::from_iter(sources.iter().map(|source| source.manifest.clone()));
+    let server = SocketAddr::new(coordinator.host.machine.address, transfer::PORT);
+    let _server = transfer::serve(server, &sources).await?;
+    let fetch = Action::Fetch { releases: releases.clone(), server };
+    let mut summary = coordinator.roll(&fetch, &Action::Upgrade { releases, flags }).await;
+    if summary.rollback_cause().is_some() {
+        let changed = summary.changed.iter().rev().cloned().collect();
+        coordinator.undo(changed, &Action::RollBack { only_from: None }, &mut summary).await;
+    }
+    coordinator.close(&summary, "upgraded").await
+}
+
+/// Returns the hosts that run this host's release to their previous one, workers first and this host last.
+pub(crate) async fn roll_back(args: &FleetArgs, timeout: Timeout) -> Result<()> {
+    let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
+    let release = Running::of(&coordinator.host)?;
+    let check = Action::CheckRollBack { only_from: release.clone() };
+    let action = Action::RollBack { only_from: Some(release) };
+    coordinator.targets.reverse();
+    let summary = coordinator.roll(&check, &action).await;
+    coordinator.close(&summary, "rolled back").await
+}
+
+/// Brings all hosts in line with `new`, or else with the stored configuration.
+pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Timeout) -> Result<()> {
+    let mut coordinator = Coordinator::open(&args.skip, timeout).await?;
+    let stored = coordinator.host.cluster.config.clone();
+    let to = new.unwrap_or_else(|| stored.clone());
+    to.validate_change(&stored)?;
+    let unfinished = files::read_optional(Path::new(JOURNAL))?;
+    let unfinished = unfinished.map(|text| FORMAT.decode::<Journal>(text.as_bytes(), JOURNAL)).transpose()?;
+    let journal = Journal::resume_or_begin(unfinished, stored, to);
+    files::write_secret(Path::new(JOURNAL), FORMAT.encode(&journal)?)?;
+
+    let action = |config: &Config| Action::Configure { config: Some(Box::new(config.clone())) };
+    let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
+    if let Some((failed, error)) = summary.rollback_cause().cloned() {
+        let stored = async { Cluster::fetch(&coordinator.host.connect().await?).await }.await;
+        let context =
+            || format!("{} failed: {error}\nThe earlier configuration cannot be restored", failed.name);
+        if stored.with_context(context)?.config != journal.from {
+            // This host stores the configuration. The failed one is next, as it may be down.
+            let mut hosts = vec![coordinator.targets[0].clone(), failed];
+            hosts.dedup();
+            hosts.extend(summary.changed.iter().skip(1).rev().cloned());
+            coordinator.undo(hosts, &action(&journal.from), &mut summary).await;
+        }
+    } else if summary.has_begun && summary.failure.is_some() && journal.from != journal.to {
+        files::write_secret(Path::new(PREVIOUS_CONFIG), journal.from.to_yaml()?)?;
+        summary.problems.push(format!(
+"The new configuration stays stored. To revert it, run on {}: wladm config apply --all {PREVIOUS_CONFIG}", coordinator.host.machine.name));
+    }
+    files::remove(Path::new(JOURNAL))?;
+    coordinator.close(&summary, "configured").await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_journal_is_not_the_rollback_target_of_another_change() {
+        let config = |name: &str| Config { name: name.to_owned(), ..Config::default() };
+        for (stored, to, expected) in [("b", "b", "a"), ("b", "c", "b"), ("c", "c", "c")] {
+            let unfinished = Journal { from: config("a"), to: config("b") };
+            let journal = Journal::resume_or_begin(Some(unfinished), config(stored), config(to));
+            assert_eq!([journal.from.name, journal.to.name], [expected, to]);
+        }
+    }
+}

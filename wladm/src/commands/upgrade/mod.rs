@@ -1,0 +1,132 @@
+//! `wladm upgrade`: moves this host to other binaries, one service at a time. See docs/operate/upgrading.md.
+//!
+//! `checks` and `lease` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
+//! and `releases::journal` lets a run that was killed be completed or undone.
+
+pub mod first_release;
+
+mod checks;
+mod health;
+mod host;
+mod lease;
+mod rollout;
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+
+use self::host::Upgrade;
+use crate::commands::fleet::{self, FleetArgs};
+use crate::node::{self, Host, release};
+use crate::progress::Timeout;
+use crate::releases::ensure_can_roll_back;
+
+const PACKAGED_WLADM: &str = "/usr/bin/wladm";
+
+/// Flags of `wladm upgrade`.
+#[derive(Args, Debug)]
+pub struct UpgradeArgs {
+    /// Directory of the new binaries; with --all, once for each architecture [default: that of wladm]
+    #[arg(long, value_name = "DIR")]
+    from: Vec<PathBuf>,
+    /// Return to the release that this host ran before its last upgrade.
+    #[arg(long, conflicts_with_all = ["from", "force"])]
+    rollback: bool,
+    /// Set by the wladm that started this one, which therefore starts no other.
+    #[arg(long, hide = true)]
+    handed_over: bool,
+    #[command(flatten)]
+    fleet: FleetArgs,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The flags that `wladm upgrade`, `wladm apply` and `wladm lab upgrade` share.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Options {
+    /// Upgrade even if the cluster is unhealthy, or a control plane runs another release.
+    #[arg(long)]
+    pub force: bool,
+    /// Do not take a backup before upgrading.
+    #[arg(long)]
+    pub no_backup: bool,
+    #[command(flatten)]
+    pub timeout: Timeout,
+}
+
+impl Options {
+    /// Renders the options as command-line flags.
+    pub fn flags(self) -> Vec<String> {
+        let switches = [self.force.then_some("--force"), self.no_backup.then_some("--no-backup")];
+        let switches = switches.into_iter().flatten().map(str::to_owned);
+        switches.chain([format!("--timeout={}", self.timeout.timeout)]).collect()
+    }
+}
+
+/// Runs `wladm upgrade`.
+pub async fn run(args: UpgradeArgs) -> Result<()> {
+    node::preflight::ensure_root()?;
+    let Options { timeout, no_backup, .. } = args.options;
+    if args.fleet.all && args.rollback {
+        ensure!(!no_backup, "--all --rollback takes no --no-backup: it goes on if a backup fails");
+        ensure_can_roll_back(&Host::open_control_plane()?)?;
+        return fleet::roll_back(&args.fleet, timeout).await;
+    }
+    if args.from.is_empty()
+        && !args.rollback
+        && !args.handed_over
+        && release::is_staged(&release::installed()?)
+    {
+        ensure_no_newer_package()?;
+    }
+    if args.fleet.all {
+        return fleet::upgrade(&args.fleet, &args.from, args.options.flags(), timeout).await;
+    }
+    ensure!(args.from.len() <= 1, "--from can be repeated only with --all");
+    let source = match args.from.first() {
+        Some(path) => path.canonicalize().with_context(|| format!("--from {}", path.display()))?,
+        None => release::installed()?,
+    };
+    if !args.from.is_empty() && !args.handed_over {
+        hand_over(&source, args.options)?;
+    }
+    let _lock = node::lock()?;
+    if args.rollback {
+        ensure_can_roll_back(&Host::open()?)?;
+    }
+    let mut upgrade = Upgrade::open(args.options)?;
+    let outcome = if args.rollback { upgrade.roll_back().await } else { upgrade.move_to(&source).await };
+    drop(upgrade);
+    println!("{}", outcome?);
+    Ok(())
+}
+
+/// The link that `wladm apply` makes in /usr/local/bin precedes a package's wladm in PATH.
+fn ensure_no_newer_package() -> Result<()> {
+    let Ok(packaged) = crate::command::run(PACKAGED_WLADM, &["--version"]) else { return Ok(()) };
+    ensure!(
+        release::version(&packaged) <= release::version(env!("CARGO_PKG_VERSION")),
+        "the installed package is newer than this wladm: remove the links wladm and wlctl from /usr/local/bin, \
+         and run {PACKAGED_WLADM}"
+    );
+    Ok(())
+}
+
+/// Becomes the wladm in `source`, which knows the flags of the binaries beside it. Returns if there is none, or if
+/// it is that of the first release, which can neither upgrade nor be an agent.
+fn hand_over(source: &Path, options: Options) -> Result<()> {
+    let wladm = source.join("wladm");
+    if !wladm.exists() || wladm == std::env::current_exe()? {
+        return Ok(());
+    }
+    node::preflight::report(&checks::runs(&wladm, &[]).err().into_iter().collect())?;
+    if checks::runs(&wladm, &["upgrade"]).is_err() {
+        return Ok(());
+    }
+    let mut command = Command::new(&wladm);
+    command.args(["upgrade", "--handed-over", "--from"]).arg(source).args(options.flags());
+    Err(command.exec()).with_context(|| format!("cannot run {}", wladm.display()))
+}

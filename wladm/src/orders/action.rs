@@ -1,0 +1,204 @@
+//! What a host does for a rollout or for `wladm apply`: it runs the command that an administrator would run there.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
+use tokio::process::Command;
+
+use super::staging::{Manifest, Staging};
+use super::transfer;
+use crate::config::Config;
+use crate::health::verify;
+use crate::node::Host;
+use crate::progress::{Progress, Timeout};
+
+const RUN: &str = "/run/windlass";
+const LOCK: &str = "/run/windlass/action.lock";
+/// Timeout for a host to pass its checks before a change. One that does not is not held to them afterwards.
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_ERROR_LINES: usize = 50;
+
+/// A step on one host. Each can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Action {
+    Ping,
+    /// Stages the release for the host's architecture.
+    Fetch {
+        releases: Vec<Manifest>,
+        server: SocketAddr,
+    },
+    /// Verifies the staged release, and runs its `wladm upgrade` with these flags.
+    Upgrade {
+        releases: Vec<Manifest>,
+        flags: Vec<String>,
+    },
+    /// Fails if the host runs `only_from` and cannot roll back.
+    CheckRollBack {
+        only_from: Running,
+    },
+    /// Runs `wladm upgrade --rollback`, unless the host runs another release than `only_from`.
+    RollBack {
+        only_from: Option<Running>,
+    },
+    /// Runs `wladm config apply`.
+    Configure {
+        config: Option<Box<Config>>,
+    },
+}
+
+/// The release that a host runs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Running {
+    pub version: Vec<u64>,
+    pub manifest: Manifest,
+}
+
+impl Action {
+    /// The word for it in progress output.
+    pub(crate) fn verb(&self) -> &'static str {
+        match self {
+            Self::Ping => "Contacting",
+            Self::CheckRollBack { .. } => "Checking",
+            Self::Fetch { .. } => "Sending the binaries to",
+            Self::Upgrade { .. } => "Upgrading",
+            Self::RollBack { .. } => "Rolling back",
+            Self::Configure { .. } => "Configuring",
+        }
+    }
+
+    /// Performs the action on this host. Returns whether it may have changed what runs.
+    pub(crate) async fn perform(&self, timeout: Timeout) -> Result<bool> {
+        let host = Host::open()?;
+        match self {
+            Self::Ping => Ok(false),
+            Self::Fetch { releases, server } => {
+                transfer::fetch(*server, &Staging::open()?, Manifest::for_this_host(releases)?).await?;
+                Ok(false)
+            }
+            Self::Upgrade { releases, flags } => {
+                upgrade(&host, Manifest::for_this_host(releases)?, flags, timeout).await
+            }
+            Self::CheckRollBack { only_from } => {
+                if only_from.is_same(&Running::of(&host)?) {
+                    crate::releases::ensure_can_roll_back(&host)?;
+                }
+                Ok(false)
+            }
+            Self::RollBack { only_from: Some(release) } if !release.is_same(&Running::of(&host)?) => {
+                Ok(false)
+            }
+            Self::RollBack { .. } => roll_back(&host, timeout).await.map(|()| true),
+            Self::Configure { config } => {
+                let worked = check(BASELINE_TIMEOUT).await.is_ok();
+                let file = config.as_deref().map(config_file).transpose()?;
+                let path = file.as_ref().map(|file| file.path());
+                run(wladm(&host.wladm, &["config", "apply"], timeout).args(path)).await?;
+                if worked {
+                    check(Duration::from_secs(timeout.timeout)).await?;
+                }
+                Ok(true)
+            }
+        }
+    }
+}
+
+impl Running {
+    pub(crate) fn of(host: &Host) -> Result<Self> {
+        let version = crate::command::run(&host.wladm.to_string_lossy(), &["--version"])?;
+        Ok(Self { version: crate::node::release::version(&version), manifest: Manifest::running(host)? })
+    }
+
+    /// Builds for different architectures can only be compared by their versions.
+    fn is_same(&self, other: &Self) -> bool {
+        self.version == other.version
+            && (self.manifest.architecture != other.manifest.architecture
+                || self.manifest.runs_as(&other.manifest))
+    }
+}
+
+async fn upgrade(host: &Host, release: &Manifest, flags: &[String], timeout: Timeout) -> Result<bool> {
+    let staged = Staging::open()?.verified_wladm(release)?;
+    let worked = check(BASELINE_TIMEOUT).await.is_ok();
+    run(Command::new(staged).args(["upgrade", "--handed-over"]).args(flags)).await?;
+    let upgraded = Host::open()?;
+    let has_changed = upgraded.binaries != host.binaries;
+    if has_changed
+        && worked
+        && let Err(error) = check(Duration::from_secs(timeout.timeout)).await
+    {
+        roll_back(&upgraded, timeout).await.with_context(|| format!("{error:#}\nThe rollback failed too"))?;
+        bail!("{error:#}\nRolled back: {} runs its previous release again.", host.machine.name);
+    }
+    Ok(has_changed)
+}
+
+async fn roll_back(host: &Host, timeout: Timeout) -> Result<()> {
+    run(&mut wladm(&host.wladm, &["upgrade", "--rollback"], timeout)).await.map(drop)
+}
+
+/// Waits until the store, the pod network, a Service and DNS work on this host.
+async fn check(limit: Duration) -> Result<()> {
+    let mut progress = Progress::new(Timeout { timeout: limit.as_secs() });
+    verify::verify(&Host::open()?, &mut progress, limit).await.context("the host no longer passes its checks")
+}
+
+/// Waits for the action of an interrupted run, and excludes others for as long as the file is open.
+pub(crate) async fn lock(timeout: Timeout) -> Result<File> {
+    let file = open_lock(LOCK)?;
+    if file.try_lock().is_err() {
+        let attempt = async || file.try_lock().map_err(|_| anyhow!("it is still running"));
+        Progress::new(timeout).until("Waiting for the step of another run", attempt).await?;
+    }
+    Ok(file)
+}
+
+pub(crate) fn open_lock(path: &str) -> Result<File> {
+    fs::create_dir_all(RUN).and_then(|()| File::create(path)).with_context(|| format!("cannot open {path}"))
+}
+
+/// Writes a configuration to a private file in memory, which is removed on drop.
+pub(crate) fn config_file(config: &Config) -> Result<tempfile::NamedTempFile> {
+    let mut file = tempfile::NamedTempFile::new_in(RUN)?;
+    file.write_all(config.to_yaml()?.as_bytes())?;
+    Ok(file)
+}
+
+/// A wladm command with its `--timeout`.
+pub(crate) fn wladm(binary: &Path, arguments: &[&str], timeout: Timeout) -> Command {
+    let mut command = Command::new(binary);
+    command.args(arguments).arg(format!("--timeout={}", timeout.timeout));
+    command
+}
+
+/// Runs a command and returns its standard output. It runs to its end even if nobody reads the progress any more.
+pub(crate) async fn run(command: &mut Command) -> Result<String> {
+    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut child =
+        child.with_context(|| format!("cannot run {}", command.as_std().get_program().display()))?;
+    let stderr = child.stderr.take().expect("standard error is piped");
+    let (error, output) = tokio::join!(relay(stderr, ""), child.wait_with_output());
+    let output = output?;
+    ensure!(output.status.success(), error.unwrap_or_else(|| output.status.to_string()));
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Prints a command's progress after `prefix`, and returns the error message with which wladm ends, if any.
+pub(crate) async fn relay(stderr: impl AsyncRead + Unpin, prefix: &str) -> Option<String> {
+    let (mut lines, mut error) = (BufReader::new(stderr).split(b'\n'), Vec::new());
+    while let Ok(Some(line)) = lines.next_segment().await {
+        let line = String::from_utf8_lossy(&line).replace(char::is_control, "");
+        match line.strip_prefix("wladm: ") {
+            None if error.is_empty() => drop(writeln!(std::io::stderr(), "{prefix}{line}")),
+            first if error.len() < MAX_ERROR_LINES => error.push(first.unwrap_or(&line).to_owned()),
+            _ => {}
+        }
+    }
+    (!error.is_empty()).then(|| error.join("\n"))
+}

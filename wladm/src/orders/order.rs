@@ -1,0 +1,145 @@
+//! The messages of a rollout. An order is an entry of the cluster record's Secret, which hosts read and only
+//! administrators write. A report is an annotation of the host's Node, the only one that a worker can write.
+
+use anyhow::{Result, ensure};
+use client::{Client, Key, PatchKind};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::action::Action;
+use crate::cluster::record::{self, Data};
+use crate::format::Format;
+
+pub(crate) const FORMAT: Format = Format { name: "rollout order", version: 1 };
+const ENTRY: &str = "order.json";
+const ANNOTATION: &str = "windlass.dev/rollout";
+const MAX_MESSAGE_CHARS: usize = 4000;
+/// Leaves space for the remedy among the lines that `wladm apply` relays.
+const MAX_MESSAGE_LINES: usize = 30;
+
+/// What one host is to do. Until it is withdrawn or expires, no other control plane starts a rollout.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Order {
+    /// Random, so that no host can report on an order in advance.
+    pub id: String,
+    pub coordinator: String,
+    pub host: String,
+    pub expires: Timestamp,
+    /// The limit of each step, in seconds.
+    pub timeout: u64,
+    pub action: Action,
+}
+
+/// How far a host is with an order.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum State {
+    Running,
+    Done { has_changed: bool },
+    Failed(String),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Report {
+    order: String,
+    state: State,
+}
+
+impl Order {
+    /// The order in the Secret's entries, unless it has expired.
+    pub(crate) fn find(data: &Data, now: Timestamp) -> Result<Option<Self>> {
+        let order = data.get(ENTRY).map(|json| FORMAT.decode::<Self>(&json.0, ENTRY)).transpose()?;
+        Ok(order.filter(|order| order.expires > now))
+    }
+
+    /// Writes the host's report.
+    pub(crate) async fn report(&self, client: &Client, state: &State) -> Result<()> {
+        let report = serde_json::to_string(&Report { order: self.id.clone(), state: state.printable() })?;
+        let patch = json!({ "metadata": { "annotations": { ANNOTATION: report } } });
+        client.api::<Node>().patch(&Key::new("", &self.host), PatchKind::Merge, &patch).await?;
+        Ok(())
+    }
+
+    /// What `node` has reported on this order.
+    pub(crate) fn state(&self, node: &Node) -> Option<State> {
+        let report: Report =
+            serde_json::from_str(node.metadata.annotations.as_ref()?.get(ANNOTATION)?).ok()?;
+        (report.order == self.id).then(|| report.state.printable())
+    }
+}
+
+impl State {
+    /// Bounds a message, and keeps a worker's escape sequences from the administrator's terminal.
+    fn printable(&self) -> Self {
+        let Self::Failed(message) = self else { return self.clone() };
+        let mut lines = Vec::from_iter(message.lines());
+        if lines.len() > MAX_MESSAGE_LINES {
+            // The last lines have the outcome of the rollback.
+            lines.drain(MAX_MESSAGE_LINES / 2..lines.len() - MAX_MESSAGE_LINES / 2);
+        }
+        let message = lines.join("\n");
+        Self::Failed(
+            message.chars().filter(|c| *c == '\n' || !c.is_control()).take(MAX_MESSAGE_CHARS).collect(),
+        )
+    }
+}
+
+/// Replaces the order of `coordinator`, or withdraws it.
+pub(crate) async fn publish(client: &Client, coordinator: &str, order: Option<&Order>) -> Result<()> {
+    let replace = |data: &mut Data| {
+        ensure!(!data.is_empty(), "the cluster's record is missing");
+        ensure_free(data, coordinator, Timestamp::now())?;
+        match order {
+            Some(order) => data.insert(ENTRY.to_owned(), ByteString(FORMAT.encode(order)?.into())),
+            None => data.remove(ENTRY),
+        };
+        Ok(())
+    };
+    record::update_secret(client, record::NAME, replace).await.map(drop)
+}
+
+/// Fails while another control plane than `own` has an order out.
+pub(crate) fn ensure_free(data: &Data, own: &str, now: Timestamp) -> Result<()> {
+    let Some(Order { coordinator, expires, .. }) = Order::find(data, now)? else { return Ok(()) };
+    ensure!(
+        coordinator == own,
+        "{coordinator} is changing all hosts: wait for it, or run its command again there if that was interrupted. \
+         Its order expires at {expires:.0}"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version_1() -> Data {
+        let json = r#"{"version": 1, "id": "a", "coordinator": "cp1", "host": "w1",
+            "expires": "1970-01-01T00:01:00Z", "timeout": 180, "action": "Ping"}"#;
+        [(ENTRY.to_owned(), ByteString(json.into()))].into()
+    }
+
+    #[test]
+    fn an_order_excludes_other_coordinators_until_it_expires() {
+        let is_free =
+            |own, second| ensure_free(&version_1(), own, Timestamp::from_second(second).unwrap()).is_ok();
+        assert_eq!([is_free("cp1", 59), is_free("cp2", 59), is_free("cp2", 60)], [true, false, true]);
+    }
+
+    #[test]
+    fn only_a_report_on_the_same_order_counts() {
+        let order = Order::find(&version_1(), Timestamp::UNIX_EPOCH).unwrap().unwrap();
+        let state = |report: &str| {
+            let mut node = Node::default();
+            node.metadata.annotations = Some([(ANNOTATION.to_owned(), report.to_owned())].into());
+            order.state(&node)
+        };
+        assert_eq!([state("{"), state(r#"{"order": "b", "state": "Running"}"#)], [None, None]);
+        assert_eq!(
+            state(r#"{"order": "a", "state": {"Failed": "x\u001by"}}"#),
+            Some(State::Failed("xy".into()))
+        );
+    }
+}
