@@ -1,7 +1,7 @@
 //! Backup archives: any bytes as a file, and as the content of a well-formed archive.
 #![no_main]
 
-#[path = "../../../wladm/src/backup/framing.rs"]
+#[path = "../../../wladm/src/backups/framing.rs"]
 mod framing;
 
 use std::io::{Cursor, Read};

@@ -1,5 +1,5 @@
 //! The module paths that the included files expect.
 
-#[path = "../../../../../wladm/src/backup/space.rs"]
+#[path = "../../../../../wladm/src/backups/space.rs"]
 mod space;
 pub(crate) mod volumes;

@@ -1,8 +1,8 @@
 //! What must hold for any input.
 
-#[path = "../../../../../wladm/src/backup/volumes/tree/mod.rs"]
+#[path = "../../../../../wladm/src/backups/volumes/tree/mod.rs"]
 mod tree;
-#[path = "../../../../../wladm/src/backup/volumes/wire.rs"]
+#[path = "../../../../../wladm/src/backups/volumes/wire.rs"]
 mod wire;
 
 use std::fs;
