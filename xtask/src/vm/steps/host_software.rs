@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::{example, keeping_containers, on_all};
 use crate::vm::guest::Guest;
 
-/// Starts a container of Docker's with a published port, and opens the ports that docs/install/install.md lists for a worker.
+/// Starts a container of Docker's with a published port, and opens the ports that docs/install/ports.md lists for a worker.
 pub(in crate::vm) fn prepare(guests: &[Guest]) -> Result<()> {
     let (docker, firewalld) = (&guests[0], &guests[1]);
     docker.run(
