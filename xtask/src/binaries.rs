@@ -21,7 +21,7 @@ impl BinariesArgs {
         match &self.binaries {
             Some(directory) => prebuilt(directory),
             None => {
-                crate::cargo(root, &format!("build --release --locked -p {}", needed().join(" -p ")))?;
+                crate::cargo(root, &format!("build --release --locked -p {}", BINARIES.join(" -p ")))?;
                 prebuilt(&crate::target_directory(root).join("release"))
             }
         }
@@ -31,12 +31,7 @@ impl BinariesArgs {
 /// Checks a directory of binaries, and returns its absolute path.
 pub(crate) fn prebuilt(directory: &Path) -> Result<PathBuf> {
     let binaries = std::path::absolute(directory)?;
-    let missing: Vec<_> = needed().into_iter().filter(|name| !binaries.join(name).is_file()).collect();
+    let missing: Vec<_> = BINARIES.into_iter().filter(|name| !binaries.join(name).is_file()).collect();
     ensure!(missing.is_empty(), "{} lacks {}", binaries.display(), missing.join(", "));
     Ok(binaries)
-}
-
-/// The binaries of a lab. One would start without the ingress, and fail only much later.
-fn needed() -> Vec<&'static str> {
-    BINARIES.into_iter().filter(|name| *name != "wlctl").collect()
 }

@@ -1,4 +1,4 @@
-//! An isolated lab and a working directory, which last for one ecosystem scenario or soak.
+//! An isolated lab and a working directory, which last for one ecosystem scenario, soak or run of the manual.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,10 @@ impl Lab {
         let mut up = Command::new(self.binaries.join("wladm"));
         up.args(["lab", "up", "--name", self.name, "--isolated", "--workers=2", "--subnet", subnet])
             .args(flags);
-        output(up.arg("--state-dir").arg(self.state_directory()).arg("--kubeconfig").arg(self.kubeconfig()))?;
+        if !flags.contains(&"--empty") {
+            up.arg("--kubeconfig").arg(self.kubeconfig());
+        }
+        output(up.arg("--state-dir").arg(self.state_directory()))?;
         Ok(())
     }
 

@@ -1,4 +1,7 @@
-//! `cargo xtask tutorial`: runs the commands of `docs/start/tutorial.md` in one shell, and fails where one fails.
+//! `cargo xtask tutorial`: runs the commands of the manual's pages on labs, and fails where one fails.
+//!
+//! A page's steps are its `sh` blocks, and its comments `<!-- test: COMMANDS -->`, which cause a failure or check a
+//! result. A block that begins with `# On cp2, cp3` runs on those lab hosts in turn; see `xtask/hosts.sh`.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -7,12 +10,22 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
+use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd};
 
 use crate::binaries::BinariesArgs;
 use crate::command::{missing_packages, output};
+use crate::lab::Lab;
 
 const PAGE: &str = "docs/start/tutorial.md";
+/// Each page begins with the hosts as the page before has left them.
+const HOST_PAGES: [&str; 5] = [
+    "docs/start/quick-start.md",
+    "docs/operate/high-availability.md",
+    "docs/operate/patching.md",
+    "docs/operate/backup.md",
+    "docs/operate/restore.md",
+];
 const PACKAGES: [&str; 9] = [
     "apache2-utils",
     "buildah",
@@ -52,14 +65,49 @@ set -euo pipefail
 pub(crate) struct TutorialArgs {
     #[command(flatten)]
     binaries: BinariesArgs,
-    /// The lab's subnet [default: the one in docs/start/tutorial.md].
-    #[arg(long, value_name = "A.B.C.0/24", value_parser = network)]
-    subnet: Option<String>,
+    /// The labs' subnet.
+    #[arg(long, value_name = "A.B.C.0/24", value_parser = network, default_value = "10.215.0.0/24")]
+    subnet: String,
+    /// Run one part [default: both].
+    #[arg(long)]
+    only: Option<Part>,
 }
 
-/// Runs the tutorial in a lab of its own, which is removed afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The tutorial, which creates its own lab.
+    Tutorial,
+    /// The quick start and the HA, patching, backup and restore pages, on empty hosts.
+    Hosts,
+}
+
+/// Runs each part in a lab of its own, which is removed afterwards.
 pub(crate) fn run(root: &Path, args: &TutorialArgs) -> Result<()> {
     ensure!(output(Command::new("id").arg("-u"))?.trim() == "0", "the tutorial needs root for its lab");
+    if args.only != Some(Part::Hosts) {
+        run_tutorial(root, args)?;
+    }
+    if args.only != Some(Part::Tutorial) {
+        run_on_hosts(root, args)?;
+    }
+    Ok(())
+}
+
+fn run_on_hosts(root: &Path, args: &TutorialArgs) -> Result<()> {
+    let lab = Lab::new("manual", &args.binaries.resolve(root)?)?;
+    lab.up(&format!("{}.0/24", args.subnet), &["--empty", "--control-planes=4"])?;
+    for page in HOST_PAGES {
+        let script = host_script(&read(root, page)?).context(page)?;
+        let mut shell = lab.command("bash", Path::new("/nonexistent"))?;
+        let status =
+            shell.args(["-c", &script]).env("NET", &args.subnet).status().context("cannot run bash")?;
+        ensure!(status.success(), "{page} failed ({status})");
+        eprintln!("{page} passed.");
+    }
+    lab.remove()
+}
+
+fn run_tutorial(root: &Path, args: &TutorialArgs) -> Result<()> {
     let missing = missing_packages(&PACKAGES);
     ensure!(missing.is_empty(), "packages are missing: apt-get install {}", missing.join(" "));
     let path: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
@@ -69,8 +117,7 @@ pub(crate) fn run(root: &Path, args: &TutorialArgs) -> Result<()> {
             "{tool} is not in PATH: {remedy}"
         );
     }
-    let script =
-        script(&fs::read_to_string(root.join(PAGE)).with_context(|| format!("cannot read {PAGE}"))?)?;
+    let script = script(&read(root, PAGE)?)?;
     let binaries = args.binaries.resolve(root)?;
 
     // Not removed recursively: a lab that could not be taken down may still have mounts.
@@ -78,7 +125,7 @@ pub(crate) fn run(root: &Path, args: &TutorialArgs) -> Result<()> {
     let mut shell = Command::new("bash");
     shell.args(["-c", &script]).current_dir(root).stdin(Stdio::null());
     shell.env("PATH", std::env::join_paths([binaries].into_iter().chain(path))?);
-    shell.env("WLADM_STATE_DIR", &labs).env("NET", args.subnet.as_deref().unwrap_or_default());
+    shell.env("WLADM_STATE_DIR", &labs).env("NET", &args.subnet);
     let started = Instant::now();
     let status = shell.status().context("cannot run bash")?;
     if labs.exists() && fs::remove_dir(&labs).is_err() {
@@ -96,19 +143,51 @@ fn network(text: &str) -> Result<String, &'static str> {
     prefix.map(str::to_owned).ok_or("write it as 10.215.0.0/24")
 }
 
-/// A bash script of the page's `sh` blocks, which prints each block before it runs it.
+fn read(root: &Path, page: &str) -> Result<String> {
+    fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))
+}
+
+/// The tutorial as a bash script, whose last step also runs after a failure.
 fn script(page: &str) -> Result<String> {
-    let blocks = page.split("\n```sh\n").skip(1).map(|rest| Some(rest.split_once("\n```\n")?.0));
-    let blocks: Vec<_> =
-        blocks.collect::<Option<_>>().with_context(|| format!("a block of {PAGE} has no end"))?;
-    let (clean_up, steps) = blocks.split_last().with_context(|| format!("{PAGE} has no commands"))?;
-    let shown =
-        |block: &&str| format!("printf '\\n[%s s]\\n' $SECONDS; cat <<'SHOWN'\n{block}\nSHOWN\n{block}\n");
-    Ok(format!(
-        "clean_up() {{\n{}}}\n{ON_EXIT}{}",
-        shown(clean_up),
-        steps.iter().map(shown).collect::<String>()
-    ))
+    let mut steps = steps(page);
+    let clean_up = steps.pop().with_context(|| format!("{PAGE} has no commands"))?;
+    Ok(format!("clean_up() {{\n{clean_up}}}\n{ON_EXIT}{}", steps.concat()))
+}
+
+/// Rejects a block without hosts, which would set up or reset the developer's machine.
+fn host_script(page: &str) -> Result<String> {
+    let mut blocks = page.split("```sh").skip(1);
+    ensure!(blocks.all(|block| block.trim_start().starts_with("# On ")), "an sh block lacks `# On HOST`");
+    Ok(include_str!("../hosts.sh").to_owned() + &steps(page).concat())
+}
+
+fn steps(page: &str) -> Vec<String> {
+    let mut steps = Vec::new();
+    let mut block = None;
+    for event in Parser::new(page) {
+        match (event, &mut block) {
+            (Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(language))), _) if &*language == "sh" => {
+                block = Some(String::new());
+            }
+            (Event::Text(text), Some(block)) => block.push_str(&text),
+            (Event::End(TagEnd::CodeBlock), _) => steps.extend(block.take().as_deref().map(step)),
+            (Event::Html(html) | Event::InlineHtml(html), _) => {
+                steps.extend(html.trim().trim_end_matches("-->").strip_prefix("<!-- test: ").map(step));
+            }
+            _ => {}
+        }
+    }
+    steps
+}
+
+/// Bash that prints a block and runs it.
+fn step(block: &str) -> String {
+    let quoted = format!("'{}'", block.trim_end().replace('\'', r"'\''"));
+    let commands = match block.lines().next().and_then(|line| line.strip_prefix("# On ")) {
+        Some(hosts) => hosts.split(", ").map(|host| format!("on '{host}' {quoted}")).collect(),
+        None => vec![block.to_owned()],
+    };
+    format!("printf '\\n[%s s]\\n%s\\n' $SECONDS {quoted}\n{}\n", commands.join("\n"))
 }
 
 #[cfg(test)]
@@ -126,6 +205,22 @@ mod tests {
             let stdout = String::from_utf8(run.stdout).unwrap();
             let ran: String = stdout.lines().filter_map(|line| line.strip_prefix("ran ")).collect();
             assert_eq!((run.status.success(), ran.as_str()), (passes, expected), "{stdout}");
+        }
+    }
+
+    #[test]
+    fn a_block_in_a_list_runs_on_each_of_its_hosts_and_a_comment_on_this_machine() {
+        let page = "1. Text.\n\n   ```sh\n   # On a, b\n   echo 'ran' $HOST\n   ```\n\n   <!-- test: echo ran c$HOST -->\n";
+        let script = format!("HOST=; on() {{ HOST=$1 bash -c \"$2\"; }}\n{}", steps(page).concat());
+        let stdout = output(Command::new("bash").args(["-c", &script])).unwrap();
+        assert_eq!(stdout.lines().filter_map(|line| line.strip_prefix("ran ")).collect::<String>(), "abc");
+    }
+
+    #[test]
+    fn every_block_of_the_host_pages_names_its_hosts() {
+        assert!(host_script("```sh\nwladm reset\n```\n").is_err());
+        for page in HOST_PAGES {
+            assert!(host_script(&read(Path::new(".."), page).unwrap()).expect(page).contains("on 'cp1'"));
         }
     }
 
