@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::toolchain::Toolchain;
 use super::{BINARIES, licenses};
 use crate::command::output;
+use crate::{book, conda};
 
 /// Fills `prefix` from the checkout and the built binaries.
 pub(super) fn stage(root: &Path, toolchain: &Toolchain, binaries: &Path, prefix: &Path) -> Result<()> {
@@ -44,6 +45,14 @@ pub(super) fn stage(root: &Path, toolchain: &Toolchain, binaries: &Path, prefix:
         ("NOTICE", "share/doc/windlass/NOTICE"),
     ] {
         copy(&root.join(source), &prefix.join(target))?;
+    }
+    let manual = prefix.join("share/doc/windlass/manual");
+    if book::mdbook(root).is_available() {
+        book::render(root, &manual)?;
+        copy(&root.join("deploy/package/manual-notice"), &manual.join("NOTICE"))?;
+    } else {
+        eprintln!("warning: the manual is packaged as Markdown. To render it, {}", conda::INSTALL_HINT);
+        copy(&root.join("docs"), &manual)?;
     }
     let pause = prefix.join("share/windlass/pause.tar");
     output(toolchain.command(&bin.join("wladm")).args(["image", "pause", "--output"]).arg(pause))?;
