@@ -98,7 +98,7 @@ pub(crate) struct ServingArgs {
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED), value_name = "IP")]
     pub(crate) bind_address: IpAddr,
     /// Port on which the API is served over TLS.
-    #[arg(long, default_value_t = 6443, value_name = "PORT")]
+    #[arg(long, default_value_t = defaults::port::API_SERVER, value_name = "PORT")]
     pub(crate) secure_port: u16,
     /// IP address at which the cluster reaches this server. Defaults to --bind-address, or to the default route's
     /// address.
@@ -319,7 +319,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_delimiter = ',', default_value = "10.96.0.0/16", value_name = "CIDR")]
     pub(crate) service_cluster_ip_range: Vec<IpNet>,
     /// Range from which Services get their node ports.
-    #[arg(long, default_value = "30000-32767", value_name = "FIRST-LAST", value_parser = port_range)]
+    #[arg(long, default_value = defaults::port::NODE_PORT_RANGE, value_name = "FIRST-LAST", value_parser = port_range)]
     pub(crate) service_node_port_range: (u16, u16),
 }
 

@@ -12,7 +12,8 @@ use windlass_controller_manager::{ControllerManager, DRAIN_LIMIT};
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// The default address for health checks and metrics.
-const OPS_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10257);
+const OPS_ADDRESS: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), defaults::port::CONTROLLER_MANAGER_OPS);
 /// Reconciles run on tokio's blocking threads, which take turns and each have a heap. At tokio's 10 s, the threads of the
 /// largest burst would never exit.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);

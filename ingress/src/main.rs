@@ -20,7 +20,7 @@ use windlass_ingress::{routes, serve, startup};
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// The default address of health and metrics. It avoids ingress-nginx's host ports, 10245 to 10247 and 10254.
-const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10244);
+const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), defaults::port::INGRESS_OPS);
 /// The time for the controller to hand over to other replicas at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 

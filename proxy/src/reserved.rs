@@ -12,7 +12,7 @@ const NODE_PORTS: &str = "2379-2381,6443-6444,8472,10244,10248-10250,10255-10259
 const NODE_PORT_RANGE: RangeInclusive<u16> = 30_000..=32_767;
 /// The port to which cluster DNS is translated. A listener on port 53 would conflict with a DNS server of the host
 /// that binds the wildcard address, whichever starts first.
-pub(crate) const DNS_LISTEN_PORT: u16 = 10253;
+pub(crate) const DNS_LISTEN_PORT: u16 = defaults::port::DNS;
 
 /// The flags that name what Services and host ports may not use.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]

@@ -95,7 +95,7 @@ async fn run(workers: tokio::runtime::Handle) -> anyhow::Result<()> {
         args.api.kubeconfig = path.to_owned();
     }
     let (drain, health) = (Drain::new(), Health::new());
-    args.ops.serve(([127, 0, 0, 1], 10259).into(), health.clone(), &drain).await?;
+    args.ops.serve(([127, 0, 0, 1], defaults::port::SCHEDULER_OPS).into(), health.clone(), &drain).await?;
     let client = args.api.client("windlass-scheduler")?;
     args.secure_port.serve(&client, &health, &drain).await?;
     // A client's connections run on the runtime that it was made on.

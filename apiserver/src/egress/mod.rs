@@ -22,7 +22,7 @@ use crate::settings::KubeletArgs;
 use crate::storage::Caches;
 use crate::tls::{identity, paths, unverified};
 
-const KUBELET_PORT: u16 = 10_250;
+const KUBELET_PORT: u16 = defaults::port::KUBELET;
 
 /// Why a call to a webhook failed. Render it with `process::error_chain`. Dial errors read as Go's.
 #[derive(Debug, thiserror::Error)]

@@ -102,7 +102,7 @@ pub(crate) struct Flags {
     /// Ports that no Service gets with --load-balancer-on-nodes. Include the proxies' --reserved-node-ports and
     /// --node-port-range.
     #[arg(long, value_name = "PORT[-PORT]", value_delimiter = ',', value_parser = port_range)]
-    #[arg(default_value = "22,2379-2381,6443-6445,8472,10241-10244,10248-10250,10255-10259,30000-32767")]
+    #[arg(default_value = [defaults::port::RESERVED, defaults::port::NODE_PORT_RANGE].join(","))]
     pub(crate) load_balancer_reserved_ports: Vec<RangeInclusive<u16>>,
     /// The cloud provider that supplies machines, routes and load balancers.
     #[arg(long, value_enum, default_value = "bare-metal", value_name = "NAME")]

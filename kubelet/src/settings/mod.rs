@@ -28,7 +28,8 @@ use crate::spec::{CRITICAL_PRIORITY, sysctls};
 use crate::{devices, images, volumes};
 
 /// The default of `--ops-bind-address`.
-pub(crate) const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10248);
+pub(crate) const OPS_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), defaults::port::KUBELET_OPS);
 /// The default of `--resolv-conf`.
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The value of `--resolv-conf` with which pods inherit nothing.
@@ -65,10 +66,10 @@ pub(crate) struct Settings {
     #[command(flatten)]
     pub(crate) cloud: crate::node::cloud::Args,
     /// Directory for volumes and other files of pods.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/kubelet")]
+    #[arg(long, value_name = "DIR", default_value = defaults::path::KUBELET_ROOT)]
     pub(crate) root_dir: PathBuf,
     /// Directory for the logs of containers.
-    #[arg(long, value_name = "DIR", default_value = "/var/log/pods")]
+    #[arg(long, value_name = "DIR", default_value = defaults::path::POD_LOGS)]
     pub(crate) pod_logs_dir: PathBuf,
     /// Socket of the container runtime.
     #[arg(long, value_name = "SOCKET", default_value = "unix:///run/containerd/containerd.sock")]
@@ -87,7 +88,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub(crate) address: IpAddr,
     /// Port of the kubelet API.
-    #[arg(long, default_value_t = 10250)]
+    #[arg(long, default_value_t = defaults::port::KUBELET)]
     pub(crate) port: u16,
     /// Serving certificate of the kubelet API. A self-signed one is generated if not given.
     #[arg(long, value_name = "FILE", requires = "tls_private_key_file")]

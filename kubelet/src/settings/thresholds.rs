@@ -6,9 +6,7 @@ use std::time::Duration;
 use api::quantity::{Notation, Quantity};
 use process::flags::duration;
 
-/// The default of `--eviction-hard`: upstream's, and a threshold for PIDs.
-pub(crate) const DEFAULT_HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
-                                       imagefs.available<15%,imagefs.inodesFree<5%,pid.available<5%";
+pub(crate) use defaults::EVICTION_HARD as DEFAULT_HARD;
 
 /// Flags of node-pressure eviction.
 #[derive(Clone, Debug, clap::Args)]

@@ -429,7 +429,7 @@ fn project(
 #[group(id = "volume-flags")]
 pub(crate) struct Flags {
     /// Directory for the volumes of the windlass.dev/local provisioner. Its mode is set to 0700.
-    #[arg(long, default_value = "/var/lib/windlass/volumes")]
+    #[arg(long, default_value = defaults::path::VOLUMES)]
     pub(crate) local_volume_dir: PathBuf,
 }
 

@@ -24,7 +24,7 @@ use crate::pods::PodNetwork;
 use crate::reserved::ReservedArgs;
 
 /// The port of `/healthz`, as kube-proxy's.
-pub const OPS_PORT: u16 = 10256;
+pub const OPS_PORT: u16 = defaults::port::PROXY_OPS;
 /// The default port of `--metrics-bind-address`.
 const METRICS_PORT: u16 = 10249;
 
@@ -66,7 +66,7 @@ pub struct Flags {
     #[arg(long, value_name = "DOMAIN=IP[:PORT],...")]
     pub dns_stub_domain: Vec<StubDomain>,
     /// Directory from which the container runtime reads its CNI configuration.
-    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
+    #[arg(long, value_name = "DIR", default_value = defaults::path::CNI_CONF_DIR)]
     pub cni_conf_dir: PathBuf,
     /// Directory for the IPAM plugin's pod address allocations; it must be empty after a reboot.
     #[arg(long, value_name = "DIR", default_value = "/run/windlass/pod-addresses")]
@@ -78,7 +78,7 @@ pub struct Flags {
     #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
     pub resolv_conf: PathBuf,
     /// The API server's --service-node-port-range, which no externalIP may use at a node's address.
-    #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767")]
+    #[arg(long, value_name = "FIRST-LAST", default_value = defaults::port::NODE_PORT_RANGE)]
     pub node_port_range: String,
     /// Remove everything the proxy has created on the node, and exit.
     #[arg(long)]

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::topology::ETHERNET_MTU;
 
 /// The file's name in the CNI configuration directory. The runtime uses the first in lexical order.
-const FILE: &str = "10-windlass.conflist";
+const FILE: &str = defaults::path::CNI_CONF_FILE;
 /// The empty file in the state directory that exists once the node's rules are installed.
 const READY: &str = "proxy-ready";
 

@@ -13,7 +13,7 @@ use super::topology::{Topology, Tunnel, gateway};
 use crate::netlink::{AddressEntry, Link, Neighbour, NeighbourTable, Route, Socket, Target, Vxlan};
 
 /// Linux's default, which flannel and k3s use too.
-pub(super) const PORT: u16 = 8472;
+pub(super) const PORT: u16 = defaults::port::VXLAN;
 pub(super) const VNI: u32 = 87;
 /// Matches both devices in an nftables rule.
 pub(super) const DEVICES: &str = "windlass-vx*";

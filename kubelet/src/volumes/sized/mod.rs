@@ -39,8 +39,8 @@ pub(super) use space::{DiskThreshold, Space};
 
 /// The `local.fsType` by which the provisioner marks the PersistentVolume of an image.
 pub(super) const FS_TYPE: &str = "ext4";
-const IMAGE_SUFFIX: &str = ".img";
-const IMPORTED_PREFIX: &str = ".imported-";
+const IMAGE_SUFFIX: &str = defaults::path::IMAGE_SUFFIX;
+const IMPORTED_PREFIX: &str = defaults::path::IMPORTED_PREFIX;
 const LOCK_PREFIX: &str = ".lock-";
 /// Distinguishes the mount point of a lost image from a restored directory.
 const MOUNT_POINT_MODE: u32 = 0;

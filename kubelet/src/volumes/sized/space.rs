@@ -13,7 +13,7 @@ use crate::error::io_error;
 use crate::volumes::stats::filesystem_usage;
 
 /// What stays free above the highest eviction threshold, for the logs and images of other pods.
-const HEADROOM_PERCENT: u64 = 5;
+const HEADROOM_PERCENT: u64 = defaults::HEADROOM_PERCENT;
 /// The unit of `st_blocks`.
 const SECTOR: u64 = 512;
 

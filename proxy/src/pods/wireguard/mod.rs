@@ -25,8 +25,8 @@ use crate::netlink::{MarkRule, Socket};
 
 pub(crate) const DEVICE: &str = "windlass-wg";
 /// Not 51820, which a VPN on the host may use, and which is among the ephemeral ports.
-const PORT: u16 = 8473;
-pub(crate) const KUBELET_PORT: u16 = 10250;
+const PORT: u16 = defaults::port::WIREGUARD;
+pub(crate) const KUBELET_PORT: u16 = defaults::port::KUBELET;
 /// The outer IPv6 and UDP headers, and WireGuard's header and tag. An endpoint can roam to either family.
 pub(super) const OVERHEAD: u32 = 40 + 8 + 16 + 16;
 const RULE: MarkRule = MarkRule { priority: 87, mark: 0x1000, table: 8473 };
