@@ -25,11 +25,35 @@ pub fn from_value<T: DeserializeOwned>(document: &Value) -> Result<T, serde_json
         let located = serde_json::from_str::<T>(&format!("{document:#}")).err();
         let path = located.and_then(|error| path_at(document, &mut error.line())).unwrap_or_default();
         let message = without_values(&error.to_string());
-        serde_json::Error::custom(match path.trim_start_matches('.') {
+        let message = match path.trim_start_matches('.') {
             "" => message,
             path => format!("{path}: {message}"),
-        })
+        };
+        serde_json::Error::custom(without_bare_keys(message, document))
     })
+}
+
+/// Hides the unknown fields that have no value in `document`: in `{password: ab,cd}`, `cd` is such a key.
+pub fn without_bare_keys(message: String, document: &Value) -> String {
+    const PLACES: [(&str, &str); 6] = [
+        ("field `", "`"),
+        ("field \"", "\""),
+        (".", "\""),
+        ("", ": unknown field"),
+        ("", ": field not"),
+        (" '", "'"),
+    ];
+    match document {
+        Value::Array(items) => items.iter().fold(message, without_bare_keys),
+        Value::Object(fields) => fields.iter().fold(message, |message, (key, field)| match field {
+            Value::Null => PLACES.iter().fold(message, |message, (before, after)| {
+                let hidden = format!("{before}<key without a value>{after}");
+                message.replace(&format!("{before}{key}{after}"), &hidden)
+            }),
+            _ => without_bare_keys(message, field),
+        }),
+        _ => message,
+    }
 }
 
 /// Reduces the input that a message of serde quotes to its type.
