@@ -1,15 +1,18 @@
 //! Tasks for developers: `cargo xtask --help`.
 
 mod binaries;
+mod book;
 mod cleanup;
 mod command;
 mod conda;
 mod cycles;
+mod descriptions;
 mod dist;
 mod ecosystem;
 mod extremes;
 mod fuzz;
 mod lab;
+mod links;
 #[cfg(feature = "proto")]
 mod proto;
 mod reference;
@@ -33,8 +36,10 @@ use clap::Parser;
 enum Task {
     /// Run the pre-commit checks that need no lab: format, clippy, tidy and unit tests.
     Ci,
-    /// Check module docs, the import graph and the features of `deps`.
+    /// Check module docs, the import graph, the features of `deps` and the manual's links.
     Tidy,
+    /// Render the manual as HTML, with a sidebar and search. Needs micromamba.
+    Book,
     /// Generate docs/reference from the binaries' --help.
     Reference(reference::ReferenceArgs),
     /// Fuzz the parsers. Needs cargo-fuzz.
@@ -70,7 +75,7 @@ enum Task {
     Dist(dist::DistArgs),
     /// Test the .deb on QEMU guests: beside other software, through power cuts and upgrades, and on arm64. Needs root.
     VmTest(vm::VmTestArgs),
-    /// Run the commands of docs/start/tutorial.md on a lab. Needs root, Helm and kubectl.
+    /// Run the commands of the tutorial, the quick start and the HA, patching, backup and restore pages on labs. Needs root, Helm and kubectl.
     Tutorial(tutorial::TutorialArgs),
     /// Install Spark, Dask, JupyterHub, Argo CD, OpenTofu and the JavaScript client, and run each on a lab. Needs root and micromamba.
     Ecosystem(ecosystem::EcosystemArgs),
@@ -92,6 +97,7 @@ fn main() -> Result<()> {
             cargo(root, "nextest run --workspace --exclude windlass-tests")
         }
         Task::Tidy => tidy::check(root),
+        Task::Book => book::run(root),
         Task::Reference(args) => reference::run(root, &args),
         Task::Types(args) => types::run(root, &args),
         Task::Dist(args) => dist::run(root, &args),

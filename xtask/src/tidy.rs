@@ -1,4 +1,4 @@
-//! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles, features.
+//! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles, features, links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,16 +9,18 @@ use serde_json::Value;
 
 use crate::cycles::{self, Source};
 
-/// The workspace crates that each crate may depend on; see docs/develop/architecture.md. `deps` has no code.
+/// The workspace crates that each crate may depend on; see docs/develop/architecture.md. `deps` and `defaults` have no code.
 const IMPORTS: &[(&str, &[&str])] = &[
     ("windlass-proto", &[]),
     ("windlass-unwind", &[]),
     ("windlass-allocator", &[]),
     ("windlass-input", &[]),
+    ("windlass-netlink", &[]),
     ("windlass-api", &["windlass-unwind"]),
     ("windlass-process", &["windlass-unwind"]),
     ("windlass-telemetry", &[]),
     ("windlass-deps", &[]),
+    ("windlass-defaults", &[]),
     ("windlass-client", &["windlass-api", "windlass-proto", "windlass-process"]),
     ("windlass-store", &["windlass-proto", "windlass-process"]),
     (
@@ -49,7 +51,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         "windlass-kubelet",
         &["windlass-api", "windlass-client", "windlass-process", "windlass-proto", "windlass-telemetry"],
     ),
-    ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-process"]),
+    ("windlass-proxy", &["windlass-api", "windlass-client", "windlass-netlink", "windlass-process"]),
     (
         "windlass-simulation",
         &[
@@ -69,6 +71,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "windlass-client",
             "windlass-cloud",
             "windlass-input",
+            "windlass-netlink",
             "windlass-process",
             "windlass-proto",
         ],
@@ -85,6 +88,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
 pub(crate) fn check(root: &Path) -> Result<()> {
     let mut violations = imports(root)?;
     violations.extend(feature_mismatches(root)?);
+    violations.extend(crate::links::check(root)?);
     let mut texts = Vec::new();
     for path in sources(root)? {
         let text = std::fs::read_to_string(root.join(&path))
@@ -127,7 +131,8 @@ fn feature_mismatches(root: &Path) -> Result<Vec<String>> {
         Ok(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
     };
     let (deps, workspace) = (libraries("--package windlass-deps")?, libraries("--workspace")?);
-    let violation = |library| format!("deps/Cargo.toml: {library} lacks features that other crates enable");
+    let violation =
+        |library| format!("lib/deps/Cargo.toml: {library} lacks features that other crates enable");
     Ok(deps.difference(&workspace).map(violation).collect())
 }
 
@@ -158,7 +163,8 @@ fn imports(root: &Path) -> Result<Vec<String>> {
         let Some(allowed) = rules.get(name) else { continue };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let other = dependency["name"].as_str().unwrap_or_default();
-            let is_workspace_crate = rules.contains_key(other) && other != "windlass-deps";
+            let is_workspace_crate =
+                rules.contains_key(other) && !matches!(other, "windlass-deps" | "windlass-defaults");
             if is_workspace_crate && dependency["kind"].is_null() && !allowed.contains(&other) {
                 violations.push(format!("{name}/Cargo.toml: {name} may not use {other}"));
             }

@@ -1,4 +1,4 @@
-//! Updates `lib/api/src/schema/types.txt` from the source of k8s-openapi.
+//! Updates `lib/api/src/schema/types.txt` and `descriptions.txt` from the source of k8s-openapi.
 //!
 //! That crate has types, fields and merge strategies, but not Go's names, `omitempty` or protobuf numbers. So
 //! existing lines stay, and every difference gets a mark for a person to resolve: see docs/develop/kubernetes-release.md.
@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 const TABLE: &str = "lib/api/src/schema/types.txt";
+const DESCRIPTIONS: &str = "lib/api/src/descriptions.txt";
 const NEW: &str = " ?new";
 const REMOVED: &str = " ?removed";
 
@@ -31,14 +32,19 @@ type Table = BTreeMap<(String, String), Vec<String>>;
 /// Updates the type table, or with `--check` verifies it.
 pub(crate) fn run(root: &Path, args: &TypesArgs) -> Result<()> {
     let old = fs::read_to_string(root.join(TABLE)).with_context(|| format!("cannot read {TABLE}"))?;
-    let mut generated = Table::new();
-    read_sources(&source_directory(root, args.release.as_deref())?, &mut generated)?;
+    let mut sources = Vec::new();
+    read_sources(&source_directory(root, args.release.as_deref())?, &mut sources)?;
+    let generated: Table = sources.iter().filter_map(|source| of_source(source)).collect();
+    let descriptions = crate::descriptions::extract(&sources)?;
     ensure!(!generated.is_empty(), "no type was found: the layout of k8s-openapi has changed");
     let new = show(&merge(parse(&old), generated));
     let marks = new.lines().filter(|line| line.ends_with(NEW) || line.ends_with(REMOVED)).count();
     if args.check {
         ensure!(new == old && marks == 0, "{TABLE} differs from k8s-openapi: run `cargo xtask types`");
+        let is_current = fs::read_to_string(root.join(DESCRIPTIONS))? == descriptions;
+        ensure!(is_current, "{DESCRIPTIONS} differs from k8s-openapi: run `cargo xtask types`");
     } else {
+        fs::write(root.join(DESCRIPTIONS), descriptions)?;
         fs::write(root.join(TABLE), new).with_context(|| format!("cannot write {TABLE}"))?;
         println!("{marks} lines of {TABLE} are marked{NEW} or{REMOVED}");
     }
@@ -63,13 +69,13 @@ fn source_directory(root: &Path, release: Option<&str>) -> Result<PathBuf> {
     Ok(directory)
 }
 
-fn read_sources(directory: &Path, table: &mut Table) -> Result<()> {
+fn read_sources(directory: &Path, sources: &mut Vec<String>) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            read_sources(&path, table)?;
+            read_sources(&path, sources)?;
         } else {
-            table.extend(of_source(&fs::read_to_string(&path)?));
+            sources.push(fs::read_to_string(&path)?);
         }
     }
     Ok(())

@@ -139,9 +139,8 @@ mod tests {
                 assert_eq!(column.name.is_empty(), column.description.is_empty(), "{kind}: {}", column.name);
             }
         }
-        let spec = schemars::schema_for!(k8s_openapi::api::core::v1::PodSpec).to_value();
         let node = for_kind("Pod").iter().find(|column| column.name == "Node").unwrap();
-        assert_eq!(spec["properties"]["nodeName"]["description"], *node.description);
+        assert!(node.description.starts_with("NodeName indicates"), "{}", node.description);
     }
 
     #[test]

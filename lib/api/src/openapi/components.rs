@@ -1,7 +1,6 @@
 //! The schemas of an OpenAPI document: built-in ones from `types.txt`, custom ones from their CRDs.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
@@ -14,20 +13,14 @@ use crate::schema::{self, Field, Shape, Struct, StructRef, Type};
 /// Collects types as operations and other types refer to them.
 pub(super) struct Components {
     spec_version: SpecVersion,
-    descriptions: Map<String, Value>,
     schemas: Map<String, Value>,
     pending: Vec<(String, StructRef)>,
     seen: BTreeSet<String>,
 }
 
 impl Components {
-    pub(super) fn new(spec_version: SpecVersion, resources: &[&Arc<Resource>]) -> Self {
-        let mut packages: BTreeSet<_> =
-            resources.iter().map(|r| schema::package(&r.group, &r.version)).collect();
-        let parts = resources.iter().flat_map(|resource| &resource.subresources);
-        packages.extend(parts.map(|part| schema::package(&part.takes.0, &part.takes.1)));
-        let descriptions = descriptions::schemas(packages.iter().map(String::as_str));
-        Self { spec_version, descriptions, schemas: Map::new(), pending: Vec::new(), seen: BTreeSet::new() }
+    pub(super) fn new(spec_version: SpecVersion) -> Self {
+        Self { spec_version, schemas: Map::new(), pending: Vec::new(), seen: BTreeSet::new() }
     }
 
     pub(super) fn spec_version(&self) -> SpecVersion {
@@ -45,7 +38,12 @@ impl Components {
     /// A reference to `version.Info`.
     pub(super) fn version(&mut self) -> Value {
         let name = "io.k8s.apimachinery.pkg.version.Info";
-        self.define(name, self.descriptions[name].clone())
+        let mut info = descriptions::schema(name);
+        info["type"] = "object".into();
+        for (_, field) in info["properties"].as_object_mut().into_iter().flatten() {
+            field["type"] = "string".into();
+        }
+        self.define(name, info)
     }
 
     /// A reference to the schema of a resource's objects, or of a subresource's kind.
@@ -185,7 +183,7 @@ impl Components {
     }
 
     fn describe(&mut self, name: &str, reference: &StructRef) -> Value {
-        let known = self.descriptions.get(name).cloned().unwrap_or_default();
+        let known = descriptions::schema(name);
         let mut properties = Map::new();
         for field in &reference.get().fields {
             let description = known["properties"][field.name.as_ref()]["description"].str();
@@ -249,7 +247,7 @@ impl Components {
 
     /// The `apiVersion` or `kind` property, which is the same in all kinds.
     fn type_meta(&self, name: &str) -> Value {
-        let known = &self.descriptions["io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions"];
+        let known = descriptions::schema("meta.v1.DeleteOptions");
         json!({"type": "string", "description": known["properties"][name]["description"]})
     }
 

@@ -111,7 +111,7 @@ fn build_document(
     if resources.is_empty() && roots.is_empty() {
         return None;
     }
-    let mut components = Components::new(spec_version, resources);
+    let mut components = Components::new(spec_version);
     let item = |root: &Root| (format!("/{}/", root.path), root.render(&mut components));
     let mut paths: Map<_, _> = roots.iter().map(item).collect();
     for resource in resources {
