@@ -44,7 +44,11 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
     let mut graph = Graph::new();
     for file in files {
         let path = module_path(file.path);
-        if file.path.ends_with("tests.rs") || test_modules.iter().any(|module| path.starts_with(module)) {
+        // `compat.rs` uses the modules that re-export its items.
+        if file.path == "compat.rs"
+            || file.path.ends_with("tests.rs")
+            || test_modules.iter().any(|module| path.starts_with(module))
+        {
             continue;
         }
         let code = without_tests_and_comments(file.text);

@@ -40,6 +40,7 @@ pub mod yaml;
 mod app_armor;
 mod cause;
 mod columns;
+mod compat;
 mod descriptions;
 mod descriptor;
 mod formats;

@@ -78,7 +78,7 @@ mod tests {
             let required =
                 json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{}, term]}});
             let spec = json!({"containers": [], "nodeSelector": {"disk": "ssd"}, "affinity": {"nodeAffinity": required}});
-            let spec: PodSpec = serde_json::from_value(spec).unwrap();
+            let spec: PodSpec = crate::decode::from_value(&spec).unwrap();
             assert_eq!(admits(&spec, "n1", &labels), expected, "{key} {operator}");
             assert!(!admits(&spec, "n1", &BTreeMap::new()));
         }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn tolerations_match_as_documented() {
         let taint = json!({"key": "disk", "value": "ssd", "effect": "NoSchedule"});
-        let taint = serde_json::from_value(taint).unwrap();
+        let taint = crate::decode::from_value(&taint).unwrap();
         for (toleration, expected) in [
             (json!({"operator": "Exists"}), true),
             (json!({"key": "disk", "operator": "Exists"}), true),
@@ -97,7 +97,7 @@ mod tests {
             (json!({"key": "disk", "operator": "Exists", "effect": "NoExecute"}), false),
             (json!({"key": "cpu", "operator": "Exists"}), false),
         ] {
-            let parsed = serde_json::from_value(toleration.clone()).unwrap();
+            let parsed = crate::decode::from_value(&toleration).unwrap();
             assert_eq!(tolerates(&parsed, &taint), expected, "{toleration}");
         }
     }

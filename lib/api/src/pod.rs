@@ -84,7 +84,7 @@ mod tests {
     use serde_json::json;
 
     fn cpu(spec: serde_json::Value) -> i64 {
-        total(&serde_json::from_value(spec).unwrap(), Side::Requests)["cpu"].milli()
+        total(&crate::decode::from_value(&spec).unwrap(), Side::Requests)["cpu"].milli()
     }
 
     fn container(cpu: &str) -> serde_json::Value {

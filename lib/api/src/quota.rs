@@ -283,7 +283,7 @@ mod tests {
     fn a_running_pod_uses_what_it_asks_for() {
         let resources = json!({"requests": {"cpu": "100m", "example.com/gpu": 1}, "limits": {"cpu": 1}});
         let spec = json!({"containers": [{"name": "c", "resources": resources}]});
-        let running: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let running: Pod = crate::decode::from_value(&json!({"metadata": {}, "spec": spec})).unwrap();
         let expected = [
             "count/pods=1",
             "cpu=100m",
@@ -294,7 +294,7 @@ mod tests {
         ];
         assert_eq!(texts(pod(&running, Timestamp::UNIX_EPOCH)), expected);
         let ended =
-            serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": {"phase": "Failed"}}))
+            crate::decode::from_value(&json!({"metadata": {}, "spec": spec, "status": {"phase": "Failed"}}))
                 .unwrap();
         assert_eq!(texts(pod(&ended, Timestamp::UNIX_EPOCH)), ["count/pods=1"]);
     }
@@ -302,8 +302,9 @@ mod tests {
     #[test]
     fn scopes_pick_their_pods() {
         let pod: Pod =
-            serde_json::from_value(json!({"spec": {"containers": [], "priorityClassName": "high"}})).unwrap();
-        let covers = |spec| covers(&serde_json::from_value(spec).unwrap(), &pod);
+            crate::decode::from_value(&json!({"spec": {"containers": [], "priorityClassName": "high"}}))
+                .unwrap();
+        let covers = |spec| covers(&crate::decode::from_value(&spec).unwrap(), &pod);
         assert!(covers(json!({"scopes": ["BestEffort", "NotTerminating"]})));
         assert!(!covers(json!({"scopes": ["BestEffort", "Terminating"]})));
         let class = |operator: &str, values| json!({"scopeSelector": {"matchExpressions": [{"scopeName": "PriorityClass", "operator": operator, "values": values}]}});
@@ -317,7 +318,7 @@ mod tests {
     #[test]
     fn a_load_balancer_counts_with_its_node_ports() {
         let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}, {"port": 443}]});
-        let usage = service(&serde_json::from_value(json!({"spec": spec})).unwrap());
+        let usage = service(&crate::decode::from_value(&json!({"spec": spec})).unwrap());
         assert_eq!(
             texts(usage),
             ["count/services=1", "services=1", "services.loadbalancers=1", "services.nodeports=2"]
@@ -327,7 +328,8 @@ mod tests {
     #[test]
     fn a_claim_counts_in_the_scope_of_its_attributes_class() {
         let scope = json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": ["gold"]});
-        let quota = serde_json::from_value(json!({"scopeSelector": {"matchExpressions": [scope]}})).unwrap();
+        let quota =
+            crate::decode::from_value(&json!({"scopeSelector": {"matchExpressions": [scope]}})).unwrap();
         let storage = |class: &str, status: Value| {
             let spec =
                 json!({"volumeAttributesClassName": class, "resources": {"requests": {"storage": "5"}}});
@@ -352,7 +354,7 @@ mod tests {
             ]},
         ]);
         let used = resource_claim(
-            &serde_json::from_value(json!({"spec": {"devices": {"requests": requests}}})).unwrap(),
+            &crate::decode::from_value(&json!({"spec": {"devices": {"requests": requests}}})).unwrap(),
         );
         assert!(used.keys().all(|name| limited_resource(name) == ("resource.k8s.io", "resourceclaims")));
         assert_eq!(

@@ -8,6 +8,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+#[allow(deprecated)]
+pub use crate::compat::{is_meant_for, is_reached};
 use crate::quantity::Quantity;
 use crate::selector::Labels;
 
@@ -128,18 +130,6 @@ pub fn is_accessible_from(volume: &PersistentVolume, node: &Node) -> bool {
     required.node_selector_terms.iter().any(|term| crate::node::selects(term, name, labels))
 }
 
-/// Renamed to [`is_bound_to`].
-#[deprecated(since = "0.3.0", note = "renamed to `is_bound_to`")]
-pub fn is_meant_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    is_bound_to(volume, claim)
-}
-
-/// Renamed to [`is_accessible_from`].
-#[deprecated(since = "0.3.0", note = "renamed to `is_accessible_from`")]
-pub fn is_reached(volume: &PersistentVolume, node: &Node) -> bool {
-    is_accessible_from(volume, node)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,12 +142,12 @@ mod tests {
             let spec =
                 json!({"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"], "claimRef": owner});
             let volume = json!({"metadata": {"name": name}, "spec": spec});
-            Arc::new(serde_json::from_value::<PersistentVolume>(volume).unwrap())
+            Arc::new(crate::decode::from_value::<PersistentVolume>(&volume).unwrap())
         };
         let claim = |name: &str| {
             let spec =
                 json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
-            serde_json::from_value(json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec}))
+            crate::decode::from_value(&json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec}))
                 .unwrap()
         };
         let volumes = [
@@ -178,13 +168,13 @@ mod tests {
     fn a_pre_bound_volume_must_have_the_size_and_mode_but_not_the_class() {
         let claim =
             json!({"metadata": {"name": "c"}, "spec": {"resources": {"requests": {"storage": "2Gi"}}}});
-        let claim = serde_json::from_value(claim).unwrap();
+        let claim = crate::decode::from_value(&claim).unwrap();
         for (size, mode, found) in [("2Gi", "Filesystem", 1), ("1Gi", "Filesystem", 0), ("2Gi", "Block", 0)] {
             let volume = json!({"spec": {
                 "claimRef": {"name": "c"}, "storageClassName": "other",
                 "capacity": {"storage": size}, "volumeMode": mode,
             }});
-            assert_eq!(candidates(&claim, &[serde_json::from_value(volume).unwrap()]).len(), found);
+            assert_eq!(candidates(&claim, &[crate::decode::from_value(&volume).unwrap()]).len(), found);
         }
     }
 }

@@ -20,6 +20,8 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::Schema;
+#[allow(deprecated)]
+pub use crate::compat::{misfit, unreadable};
 use compare::{Comparison, difference};
 pub use empty_lists::blank_lists;
 use field_set::FieldSet;
@@ -251,18 +253,6 @@ fn prune(merged: Value, last: &FieldSet, applied: &FieldSet, others: &[Entry], s
     let mut removed = all;
     removed.subtract(&kept);
     merge::remove(Cow::Owned(merged), &removed.intersection(&last), root)
-}
-
-/// Renamed to [`conversion_error`].
-#[deprecated(since = "0.3.0", note = "renamed to `conversion_error`")]
-pub fn misfit(config: &Value, msg: &str) -> String {
-    conversion_error(config, msg)
-}
-
-/// Renamed to [`unstructured_error`].
-#[deprecated(since = "0.3.0", note = "renamed to `unstructured_error`")]
-pub fn unreadable(config: &Value, msg: &str) -> String {
-    unstructured_error(config, msg)
 }
 
 #[cfg(test)]

@@ -26,6 +26,8 @@ mod tests;
 mod types;
 mod value;
 
+#[allow(deprecated)]
+pub use crate::compat::Thing;
 pub use containers::{List, Map};
 pub use decl_type::Declared;
 pub use environment::Environment;
@@ -107,7 +109,3 @@ impl Program {
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     library::pattern::is_match(pattern, text).unwrap_or_default()
 }
-
-/// Renamed to [`Opaque`].
-#[deprecated(since = "0.3.0", note = "renamed to `Opaque`")]
-pub type Thing = Opaque;

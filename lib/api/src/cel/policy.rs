@@ -56,12 +56,6 @@ impl Expression {
     pub fn error(&self) -> Option<&str> {
         self.program.as_ref().err().map(String::as_str)
     }
-
-    /// Renamed to [`Self::error`].
-    #[deprecated(since = "0.3.0", note = "renamed to `error`")]
-    pub fn fault(&self) -> Option<&str> {
-        self.error()
-    }
 }
 
 /// Compiles the expressions of one policy. Its variables must be compiled first.

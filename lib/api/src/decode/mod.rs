@@ -5,6 +5,7 @@
 
 mod blanks;
 mod in_place;
+mod instances;
 mod keys;
 mod lenient;
 mod path;
@@ -17,9 +18,12 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::Schema;
+#[allow(deprecated)]
+pub use crate::compat::time_fault;
 use crate::limits::Size;
 use crate::schema::{Shape, StructRef, Type};
 pub use blanks::Blanks;
+pub use instances::{instantiate, to_vec};
 pub use lenient::{from_slice, from_value};
 use path::Path;
 pub use scalar::time_error;
@@ -80,12 +84,6 @@ impl DecodeError {
             }
             _ => format!("{kind} in version {version:?} cannot be handled as a {kind}: {self}"),
         }
-    }
-
-    /// Renamed to [`Self::rejection_message`].
-    #[deprecated(since = "0.3.0", note = "renamed to `rejection_message`")]
-    pub fn refusal(&self, body: &[u8], version: &str, kind: &str) -> String {
-        self.rejection_message(body, version, kind)
     }
 }
 
@@ -196,12 +194,6 @@ fn excerpt(body: &[u8]) -> String {
         Some(b'{') => format!("{}{more}", String::from_utf8_lossy(shown)),
         Some(_) => format!("{}{more}", shown.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
     }
-}
-
-/// Renamed to [`time_error`].
-#[deprecated(since = "0.3.0", note = "renamed to `time_error`")]
-pub fn time_fault(text: &str) -> Option<String> {
-    time_error(text)
 }
 
 #[cfg(test)]

@@ -61,6 +61,8 @@ pub use formats::{
 };
 pub use services::families as service_families;
 
+#[allow(deprecated)]
+pub use crate::compat::name_fault;
 use crate::{FieldError, Resource, formats};
 
 /// client-go's error for a name that cannot be part of a request path; `None` if it can.
@@ -96,12 +98,6 @@ pub fn invalid(object: &Value, field: &str, msg: &str) -> Vec<FieldError> {
     let mut errs = ErrorList::new();
     FieldCursor::root(object).field(field).invalid(&mut errs, msg);
     errs
-}
-
-/// Renamed to [`name_error`].
-#[deprecated(since = "0.3.0", note = "renamed to `name_error`")]
-pub fn name_fault(name: &str) -> Option<String> {
-    name_error(name)
 }
 
 #[cfg(test)]
