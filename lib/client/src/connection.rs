@@ -1,8 +1,11 @@
 //! One client over two protocols. Objects are JSON bytes here; [`crate::Api`] gives them types.
+//!
+//! Calls are boxed, since the body of an `async fn` is compiled again in each crate that awaits it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use process::Reloading;
 use process::https::Proxy;
@@ -130,30 +133,32 @@ impl Client {
         self.grpc.as_ref().filter(|_| is_built_in).map_or(Route::Rest, |grpc| Route::Grpc(grpc.current()))
     }
 
-    pub(crate) async fn write(
-        &self,
-        target: &Target,
+    pub(crate) fn write<'a>(
+        &'a self,
+        target: &'a Target,
         write: Write,
-        options: &WriteOptions<'_>,
-    ) -> Result<Raw, Error> {
-        let send = || async {
-            match self.route(target) {
-                Route::Grpc(transport) => transport.write(target, write.clone(), options).await,
-                Route::Rest => self.rest.write(target, write.clone(), options).await,
-                Route::Transport(transport) => transport.write(target, write.clone(), options).await,
-            }
-        };
-        // A late event harms no successor, and one is often under way at shutdown.
-        let fence = self.fence.as_ref().filter(|_| target.resource != "events");
-        retry(Effect::Write, || async {
-            // Boxed, or each wrapping future would reserve space for it again.
-            let call = Box::pin(send());
-            match fence {
-                Some(fence) => fence.guard(call).await,
-                None => call.await,
-            }
+        options: &'a WriteOptions<'_>,
+    ) -> BoxFuture<'a, Result<Raw, Error>> {
+        Box::pin(async move {
+            let send = || async {
+                match self.route(target) {
+                    Route::Grpc(transport) => transport.write(target, write.clone(), options).await,
+                    Route::Rest => self.rest.write(target, write.clone(), options).await,
+                    Route::Transport(transport) => transport.write(target, write.clone(), options).await,
+                }
+            };
+            // A late event harms no successor, and one is often under way at shutdown.
+            let fence = self.fence.as_ref().filter(|_| target.resource != "events");
+            retry(Effect::Write, || async {
+                // Boxed, or each wrapping future would reserve space for it again.
+                let call = Box::pin(send());
+                match fence {
+                    Some(fence) => fence.guard(call).await,
+                    None => call.await,
+                }
+            })
+            .await
         })
-        .await
     }
 
     /// Reads a document that is no object, as `/version` or a discovery document.
@@ -166,14 +171,17 @@ impl Client {
 
     /// Reads one object, at least as new as the newest acknowledged write.
     pub async fn get(&self, target: &Target) -> Result<Raw, Error> {
-        retry(Effect::Read, || async {
+        self.get_boxed(target).await
+    }
+
+    fn get_boxed<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Raw, Error>> {
+        Box::pin(retry(Effect::Read, move || async move {
             match self.route(target) {
                 Route::Grpc(transport) => transport.get(target).await,
                 Route::Rest => self.rest.get(target).await,
                 Route::Transport(transport) => transport.get(target).await,
             }
-        })
-        .await
+        }))
     }
 
     /// Reads a collection, or a page of it.
@@ -183,14 +191,22 @@ impl Client {
 
     /// Lists a collection, with only the part of each object that `view` asks for.
     pub async fn list_as(&self, target: &Target, options: &ListOptions, view: View) -> Result<Page, Error> {
-        retry(Effect::Read, || async {
+        self.list_boxed(target, options, view).await
+    }
+
+    fn list_boxed<'a>(
+        &'a self,
+        target: &'a Target,
+        options: &'a ListOptions,
+        view: View,
+    ) -> BoxFuture<'a, Result<Page, Error>> {
+        Box::pin(retry(Effect::Read, move || async move {
             match self.route(target) {
                 Route::Grpc(transport) => transport.list(target, options, view).await,
                 Route::Rest => self.rest.list(target, options, view).await,
                 Route::Transport(transport) => transport.list(target, options).await,
             }
-        })
-        .await
+        }))
     }
 
     /// Watches a collection from `options.resource_version`, with bookmarks. The stream ends when the server ends it;
@@ -214,23 +230,26 @@ impl Client {
     }
 
     /// Opens a watch that the server ends after `seconds`; 0 leaves the time to the server.
-    pub(crate) async fn watch_for(
-        &self,
-        target: &Target,
-        options: &ListOptions,
+    pub(crate) fn watch_for<'a>(
+        &'a self,
+        target: &'a Target,
+        options: &'a ListOptions,
         view: View,
         seconds: u32,
-    ) -> Result<OpenWatch, Error> {
-        match self.route(target) {
-            Route::Grpc(transport) => transport.watch(target, options, view, seconds).await,
-            Route::Rest => {
-                Ok(OpenWatch { events: self.rest.watch(target, options, view, seconds).await?, store: None })
+    ) -> BoxFuture<'a, Result<OpenWatch, Error>> {
+        Box::pin(async move {
+            match self.route(target) {
+                Route::Grpc(transport) => transport.watch(target, options, view, seconds).await,
+                Route::Rest => Ok(OpenWatch {
+                    events: self.rest.watch(target, options, view, seconds).await?,
+                    store: None,
+                }),
+                Route::Transport(transport) => Ok(OpenWatch {
+                    events: transport.watch(target, options).await?,
+                    store: Some(StoreUptime::SIMULATED),
+                }),
             }
-            Route::Transport(transport) => Ok(OpenWatch {
-                events: transport.watch(target, options).await?,
-                store: Some(StoreUptime::SIMULATED),
-            }),
-        }
+        })
     }
 
     /// Creates an object, or posts to a subresource as `binding`.

@@ -18,6 +18,7 @@ pub mod transport;
 mod cache;
 mod cached;
 mod catch_up;
+mod compat;
 mod config;
 mod connection;
 mod continuity;
@@ -44,6 +45,7 @@ mod workqueue;
 
 pub use cache::{Cache, Change, Index, Informer};
 pub use cached::{Cached, Identity};
+pub use compat::*;
 pub use config::{Config, Credentials, Protocol};
 pub use connection::Client;
 pub use decode::{decode, decode_with, report_undecodable};
@@ -57,36 +59,3 @@ pub use store::Store;
 pub use target::{Key, ListOptions, PatchKind, Target, WriteOptions};
 pub use typed::{Api, Object};
 pub use workqueue::{Next, ReconcileFailure, WorkQueue};
-
-/// An event of [`list_and_watch`].
-#[deprecated(since = "0.3.0", note = "renamed to `ReflectorEvent`")]
-pub type Step = ReflectorEvent;
-
-/// The former name of [`secure_port`].
-#[deprecated(since = "0.3.0", note = "renamed to `secure_port`")]
-pub mod kubeadm {
-    pub use super::secure_port::*;
-}
-
-/// Lists and watches a collection, and delivers each list whole.
-#[deprecated(since = "0.3.0", note = "renamed to `list_and_watch`")]
-pub async fn follow(
-    client: &Client,
-    target: &Target,
-    options: &ListOptions,
-    on_event: impl FnMut(ReflectorEvent),
-) {
-    list_and_watch(client, target, options, on_event).await;
-}
-
-/// Lists and watches a collection, and delivers lists object by object.
-#[deprecated(since = "0.3.0", note = "renamed to `list_and_watch_paged`")]
-pub async fn stream(
-    client: &Client,
-    target: &Target,
-    options: &ListOptions,
-    view: View,
-    on_event: impl FnMut(Delta),
-) {
-    list_and_watch_paged(client, target, options, view, on_event).await;
-}

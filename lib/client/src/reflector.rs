@@ -1,9 +1,13 @@
 //! The reflector, as client-go's `Reflector.ListAndWatch`: lists a collection, watches from that resourceVersion, and
 //! relists when the version has expired.
 
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use process::Backoff;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -113,10 +117,60 @@ pub(crate) async fn list_and_watch_with_fallback(
     view: View,
     mut on_event: impl FnMut(Delta),
 ) {
-    let mut on_event = |delta| {
+    let mut reflector = Reflector::new(client, preferred, fallback, options, view);
+    loop {
+        let delta = poll_fn(|context| reflector.poll_next(context)).await;
         // A panic over one object must not end the watch of all others.
         let _ = process::contain(|| on_event(delta));
-    };
+    }
+}
+
+/// [`reflect`] as a generator. It holds no callback, so it is compiled once whether or not the callback is `Send`.
+struct Reflector<'a> {
+    running: BoxFuture<'a, ()>,
+    outbox: Arc<Outbox>,
+}
+
+impl<'a> Reflector<'a> {
+    fn new(
+        client: &'a Client,
+        preferred: Option<&'a Target>,
+        fallback: &'a Target,
+        options: &'a ListOptions,
+        view: View,
+    ) -> Self {
+        let outbox = Arc::<Outbox>::default();
+        Self {
+            running: Box::pin(reflect(client, preferred, fallback, options, view, outbox.clone())),
+            outbox,
+        }
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Delta> {
+        let _never_ready = self.running.as_mut().poll(context);
+        self.outbox.0.lock().take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+#[derive(Default)]
+struct Outbox(parking_lot::Mutex<Option<Delta>>);
+
+impl Outbox {
+    /// Returns once the delta was applied. No waker is needed: whoever takes a delta polls again.
+    async fn send(&self, delta: Delta) {
+        *self.0.lock() = Some(delta);
+        poll_fn(|_| if self.0.lock().is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
+}
+
+async fn reflect(
+    client: &Client,
+    preferred: Option<&Target>,
+    fallback: &Target,
+    options: &ListOptions,
+    view: View,
+    outbox: Arc<Outbox>,
+) {
     let catch_up = CatchUp::new(client);
     let (mut state, mut target) = (State::NeedsList, fallback);
     let (mut failures, mut continuity) = (0, Continuity::new(Instant::now()));
@@ -128,22 +182,23 @@ pub(crate) async fn list_and_watch_with_fallback(
         let result = match state.clone() {
             State::NeedsList => {
                 target = preferred.unwrap_or(fallback);
-                let mut listed = catch_up.list(list(client, target, options, view, &mut on_event)).await;
+                let mut listed = catch_up.list(list(client, target, options, view, &outbox)).await;
                 if preferred.is_some() && listed.is_err() {
                     target = fallback;
-                    listed = catch_up.list(list(client, target, options, view, &mut on_event)).await;
+                    listed = catch_up.list(list(client, target, options, view, &outbox)).await;
                 }
-                listed.map(|version| {
-                    on_event(Delta::ListEnds(version.clone()));
-                    (state, continuity) = (State::Watching(version), Continuity::new(Instant::now()));
-                })
+                if let Ok(version) = &listed {
+                    outbox.send(Delta::ListEnds(version.clone())).await;
+                    (state, continuity) = (State::Watching(version.clone()), Continuity::new(Instant::now()));
+                }
+                listed.map(drop)
             }
             State::Watching(version) => {
                 let started = Instant::now();
                 let options = ListOptions { resource_version: version.clone(), ..options.clone() };
                 let opening = Box::pin(catch_up.watch(client, target, &options, view));
                 let (reached, result) = match open(opening, &mut reconnect_guard).await {
-                    Ok(opened) => watch(opened, version, &mut continuity, &mut on_event).await,
+                    Ok(opened) => watch(opened, version, &mut continuity, &outbox).await,
                     Err(error) if error.code() == Some(429) => (state.clone(), Err(error)),
                     Err(error) if is_outage(&error) && continuity.is_verifiable() => {
                         (state.clone(), Err(error))
@@ -195,21 +250,23 @@ async fn list(
     target: &Target,
     options: &ListOptions,
     view: View,
-    on_event: &mut impl FnMut(Delta),
+    outbox: &Outbox,
 ) -> Result<String, Error> {
-    on_event(Delta::ListBegins);
+    outbox.send(Delta::ListBegins).await;
     let mut options = ListOptions { limit: PAGE_SIZE, ..options.clone() };
     loop {
         let page = match client.list_as(target, &options, view).await {
             // Paging again could expire again; a single response cannot.
             Err(error) if error.is_gone() && !options.continue_token.is_empty() => {
-                on_event(Delta::ListBegins);
+                outbox.send(Delta::ListBegins).await;
                 options = ListOptions { limit: 0, continue_token: String::new(), ..options };
                 continue;
             }
             page => page?,
         };
-        page.items.into_iter().for_each(|json| on_event(Delta::Listed(json)));
+        for json in page.items {
+            outbox.send(Delta::Listed(json)).await;
+        }
         if page.continue_token.is_empty() {
             return Ok(page.resource_version);
         }
@@ -239,7 +296,7 @@ async fn watch(
     OpenWatch { mut events, store }: OpenWatch,
     version: String,
     continuity: &mut Continuity,
-    on_event: &mut impl FnMut(Delta),
+    outbox: &Outbox,
 ) -> (State, Result<(), Error>) {
     if !continuity.resume(store, Instant::now()) {
         debug!(version, "the store may have been restored; relisting");
@@ -255,7 +312,7 @@ async fn watch(
         };
         (last, continuity.confirmed) = (Some(event.object.clone()), Instant::now());
         if event.kind != RawKind::Bookmark {
-            on_event(Delta::Changed(event));
+            outbox.send(Delta::Changed(event)).await;
         }
     };
     let version_of = |json: Raw| Some(PartialMetadata::parse(&json)?.resource_version);
@@ -283,7 +340,7 @@ mod tests {
         assert_eq!(at.clone().after(None), at);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_expired_continue_token_leads_to_one_full_list() {
         let page = |items: &[&'static str], token: &str| {
             let items = items.iter().map(|item| Raw::from(*item)).collect();
@@ -291,15 +348,11 @@ mod tests {
         };
         let mock = Mock::default();
         mock.state().pages.extend([page(&["a"], "next"), Err(status(410, "Expired")), page(&["a", "b"], "")]);
-        let mut items = Vec::new();
-        let mut on_event = |delta| match delta {
-            Delta::Listed(json) => items.push(json),
-            _ => items.clear(),
-        };
-        list(&mock.client(), &Target::default(), &ListOptions::default(), View::Whole, &mut on_event)
-            .await
-            .unwrap();
-        assert_eq!(items, ["a", "b"]);
+        let (client, target, options) = (mock.client(), Target::default(), ListOptions::default());
+        let mut events = Vec::new();
+        let reflecting = list_and_watch(&client, &target, &options, |event| events.push(event));
+        tokio::time::timeout(BACKOFF.initial / 2, reflecting).await.unwrap_err();
+        assert!(matches!(&events[..], [ReflectorEvent::Replaced(items, _)] if *items == ["a", "b"]));
         assert_eq!(mock.state().limits, [PAGE_SIZE, PAGE_SIZE, 0]);
     }
 

@@ -8,7 +8,7 @@ use crate::{Key, Raw, RawKind, ReflectorEvent};
 /// The objects of one collection, for a single owner that applies the events itself. [`crate::Cache`] is the shared
 /// variant, with indexes and handlers.
 #[derive(Debug)]
-pub struct Store<T>(pub(crate) BTreeMap<Key, T>);
+pub struct Store<T>(BTreeMap<Key, T>);
 
 impl<T> Default for Store<T> {
     fn default() -> Self {

@@ -83,18 +83,6 @@ impl Drain {
         self.token.cancelled().await;
     }
 
-    /// Whether the drain has begun.
-    #[deprecated(since = "0.3.0", note = "renamed to `is_draining`")]
-    pub fn has_begun(&self) -> bool {
-        self.is_draining()
-    }
-
-    /// Completes when the drain begins.
-    #[deprecated(since = "0.3.0", note = "renamed to `draining`")]
-    pub async fn begun(&self) {
-        self.draining().await;
-    }
-
     /// Creates a drain that begins with this one or earlier on its own, for a shorter-lived subsystem.
     pub fn child(&self) -> Self {
         Self { token: self.token.child_token(), tasks: self.tasks.clone() }

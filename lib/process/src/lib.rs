@@ -21,6 +21,7 @@ pub mod zpages;
 mod atomic_file;
 mod backoff;
 mod coalesce;
+mod compat;
 mod drain;
 mod error_chain;
 mod heap;

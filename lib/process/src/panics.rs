@@ -34,16 +34,15 @@ pub(crate) fn install_hook() {
 
 /// Runs `work`, and turns a panic into an error that is logged and counted in `windlass_contained_panics_total`.
 pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
-    unwind::catch(work).map_err(|panic| {
-        PANICS.inc();
-        error!(panic = message(&*panic), "recovered from a panic");
-        Panicked
-    })
+    unwind::catch(work).map_err(report)
 }
 
-fn message(panic: &(dyn Any + Send)) -> &str {
+fn report(panic: Box<dyn Any + Send>) -> Panicked {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default()
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+    PANICS.inc();
+    error!(panic = text, "recovered from a panic");
+    Panicked
 }
 
 /// Applies [`contain`] to each poll of a future. Tasks that it spawns are not covered.

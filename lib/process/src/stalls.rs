@@ -62,18 +62,10 @@ pub enum ObjectFailure {
 /// returns. `object` must hash alike after a restart, and appears in the log.
 pub fn contain_object<T>(object: &(impl Hash + Debug), work: impl FnOnce() -> T) -> Result<T, ObjectFailure> {
     let Some(policy) = POLICY.get() else { return Ok(contain(work)?) };
-    let digest = digest(object);
-    if policy.quarantine().contains(&digest) {
-        SKIPPED.inc();
-        warn!(?object, "skipping a quarantined object");
-        return Err(ObjectFailure::Quarantined);
-    }
-    THREAD.with(|thread| {
-        let outer = thread.switch_to(digest);
-        let result = contain(work);
-        thread.switch_to(outer);
-        Ok(result?)
-    })
+    let outer = policy.enter(digest(object), object)?;
+    let result = contain(work);
+    switch_to(outer);
+    Ok(result?)
 }
 
 /// Applies [`contain_object`] to each poll of a future.
@@ -106,7 +98,24 @@ struct Policy {
     started: Instant,
 }
 
+/// Sets the object that this thread works on, and returns the previous one.
+fn switch_to(object: u64) -> u64 {
+    THREAD.with(|thread| {
+        thread.switches.fetch_add(1, Ordering::SeqCst);
+        thread.object.swap(object, Ordering::SeqCst)
+    })
+}
+
 impl Policy {
+    fn enter(&self, digest: u64, object: &dyn Debug) -> Result<u64, ObjectFailure> {
+        if self.quarantine().contains(&digest) {
+            SKIPPED.inc();
+            warn!(?object, "skipping a quarantined object");
+            return Err(ObjectFailure::Quarantined);
+        }
+        Ok(switch_to(digest))
+    }
+
     fn quarantine(&self) -> &[u64] {
         let has_expired = !self.quarantined.is_empty() && self.started.elapsed() > QUARANTINE_TIME;
         if has_expired { &[] } else { &self.quarantined }
@@ -174,12 +183,6 @@ impl ThreadState {
         threads.retain(|thread| thread.strong_count() > 0);
         threads.push(Arc::downgrade(&state));
         state
-    }
-
-    /// Returns the previous object.
-    fn switch_to(&self, object: u64) -> u64 {
-        self.switches.fetch_add(1, Ordering::SeqCst);
-        self.object.swap(object, Ordering::SeqCst)
     }
 
     /// The object, the switch count and the thread's CPU time; `None` while the thread is idle.

@@ -4,6 +4,7 @@
 
 mod contents;
 mod index;
+mod objects;
 mod unreadable;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +19,7 @@ use tokio::sync::{Notify, watch};
 pub use self::contents::Change;
 use self::contents::Contents;
 use self::index::IndexBy;
+use self::objects::{Erased, Item, downcast};
 use self::unreadable::Unreadable;
 use crate::cached::without_managed_fields;
 use crate::decode::{decode, decode_with, report_undecodable};
@@ -30,43 +32,66 @@ use crate::{Api, Cached, Client, Error, Key, ListOptions, Object, Raw, RawKind, 
 const MISSED_DELAY: Duration = Duration::from_secs(30);
 
 type Handler<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
+type Handlers<'a> = dyn Fn(&Change<dyn Erased>) + Send + Sync + 'a;
 
 /// The list that is under way; readers see it once it is complete.
-struct PendingList<K> {
-    objects: Vec<Arc<K>>,
+#[derive(Default)]
+struct PendingList {
+    objects: Vec<Item>,
     unreadable: Vec<PartialMetadata>,
 }
 
-impl<K> Default for PendingList<K> {
-    fn default() -> Self {
-        Self { objects: Vec::new(), unreadable: Vec::new() }
+/// Calls each handler with a change. A handler's panic or stall affects neither the other handlers nor other objects.
+fn notify<K: Cached>(handlers: &[Handler<K>], change: &Change<dyn Erased>) {
+    let typed = Change { old: change.old.as_ref().map(downcast), new: change.new.as_ref().map(downcast) };
+    let identity = change.object().identity();
+    let object = (std::any::type_name::<K>(), identity.namespace, identity.name, identity.uid);
+    for (index, handler) in handlers.iter().enumerate() {
+        let handle: &dyn Fn() = &|| handler(&typed);
+        let _ = process::contain_object(&("event handler", index, object), handle);
     }
 }
 
-/// Calls each handler with each change. A handler's panic or stall affects neither the other handlers nor other objects.
-fn notify<K: Cached>(handlers: &[Handler<K>], changes: &[Change<K>]) {
-    for change in changes {
-        let identity = change.object().identity();
-        let object = (std::any::type_name::<K>(), identity.namespace, identity.name, identity.uid);
-        for (index, handler) in handlers.iter().enumerate() {
-            let _ = process::contain_object(&("event handler", index, object), || handler(change));
-        }
-    }
-}
-
-struct Shared<K> {
-    contents: RwLock<Contents<K>>,
+/// A cache's state. The informer sees it as `Shared<dyn Decode>`, and so is compiled once for all kinds.
+struct Shared<D: ?Sized> {
+    contents: RwLock<Contents>,
     /// Whether the first list is complete and handlers have been notified of it.
     synced: watch::Sender<bool>,
     /// Wakes the informer when the contents have missed deletions to report.
     missed: Notify,
+    decoder: D,
+}
+
+trait Decode: Send + Sync {
+    /// Decodes an object, and reports it if that fails.
+    fn decode(&self, json: &Raw) -> Option<Item>;
+}
+
+struct Decoder<K> {
     /// Set if objects are cached without their managed fields.
     drop_managed_fields: OnceLock<fn(&mut K)>,
     trim: OnceLock<fn(&mut K)>,
 }
 
+impl<K: Cached> Decoder<K> {
+    fn transform(&self, mut object: K) -> Item {
+        self.drop_managed_fields.get().inspect(|trim| trim(&mut object));
+        self.trim.get().inspect(|trim| trim(&mut object));
+        Arc::new(object)
+    }
+}
+
+impl<K: Cached> Decode for Decoder<K> {
+    fn decode(&self, json: &Raw) -> Option<Item> {
+        let cut = self.drop_managed_fields.get().map(|_| without_managed_fields(json));
+        let read: &dyn Fn(&Raw) -> _ = &|json| Ok(self.transform(K::from_json(json)?));
+        let decoded = decode_with(cut.as_ref().unwrap_or(json), read);
+        decoded.inspect_err(|error| report_undecodable(&K::collection().resource, json, error)).ok()
+    }
+}
+
 /// A slightly stale, read-only copy of one collection, as client-go's lister. Cheap to clone.
-pub struct Cache<K>(Arc<Shared<K>>);
+pub struct Cache<K>(Arc<Shared<Decoder<K>>>);
 
 impl<K> Clone for Cache<K> {
     fn clone(&self) -> Self {
@@ -86,22 +111,21 @@ impl<K: Cached> Cache<K> {
             contents: RwLock::default(),
             synced: watch::Sender::new(false),
             missed: Notify::new(),
-            drop_managed_fields: OnceLock::new(),
-            trim: OnceLock::new(),
+            decoder: Decoder { drop_managed_fields: OnceLock::new(), trim: OnceLock::new() },
         }))
     }
 
     /// A cache with fixed contents, for tests of code that reads one.
     pub fn of(objects: impl IntoIterator<Item = K>) -> Self {
         let cache = Self::new();
-        cache.0.contents.write().replace(objects.into_iter().map(Arc::new).collect(), 1);
+        cache.0.contents.write().replace(objects.into_iter().map(|it| Arc::new(it) as Item).collect(), 1);
         cache.0.synced.send_replace(true);
         cache
     }
 
     /// Looks up one object.
     pub fn get(&self, key: &Key) -> Option<Arc<K>> {
-        self.0.contents.read().objects().get(key).cloned()
+        self.0.contents.read().get(key).map(downcast)
     }
 
     /// Whether the object exists in a state that cannot be decoded. The cache then keeps the last state that could,
@@ -117,22 +141,22 @@ impl<K: Cached> Cache<K> {
 
     /// All objects in the order of their keys.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.0.contents.read().objects().values().cloned().collect()
+        self.0.contents.read().objects().values().map(downcast).collect()
     }
 
     /// The objects of one namespace in the order of their names.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.0.contents.read().store().in_namespace(namespace).map(|(_, object)| object.clone()).collect()
+        self.0.contents.read().in_namespace(namespace).map(|(_, object)| downcast(object)).collect()
     }
 
     /// Adds an index of all present and future objects by the value that `by` returns; `None` leaves an object out.
     pub fn index(&self, by: fn(&K) -> Option<&str>) -> Index<K> {
-        Index { position: self.0.contents.write().add_index(IndexBy::One(by)), cache: self.clone() }
+        Index { position: self.0.contents.write().add_index(IndexBy::one(by)), cache: self.clone() }
     }
 
     /// Adds an index in which an object may have any number of values.
     pub fn index_many(&self, by: fn(&K) -> Vec<String>) -> Index<K> {
-        Index { position: self.0.contents.write().add_index(IndexBy::Many(by)), cache: self.clone() }
+        Index { position: self.0.contents.write().add_index(IndexBy::many(by)), cache: self.clone() }
     }
 
     /// Waits until handlers have been notified of the first complete list, as client-go's `WaitForCacheSync`.
@@ -153,7 +177,7 @@ impl<K: Cached> Cache<K> {
 
     /// Stores the response to our own write like [`Cache::observe`], without cloning it.
     pub fn observe_owned(&self, written: K) {
-        let written = self.transform(written);
+        let written = self.0.decoder.transform(written);
         let mut contents = self.0.contents.write();
         contents.record_write(written);
         if contents.has_missed() {
@@ -165,37 +189,29 @@ impl<K: Cached> Cache<K> {
     pub fn observe_removal(&self, key: &Key, uid: &str) {
         self.0.contents.write().record_removal(key, uid);
     }
+}
 
+impl Shared<dyn Decode> {
     /// A controller waits for an event about each object it creates, even one that was deleted at once.
-    async fn report_missed(&self, handlers: &[Handler<K>]) {
+    async fn report_missed(&self, handlers: &Handlers<'_>) {
         loop {
-            self.0.missed.notified().await;
+            self.missed.notified().await;
             tokio::time::sleep(MISSED_DELAY).await;
-            let changes = self.0.contents.write().take_missed();
-            notify(handlers, &changes);
+            let changes = self.contents.write().take_missed();
+            changes.iter().for_each(handlers);
         }
     }
 
-    fn transform(&self, mut object: K) -> Arc<K> {
-        self.0.drop_managed_fields.get().iter().chain(&self.0.trim.get()).for_each(|trim| trim(&mut object));
-        Arc::new(object)
-    }
-
     /// Decodes an object. The error holds its metadata, if at least that is readable.
-    fn parse(&self, json: &Raw) -> Result<Arc<K>, Option<Box<PartialMetadata>>> {
-        let cut = self.0.drop_managed_fields.get().map(|_| without_managed_fields(json));
-        let read = |json: &Raw| K::from_json(json).map(|object| self.transform(object));
-        decode_with(cut.as_ref().unwrap_or(json), read).map_err(|error| {
-            report_undecodable(&K::collection().resource, json, &error);
-            PartialMetadata::parse(json).map(Box::new)
-        })
+    fn parse(&self, json: &Raw) -> Result<Item, Option<Box<PartialMetadata>>> {
+        self.decoder.decode(json).ok_or_else(|| PartialMetadata::parse(json).map(Box::new))
     }
 
-    fn apply(&self, delta: Delta, listed: &mut PendingList<K>, handlers: &[Handler<K>]) {
+    fn apply(&self, delta: Delta, listed: &mut PendingList, handlers: &Handlers<'_>) {
         let changes = match delta {
             Delta::ListBegins => {
                 *listed = PendingList::default();
-                return self.0.contents.write().begin_list();
+                return self.contents.write().begin_list();
             }
             Delta::Listed(json) => {
                 return match self.parse(&json) {
@@ -205,7 +221,7 @@ impl<K: Cached> Cache<K> {
             }
             Delta::ListEnds(version) => {
                 let PendingList { mut objects, unreadable } = std::mem::take(listed);
-                let mut contents = self.0.contents.write();
+                let mut contents = self.contents.write();
                 contents.unreadable = Unreadable::default();
                 for metadata in unreadable {
                     objects.extend(contents.last_readable(&metadata));
@@ -215,7 +231,7 @@ impl<K: Cached> Cache<K> {
             }
             Delta::Changed(event) => {
                 let parsed = self.parse(&event.object);
-                let mut contents = self.0.contents.write();
+                let mut contents = self.contents.write();
                 match (parsed, event.kind == RawKind::Deleted) {
                     (Ok(object), true) => vec![contents.apply_deletion(object)],
                     (Ok(object), false) => vec![contents.apply_change(object)],
@@ -227,8 +243,8 @@ impl<K: Cached> Cache<K> {
                 }
             }
         };
-        notify(handlers, &changes);
-        self.0.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
+        changes.iter().for_each(handlers);
+        self.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
     }
 }
 
@@ -253,7 +269,7 @@ impl<K> std::fmt::Debug for Index<K> {
 impl<K: Cached> Index<K> {
     /// The objects with this value, in the order of their keys.
     pub fn get(&self, value: &str) -> Vec<Arc<K>> {
-        self.cache.0.contents.read().indexer(self.position).get(value)
+        self.cache.0.contents.read().indexer(self.position).get(value).map(downcast).collect()
     }
 
     /// How many objects have this value.
@@ -288,17 +304,14 @@ impl<K: Object> Api<K> {
 
 /// The builder of a [`Cache`], as client-go's informer: add handlers, then call [`Informer::start`].
 pub struct Informer<K> {
-    client: Client,
-    target: Target,
-    preferred: Option<Target>,
-    options: ListOptions,
+    source: Source,
     handlers: Vec<Handler<K>>,
     cache: Cache<K>,
 }
 
 impl<K> std::fmt::Debug for Informer<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Informer").field("target", &self.target).finish_non_exhaustive()
+        f.debug_struct("Informer").field("target", &self.source.target).finish_non_exhaustive()
     }
 }
 
@@ -306,7 +319,11 @@ impl<K: Object> Informer<K> {
     /// Caches objects without `metadata.managedFields`, which can take more memory than the rest. An update
     /// without that field leaves the server's as it is.
     pub fn without_managed_fields(self) -> Self {
-        self.cache.0.drop_managed_fields.get_or_init(|| |object| object.metadata_mut().managed_fields = None);
+        self.cache
+            .0
+            .decoder
+            .drop_managed_fields
+            .get_or_init(|| |object| object.metadata_mut().managed_fields = None);
         self
     }
 }
@@ -315,43 +332,38 @@ impl<K: Cached> Informer<K> {
     /// Creates an informer for all objects of kind `K`.
     pub fn new(client: &Client) -> Self {
         let (target, options) = (K::collection(), ListOptions::default());
-        Self {
-            client: client.clone(),
-            target,
-            preferred: None,
-            options,
-            handlers: Vec::new(),
-            cache: Cache::new(),
-        }
+        let source = Source { client: client.clone(), target, preferred: None, options };
+        Self { source, handlers: Vec::new(), cache: Cache::new() }
     }
 
     /// Caches objects as `trim` leaves them; the first call counts. Such an object must be changed by patches,
     /// since an update would erase what was trimmed.
     pub fn trimmed(self, trim: fn(&mut K)) -> Self {
-        self.cache.0.trim.get_or_init(|| trim);
+        self.cache.0.decoder.trim.get_or_init(|| trim);
         self
     }
 
     /// Reads `target`, whose objects decode as `K` too, unless its list fails.
-    pub fn preferring(self, target: Target) -> Self {
-        Self { preferred: Some(target), ..self }
+    pub fn preferring(mut self, target: Target) -> Self {
+        self.source.preferred = Some(target);
+        self
     }
 
     /// Restricts the informer by a field selector, such as `spec.nodeName=n1`.
     pub fn fields(mut self, selector: &str) -> Self {
-        selector.clone_into(&mut self.options.fields);
+        selector.clone_into(&mut self.source.options.fields);
         self
     }
 
     /// Restricts the informer by a label selector.
     pub fn labels(mut self, selector: &str) -> Self {
-        selector.clone_into(&mut self.options.labels);
+        selector.clone_into(&mut self.source.options.labels);
         self
     }
 
     /// Restricts the informer to one namespace.
     pub fn in_namespace(mut self, namespace: &str) -> Self {
-        namespace.clone_into(&mut self.target.namespace);
+        namespace.clone_into(&mut self.source.target.namespace);
         self
     }
 
@@ -367,12 +379,6 @@ impl<K: Cached> Informer<K> {
         self.handlers.push(Box::new(handler));
     }
 
-    /// Registers a handler of changes.
-    #[deprecated(since = "0.3.0", note = "renamed to `add_event_handler`")]
-    pub fn tell(&mut self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
-        self.add_event_handler(handler);
-    }
-
     /// The cache that this informer will fill, for use in handlers.
     pub fn cache(&self) -> Cache<K> {
         self.cache.clone()
@@ -383,21 +389,36 @@ impl<K: Cached> Informer<K> {
     /// In a warm standby, handlers are not called until the election, since nothing would empty their work queues.
     /// They then get an addition for each cached object, as after a first list.
     pub fn start(self, drain: &Drain) -> Cache<K> {
-        let cache = self.cache();
+        let Self { source, handlers, cache } = self;
+        source.start(cache.0.clone(), Box::new(move |change| notify(&handlers, change)), drain);
+        cache
+    }
+}
+
+/// What an informer lists and watches.
+struct Source {
+    client: Client,
+    target: Target,
+    preferred: Option<Target>,
+    options: ListOptions,
+}
+
+impl Source {
+    fn start(self, cache: Arc<Shared<dyn Decode>>, handlers: Box<Handlers<'static>>, drain: &Drain) {
         let standby = self.client.standby().map(|standby| (standby.elected.clone(), standby.hold()));
         drain.spawn_until_drain("informer", async move {
             let is_active = AtomicBool::new(standby.is_none());
-            let handlers = || if is_active.load(Ordering::Relaxed) { &self.handlers[..] } else { &[] };
+            let active =
+                || -> &Handlers<'_> { if is_active.load(Ordering::Relaxed) { &*handlers } else { &|_| () } };
             let activating = async {
                 let Some((elected, _hold)) = standby else { return };
                 elected.cancelled().await;
                 is_active.store(true, Ordering::Relaxed);
-                for object in self.cache.list() {
-                    notify(&self.handlers, &[Change { old: None, new: Some(object) }]);
-                }
+                let objects = Vec::from_iter(cache.contents.read().objects().values().cloned());
+                objects.into_iter().for_each(|object| handlers(&Change { old: None, new: Some(object) }));
             };
             let mut listed = PendingList::default();
-            let on_event = |delta| self.cache.apply(delta, &mut listed, handlers());
+            let on_event = |delta| cache.apply(delta, &mut listed, active());
             let preferred = self.preferred.map(|target| target.in_namespace(&self.target.namespace));
             let reflecting = list_and_watch_with_fallback(
                 &self.client,
@@ -407,9 +428,8 @@ impl<K: Cached> Informer<K> {
                 View::Whole,
                 on_event,
             );
-            tokio::join!(reflecting, activating, self.cache.report_missed(&self.handlers));
+            tokio::join!(reflecting, activating, cache.report_missed(&*handlers));
         });
-        cache
     }
 }
 
@@ -437,7 +457,10 @@ mod tests {
                 ReflectorEvent::Changed(event) => vec![Delta::Changed(event)],
             };
             let mut listed = PendingList::default();
-            deltas.into_iter().for_each(|delta| self.apply(delta, &mut listed, handlers));
+            let shared: &Shared<dyn Decode> = &*self.0;
+            for delta in deltas {
+                shared.apply(delta, &mut listed, &|change| notify(handlers, change));
+            }
         }
     }
 
@@ -469,6 +492,15 @@ mod tests {
         );
         assert_eq!(*notified.lock().unwrap(), ["~changed", "+new", "-gone"]);
         assert_eq!(cache.list().len(), 3);
+    }
+
+    #[test]
+    fn a_namespace_is_apart_from_those_that_it_is_a_prefix_of() {
+        let cache = Cache::<ConfigMap>::of([("a-b", "c"), ("a", "z"), ("", "a")].map(|(namespace, name)| {
+            api::decode::from_value(&json!({"metadata": {"namespace": namespace, "name": name}})).unwrap()
+        }));
+        assert!(cache.list().iter().map(|map| map.name()).eq(["a", "z", "c"]));
+        assert_eq!(["", "a", "a-"].map(|namespace| cache.in_namespace(namespace).len()), [1, 1, 0]);
     }
 
     #[test]

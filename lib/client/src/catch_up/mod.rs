@@ -63,10 +63,8 @@ impl CatchUp {
         view: View,
     ) -> Result<OpenWatch, Error> {
         if let Some(standby) = self.waiting() {
-            let opened = standby
-                .elected
-                .run_until_cancelled(Box::pin(client.watch_for(target, options, view, 0)))
-                .await;
+            let opened =
+                standby.elected.run_until_cancelled(client.watch_for(target, options, view, 0)).await;
             if let Some(watch) = opened {
                 return Ok(
                     watch?.map(|events| events.take_until(standby.elected.clone().cancelled_owned()).boxed())
@@ -75,14 +73,14 @@ impl CatchUp {
         }
         if self.behind.lock().is_some() && !self.is_relisted.load(Ordering::Relaxed) {
             let probe = ListOptions { resource_version: String::new(), limit: 1, ..options.clone() };
-            let newest = match Box::pin(client.list_as(target, &probe, View::Metadata)).await {
+            let newest = match client.list_as(target, &probe, View::Metadata).await {
                 Err(error) if error.is_not_found() => return Err(expired()),
                 page => page?.resource_version,
             };
             match [&options.resource_version, &newest].map(|version| version.parse::<u64>()) {
                 [Ok(reached), Ok(newest)] if reached == newest => {}
                 [Ok(reached), Ok(newest)] if reached < newest => {
-                    let watch = Box::pin(client.watch_for(target, options, view, CATCH_UP_SECONDS)).await?;
+                    let watch = client.watch_for(target, options, view, CATCH_UP_SECONDS).await?;
                     return Ok(watch.map(|events| self.until_reached(events, newest)));
                 }
                 _ => return Err(expired()),

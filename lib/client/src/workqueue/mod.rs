@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use process::{Backoff, Drain};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tracing::{Instrument, debug, info_span, warn};
+use tracing::{Instrument, Span, debug, info_span, warn};
 
 use self::metrics::QueueMetrics;
 pub use self::supervise::ReconcileFailure;
-use self::supervise::{MAX_RECONCILE_TIME, supervise};
+use self::supervise::{MAX_RECONCILE_TIME, Work, supervise};
 use crate::Error;
 use crate::fair_queue::FairQueue;
 
@@ -42,6 +42,7 @@ pub enum Next {
     After(Duration),
 }
 
+type Reconciler<K> = Arc<dyn Fn(K, Span) -> Work + Send + Sync>;
 type FailureHandler<K> = Arc<dyn Fn(&K, ReconcileFailure) + Send + Sync>;
 
 struct State<K> {
@@ -288,6 +289,11 @@ where
         F: Fn(K) -> R + Clone + Send + Sync + 'static,
         R: Future<Output = Result<Next, Error>> + Send,
     {
+        // Erased, so that the workers are compiled for each type of key, not for each controller.
+        let reconcile: Reconciler<K> = Arc::new(move |key, span| {
+            let reconcile = reconcile.clone();
+            Box::pin(async move { reconcile(key).await }.instrument(span))
+        });
         let metrics = QueueMetrics::new(name);
         self.0.0.lock().start(metrics.clone(), workers);
         for _ in 0..if workers > 1 { workers * 2 } else { workers } {
@@ -295,11 +301,13 @@ where
         }
     }
 
-    fn spawn_worker<F, R>(&self, name: &'static str, metrics: QueueMetrics, drain: &Drain, reconcile: F)
-    where
-        F: Fn(K) -> R + Clone + Send + Sync + 'static,
-        R: Future<Output = Result<Next, Error>> + Send,
-    {
+    fn spawn_worker(
+        &self,
+        name: &'static str,
+        metrics: QueueMetrics,
+        drain: &Drain,
+        reconcile: Reconciler<K>,
+    ) {
         let (queue, shutdown) = (self.clone(), drain.clone());
         drain.spawn(name, async move {
             let mut is_replaced = false;
@@ -311,16 +319,15 @@ where
                 };
                 let limit =
                     if queue.0.0.lock().report.is_some() { MAX_RECONCILE_TIME } else { Duration::MAX };
-                let (run, taken) = (reconcile.clone(), key.clone());
-                let work = async move { run(taken).await }.instrument(info_span!("reconcile", %key));
-                let on_stuck = || {
+                let work = reconcile(key.clone(), info_span!("reconcile", %key));
+                let mut on_stuck = || {
                     queue.report(name, &key, ReconcileFailure::Stuck);
                     if queue.0.0.lock().mark_stuck(&key) {
                         is_replaced = true;
                         queue.spawn_worker(name, metrics.clone(), &shutdown, reconcile.clone());
                     }
                 };
-                match metrics.time(supervise(work, limit, on_stuck)).await {
+                match metrics.time(supervise(work, limit, &mut on_stuck)).await {
                     Ok(result) => queue.handle_result(name, &key, result),
                     Err(failure) => queue.handle_failure(name, &key, failure),
                 }

@@ -6,10 +6,16 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use prometheus::IntCounterVec;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
+
+use crate::{Error, Next};
+
+pub(crate) type Work = BoxFuture<'static, Result<Next, Error>>;
+type Outcome = Result<Result<Next, Error>, ReconcileFailure>;
 
 /// How long a supervised reconcile may take, waiting included.
 pub(crate) const MAX_RECONCILE_TIME: Duration = Duration::from_secs(10 * 60);
@@ -58,11 +64,15 @@ impl ReconcileFailure {
 }
 
 /// Runs `work` for at most `limit`, and calls `on_stuck` while a single poll has taken over [`MAX_BUSY_TIME`].
-pub(crate) async fn supervise<T: Send + 'static>(
-    work: impl Future<Output = T> + Send + 'static,
+pub(crate) fn supervise(
+    work: Work,
     limit: Duration,
-    on_stuck: impl FnMut(),
-) -> Result<T, ReconcileFailure> {
+    on_stuck: &mut (dyn FnMut() + Send),
+) -> BoxFuture<'_, Outcome> {
+    Box::pin(run(work, limit, on_stuck))
+}
+
+async fn run(work: Work, limit: Duration, on_stuck: &mut (dyn FnMut() + Send)) -> Outcome {
     // The timer is contained too: it panics if a blocking thread polls it after the runtime has shut down.
     let (mut work, mut busy) = (Box::pin(process::contained(timeout(limit, work))), Duration::ZERO);
     let measured = poll_fn(move |context| {
