@@ -124,9 +124,14 @@ impl Kind {
         self.is_discovered || ON_DEMAND.contains(&self)
     }
 
-    /// Whether a member has to grant it. The role `edit` may write all other kinds, but few of these.
+    /// Whether a member has to grant it.
     pub(crate) fn needs_grant(&self) -> bool {
         self.is_on_demand() && self.pod_spec.is_none()
+    }
+
+    /// Whether the default role `edit`, which writes policies, cannot delete its objects.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.needs_grant() && !["resource.k8s.io", "scheduling.k8s.io"].contains(&self.group)
     }
 
     pub(crate) fn is_limit(&self) -> bool {

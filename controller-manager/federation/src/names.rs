@@ -18,6 +18,9 @@ pub(crate) const HUB_ONLY_ANNOTATION: &str = "federation.windlass.dev/hub-only";
 /// With the value `true`, lets policies patch and remove the copies of a granted kind, which their authors may be
 /// unable to write.
 pub(crate) const ALLOW_OVERRIDES_ANNOTATION: &str = "federation.windlass.dev/allow-overrides";
+/// With the value `true`, sends a ResourceQuota or LimitRange to every member that has its namespace, ahead of new
+/// copies and whatever the policies say.
+pub(crate) const MANDATORY_LIMIT_ANNOTATION: &str = "federation.windlass.dev/mandatory-limit";
 /// The scheduling gate that the hub's admission adds to a Pod that is a template.
 pub(crate) const TEMPLATE_GATE: &str = "federation.windlass.dev/template";
 /// The condition by which the hub's service proxies know that a Service is a template.

@@ -147,9 +147,8 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
     };
     let mut slots = BTreeMap::new();
     for (at, (member_state, candidate)) in inputs.members.iter().zip(&candidates).enumerate() {
-        if inputs.id.kind().needs_grant() && !inputs.template.allows_overrides {
-            slots
-                .extend(protected(inputs, member_state).map(|slot| (member_state.member.name.clone(), slot)));
+        if let Some(slot) = protected(inputs, member_state) {
+            slots.insert(member_state.member.name.clone(), slot);
             continue;
         }
         let (kept, share) =
@@ -216,23 +215,35 @@ pub(super) fn decide(inputs: &Inputs<'_>) -> Decision {
     }
 }
 
-/// The slot of a template that a policy's author may be unable to write. A policy can send it to a member, but cannot
-/// remove the copy, change it or keep it from being updated. Limits go wherever their namespace is.
+/// The slot of a copy that no policy may remove, change or keep from being updated, since the policy's author may be
+/// unable to write the template. `None` leaves the member to the policies.
 fn protected(
     inputs: &Inputs<'_>,
     MemberState { member, copy, has_namespace, .. }: &MemberState,
 ) -> Option<Slot> {
     let policy = inputs.policy.clone().filter(|policy| policy.error.is_none() && policy.targets(member));
+    let Template { content, allows_overrides, is_mandatory, .. } = &*inputs.template;
+    let is_protected = if *is_mandatory {
+        *has_namespace || copy.is_some() || policy.is_some()
+    } else {
+        copy.is_some() && inputs.id.kind().is_protected() && !allows_overrides
+    };
+    if !is_protected {
+        return None;
+    }
     let notice = match &policy {
-        Some(policy) => policy.override_error(inputs.id, member, false).map(|why| (State::Failed, Some(why))),
-        None if inputs.id.kind().is_limit() && *has_namespace => None,
-        None if copy.is_some() => {
-            let why = "no policy places it here, but the copy stays until the template is deleted";
+        Some(policy) => policy.override_error(inputs.id, member, false).map(|why| {
+            (
+                State::Failed,
+                Some(if *is_mandatory { "a mandatory limit takes no overrides".into() } else { why }),
+            )
+        }),
+        None if *is_mandatory => None,
+        None => {
+            let why = "no policy places it here, but the copy stays until it or its template is deleted";
             Some((State::Applied, Some(why.to_owned())))
         }
-        None => return None,
     };
-    let content = &inputs.template.content;
     Some(Slot {
         policy,
         notice,
@@ -359,14 +370,17 @@ pub(super) mod tests {
         let (role, mut of_role) = (Kind::named("Role").unwrap(), by_kind.clone());
         (of_role[0]["kind"], of_role[0]["group"]) = (role.name.into(), role.group.into());
         let [quota, range] = LIMITS.map(|name| Kind::intern(name, &client::Target::default()).unwrap());
+        let claims = client::Target { group: "resource.k8s.io".into(), ..client::Target::default() };
+        let claim = Kind::intern("ResourceClaim", &claims).unwrap();
         for (kind, own, inherited, expected) in [
-            (role, Some(json!({"overrides": of_role})), None, "a=4 b=4 c=4"),
+            (role, Some(json!({"overrides": of_role})), None, "a=4 b=Failed c=4"),
             (role, None, None, "a=4"),
             (role, Some(json!({"clusters": only(&["c"])})), None, "a=4 c=4"),
             (role, Some(json!({"clusters": only(&["typo"])})), None, "a=4"),
-            (role, Some(json!({"clusters": bad})), None, "a=4"),
-            (quota, None, None, "a=4 b=4"),
-            (range, Some(json!({"clusters": only(&["a"])})), None, "a=4 b=4"),
+            (role, Some(json!({"clusters": bad})), None, "a=4 c=Failed"),
+            (claim, None, None, ""),
+            (quota, None, None, "a=4"),
+            (range, Some(json!({"clusters": only(&["a"])})), None, "a=4"),
             (DEPLOYMENT, None, None, ""),
             (DEPLOYMENT, Some(json!({"overrides": patch("/spec/replicas")})), None, "a=4 b=1 c=4"),
             (DEPLOYMENT, Some(json!({"overrides": patch("/no/such")})), None, "a=4 b=Failed c=4"),

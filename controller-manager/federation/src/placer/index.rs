@@ -46,9 +46,10 @@ impl DecisionIndex {
                 affected.push(dependency.clone());
             }
         }
-        if before.is_some() != now.is_some() || !progress(before).eq(progress(now)) {
+        let mandatory = [before, now].map(|decision| decision.map(|decision| decision.template.is_mandatory));
+        if mandatory[0] != mandatory[1] || !progress(before).eq(progress(now)) {
             affected.extend(self.users.get(id).into_iter().flatten().cloned());
-            if id.kind().is_limit() {
+            if mandatory.contains(&Some(true)) {
                 affected
                     .extend(self.decisions.keys().filter(|other| other.namespace == id.namespace).cloned());
             }

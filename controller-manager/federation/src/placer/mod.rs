@@ -423,7 +423,7 @@ impl Placer {
         } else if record.is_applied(desired, copy) {
             let state = if slot.is_surplus { State::Surplus } else { State::Applied };
             let uncounted = copy
-                .filter(|copy| copy.is_uncounted)
+                .filter(|copy| template.is_mandatory && copy.is_uncounted)
                 .map(|_| pending("the member has not counted its usage"));
             Some(uncounted.or(slot.notice.clone()).unwrap_or((state, None)))
         } else {

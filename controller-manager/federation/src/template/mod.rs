@@ -14,7 +14,9 @@ use serde_json::Value;
 
 use crate::kinds::{Id, STATEFUL_SET};
 use crate::member::Resources;
-use crate::names::{ALLOW_OVERRIDES_ANNOTATION, TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION};
+use crate::names::{
+    ALLOW_OVERRIDES_ANNOTATION, MANDATORY_LIMIT_ANNOTATION, TEMPLATE_ANNOTATION, TEMPLATE_UID_ANNOTATION,
+};
 use crate::store::Item;
 
 pub(crate) use self::strip::is_bookkeeping;
@@ -30,6 +32,7 @@ pub(crate) struct Template {
     pub(crate) created: Value,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) allows_overrides: bool,
+    pub(crate) is_mandatory: bool,
     pub(crate) content: Arc<Content>,
     /// What one of its pods requests.
     pub(crate) pod: Resources,
@@ -79,6 +82,8 @@ impl Item for Template {
             created: metadata["creationTimestamp"].clone(),
             labels: BTreeMap::deserialize(&metadata["labels"]).unwrap_or_default(),
             allows_overrides: metadata["annotations"][ALLOW_OVERRIDES_ANNOTATION] == "true",
+            is_mandatory: id.kind().is_limit()
+                && metadata["annotations"][MANDATORY_LIMIT_ANNOTATION] == "true",
             content: Arc::new(Content::new(id, &object, hash(&(&uid, &object)))),
             pod: pod.as_ref().map(Resources::of_pod).unwrap_or_default(),
             progress_deadline: object["spec"]["progressDeadlineSeconds"]

@@ -20,7 +20,7 @@ fn no_policy_or_role_lifts_a_quota() -> Result<()> {
     hub.admin.wlctl("create role reader --verb=get --resource=configmaps")?;
     let only = |name: &str| format!("resources: [{{kind: '*'}}], clusters: {{names: [{name}]}}");
     hub.admin.apply(&policy("all", &only("east")))?;
-    eventually("the quota", || east.admin.wlctl(count))?;
+    east.admin.until("quota/budget", ".spec.hard.pods", "9")?;
     east.admin.until("role/reader", ".kind", "Role")?;
 
     let lift = "overrides: [{kind: ResourceQuota, clusters: {names: [east]}, patch: [{op: remove, path: /spec/hard}]}]";
@@ -35,11 +35,13 @@ fn no_policy_or_role_lifts_a_quota() -> Result<()> {
     hub.admin.until_event("reader", "the copy stays")?;
     tighten("7")?;
 
+    hub.admin.wlctl("annotate quota/budget federation.windlass.dev/mandatory-limit=true")?;
+    hub.admin.until_contains("placement/resourcequota-budget", MESSAGES, "has not counted")?;
     hub.admin.apply(&policy("web", &only("west").replace('*', "Deployment")))?;
     hub.admin.apply(&deployment("web", 1, ""))?;
     hub.admin.until_contains("placement/deployment-web", MESSAGES, "--grant resourcequotas")?;
     hub.federation(&format!("join west {} {grant}", west.flag()))?;
-    hub.admin.until_contains("placement/resourcequota-budget", MESSAGES, "has not counted")?;
+    hub.admin.until_contains("placement/deployment-web", MESSAGES, "has not counted")?;
     assert_eq!(west.admin.field("deployments,roles", ".items[*].kind")?, "");
     west.admin.wlctl(count)?;
     west.admin.until("deployment/web", ".spec.replicas", "1")?;
@@ -61,11 +63,32 @@ fn no_policy_or_role_lifts_a_quota() -> Result<()> {
 }
 
 #[test]
+fn other_quotas_go_only_where_policies_send_them_and_hold_nothing_back() -> Result<()> {
+    let (hub, [east, west]) = Hub::with(["east", "west"])?;
+    hub.federation(&format!("join east {} --grant=resourcequotas", east.flag()))?;
+    hub.admin.wlctl("create quota unselected --hard=pods=1")?;
+    for (name, summary) in [("east", "east"), ("west", "west=Failed")] {
+        hub.admin.wlctl(&format!("create quota {name} --hard=pods=9"))?;
+        let spec =
+            format!("resources: [{{kind: ResourceQuota, name: {name}}}], clusters: {{names: [{name}]}}");
+        hub.admin.apply(&policy(name, &spec))?;
+        hub.admin.until(&format!("placement/resourcequota-{name}"), ".status.summary", summary)?;
+    }
+    hub.admin.apply(&policy("web", "resources: [{kind: Deployment}]"))?;
+    hub.admin.apply(&deployment("web", 1, ""))?;
+    west.admin.until("deployment/web", ".spec.replicas", "1")?;
+    east.admin.until("deployments,quota", ".items[*].metadata.name", "web east")?;
+
+    hub.admin.wlctl("delete placementpolicy east")?;
+    hub.admin.until_contains("placement/resourcequota-east", MESSAGES, "the copy stays")?;
+    east.admin.wlctl("delete quota/east")?;
+    hub.admin.until_gone("placement/resourcequota-east")
+}
+
+#[test]
 fn a_rejected_secret_is_not_quoted() -> Result<()> {
     const MARKER: &str = "TUFSS0VSIQ";
     let (hub, [_east]) = Hub::with(["east"])?;
-    // Neither selected nor granted, so it holds nothing back.
-    hub.admin.wlctl("create quota unplaced --hard=pods=9")?;
     for (name, operation, expected) in [
         ("label", "op: copy, from: /data/key, path: /metadata/labels/a", "metadata.labels"),
         ("type", "op: copy, from: /data/key, path: /immutable", "withheld"),
