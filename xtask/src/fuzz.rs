@@ -3,6 +3,7 @@
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
@@ -12,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use crate::dist::tree::entries;
 
 /// Flags of cargo-fuzz. Safe code needs no sanitizer, and without one a stable toolchain is enough.
-const CARGO_FUZZ: &str = "--fuzz-dir tests/fuzz --sanitizer none";
+const CARGO_FUZZ: &str = "--fuzz-dir tests/fuzz --sanitizer none --no-default-features --features libfuzzer";
 /// libFuzzer's limits: seconds per input, and MiB of memory for the process.
 const LIMITS: &str = "-timeout=25 -rss_limit_mb=2048";
 /// The number of seeded mutations of the corpus that each target gets in a run without `--seconds`.
@@ -26,8 +27,8 @@ const LARGE_INPUTS: usize = 60;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FuzzArgs {
-    /// Fuzz each target for this long, with inputs of up to 3 MiB, continuing from earlier runs. Without it, each
-    /// target replays its corpus and fixed mutations of it.
+    /// Fuzz each target for this long, with inputs of up to 3 MiB, continuing from earlier runs. Needs cargo-fuzz and
+    /// g++. Without this flag, each target replays its corpus and fixed mutations of it.
     #[arg(long)]
     seconds: Option<u32>,
     /// The targets to run; all by default.
@@ -41,7 +42,9 @@ pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
         [] => entries(&corpora)?,
         names => names.iter().map(|name| corpora.join(name)).collect(),
     };
-    crate::cargo(root, &format!("fuzz build {CARGO_FUZZ}"))?;
+    if args.seconds.is_none() {
+        crate::cargo(root, "build --quiet --package windlass-api-fuzz --features targets")?;
+    }
     for corpus in corpora {
         let name = corpus.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let directory = |purpose: &str| -> Result<PathBuf> {
@@ -52,7 +55,7 @@ pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
         let Some(seconds) = args.seconds else {
             let inputs = directory("variations")?;
             write_mutations(&corpus, &inputs)?;
-            fuzz(root, &name, [&inputs, &corpus], "-runs=0")?;
+            check(&name, Command::new(target.join(format!("debug/fuzz-{name}"))).args([&corpus, &inputs]))?;
             continue;
         };
         let large = directory("large")?;
@@ -66,17 +69,23 @@ pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
 fn fuzz(root: &Path, target: &str, corpora: [&Path; 2], until: &str) -> Result<()> {
     let [inputs, corpus] = corpora.map(Path::display);
     let options = format!("-artifact_prefix={inputs}- -max_len={MAX_INPUT} {until} {LIMITS}");
-    let arguments = format!("fuzz run {CARGO_FUZZ} {target} {inputs} {corpus} -- {options}");
+    let arguments = format!("fuzz run {CARGO_FUZZ} fuzz-{target} {inputs} {corpus} -- {options}");
     eprintln!("cargo {arguments}");
-    let output = crate::cargo_command(root, &arguments).output()?;
-    // libFuzzer's log matters only after a crash.
+    // A higher level takes longer to build than most runs last.
+    check(target, crate::cargo_command(root, &arguments).env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"))
+}
+
+fn check(target: &str, command: &mut Command) -> Result<()> {
+    let output = command.output().with_context(|| format!("cannot run the target {target}"))?;
+    // The log matters only after a crash.
     let log = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
-        "{target}:\n{}",
+        "{target}: {}\n{}",
+        output.status,
         &log[log.floor_char_boundary(log.len().saturating_sub(LOG_TAIL_BYTES))..]
     );
-    eprintln!("{}", log.lines().next_back().unwrap_or_default());
+    eprintln!("{target}: {}", log.lines().next_back().unwrap_or_default());
     Ok(())
 }
 

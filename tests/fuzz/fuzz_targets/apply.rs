@@ -1,12 +1,12 @@
 //! Configurations applied in turn by two managers, with an update in between.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::apply::{Manager, apply, track_update};
 use api::{decode, yaml};
 use serde_json::Value;
 use windlass_api_fuzz::{allow_caught_panics, object, parts};
 
-libfuzzer_sys::fuzz_target!(init: allow_caught_panics(), |input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(init: allow_caught_panics(), |input: &[u8]| {
     let Some((resource, documents)) = parts(input) else { return };
     let api_version = resource.api_version();
     let mut live: Option<Value> = None;

@@ -1,12 +1,12 @@
 //! Backup archives: any bytes as a file, and as the content of a well-formed archive.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../wladm/src/backups/framing.rs"]
 mod framing;
 
 use std::io::{Cursor, Read};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let _ = framing::check(Cursor::new(input));
     // Listing backups reads an archive without checking it.
     if let Ok((_, snapshot)) = framing::open(Cursor::new(input)) {
@@ -16,7 +16,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let mut archive = Vec::new();
     framing::write(&mut archive, "{}", |out| Ok(out.write_all(input)?)).expect("memory is writable");
     framing::check(Cursor::new(&archive)).expect("our own archive passes");
-    let (manifest, mut snapshot) = framing::open(Cursor::new(archive.clone())).expect("our own archive opens");
+    let (manifest, mut snapshot) =
+        framing::open(Cursor::new(archive.clone())).expect("our own archive opens");
     let mut content = Vec::new();
     snapshot.read_to_end(&mut content).expect("our own archive decompresses");
     assert!(manifest == b"{}\n" && content == input, "nothing is lost");

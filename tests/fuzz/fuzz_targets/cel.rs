@@ -1,5 +1,5 @@
 //! Compiles a CEL expression and evaluates it on an object.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ impl<'a> Variables<'a> for &'a Object {
     }
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let documents = documents(input);
     let Ok(text) = std::str::from_utf8(documents[0]) else { return };
     let environment =

@@ -1,5 +1,5 @@
 //! The small parsers of the components, for what pods, nodes and the ingress's clients send. Each gets every input.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code)]
 
 #[path = "../../../proxy/src/dns/custom/corefile.rs"]
@@ -24,7 +24,7 @@ mod spdy;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let (context, mut streams) = (&mut Context::from_waker(Waker::noop()), [input; 2]);
     let [first, second] = &mut streams;
     assert!(pin!(proxy_protocol::read(first)).poll(context).is_ready());

@@ -1,11 +1,11 @@
 //! A CronJob's schedule, and when it is next due in zones with and without daylight saving time.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::schedule::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-libfuzzer_sys::fuzz_target!(|text: &str| {
+windlass_api_fuzz::fuzz_target!(|text: &str| {
     let changing = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("a valid rule");
     for zone in [TimeZone::UTC, changing] {
         let Ok(schedule) = Schedule::parse(text, zone) else { return };

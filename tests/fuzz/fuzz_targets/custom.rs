@@ -1,5 +1,5 @@
 //! A CRD schema and a custom object: validates the schema as part of a CRD, then the object against the schema.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use api::{Resource, Schema};
 use serde_json::{Value, json};
 use windlass_api_fuzz::documents;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let [schema, object, ..] = documents(input)[..] else { return };
     let Ok(schema) = serde_json::from_slice::<Value>(schema) else { return };
     let definitions = api::resource::find("apiextensions.k8s.io", "v1", "customresourcedefinitions");

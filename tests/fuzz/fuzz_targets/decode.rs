@@ -1,10 +1,10 @@
 //! A request body of any kind, as JSON and as YAML: decoded, defaulted, validated and printed.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::decode::{self, FieldValidation};
 use windlass_api_fuzz::{allow_caught_panics, check, object, parts};
 
-libfuzzer_sys::fuzz_target!(init: allow_caught_panics(), |input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(init: allow_caught_panics(), |input: &[u8]| {
     let Some((resource, documents)) = parts(input) else { return };
     let text = documents[0];
     let _ = decode::type_of(text);

@@ -1,9 +1,9 @@
 //! JSONPath templates.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::jsonpath::Template;
 
-libfuzzer_sys::fuzz_target!(|text: &str| {
+windlass_api_fuzz::fuzz_target!(|text: &str| {
     let Ok(template) = Template::parse(text) else { return };
     let object = serde_json::json!({
         "kind": "List", "items": [{"metadata": {"name": "a", "labels": {"x.y/z": "1"}}, "n": 1}, {"n": 2, "list": [1, 2, 3]}],

@@ -1,11 +1,11 @@
 //! An object and a patch of it, read as each kind of patch.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::{decode, patch};
 use serde_json::Value;
 use windlass_api_fuzz::{check, object, parts};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let Some((resource, documents)) = parts(input) else { return };
     let [first, second, ..] = documents[..] else { return };
     let Some(old) = object(resource, first) else { return };

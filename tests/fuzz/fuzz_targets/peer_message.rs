@@ -1,5 +1,5 @@
 //! Raft messages from a peer.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../store/src/raft/wire.rs"]
 mod wire;
@@ -7,7 +7,7 @@ mod wire;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeV2, EntryType};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let Ok(message) = wire::decode(input) else { return };
     for entry in message.entries.iter().filter(|entry| entry.entry_type != EntryType::EntryNormal) {
         let _ = (ConfChange::parse_from_bytes(&entry.data), ConfChangeV2::parse_from_bytes(&entry.data));

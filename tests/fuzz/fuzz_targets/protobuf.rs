@@ -1,10 +1,10 @@
 //! Protobuf bodies: whatever decodes must survive a round trip.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::{Schema, decode, protobuf};
 use serde_json::Value;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let Ok(envelope) = protobuf::open(input) else { return };
     let (group, version) = envelope.api_version.split_once('/').unwrap_or(("", &envelope.api_version));
     let Some(schema) = api::schema::builtin(group, version, &envelope.kind) else { return };

@@ -1,9 +1,9 @@
 //! Quantities: the canonical form has the same value, and is its own canonical form.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use api::quantity::{Quantity, canonical};
 
-libfuzzer_sys::fuzz_target!(|text: &str| {
+windlass_api_fuzz::fuzz_target!(|text: &str| {
     let Ok((quantity, notation)) = Quantity::parse_with_notation(text) else { return };
     let _ = (quantity.value(), quantity.milli(), quantity.text(notation));
     let stored = canonical(text).expect("what parses has a canonical form");

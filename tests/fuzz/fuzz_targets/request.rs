@@ -1,5 +1,5 @@
 //! A request line, `METHOD PATH?QUERY`, with a content type and a body on the lines after it.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code, unused_imports)]
 
 #[path = "../../../apiserver/src/error.rs"]
@@ -9,7 +9,7 @@ mod request;
 
 use request::{Query, RequestInfo, Verb};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let mut lines = input.splitn(3, |byte| *byte == b'\n');
     let mut text = || lines.next().and_then(|line| str::from_utf8(line).ok()).unwrap_or_default();
     let (line, content_type) = (text(), text());
@@ -18,7 +18,10 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let query = Query::parse(query);
     let info = RequestInfo::parse(&method, path, &query);
-    assert!(!info.on_object || !info.access.name.is_empty(), "a request on an object is authorized by its name");
+    assert!(
+        !info.on_object || !info.access.name.is_empty(),
+        "a request on an object is authorized by its name"
+    );
     assert!(!info.access.namespace.contains('/'), "a namespace is one path segment");
     let _ = query.integer("limit");
     if let Some(verb) = Verb::parse(&info.access.verb) {

@@ -1,11 +1,11 @@
 //! Label and field selectors.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use std::collections::BTreeMap;
 
 use api::selector::{Fields, Labels};
 
-libfuzzer_sys::fuzz_target!(|text: &str| {
+windlass_api_fuzz::fuzz_target!(|text: &str| {
     if let Ok(labels) = Labels::parse(text) {
         let some =
             BTreeMap::from([("app".to_owned(), "web".to_owned()), ("tier".to_owned(), "7".to_owned())]);

@@ -1,6 +1,6 @@
 //! The write-ahead log: frames are written, the input's first part overwrites the file at some offset, and it is
 //! recovered. The frames' payloads are also read as raft entries.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code)]
 
 #[path = "../../../store/src/disk.rs"]
@@ -37,7 +37,7 @@ use disk::{Disk, DiskFile};
 use parking_lot::Mutex;
 use wal::{Load, Wal, WalError};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let Some((offset, rest)) = input.split_first_chunk::<2>() else { return };
     let documents = windlass_api_fuzz::documents(rest);
     let payloads: Vec<_> = documents[1..].iter().copied().filter(|payload| !payload.is_empty()).collect();

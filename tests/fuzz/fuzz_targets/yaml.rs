@@ -1,10 +1,10 @@
 //! YAML streams: what is read can be printed, and reads the same again.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use serde_json::Value;
 use windlass_api_fuzz::allow_caught_panics;
 
-libfuzzer_sys::fuzz_target!(init: allow_caught_panics(), |text: &str| {
+windlass_api_fuzz::fuzz_target!(init: allow_caught_panics(), |text: &str| {
     for value in api::yaml::documents(text).unwrap_or_default() {
         // Only objects are ever printed.
         let value = serde_json::json!({"spec": value});

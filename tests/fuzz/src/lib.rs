@@ -1,9 +1,14 @@
 //! What the fuzz targets share: how an input names a kind and documents, and what must hold for every object.
 
+#[cfg(not(feature = "libfuzzer"))]
+pub mod replay;
+
 use std::sync::Arc;
 
 use api::Resource;
 use api::decode::{self, FieldValidation};
+#[cfg(feature = "libfuzzer")]
+pub use libfuzzer_sys::fuzz_target;
 use serde_json::Value;
 
 /// The kind that the first line names, as `Pod`, and the documents after it, separated by lines of `---`.

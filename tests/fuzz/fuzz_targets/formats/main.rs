@@ -1,5 +1,5 @@
 //! Credentials and configuration files. The first line of an input names its format, so that all share one binary.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code)]
 
 // The included modules name these crates; `stand_ins` has what they use of them.
@@ -39,7 +39,7 @@ mod toml;
 
 use stand_ins::{Source, contain, dns, image, tls};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let Some(end) = input.iter().position(|byte| *byte == b'\n') else { return };
     let bytes = &input[end + 1..];
     let text = &*String::from_utf8_lossy(bytes);

@@ -1,5 +1,5 @@
 //! The text that a node reads from its host, from pods and from the DNS ConfigMap. Each parser gets every input.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code)]
 
 mod dns;
@@ -33,7 +33,7 @@ mod cri {
 
 const MAX_EXPANDED_BYTES: usize = 1 << 20;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     let config = resolv_conf::parse(input);
     let words = [config.servers, config.searches, config.options].concat();
     assert!(!words.concat().contains(char::is_whitespace), "no entry adds a line to a pod's resolv.conf");

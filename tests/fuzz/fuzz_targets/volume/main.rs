@@ -1,5 +1,5 @@
 //! A volume's data in a backup, which a worker sends: its chunks, and the records that are unpacked as files.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 #![allow(dead_code, unused_imports)]
 
 // The included modules name this crate.
@@ -11,7 +11,7 @@ mod remove;
 
 use remove::remove_tree;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+windlass_api_fuzz::fuzz_target!(|input: &[u8]| {
     backup::volumes::check_chunks(input);
     backup::volumes::check_records(input);
 });

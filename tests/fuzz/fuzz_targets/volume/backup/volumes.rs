@@ -30,7 +30,14 @@ pub(crate) fn check_records(input: &[u8]) {
     let (staging, outside) = (directory.join("staging"), directory.join("outside"));
     let observe = || -> io::Result<_> {
         let file = fs::symlink_metadata(&outside)?;
-        Ok((file.len(), file.mode(), file.uid(), file.nlink(), file.mtime(), fs::read_dir(&directory)?.count()))
+        Ok((
+            file.len(),
+            file.mode(),
+            file.uid(),
+            file.nlink(),
+            file.mtime(),
+            fs::read_dir(&directory)?.count(),
+        ))
     };
     let run = || -> io::Result<()> {
         fs::create_dir(&directory)?;
