@@ -1,16 +1,18 @@
-//! The rules at work in a real kernel: real packets between namespaces. Needs root.
+//! The rules at work in a real kernel: real packets between namespaces. All but `dns` and `rules` need root.
 
 // Clippy knows no test helpers outside of test functions.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
 mod daemon;
+mod dns;
 mod host;
 mod imports;
 mod lab;
 mod limits;
 mod overlay;
 mod policy;
+mod rules;
 
 use std::io::ErrorKind;
 use std::sync::LazyLock;

@@ -27,7 +27,8 @@ pub(crate) fn run(root: &Path, args: &ExtremesArgs) -> Result<()> {
 pub(crate) fn tenants(root: &Path, seconds: u32) -> Result<()> {
     crate::cargo(root, "build --workspace --bins")?;
     let mut command =
-        crate::cargo_command(root, "nextest run --package windlass-tests --test tenants --profile extremes");
+        crate::cargo_command(root, "nextest run --package windlass-tests --test hosts --profile extremes");
+    command.arg("tenants::");
     command.env("WINDLASS_TEST_TENANT_SECONDS", seconds.to_string());
     ensure!(command.status().context("cannot run cargo nextest")?.success(), "the test failed");
     Ok(())

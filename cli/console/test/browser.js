@@ -1,4 +1,4 @@
-// A user's way through the console, against a lab. tests/tests/everyday/console.rs runs this.
+// A user's way through the console, against a lab. tests/tests/lab/everyday/console.rs runs this.
 
 import assert from 'node:assert/strict';
 import { NAMESPACE, bounded, isolate, kubectl, startBrowser, startConsole } from './harness.js';

@@ -1,8 +1,15 @@
-//! Clusters that `wladm init` and `wladm join` make of empty hosts, and a federation of clusters.
+//! Hosts and whole clusters. Every test that creates a lab belongs here, where nextest runs one of them at a time.
 
 mod addons;
+mod certificates;
+mod eviction;
 mod guards;
+mod ha;
+mod node_autoscaling;
 mod site;
+mod tenants;
+mod upgrading;
+mod volumes;
 mod writer;
 
 mod disruptive {

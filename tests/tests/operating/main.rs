@@ -1,9 +1,10 @@
-//! API servers as operators set them up: with certificates, webhooks, keys, audit and limits, and several at once.
+//! API servers outside a lab: their rules, their clients, and the ways in which operators set them up.
 
 mod admission_plugins;
 mod audit;
 mod authorization_config;
 mod autoscaling;
+mod clients;
 mod cluster_controllers;
 mod controller_manager;
 mod crds;
@@ -11,20 +12,28 @@ mod encryption;
 mod failover;
 mod federation;
 mod fixture;
+mod golden;
 mod grpc;
 mod guards;
+mod hostile;
 mod identity;
 mod lagging_cache;
 mod limits;
+mod operator;
 mod outbound_proxy;
 mod peer_pods;
+mod permissions;
 mod proxying;
+mod recorded_api;
+mod recovery;
 mod resuming;
 mod rotation;
 mod scheduler;
 mod separate_stores;
 mod settings;
 mod several;
+mod tables;
 mod traces;
 mod upgrade;
 mod volume_controllers;
+mod wlctl;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use windlass_tests::lab::{Lab, eventually, expect};
 
-use crate::claim;
+use super::claim;
 use windlass_tests::namespace::Namespace;
 
 pub(crate) const DIRECTORY: &str = "/var/lib/windlass/volumes";

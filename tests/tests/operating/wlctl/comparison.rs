@@ -14,9 +14,9 @@ use serde_json::json;
 use windlass_tests::lab::binary;
 use windlass_tests::server::{ApiServer, Store};
 
-use crate::masks::{without_ages, without_generated, without_throttling};
-use crate::script::{Step, parse};
-use crate::stored::Stored;
+use super::masks::{without_ages, without_generated, without_throttling};
+use super::script::{Step, parse};
+use super::stored::Stored;
 
 /// The timeout after which a command counts as hung.
 const COMMAND_TIMEOUT: &str = "120s";
@@ -181,7 +181,7 @@ fn both<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 2] {
 }
 
 fn scripts() -> Result<Vec<PathBuf>> {
-    let default_path = || Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/wlctl/commands");
+    let default_path = || Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operating/wlctl/commands");
     let path = std::env::var_os("WLCTL_COMMANDS").map_or_else(default_path, PathBuf::from);
     if path.is_file() {
         return Ok(vec![path]);

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use windlass_tests::lab::{Lab, eventually};
 
-use crate::tenant::{JSON, NAMESPACE, Tenant, collection};
+use super::tenant::{JSON, NAMESPACE, Tenant, collection};
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use crate::tenant::{JSON, NAMESPACE, Tenant, collection};
+use super::tenant::{JSON, NAMESPACE, Tenant, collection};
 
 /// The kinds that the role `edit` may create and some component acts on.
 const KINDS: [&str; 17] = [

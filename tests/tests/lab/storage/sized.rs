@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use windlass_tests::lab::{Lab, eventually, expect};
 use windlass_tests::namespace::Namespace;
 
-use crate::claim;
-use crate::local::DIRECTORY;
+use super::claim;
+use super::local::DIRECTORY;
 
 #[test]
 fn a_full_volume_rejects_writes_until_it_is_expanded() -> Result<()> {

@@ -56,7 +56,7 @@ fn containers_and_pods_come_back_and_probes_count() -> Result<()> {
         probe("/tmp/dead"),
         probe("/tmp/unready")
     );
-    lab.apply("healing", &deployment("web", 1, 5, &container))?;
+    lab.apply("healing", &deployment("web", 1, 1, &container))?;
     on("expose deployment web --port=80")?;
     on("rollout status deployment/web --timeout=180s")?;
     let endpoints = || {
@@ -97,7 +97,7 @@ fn a_lost_node_is_noticed_and_its_pods_move() -> Result<()> {
     let on = |arguments: &str| lab.kubectl(&format!("-n moving {arguments}"));
     lab.apply(
         "moving",
-        &deployment("web", 2, 5, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
+        &deployment("web", 2, 1, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
     )?;
     on("rollout status deployment/web --timeout=180s")?;
     let node = on("get pods -l app=web -o jsonpath={.items[0].spec.nodeName}")?;
@@ -246,7 +246,7 @@ fn any_process_may_be_killed() -> Result<()> {
     let on = |arguments: &str| lab.kubectl(&format!("-n killing {arguments}"));
     lab.apply(
         "killing",
-        &deployment("web", 2, 5, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
+        &deployment("web", 2, 1, &format!("{{name: c, image: '{BUSYBOX}', command: [sleep, '3600']}}")),
     )?;
     on("rollout status deployment/web --timeout=180s")?;
     let before = containers(&lab)?;

@@ -10,8 +10,8 @@ mod disruptive {
     use anyhow::{Context, Result, bail, ensure};
     use windlass_tests::lab::{Lab, call};
 
-    use crate::tenant::Tenant;
-    use crate::{generated, samples};
+    use super::tenant::Tenant;
+    use super::{generated, samples};
 
     const LAB: &str = "tenants";
     /// The memory limit of the whole lab: both nodes' unoptimized components, their runtimes and pods.

@@ -2,17 +2,13 @@
 //! elements and the chains that the cluster adds to the fixed part, which is in `fixed.nft`.
 //! `WINDLASS_REWRITE=1` writes the texts anew: read the difference before you commit it.
 
-// Clippy knows no test helpers outside of test functions.
-#![allow(clippy::unwrap_used)]
-
-mod cluster;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use cluster::cluster;
 use windlass_proxy::pods::Nodes;
 use windlass_proxy::rules::Rules;
+
+use crate::cluster::cluster;
 
 fn rendered(text: &str) -> String {
     let cluster = cluster(text);

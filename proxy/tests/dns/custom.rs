@@ -3,7 +3,7 @@
 use hickory_proto::rr::RecordType::{A, AAAA, MX, PTR};
 use windlass_proxy::dns::{CustomConfig, Resolver, Zone};
 
-use crate::{CLUSTER, lookup, resolver};
+use super::{CLUSTER, lookup, resolver};
 
 /// Returns the problems.
 pub(crate) fn configure(resolver: &Resolver, data: &[(&str, &str)]) -> Vec<String> {

@@ -1,16 +1,13 @@
 //! Cluster DNS against the Kubernetes DNS specification 1.1.0.
 
-// Clippy knows no test helpers outside of test functions.
-#![allow(clippy::unwrap_used)]
-
-mod cluster;
 mod custom;
 mod forwarding;
 
-use cluster::cluster;
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use windlass_proxy::dns::{Reply, Resolver, StubDomains, Zone, encode};
+
+use crate::cluster::cluster;
 
 const CLUSTER: &str = "
 kind: Service

@@ -12,8 +12,8 @@ use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::time::advance;
 use windlass_proxy::dns::{Resolver, encode};
 
-use crate::custom::{configure, configured};
-use crate::request;
+use super::custom::{configure, configured};
+use super::request;
 
 /// Makes the response to a query; an empty one is not sent.
 type Handler = fn(Message) -> Vec<u8>;

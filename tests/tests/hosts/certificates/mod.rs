@@ -15,7 +15,7 @@ mod disruptive {
     use serde_json::{Value, json};
     use windlass_tests::lab::{Lab, binary, eventually, expect};
 
-    use crate::keys;
+    use super::keys;
 
     const LIFETIME: Duration = Duration::from_secs(60);
     const CONFIG: &str = "{apiVersion: wladm/v1, kind: ClusterConfig, certificateLifetime: 1m}";

@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use windlass_tests::lab::{Lab, eventually, expect};
 
-use crate::driver::Driver;
-use crate::redis::{CLAIM, Redis};
-use crate::{claim, local};
+use super::driver::Driver;
+use super::redis::{CLAIM, Redis};
+use super::{claim, local};
 use windlass_tests::namespace::{BUSYBOX, Namespace};
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute";

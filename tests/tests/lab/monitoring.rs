@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use windlass_tests::lab::{Lab, binary, eventually, expect};
 use windlass_tests::server::{ApiServer, Store};
 
-const RBAC: &str = include_str!("../../deploy/example/monitoring/rbac.yaml");
-const CONFIG: &str = include_str!("../../deploy/example/monitoring/prometheus.yml");
+const RBAC: &str = include_str!("../../../deploy/example/monitoring/rbac.yaml");
+const CONFIG: &str = include_str!("../../../deploy/example/monitoring/prometheus.yml");
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 /// The address of Prometheus, on the loopback interface of cp1.
 const PROMETHEUS: &str = "127.0.0.1:19090";

@@ -1,0 +1,16 @@
+//! Tests on the lab that `deploy/test` creates.
+
+mod bad_input;
+mod behaviour;
+mod controllers;
+mod devices;
+mod everyday;
+mod healing;
+mod ingress;
+mod lifecycle;
+mod monitoring;
+mod network;
+mod pod_fields;
+mod scheduling;
+mod storage;
+mod traffic;
