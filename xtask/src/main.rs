@@ -42,7 +42,7 @@ enum Task {
     Book,
     /// Generate docs/reference from the binaries' --help.
     Reference(reference::ReferenceArgs),
-    /// Fuzz the parsers. Needs cargo-fuzz.
+    /// Replay the fuzz corpus, or fuzz the parsers.
     Fuzz(fuzz::FuzzArgs),
     /// Run every generated extreme object through every component; the unit tests take a sample. Needs valgrind.
     Extremes(extremes::ExtremesArgs),

@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use crate::command::{missing_packages, output};
+use crate::command::output;
 use crate::conda::Environment;
 
 const DEBIAN: [&str; 9] = [
@@ -23,15 +23,8 @@ const DEBIAN: [&str; 9] = [
 const KUBECTL: &str = "kubernetes-client=1.34.3";
 
 /// Installs the missing Debian packages on this machine.
-pub(super) fn install_debian() -> Result<()> {
-    let missing = missing_packages(&DEBIAN);
-    if !missing.is_empty() {
-        eprintln!("Installing {} from Debian", missing.join(" "));
-        output(Command::new("apt-get").args(["update", "-qq"]))?;
-        let install = ["install", "-y", "-qq", "--no-install-recommends"];
-        output(Command::new("apt-get").args(install).args(missing).env("DEBIAN_FRONTEND", "noninteractive"))?;
-    }
-    Ok(())
+pub(super) fn install_debian(root: &Path) -> Result<()> {
+    output(Command::new(root.join("deploy/install-packages")).args(DEBIAN).stderr(Stdio::inherit())).map(drop)
 }
 
 /// Installs what `conda.txt`, `requirements.txt` and `package-lock.json` in `source` list. Only the first must exist.
