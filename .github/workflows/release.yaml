@@ -1,0 +1,46 @@
+name: Release
+
+on:
+  push:
+    tags: ["**"]
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    uses: ./.github/workflows/test.yaml
+
+  packages:
+    runs-on: ubuntu-24.04
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD"
+      - run: deploy/install-packages binutils curl dpkg-dev qemu-user rpm xz-utils
+      - run: cargo xtask dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: target/dist
+          if-no-files-found: error
+
+  # A job of its own, so that no build script runs with a token that can write.
+  attach:
+    needs: [test, packages]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    env:
+      GH_REPO: ${{ github.repository }}
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+      - run: |
+          gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --verify-tag --draft --notes "See CHANGELOG.md."
+          gh release upload "$GITHUB_REF_NAME" --clobber ./*

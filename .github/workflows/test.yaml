@@ -1,0 +1,31 @@
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The script installs packages of Debian 12. Labs need the host's cgroups and modules, and no overlayfs below them.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes:
+        - /lib/modules:/lib/modules:ro
+        - /var/lib
+        - /tmp
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt
+      - run: ./deploy/test
