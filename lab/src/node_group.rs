@@ -55,12 +55,7 @@ pub(crate) enum Stage {
 impl NodeGroup {
     /// The group of the lab in `folder`.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
-        let path = directory.join(FILE);
-        let text = files::read_optional(&path)?;
-        text.map_or_else(
-            || Ok(Self::default()),
-            |text| FORMAT.decode(text.as_bytes(), &path.to_string_lossy()),
-        )
+        Ok(FORMAT.read(&directory.join(FILE))?.unwrap_or_default())
     }
 
     /// Replaces the file atomically.

@@ -38,6 +38,12 @@ impl Format {
         from_value(&state).with_context(damaged)
     }
 
+    /// Reads a document from a file, if that exists.
+    pub fn read<T: DeserializeOwned>(self, path: &std::path::Path) -> Result<Option<T>> {
+        let text = crate::files::read_optional(path)?;
+        text.map(|text| self.decode(text.as_bytes(), &path.to_string_lossy())).transpose()
+    }
+
     /// Serializes `state`, a struct, with the format's version.
     pub fn encode(self, state: &impl Serialize) -> Result<String> {
         Ok(serde_json::to_string_pretty(&Versioned { version: Some(self.version), state })?)

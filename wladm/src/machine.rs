@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::Serialize;
 
 /// Port of every API server, and of load balancers in front of them.
-pub const API_PORT: u16 = 6443;
+pub const API_PORT: u16 = defaults::port::API_SERVER;
 
 /// Where a host's agent passes connections on to a ready API server.
 pub(crate) const LOCAL_API: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 6444);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures_util::future::join_all;
 use proto::etcd::{AlarmType, StatusResponse};
 
@@ -50,44 +50,6 @@ pub(crate) async fn problems(host: &Host) -> Vec<Problem> {
     all_problems(host, &statuses(host).await)
 }
 
-/// Prints `wladm store status`.
-pub(crate) async fn show(host: &Host) -> Result<()> {
-    let all = statuses(host).await;
-    let row = |[name, role, size, quota, index, alarms]: [&str; 6]| {
-        println!("{name:<24}{role:<13}{size:<12}{quota:<12}{index:<12}{alarms}");
-    };
-    row(["MEMBER", "ROLE", "SIZE", "QUOTA", "RAFT INDEX", "ALARMS"]);
-    let mut problems: Vec<_> = all_problems(host, &all).iter().map(Problem::to_string).collect();
-    for (machine, status) in &all {
-        match status {
-            Ok(status) => {
-                let quota = if status.db_size_quota > 0 { bytes(status.db_size_quota) } else { "-".into() };
-                let raised = [AlarmType::Nospace, AlarmType::Corrupt].into_iter();
-                let raised = raised.filter(|kind| has_alarm(status, *kind)).map(|kind| kind.as_str_name());
-                let alarms = Some(crate::text::comma_separated(raised)).filter(|all| !all.is_empty());
-                let (size, index) = (bytes(status.db_size), status.raft_index.to_string());
-                row([
-                    &machine.name,
-                    role(status),
-                    &size,
-                    &quota,
-                    &index,
-                    alarms.as_deref().unwrap_or("none"),
-                ]);
-                if status.leader == 0 {
-                    problems.push(format!("{} has no leader: a majority must be running", machine.name));
-                }
-            }
-            Err(error) => {
-                row([&machine.name, "unavailable", "-", "-", "-", "-"]);
-                problems.push(format!("{error:#}: run `wladm status` there"));
-            }
-        }
-    }
-    ensure!(problems.is_empty(), "unhealthy:\n- {}", problems.join("\n- "));
-    Ok(())
-}
-
 /// Asks all members at once.
 pub(crate) async fn statuses(host: &Host) -> Statuses<'_> {
     let planes = &host.cluster.control_planes;
@@ -119,7 +81,7 @@ pub(crate) fn usage(status: &StatusResponse) -> String {
     }
 }
 
-fn all_problems(host: &Host, all: &Statuses<'_>) -> Vec<Problem> {
+pub(crate) fn all_problems(host: &Host, all: &Statuses<'_>) -> Vec<Problem> {
     let mut problems = diagnose(all);
     let data = DataDirectory::of(host).path;
     let size = responding(all).map(|(_, status)| status.db_size).max().unwrap_or(0);
@@ -176,15 +138,7 @@ fn diagnose(all: &Statuses<'_>) -> Vec<Problem> {
     problems
 }
 
-fn role(status: &StatusResponse) -> &'static str {
-    match status.header.as_ref() {
-        _ if status.is_learner => "learner",
-        Some(header) if header.member_id == status.leader => "leader",
-        _ => "follower",
-    }
-}
-
-fn bytes(count: i64) -> String {
+pub(crate) fn bytes(count: i64) -> String {
     let (unit, name) = if count < 1 << 30 { (1 << 20, "MiB") } else { (1 << 30, "GiB") };
     format!("{}.{} {name}", count / unit, count % unit * 10 / unit)
 }

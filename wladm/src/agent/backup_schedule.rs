@@ -36,7 +36,7 @@ const STANDBY_INTERVAL: Duration = Duration::from_mins(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timing and retention of a series.
-pub(super) struct Policy {
+pub(crate) struct Policy {
     series: Series,
     interval: SignedDuration,
     keep: usize,
@@ -63,7 +63,7 @@ pub(crate) fn spawn(client: &Client, current: &HostWatch, drain: &Drain) {
 
 impl Series {
     /// The policy, if the control plane `node` writes this series.
-    pub(super) fn policy(self, host: &Host, node: &str) -> Option<Policy> {
+    pub(crate) fn policy(self, host: &Host, node: &str) -> Option<Policy> {
         let (cluster, minutes) = (&host.cluster, SignedDuration::from_mins);
         let config = self.is_written_by(cluster, node).then_some(&cluster.config.backup)?;
         match self {
@@ -89,7 +89,7 @@ impl Series {
 
 impl Policy {
     /// When the next archive is due.
-    pub(super) fn due(&self, host: &Host, now: Timestamp) -> Result<Timestamp> {
+    pub(crate) fn due(&self, host: &Host, now: Timestamp) -> Result<Timestamp> {
         let Some(newest) = self.newest(host, now)? else {
             let set_up = Timestamp::try_from(host.path(ETC).join("host.json").metadata()?.modified()?)?;
             return Ok(if set_up > now {

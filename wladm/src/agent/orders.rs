@@ -67,7 +67,7 @@ fn record_if_new(history: &Path, id: &str) -> Result<bool> {
 }
 
 pub(crate) fn started() -> Result<Option<Order>> {
-    files::read_optional(Path::new(STARTED))?.map(|text| FORMAT.decode(text.as_bytes(), STARTED)).transpose()
+    FORMAT.read(Path::new(STARTED))
 }
 
 async fn start(host: &Host, id: &str) -> Result<()> {

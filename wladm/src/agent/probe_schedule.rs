@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::generations::Feature;
 use crate::config::Component;
 use crate::node::Host;
 
@@ -19,8 +20,6 @@ const RESERVE: Duration = Duration::from_secs(30);
 /// The TTL controller's measure of the cluster's size, in seconds.
 const TTL_ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 const PROBES_PER_TTL: u32 = 6;
-/// The generation of cluster defaults from which the interval grows, which delays failover from an unready server.
-const SCALED_DEFAULTS: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct ProbeSchedule {
@@ -33,7 +32,7 @@ impl ProbeSchedule {
     /// before 0.3.0.
     pub(super) fn observe(&self, host: &Host, node: &Node) {
         let ttl = node.metadata.annotations.as_ref().and_then(|all| all.get(TTL_ANNOTATION)?.parse().ok());
-        let scales = !host.machine.control_plane && host.cluster.defaults >= SCALED_DEFAULTS;
+        let scales = !host.machine.control_plane && host.cluster.defaults_to(Feature::ScaledProbes);
         let ttl = Duration::from_secs(ttl.filter(|_| scales).unwrap_or(0));
         let grace = host.cluster.config.extra_flag(Component::ControllerManager, "node-monitor-grace-period");
         let grace = grace.map_or(GRACE_PERIOD, |text| process::flags::duration(text).unwrap_or_default());

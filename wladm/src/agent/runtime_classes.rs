@@ -114,7 +114,7 @@ async fn create_when_used(client: &Client, name: &str) -> Result<()> {
         "handler": name,
         "scheduling": { "nodeSelector": { label: "true" } },
     });
-    match client.api::<RuntimeClass>().create(&serde_json::from_value(class)?).await {
+    match client.api::<RuntimeClass>().create(&api::decode::from_value(&class)?).await {
         Err(error) if error.is_already_exists() => {}
         created => {
             created.with_context(|| format!("cannot create the RuntimeClass {name}"))?;
@@ -132,7 +132,7 @@ mod tests {
     fn labels_follow_the_handlers_and_leave_others_alone() {
         let labels =
             json!({ "runtime.windlass.dev/crun": "true", "runtime.windlass.dev/runsc": "true", "a": "b" });
-        let node = serde_json::from_value(json!({ "metadata": { "labels": labels } })).unwrap();
+        let node = api::decode::from_value(&json!({ "metadata": { "labels": labels } })).unwrap();
         let handlers = ["crun", "nvidia", "No_Label"].map(str::to_owned).into();
         let expected = json!({ "runtime.windlass.dev/nvidia": "true", "runtime.windlass.dev/runsc": null });
         assert_eq!(Value::from(label_changes(&node, &handlers)), expected);

@@ -14,11 +14,6 @@ use crate::config::Component;
 use crate::files;
 use crate::node::{Host, services};
 
-/// The disk thresholds in the kubelet's default for `--eviction-hard`.
-const DEFAULT_HARD: &str =
-    "nodefs.available<10%,nodefs.inodesFree<5%,imagefs.available<15%,imagefs.inodesFree<5%";
-/// What stays free above the highest threshold, as beside the kubelet's sized volumes.
-const HEADROOM_PERCENT: u128 = 5;
 /// The common suffixes of the `nodefs` and `imagefs` signals.
 const BYTES: &str = "fs.available";
 const INODES: &str = "fs.inodesFree";
@@ -92,7 +87,7 @@ impl Reserve {
             BTreeMap::from_iter(pairs.map(|(signal, amount)| (signal.to_owned(), amount.to_owned())))
         };
         let has_defaults = file.eviction_hard.is_none() || file.merge_default_eviction_settings;
-        let mut configured = parse(if has_defaults { DEFAULT_HARD } else { "" });
+        let mut configured = parse(if has_defaults { defaults::EVICTION_HARD } else { "" });
         configured.extend(file.eviction_hard.unwrap_or_default());
         let hard = flag(flags, "--eviction-hard=").map_or(configured, parse);
         let soft = flag(flags, "--eviction-soft=").map(parse).or(file.eviction_soft);
@@ -111,7 +106,7 @@ impl Reserve {
         };
         let own = self.thresholds.iter().filter(|(signal, _)| signal.ends_with(suffix));
         let highest = own.filter_map(|(_, amount)| absolute(amount)).max();
-        highest.map_or(0, |highest| highest + capacity * HEADROOM_PERCENT / 100)
+        highest.map_or(0, |highest| highest + capacity * u128::from(defaults::HEADROOM_PERCENT) / 100)
     }
 }
 

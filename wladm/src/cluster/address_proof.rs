@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The kubelet's port, which is open to control planes and reserved from Services and host ports.
-pub(crate) const PORT: u16 = 10250;
+pub(crate) const PORT: u16 = defaults::port::KUBELET;
 /// Allows for two lost SYNs.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

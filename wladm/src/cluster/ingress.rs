@@ -114,7 +114,7 @@ async fn delete_if_managed(client: &Client, target: &Target) -> Result<()> {
     if metadata["labels"][MANAGED_BY] != "wladm" || !metadata["deletionTimestamp"].is_null() {
         return Ok(());
     }
-    let options = serde_json::from_value(json!({ "preconditions": { "uid": metadata["uid"] } }))?;
+    let options = api::decode::from_value(&json!({ "preconditions": { "uid": metadata["uid"] } }))?;
     match client.delete(target, &DeleteRequest { options: Some(options) }).await {
         Err(error) if error.is_not_found() => Ok(()),
         deleted => Ok(deleted.map(drop)?),

@@ -5,6 +5,7 @@ pub mod claims;
 pub mod connect;
 pub mod csr;
 pub mod discovery;
+pub(crate) mod generations;
 pub(crate) mod info;
 pub mod ingress;
 pub mod previous_release;
@@ -98,7 +99,7 @@ async fn reserve_dns_address(client: &Client, config: &Config) -> Result<()> {
             "ports": [{ "name": "dns", "port": 53, "protocol": "UDP" }, { "name": "dns-tcp", "port": 53 }],
         },
     });
-    match services.create(&serde_json::from_value(service)?).await {
+    match services.create(&api::decode::from_value(&service)?).await {
         // 422: a cluster of the first release may have given the address away, or another host was faster.
         Err(error) if error.is_already_exists() || error.code() == Some(422) => {
             tracing::warn!(%error, "the Service kube-dns was not created");

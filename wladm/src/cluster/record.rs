@@ -23,8 +23,6 @@ const FOR_TOKENS: &str = "windlass-join";
 /// The format in the Secret and in each host's copy.
 pub(crate) const FORMAT: Format = Format { name: "cluster record", version: 1 };
 const ENTRY: &str = "cluster.json";
-/// The [`Cluster::defaults`] of a new cluster.
-pub(crate) const CURRENT_DEFAULTS: u32 = 3;
 
 /// The entries of a Secret.
 pub(crate) type Data = BTreeMap<String, ByteString>;
@@ -37,8 +35,7 @@ pub struct Cluster {
     pub control_planes: Vec<Machine>,
     /// The PEM bundle of cluster CAs that every host trusts.
     pub ca: String,
-    /// The generation of defaults that the cluster was created with; 0 before release 0.3.0. Defaults that could
-    /// disturb a running cluster apply from some generation on.
+    /// The generation of defaults that the cluster was created with; 0 before release 0.3.0.
     #[serde(default)]
     pub defaults: u32,
 }
@@ -191,7 +188,7 @@ mod tests {
             let read = async |name| match (name, code) {
                 (NAME, None) => Ok(named_cluster("record")),
                 (NAME, Some(code)) => Err(client::Error::Api(
-                    serde_json::from_value(serde_json::json!({ "code": code })).unwrap(),
+                    api::decode::from_value(&serde_json::json!({ "code": code })).unwrap(),
                 )),
                 _ => Ok(named_cluster("copy")),
             };

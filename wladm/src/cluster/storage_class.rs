@@ -41,7 +41,7 @@ async fn reconcile_class(client: &Client, config: &Config, name: &str) -> Result
                 "reclaimPolicy": "Delete",
                 "allowVolumeExpansion": true,
             });
-            match api.create(&serde_json::from_value(class)?).await {
+            match api.create(&api::decode::from_value(&class)?).await {
                 Err(error) if error.is_already_exists() => Ok(()),
                 created => Ok(created.map(drop)?),
             }
@@ -71,9 +71,9 @@ mod tests {
     fn it_is_the_default_only_where_that_changes_no_claim() {
         let class = |value: &str| {
             let metadata = json!({"annotations": {IS_DEFAULT[0]: value}});
-            serde_json::from_value(json!({"metadata": metadata, "provisioner": "other"})).unwrap()
+            api::decode::from_value(&json!({"metadata": metadata, "provisioner": "other"})).unwrap()
         };
-        let volume = |class| serde_json::from_value(json!({"spec": {"storageClassName": class}})).unwrap();
+        let volume = |class| api::decode::from_value(&json!({"spec": {"storageClassName": class}})).unwrap();
         assert!(may_be_default(&[], &[]));
         assert!(may_be_default(&[class("false")], &[volume(Some("manual"))]));
         assert!(!may_be_default(&[class("false"), class("true")], &[]));

@@ -22,7 +22,7 @@ const STEADY: Duration = Duration::from_secs(3);
 pub enum ConfigCommand {
     /// Print the default cluster configuration.
     Defaults,
-    /// Print the cluster's configuration, registry passwords included.
+    /// Print the cluster's configuration, registry passwords included, and the defaults that it was created with.
     Show,
     /// Bring this host in line with the cluster's configuration, restarting the services whose flags change.
     ///
@@ -41,7 +41,10 @@ pub enum ConfigCommand {
 pub async fn run(command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Defaults => print!("{}", Config::default().to_yaml()?),
-        ConfigCommand::Show => print!("{}", Host::open()?.cluster.config.to_yaml()?),
+        ConfigCommand::Show => {
+            let cluster = Host::open()?.cluster;
+            print!("{}{}", cluster.config.to_yaml()?, cluster.describe_defaults());
+        }
         ConfigCommand::Apply { file, fleet, timeout } => {
             let config = file.as_deref().map(Config::load).transpose()?;
             if fleet.all {
@@ -82,7 +85,9 @@ async fn apply(host: &mut Host, new: Option<&Config>, progress: &mut Progress) -
         host.cluster.config = config.clone();
         crate::agent::certs::ensure_reservable(&client, &before.cluster, &host.cluster).await?;
     }
-    preflight::report(&[preflight::binaries(host), preflight::virtual_ip(host)?].concat())?;
+    preflight::report(
+        &[preflight::binaries(host, super::support::redact), preflight::virtual_ip(host)?].concat(),
+    )?;
     super::store::quota::apply_during_alarm(host, &before, progress).await?;
     if host.machine.control_plane {
         // First, because the new administrator certificates need this binding.

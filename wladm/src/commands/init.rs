@@ -7,7 +7,8 @@ use clap::Args;
 
 use super::setup::{self, HostArgs};
 use super::token::join_command;
-use crate::cluster::record::{CURRENT_DEFAULTS, Cluster};
+use crate::cluster::generations::CURRENT_DEFAULTS;
+use crate::cluster::record::Cluster;
 use crate::cluster::shared_keys;
 use crate::cluster::token::{CONTROL_PLANE_TTL, Token, TokenKind, WORKER_TTL};
 use crate::config::{Component, Config};

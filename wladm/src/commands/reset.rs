@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{Key, Object};
+use defaults::path::{IMAGE_SUFFIX, KUBELET_ROOT, POD_LOGS};
 use k8s_openapi::api::core::v1::Node;
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -19,8 +20,6 @@ use crate::node::supervisor::Supervisor;
 use crate::node::{self, Host, leaves, services};
 use crate::progress::{Progress, Timeout};
 use crate::{cluster, command, files};
-
-const KUBELET_ROOT: &str = "/var/lib/kubelet";
 
 /// Flags of `wladm reset`.
 #[derive(Args, Debug)]
@@ -67,7 +66,7 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
             progress.step("Removing pods", runtime::remove_pods(host)).await?;
         }
         clean_network(host)?;
-        directories.extend(["/var/log/pods".into(), "/var/log/containers".into()]);
+        directories.extend([POD_LOGS.into(), "/var/log/containers".into()]);
         directories.extend(Containerd::of(host).iter().flat_map(|own| [own.state.into(), own.root.into()]));
     }
     supervisor.retain(|_| false)?;
@@ -281,7 +280,8 @@ fn unmount_volumes(host: &Host) -> Result<Vec<String>> {
 
 fn is_sized_volume(mount: &Path) -> bool {
     let name = mount.file_name().unwrap_or_default().to_string_lossy();
-    name.trim_start_matches(".new-").starts_with("pvc-") && mount.with_added_extension("img").is_file()
+    name.trim_start_matches(".new-").starts_with("pvc-")
+        && mount.with_added_extension(&IMAGE_SUFFIX[1..]).is_file()
 }
 
 fn mount_points(mountinfo: &str) -> Vec<PathBuf> {

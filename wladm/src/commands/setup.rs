@@ -12,6 +12,7 @@ use client::Client;
 use crate::cluster::record::Cluster;
 use crate::config::Component;
 use crate::machine::{ETC, Machine, STORE_DATA};
+use crate::node::journal::JournalFile;
 use crate::node::members::Store;
 use crate::node::preflight::{self, Findings};
 use crate::node::settings::HostSettings;
@@ -85,7 +86,7 @@ impl HostArgs {
         let error = release::directory().err().filter(|_| self.copies_binaries(host));
         let problems = Vec::from_iter(error.map(|error| format!("{error:#}")));
         Ok(Findings::from_iter([
-            preflight::examine(host)?,
+            preflight::examine(host, super::support::redact)?,
             problems.into(),
             data_links::problems(host).into(),
         ]))
@@ -214,6 +215,7 @@ pub(crate) async fn start_services(host: &Host, progress: &mut Progress) -> Resu
     if let Some(note) = crate::node::ingress::missing_binary(host) {
         progress.note(&note);
     }
+    services::dropped_flags(host).for_each(|warning| progress.note(&warning));
     let wanted = services::all(host);
     host.supervisor.start_in_background(wanted.clone()).await?;
     host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))

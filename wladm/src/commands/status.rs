@@ -34,6 +34,7 @@ pub async fn run() -> Result<()> {
     // First, since all else fails without the address.
     let mut problems = crate::node::address::problems(&host)?;
     let running = show_services(&host, &mut problems)?;
+    services::dropped_flags(&host).for_each(|warning| eprintln!("{warning}"));
 
     // At once, since each of them may wait for a timeout.
     let planes = join_all(host.cluster.control_planes.iter().map(|one| probe(&host, one)));
@@ -232,8 +233,10 @@ mod tests {
             let problem =
                 json!({"type": "ClusterDNSProblem", "status": "True", "message": "no `DNS`\u{1b}[2J"});
             let conditions = json!([{"type": "Ready", "status": ready}, problem]);
-            serde_json::from_value(json!({"metadata": {"name": name}, "status": {"conditions": conditions}}))
-                .unwrap()
+            api::decode::from_value(
+                &json!({"metadata": {"name": name}, "status": {"conditions": conditions}}),
+            )
+            .unwrap()
         };
         let nodes = [node("own", "True"), node("up", "True"), node("down", "Unknown")];
         assert_eq!(
@@ -255,8 +258,10 @@ mod tests {
             let status = if missed.is_empty() { "False" } else { "True" };
             let problem = json!({"type": "PodNetworkProblem", "status": status, "message": message});
             let conditions = json!([{"type": "Ready", "status": "True"}, problem]);
-            serde_json::from_value(json!({"metadata": {"name": name}, "status": {"conditions": conditions}}))
-                .unwrap()
+            api::decode::from_value(
+                &json!({"metadata": {"name": name}, "status": {"conditions": conditions}}),
+            )
+            .unwrap()
         };
         let nodes = [node("a", "bad"), node("b", "bad"), node("bad", ""), node("c", "a, bad")];
         let problems = node_problems(&nodes, "a", false);

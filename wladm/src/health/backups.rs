@@ -117,7 +117,7 @@ mod tests {
             let report = Report::new(Timestamp::UNIX_EPOCH, SignedDuration::from_secs(60), failure);
             let annotations = json!({"windlass.dev/backup": serde_json::to_string(&report).unwrap()});
             let node =
-                serde_json::from_value(json!({"metadata": {"name": name, "annotations": annotations}}));
+                api::decode::from_value(&json!({"metadata": {"name": name, "annotations": annotations}}));
             problems(host, &[node.unwrap()], Timestamp::from_second(second).unwrap()).concat()
         };
         assert_eq!(found(&host, "cp1", None, 60), "");
@@ -144,7 +144,7 @@ mod tests {
             ("Unknown", None, 0, false),
         ] {
             let report = Report::new(Timestamp::UNIX_EPOCH, SignedDuration::from_secs(60), failure);
-            let node = serde_json::from_value(json!({
+            let node = api::decode::from_value(&json!({
                 "metadata": {"annotations": {"windlass.dev/volume-backup": json!(report).to_string()}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]},
             }));

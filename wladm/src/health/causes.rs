@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use defaults::port::WIREGUARD;
+
 use super::Failure;
 use crate::network::firewall::{Firewall, Hook};
-use crate::node::services::WIREGUARD_PORT;
 
 /// The reason when no peer that is up was reached.
 pub(super) const ALL_PEERS_UNREACHABLE: &str = "NodesUnreachable";
@@ -106,7 +107,7 @@ pub(super) fn explain(symptom: &Symptom, facts: &Facts) -> Failure {
             if *path == Path::Wireguard {
                 let remedy = format!(
                     "if those hosts are up and `wladm status` there names no other cause, allow UDP port \
-                     {WIREGUARD_PORT} between the nodes. Two nodes behind different NATs cannot reach each other"
+                     {WIREGUARD} between the nodes. Two nodes behind different NATs cannot reach each other"
                 );
                 return Failure::new(reason, format!("{seen}{AFTER_WIREGUARD_PEERS}"), remedy);
             }

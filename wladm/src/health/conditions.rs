@@ -170,7 +170,7 @@ mod tests {
     fn only_a_change_is_written_and_only_a_new_status_is_a_transition() {
         let written = |node: &Node, outcome: &Outcome, second| -> Node {
             let states = [(Check::Dns, State::of(outcome))];
-            serde_json::from_value(patch(node, &states, Timestamp::from_second(second).unwrap())).unwrap()
+            api::decode::from_value(&patch(node, &states, Timestamp::from_second(second).unwrap())).unwrap()
         };
         let since =
             |node: &Node| find(node, Check::Dns).unwrap().last_transition_time.clone().unwrap().0.as_second();

@@ -122,7 +122,11 @@ mod tests {
             });
             let ranges = vec!["10.244.1.0/24".parse().unwrap()];
             let peer = Peer { name: "w1".to_owned(), address: [192, 0, 2, 2].into(), ranges };
-            assert_eq!(Peer::of(&serde_json::from_value(node).unwrap()), is_peer.then_some(peer), "{reason}");
+            assert_eq!(
+                Peer::of(&api::decode::from_value(&node).unwrap()),
+                is_peer.then_some(peer),
+                "{reason}"
+            );
         }
     }
 }

@@ -24,7 +24,6 @@ use crate::network::probes;
 
 /// Where the last address of each pod range accepts connections. Agents of all releases must agree on both.
 const RESPONDER_PORT: u16 = 80;
-const KUBELET_PORT: u16 = 10250;
 
 /// Two endpoints in the node's pod ranges, at the first and the last address, which `host-local` gives to no pod. So
 /// they take nothing from its pool, and have nothing to give back.
@@ -112,8 +111,8 @@ impl StandIns {
                     return Reach::Unreachable(target);
                 }
                 // A node stays Ready for a while after its host has gone.
-                let host =
-                    [KUBELET_PORT, API_PORT].map(|port| probes::connect(None, (peer.address, port).into()));
+                let host = [defaults::port::KUBELET, API_PORT]
+                    .map(|port| probes::connect(None, (peer.address, port).into()));
                 let is_up = join_all(host).await.iter().any(Result::is_ok);
                 return if is_up { Reach::Unreachable(target) } else { Reach::HostDown };
             }

@@ -1,6 +1,5 @@
 //! A host's own connection to the API server, and the permissions that its binaries need there.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,7 +9,8 @@ use super::{Binaries, Host, leaves};
 use crate::cluster::connect::first_ready;
 use crate::cluster::{self, previous_release};
 use crate::config::{BuiltIn, Component};
-use crate::{command, files};
+use crate::files;
+use crate::node::help_lacks;
 
 /// Timeout for a command to find a ready API server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,9 +42,4 @@ impl Binaries {
         // The flag came with the reduced view of Pods.
         help_lacks(&self.binary(Component::Proxy), &["--help"], "--reserved-node-ports")
     }
-}
-
-/// Whether the binary's help lacks `word`; false if the binary does not run.
-pub(crate) fn help_lacks(binary: &Path, arguments: &[&str], word: &str) -> bool {
-    command::run(&binary.to_string_lossy(), arguments).is_ok_and(|help| !help.contains(word))
 }

@@ -26,8 +26,6 @@ const SETTINGS_FORMAT: Format = Format { name: "host settings", version: 1 };
 const SETTINGS: &str = "/etc/windlass/settings.json";
 /// A digest of the configuration and settings that the services were last brought in line with.
 const CONVERGED: &str = "/etc/windlass/converged";
-/// The default of the kubelet's `--local-volume-dir`.
-const VOLUMES: &str = "/var/lib/windlass/volumes";
 const LOCK: &str = "/run/windlass/wladm.lock";
 
 /// A host that is part of a cluster, or on its way there. Commands write `host.json`; the agent keeps
@@ -73,13 +71,9 @@ impl Host {
     /// Loads the host state below `root`, if there is any.
     pub fn find(root: &Path) -> Result<Option<Self>> {
         let (own, shared) = (below(root, HOST), below(root, CLUSTER));
-        let Some(text) = files::read_optional(&own)? else { return Ok(None) };
-        let host: Self = FORMAT.decode(text.as_bytes(), &own.to_string_lossy())?;
+        let Some(host) = FORMAT.read::<Self>(&own)? else { return Ok(None) };
         let cluster = record::FORMAT.decode(files::read(&shared)?.as_bytes(), &shared.to_string_lossy())?;
-        let settings = match files::read_optional(&below(root, SETTINGS))? {
-            Some(text) => SETTINGS_FORMAT.decode(text.as_bytes(), SETTINGS)?,
-            None => HostSettings::default(),
-        };
+        let settings = SETTINGS_FORMAT.read(&below(root, SETTINGS))?.unwrap_or_default();
         Ok(Some(Self { cluster, settings, root: root.to_owned(), ..host }))
     }
 
@@ -153,7 +147,12 @@ impl Host {
 
     /// The directory in which the kubelet creates the volumes of the built-in StorageClasses.
     pub(crate) fn volume_directory(&self) -> PathBuf {
-        self.path(self.cluster.config.extra_flag(Component::Kubelet, "local-volume-dir").unwrap_or(VOLUMES))
+        self.path(
+            self.cluster
+                .config
+                .extra_flag(Component::Kubelet, "local-volume-dir")
+                .unwrap_or(defaults::path::VOLUMES),
+        )
     }
 
     /// The shared keys, which only a control plane has.

@@ -11,6 +11,7 @@ use anyhow::Result;
 use super::leaves::{INGRESS_CLIENT, INGRESS_PROXY_CLIENT};
 use super::services::{Flags, argument};
 use super::{Host, Service};
+use crate::cluster::generations::Feature;
 use crate::cluster::record::Cluster;
 use crate::config::{BuiltIn, Component, GatewayAddresses};
 use crate::machine::LOCAL_API;
@@ -22,8 +23,6 @@ use crate::{files, kubeconfig};
 pub(crate) const CONTROLLER_SERVICE: &str = "ingress-controller";
 /// The controller's port for health and metrics.
 pub(crate) const CONTROLLER_OPS_PORT: u16 = 10242;
-/// The generation of defaults that separates controller and proxies, and gives Gateways addresses of their own.
-const SEPARATE_DEFAULTS: u32 = 3;
 
 /// The Unix user and the credentials of a process.
 pub(crate) struct Identity {
@@ -43,7 +42,7 @@ pub(crate) const PROXY: Identity =
 
 /// Whether traffic is served by proxies, apart from the controller.
 fn is_separated(cluster: &Cluster) -> bool {
-    cluster.defaults >= SEPARATE_DEFAULTS || cluster.config.ingress.is_some()
+    cluster.defaults_to(Feature::SeparateIngress) || cluster.config.ingress.is_some()
 }
 
 /// The nodes that the configuration names, if it names any.
@@ -86,7 +85,7 @@ fn has_load_balancer(cluster: &Cluster) -> bool {
 pub(super) fn target_ports(cluster: &Cluster) -> Option<&str> {
     let is_dedicated = match cluster.config.ingress.as_ref().and_then(|ingress| ingress.gateway_addresses) {
         Some(addresses) => addresses == GatewayAddresses::Dedicated,
-        None => cluster.defaults >= SEPARATE_DEFAULTS && has_load_balancer(cluster),
+        None => cluster.defaults_to(Feature::GatewayAddresses) && has_load_balancer(cluster),
     };
     let ports =
         cluster.config.extra_flag(Component::Ingress, "gateway-target-ports").unwrap_or("29000-29999");

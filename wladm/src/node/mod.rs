@@ -20,7 +20,9 @@ pub(crate) mod crash_loop;
 pub(crate) mod data_directory;
 pub(crate) mod data_links;
 pub mod hardened;
+mod help;
 mod host;
+pub(crate) mod journal;
 pub mod members;
 mod scheduler;
 
@@ -29,7 +31,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use connect::help_lacks;
+pub(crate) use help::help_lacks;
 pub(crate) use host::lock;
 pub use host::{Host, StoreStart};
 

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use defaults::port;
 
 use crate::cluster::connect;
 use crate::files;
@@ -79,11 +80,11 @@ fn endpoints(service: &Service) -> Vec<String> {
             let server = flag("--listen-metrics-urls=").and_then(|urls| urls.split(',').next());
             Vec::from_iter(server.map(|server| format!("{server}/health")))
         }
-        "scheduler" => with_secure(10259, "/readyz"),
-        "controller-manager" => with_secure(10257, "/healthz"),
-        "kubelet" => vec![plain(10248, "/readyz"), plain(10248, "/healthz")],
-        "proxy" => vec![plain(10256, "/readyz"), plain(10256, "/healthz")],
-        "ingress" => vec![plain(10244, "/readyz")],
+        "scheduler" => with_secure(port::SCHEDULER_OPS, "/readyz"),
+        "controller-manager" => with_secure(port::CONTROLLER_MANAGER_OPS, "/healthz"),
+        "kubelet" => vec![plain(port::KUBELET_OPS, "/readyz"), plain(port::KUBELET_OPS, "/healthz")],
+        "proxy" => vec![plain(port::PROXY_OPS, "/readyz"), plain(port::PROXY_OPS, "/healthz")],
+        "ingress" => vec![plain(port::INGRESS_OPS, "/readyz")],
         ingress::CONTROLLER_SERVICE => vec![plain(ingress::CONTROLLER_OPS_PORT, "/readyz")],
         _ => Vec::new(),
     }

@@ -23,7 +23,7 @@ const INSTALLED: &str = "/etc/windlass/selinux.cil";
 const RELABELLED: [&str; 4] =
     ["/etc/windlass", "/usr/lib/cni", "/run/windlass", "/var/lib/windlass/containerd"];
 /// Directories that containerd uses. If wladm or a component creates one, it has its parent's label, not the policy's.
-const INHERITING: [&str; 4] = [cni::PRIVATE, "/etc/cni", "/opt/cni", "/var/log/pods"];
+const INHERITING: [&str; 4] = [cni::PRIVATE, "/etc/cni", "/opt/cni", defaults::path::POD_LOGS];
 
 /// What a host with SELinux has.
 #[derive(Clone, Copy, Debug)]

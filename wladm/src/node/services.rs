@@ -2,12 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 
+use defaults::port::{self, NODE_PORT_RANGE, RESERVED, WIREGUARD};
+
+use super::help::FlagFilter;
 use super::leaves::FRONT_PROXY;
 use super::runtime::{self, Containerd};
 use super::supervisor::Supervisor;
 use super::{Condition, Host, Service, hardened, ingress, store_user};
+use crate::cluster::generations::Feature;
 use crate::config::{BuiltIn, Component, Config};
 use crate::machine::{API_PORT, ETC, LOCAL_API, PKI, STORE_DATA, STORE_PEER_PORT, STORE_PORT};
 use crate::pki::keys::ENCRYPTION;
@@ -19,10 +22,6 @@ pub(crate) const AGENT: &str = "agent";
 pub const CONTAINERD: &str = "containerd";
 const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
-/// The ports of SSH and of all components.
-const RESERVED_PORTS: &str = "22,2379-2381,6443-6445,8472,10241-10244,10248-10250,10255-10259";
-/// The proxy's UDP port with `podNetwork: wireguard`.
-pub(crate) const WIREGUARD_PORT: u16 = 8473;
 /// The host's WireGuard private key, which the agent creates and the proxy reads.
 pub(crate) const WIREGUARD_KEY: &str = "/etc/windlass/wireguard.key";
 
@@ -72,16 +71,31 @@ pub(crate) fn agent(host: &Host) -> Service {
 
 /// The service of one component. The configuration's extra flags replace wladm's of the same name.
 pub(crate) fn component(host: &Host, component: Component) -> Service {
+    plan(host, component).0
+}
+
+/// A warning for each component that runs without some of wladm's flags.
+pub(crate) fn dropped_flags(host: &Host) -> impl Iterator<Item = String> {
+    let plans = components(host).map(|one| plan(host, one)).filter(|(_, dropped)| !dropped.is_empty());
+    plans.map(|(service, dropped)| {
+        let names = comma_separated(dropped.iter().map(|(name, _)| format!("--{name}")));
+        format!("Warning: left out flags that {} does not support: {names}", service.binary.display())
+    })
+}
+
+/// A component's service, and the flags that its binary lacks.
+fn plan(host: &Host, component: Component) -> (Service, Flags) {
+    let filter = &mut FlagFilter { binary: host.binaries.binary(component), dropped: Flags::new() };
     let local = |port: u16| Condition::Port(SocketAddr::new(LOCAL_API.ip(), port));
     let kubeconfig = ("kubeconfig", format!("{ETC}/{}.conf", component.name()));
     let client = |flags: Flags| ([vec![kubeconfig], flags].concat(), vec![local(LOCAL_API.port())]);
     let (mut flags, mut after) = match component {
         Component::Store => (store(host), Vec::new()),
-        Component::Apiserver => (api_server(host), vec![local(STORE_PORT)]),
-        Component::Scheduler => client(scheduler(host)),
-        Component::ControllerManager => client(controller_manager(host)),
-        Component::Kubelet => client(kubelet(host)),
-        Component::Proxy => client(proxy(host)),
+        Component::Apiserver => (api_server(host, filter), vec![local(STORE_PORT)]),
+        Component::Scheduler => client(scheduler(host, filter)),
+        Component::ControllerManager => client(controller_manager(host, filter)),
+        Component::Kubelet => client(kubelet(host, filter)),
+        Component::Proxy => client(proxy(host, filter)),
         Component::Ingress => (ingress::flags(host), Vec::new()),
     };
     if component == Component::Kubelet && Containerd::of(host).is_some() {
@@ -97,7 +111,7 @@ pub(crate) fn component(host: &Host, component: Component) -> Service {
     if component == Component::Kubelet {
         host.settings.add_to_kubelet(&mut arguments);
     }
-    Service { after, ..service(component.name(), &host.binaries.binary(component), arguments) }
+    (Service { after, ..service(component.name(), &filter.binary, arguments) }, filter.dropped.clone())
 }
 
 /// A flag on a command line; an empty value makes it a switch.
@@ -146,7 +160,7 @@ fn store(host: &Host) -> Flags {
 
 /// The API server's flags. It uses only the store member beside it, so no flag changes with the membership. If that
 /// member fails, the server is not ready and the agents turn to another.
-fn api_server(host: &Host) -> Flags {
+fn api_server(host: &Host, filter: &mut FlagFilter) -> Flags {
     let config = &host.cluster.config;
     let any = if host.addresses().any(|address| address.is_ipv6()) { "::" } else { "0.0.0.0" };
     let mut flags = vec![
@@ -190,21 +204,21 @@ fn api_server(host: &Host) -> Flags {
     if config.has(BuiltIn::Metrics) {
         newer.push(("resource-metrics", String::new()));
     }
-    flags.extend(if_supported(host, Component::Apiserver, newer));
+    flags.extend(filter.supported(newer));
     flags
 }
 
-fn scheduler(host: &Host) -> Flags {
-    let mut flags = secure_port(host, Component::Scheduler, 10259);
+fn scheduler(host: &Host, filter: &mut FlagFilter) -> Flags {
+    let mut flags = secure_port(host, filter, Component::Scheduler, port::SCHEDULER_OPS);
     flags.extend(super::scheduler::file(host).map(|(path, _)| ("config", path)));
     let config = host.cluster.config.scheduler_config.as_ref();
     if config.is_none_or(|config| config["delayCacheUntilActive"].is_null()) {
-        flags.extend(cold_standby(host, Component::Scheduler));
+        flags.extend(cold_standby(host, filter));
     }
     flags
 }
 
-fn controller_manager(host: &Host) -> Flags {
+fn controller_manager(host: &Host, filter: &mut FlagFilter) -> Flags {
     let config = &host.cluster.config;
     let mut flags = vec![
         ("allocate-node-cidrs", "true".to_owned()),
@@ -216,21 +230,21 @@ fn controller_manager(host: &Host) -> Flags {
     ];
     flags.extend(config.cloud_provider.map(|_| ("cloud-provider", "external".to_owned())));
     flags.extend(config.load_balancer_range.clone().map(|range| ("load-balancer-range", range)));
-    flags.extend(secure_port(host, Component::ControllerManager, 10257));
+    flags.extend(secure_port(host, filter, Component::ControllerManager, port::CONTROLLER_MANAGER_OPS));
     let key = ("service-account-private-key-file", pki("sa.key"));
     let newer = [vec![key], node_load_balancer(host)].concat();
-    flags.extend(if_supported(host, Component::ControllerManager, newer));
+    flags.extend(filter.supported(newer));
     flags.extend(super::acme::flags(config));
-    flags.extend(cold_standby(host, Component::ControllerManager));
+    flags.extend(cold_standby(host, filter));
     flags
 }
 
 /// The flag that keeps the standbys of an upgraded cluster without caches: pods on its hosts may be using the memory.
-fn cold_standby(host: &Host, component: Component) -> Flags {
-    if host.cluster.defaults >= 3 {
+fn cold_standby(host: &Host, filter: &mut FlagFilter) -> Flags {
+    if host.cluster.defaults_to(Feature::WarmStandbys) {
         return Vec::new();
     }
-    if_supported(host, component, vec![("delay-cache-until-active", "true".to_owned())])
+    filter.supported(vec![("delay-cache-until-active", "true".to_owned())])
 }
 
 /// The flags that serve LoadBalancer Services on the nodes' addresses. An upgraded cluster must ask for that, since
@@ -240,8 +254,10 @@ fn node_load_balancer(host: &Host) -> Flags {
     let has_other = config.has_load_balancer_range()
         || config.cloud_provider.is_some()
         || config.extra_flag(Component::ControllerManager, "cloud-provider") == Some("external");
-    let default =
-        host.cluster.defaults >= 3 && config.has(BuiltIn::Proxy) && !has_other && !config.is_hardened();
+    let default = host.cluster.defaults_to(Feature::NodeLoadBalancer)
+        && config.has(BuiltIn::Proxy)
+        && !has_other
+        && !config.is_hardened();
     if !config.node_load_balancer.unwrap_or(default) {
         return Vec::new();
     }
@@ -253,13 +269,13 @@ fn node_load_balancer(host: &Host) -> Flags {
         .or(config.extra_flag(Component::Apiserver, "service-node-port-range"))
         .filter(|range| range.contains('-'));
     let reserved =
-        [own.unwrap_or_else(|| all_reserved_ports(config)), node_ports.unwrap_or("30000-32767").to_owned()];
+        [own.unwrap_or_else(|| all_reserved_ports(config)), node_ports.unwrap_or(NODE_PORT_RANGE).to_owned()];
     vec![("load-balancer-on-nodes", "true".to_owned()), ("load-balancer-reserved-ports", reserved.join(","))]
 }
 
 /// The flags for metrics over HTTPS at the host's address, beside plain HTTP on the same port of loopback. None where
 /// extra flags move either address, as the two could overlap, and none in a hardened cluster.
-fn secure_port(host: &Host, component: Component, port: u16) -> Flags {
+fn secure_port(host: &Host, filter: &mut FlagFilter, component: Component, port: u16) -> Flags {
     let flags = vec![
         ("bind-address", host.machine.address.to_string()),
         ("secure-port", port.to_string()),
@@ -270,10 +286,10 @@ fn secure_port(host: &Host, component: Component, port: u16) -> Flags {
     let is_moved =
         extra.any(|flag| flag.starts_with("--bind-address") || flag.starts_with("--ops-bind-address"));
     let is_possible = !is_moved && !host.machine.address.is_loopback() && !host.cluster.config.is_hardened();
-    if is_possible && if_supported(host, component, flags.clone()) == flags { flags } else { Vec::new() }
+    if is_possible && filter.supported(flags.clone()) == flags { flags } else { Vec::new() }
 }
 
-fn kubelet(host: &Host) -> Flags {
+fn kubelet(host: &Host, filter: &mut FlagFilter) -> Flags {
     let config = &host.cluster.config;
     let mut flags = vec![
         ("hostname-override", host.machine.name.clone()),
@@ -294,19 +310,19 @@ fn kubelet(host: &Host) -> Flags {
         newer.push(("pinned-images-file", runtime::images::PINNED.to_owned()));
     }
     // Hosts of an upgraded cluster would start to reboot on a kernel oops.
-    if host.cluster.defaults >= 2 {
+    if host.cluster.defaults_to(Feature::KernelTunables) {
         newer.push(("set-kernel-tunables", "true".to_owned()));
     }
     if config.has(BuiltIn::PodNetwork) {
         newer.push(("pod-network-config", runtime::cni::proxy_file(host)));
     }
-    flags.extend(if_supported(host, Component::Kubelet, newer));
+    flags.extend(filter.supported(newer));
     if host.supervisor == Supervisor::Systemd {
         let shutdown = vec![
             ("shutdown-grace-period", "30s".to_owned()),
             ("shutdown-grace-period-critical-pods", "10s".to_owned()),
         ];
-        flags.extend(if_supported(host, Component::Kubelet, shutdown));
+        flags.extend(filter.supported(shutdown));
     } else {
         // A lab's nodes share the machine's disk: whatever fills it, removing pods or images here would not help.
         flags.push(("eviction-hard", "memory.available<100Mi".to_owned()));
@@ -315,7 +331,7 @@ fn kubelet(host: &Host) -> Flags {
     flags
 }
 
-fn proxy(host: &Host) -> Flags {
+fn proxy(host: &Host, filter: &mut FlagFilter) -> Flags {
     let config = &host.cluster.config;
     let mut flags = vec![
         ("hostname-override", host.machine.name.clone()),
@@ -337,7 +353,7 @@ fn proxy(host: &Host) -> Flags {
     if runtime::cni::wants_bandwidth(host) {
         newer.push(("cni-bandwidth", String::new()));
     }
-    flags.extend(if_supported(host, Component::Proxy, newer));
+    flags.extend(filter.supported(newer));
     flags
 }
 
@@ -362,7 +378,8 @@ fn reserved_ports(host: &Host) -> Flags {
     const NODES: &str = "6444,8472,10248-10250,10256";
     const CONTROL_PLANES: &str = "2379-2381,6443,10244,10257,10259";
     let config = &host.cluster.config;
-    let (node, control_plane) = if host.cluster.defaults >= 1 || config.is_hardened() {
+    let (node, control_plane) = if host.cluster.defaults_to(Feature::AllReservedPorts) || config.is_hardened()
+    {
         let port = |(flag, default)| config.extra_flag(Component::Ingress, flag).unwrap_or(default);
         let ingress = [("http-port", "80"), ("https-port", "443")].map(port);
         (all_reserved_ports(config), config.has(BuiltIn::Ingress).then(|| ingress.join(",")))
@@ -381,23 +398,11 @@ fn reserved_ports(host: &Host) -> Flags {
 }
 
 fn all_reserved_ports(config: &Config) -> String {
-    if config.has_wireguard() {
-        format!("{RESERVED_PORTS},{WIREGUARD_PORT}")
-    } else {
-        RESERVED_PORTS.to_owned()
-    }
+    if config.has_wireguard() { format!("{RESERVED},{WIREGUARD}") } else { RESERVED.to_owned() }
 }
 
 fn pod_ranges(host: &Host) -> String {
     comma_separated(host.cluster.config.pod_ranges.iter().map(|range| range.0))
-}
-
-/// Leaves out flags that the binary, which may be older than wladm, does not list.
-fn if_supported(host: &Host, component: Component, mut flags: Flags) -> Flags {
-    if let Ok(help) = Command::new(host.binaries.binary(component)).arg("--help").output() {
-        flags.retain(|(name, _)| String::from_utf8_lossy(&help.stdout).contains(&format!("--{name}")));
-    }
-    flags
 }
 
 #[cfg(test)]
@@ -417,6 +422,16 @@ mod tests {
     }
 
     #[test]
+    fn a_flag_that_a_binary_lacks_is_left_out_and_reported() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        host.binaries.directory = root.path().to_owned();
+        std::os::unix::fs::symlink("/bin/true", host.binaries.binary(Component::Apiserver)).unwrap();
+        assert!(!component(&host, Component::Apiserver).arguments.concat().contains("--resource-metrics"));
+        assert!(String::from_iter(dropped_flags(&host)).ends_with(", --resource-metrics"));
+    }
+
+    #[test]
     fn the_proxy_learns_the_clusters_own_addresses() {
         let extra_sans = vec!["*.example.com".to_owned(), "fd00::1".to_owned()];
         let config = Config { virtual_ip: Some([192, 0, 2, 10].into()), extra_sans, ..Config::default() };
@@ -428,7 +443,7 @@ mod tests {
 
     #[test]
     fn only_a_new_cluster_without_another_load_balancer_uses_its_nodes_unasked() {
-        let new = crate::cluster::record::CURRENT_DEFAULTS;
+        let new = crate::cluster::generations::CURRENT_DEFAULTS;
         for (defaults, fields, expected) in [
             (new, "{}", true),
             (new, "nodeLoadBalancer: false", false),
@@ -483,7 +498,7 @@ mod tests {
         let mut hardened = host.clone();
         hardened.cluster.config.profile = crate::config::Profile::Hardened;
         assert_eq!(ports(&hardened), [all, "80,443"]);
-        host.cluster.defaults = crate::cluster::record::CURRENT_DEFAULTS;
+        host.cluster.defaults = crate::cluster::generations::CURRENT_DEFAULTS;
         host.cluster.config.extra_flags.insert(Component::Ingress, vec!["--http-port=8080".to_owned()]);
         assert_eq!(ports(&host), [all, "8080,443"]);
         host.cluster.config.disable.insert(BuiltIn::Ingress);
@@ -493,7 +508,7 @@ mod tests {
     #[test]
     fn an_upgraded_cluster_has_warm_standbys_only_on_request() {
         for (defaults, fields, expected) in [
-            (crate::cluster::record::CURRENT_DEFAULTS, "{}", [false, false]),
+            (crate::cluster::generations::CURRENT_DEFAULTS, "{}", [false, false]),
             (0, "{}", [true, true]),
             (0, "schedulerConfig: {delayCacheUntilActive: false}", [false, true]),
             (0, "extraFlags: {scheduler: [--delay-cache-until-active=false]}", [false, true]),

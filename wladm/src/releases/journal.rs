@@ -6,14 +6,11 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::files;
 use crate::format::Format;
-use crate::node::release::{self, RELEASES};
+use crate::node::journal::JournalFile;
+use crate::node::release;
 use crate::node::supervisor::Supervisor;
 use crate::node::{Binaries, Host, Service, runtime, services};
-
-const FORMAT: Format = Format { name: "upgrade journal", version: 1 };
-const FILE: &str = "upgrade.json";
 
 /// Written before each change that it describes. It holds registry passwords, so it is kept as a secret.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -47,15 +44,15 @@ pub(crate) struct Release {
     inputs: Value,
 }
 
+impl JournalFile for Journal {
+    const PATH: &str = "/var/lib/windlass/releases/upgrade.json";
+    const FORMAT: Format = Format { name: "upgrade journal", version: 1 };
+    const IS_SECRET: bool = true;
+}
+
 impl Journal {
     pub(crate) fn open(host: &Host) -> Result<Self> {
-        let path = host.path(RELEASES).join(FILE);
-        let text = files::read_optional(&path)?;
-        text.map_or(Ok(Self::default()), |text| FORMAT.decode(text.as_bytes(), &path.to_string_lossy()))
-    }
-
-    pub(crate) fn save(&self, host: &Host) -> Result<()> {
-        files::write_secret(&host.path(RELEASES).join(FILE), FORMAT.encode(self)?).map(drop)
+        Ok(Self::find(host)?.unwrap_or_default())
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) fn ensure_supported(host: &Host, wladm: &Path) -> Result<()> {
     };
     for entry in entries {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let is_image = name.starts_with("pvc-") && name.ends_with(".img");
+        let is_image = name.starts_with("pvc-") && name.ends_with(defaults::path::IMAGE_SUFFIX);
         ensure!(
             !is_image,
             "the previous release cannot mount the sized volume {}, and would give its pods an empty directory. \

@@ -361,7 +361,9 @@ fn plan_pending(claim: &Claim, has_node: bool, now: Timestamp, lifetime: Duratio
 /// Reads a CSR's spec without `extra`, which no decision needs and whose lists may be null.
 fn read_spec(object: &Value) -> serde_json::Result<CertificateSigningRequestSpec> {
     let fields = object["spec"].as_object().into_iter().flatten().filter(|(name, _)| *name != "extra");
-    serde_json::from_value(Value::Object(fields.map(|(name, value)| (name.clone(), value.clone())).collect()))
+    api::decode::from_value(&Value::Object(
+        fields.map(|(name, value)| (name.clone(), value.clone())).collect(),
+    ))
 }
 
 /// The request's signer, if it is the agent's to decide: all others are left to the administrator.

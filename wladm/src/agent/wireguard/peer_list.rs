@@ -140,7 +140,7 @@ mod tests {
     fn node(name: &str, offer: &str) -> NodeIdentity {
         let status = json!({"addresses": [{"address": "192.0.2.99"}]});
         let node = json!({"metadata": {"name": name, "annotations": {ANNOTATION: offer}}, "status": status});
-        serde_json::from_value(node).unwrap()
+        api::decode::from_value(&node).unwrap()
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use defaults::path::{IMAGE_SUFFIX, IMPORTED_PREFIX, KUBELET_ROOT};
 use jiff::Timestamp;
 
 use super::demand::Demand;
@@ -19,8 +20,6 @@ use crate::node::Host;
 use crate::node::data_directory::aside_name;
 
 const STAGING: &str = ".restoring";
-/// The prefix of a directory that the kubelet has copied into an image, and not yet removed.
-const IMPORTED: &str = ".imported-";
 
 /// Writes a volume's tree. A missing directory or an unmounted image is an error, never an empty volume.
 pub(super) fn read(volume: &Volume, out: &mut dyn Write) -> Result<Stats> {
@@ -54,8 +53,7 @@ pub(super) struct Destination<'a> {
 
 impl<'a> Destination<'a> {
     pub(super) fn new(host: &'a Host, volume: &'a Volume, overwrite: bool) -> Self {
-        let root =
-            host.cluster.config.extra_flag(Component::Kubelet, "root-dir").unwrap_or("/var/lib/kubelet");
+        let root = host.cluster.config.extra_flag(Component::Kubelet, "root-dir").unwrap_or(KUBELET_ROOT);
         let path = match volume.node() == Some(&host.machine.name) {
             true => volume.path().to_owned(),
             false => host.volume_directory().join(volume.name()),
@@ -84,7 +82,10 @@ impl<'a> Destination<'a> {
         ensure_provisioned(&self.path, self.volume)?;
         let has_directory =
             self.path.try_exists()? && !is_bare_mount_point(self.volume, &self.path.metadata()?);
-        if !has_directory && !image(&self.path).try_exists()? && !self.sibling(IMPORTED).try_exists()? {
+        if !has_directory
+            && !image(&self.path).try_exists()?
+            && !self.sibling(IMPORTED_PREFIX).try_exists()?
+        {
             return Ok(true);
         }
         if self.overwrite {
@@ -130,7 +131,8 @@ impl<'a> Destination<'a> {
 
     /// Moves the present directory, image and the kubelet's unfinished work into a new directory, which it returns.
     fn set_aside(&self) -> Result<Option<PathBuf>> {
-        let unfinished = [self.sibling(IMPORTED), image(&self.sibling(".new-")), self.sibling(".growing-")];
+        let unfinished =
+            [self.sibling(IMPORTED_PREFIX), image(&self.sibling(".new-")), self.sibling(".growing-")];
         let (image, aside) = (image(&self.path), self.path.with_file_name(aside_name()));
         if self.volume.is_sized()
             && self.path.try_exists()?
@@ -177,7 +179,7 @@ fn ensure_provisioned(path: &Path, volume: &Volume) -> Result<()> {
 }
 
 fn image(path: &Path) -> PathBuf {
-    path.with_added_extension("img")
+    path.with_added_extension(&IMAGE_SUFFIX[1..])
 }
 
 /// The kubelet gives the mount point of a sized volume the mode 0.

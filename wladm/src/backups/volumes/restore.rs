@@ -145,7 +145,7 @@ async fn home(client: &Client, volume: &Volume, node: &str) -> Result<Home> {
 /// binds again by the volume's name.
 async fn recreate(client: &Client, volume: &Volume, node_name: &str, path: &Path) -> Result<()> {
     ensure!(path.is_absolute() && path.ends_with(volume.name()), "the agent reported an invalid path");
-    let new = serde_json::from_value(volume.relocated(&node(client, node_name).await?, path).0)?;
+    let new = api::decode::from_value(&volume.relocated(&node(client, node_name).await?, path).0)?;
     let (volumes, key) = (client.api::<PersistentVolume>(), Key::new("", volume.name()));
     if let Some(old) = volumes.get(&key).await? {
         // First, as no controller can add a finalizer back to an object that is being deleted.

@@ -13,6 +13,7 @@ use crate::commands::setup;
 use crate::config::Component;
 use crate::machine::API_PORT;
 use crate::node::address::{Journal, RECONNECT_HINT, readdress};
+use crate::node::journal::JournalFile;
 use crate::node::{self, Host, leaves, services};
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;

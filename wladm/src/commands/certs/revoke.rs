@@ -136,7 +136,7 @@ async fn revoke(
     entries: &[Revocation],
     progress: &mut Progress,
 ) -> Result<Vec<String>> {
-    let obsolete = issued::oldest_trusted(&leaves::bundle(host, CLUSTER_CA)?, &host.cluster);
+    let obsolete = issued::trusted_since(&leaves::bundle(host, CLUSTER_CA)?, &host.cluster);
     progress.step("Storing the revocation", store(client, entries, obsolete)).await?;
     let problems = confirm(host, client, progress).await?;
     if entries.iter().all(|entry| entry.public_key.is_some()) {

@@ -287,8 +287,8 @@ mod tests {
     fn node(name: &str, ready: &str, state: Option<&str>) -> Node {
         let annotations = state.map(|state| json!({ "windlass.dev/trust": state }));
         let status = json!({ "conditions": [{ "type": "Ready", "status": ready }] });
-        serde_json::from_value(
-            json!({ "metadata": { "name": name, "annotations": annotations }, "status": status }),
+        api::decode::from_value(
+            &json!({ "metadata": { "name": name, "annotations": annotations }, "status": status }),
         )
         .unwrap()
     }

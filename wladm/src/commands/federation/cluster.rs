@@ -122,7 +122,7 @@ impl Cluster {
     /// Deletes an object with its dependents, only the one with `uid` if that is given. Returns whether it existed.
     pub(super) async fn delete(&self, target: &Target, uid: Option<&str>) -> Result<bool> {
         let options = json!({"propagationPolicy": "Background", "preconditions": {"uid": uid}});
-        let request = DeleteRequest { options: Some(serde_json::from_value(options)?) };
+        let request = DeleteRequest { options: Some(api::decode::from_value(&options)?) };
         match self.client.delete(target, &request).await {
             Err(error) if error.is_not_found() => Ok(false),
             deleted => deleted.map(|_| true).with_context(|| format!("cannot delete {}", target.path())),

@@ -21,15 +21,14 @@ use crate::cluster::record::Cluster;
 use crate::config::Config;
 use crate::files;
 use crate::format::Format;
+use crate::node::journal::JournalFile;
 use crate::orders::action::{Action, Running};
 use crate::orders::staging::Source;
 use crate::orders::transfer;
 use crate::progress::Timeout;
 
-const JOURNAL: &str = "/etc/windlass/config-rollout.json";
 /// The configuration from before a rollout that stopped at a worker.
 const PREVIOUS_CONFIG: &str = "/etc/windlass/previous-config.yaml";
-const FORMAT: Format = Format { name: "configuration journal", version: 1 };
 
 /// The flags that extend a command to all hosts.
 #[derive(Args, Debug)]
@@ -47,6 +46,12 @@ pub struct FleetArgs {
 struct Journal {
     from: Config,
     to: Config,
+}
+
+impl JournalFile for Journal {
+    const PATH: &str = "/etc/windlass/config-rollout.json";
+    const FORMAT: Format = Format { name: "configuration journal", version: 1 };
+    const IS_SECRET: bool = true;
 }
 
 impl Journal {
@@ -100,10 +105,8 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
     let stored = coordinator.host.cluster.config.clone();
     let to = new.unwrap_or_else(|| stored.clone());
     to.validate_change(&stored)?;
-    let unfinished = files::read_optional(Path::new(JOURNAL))?;
-    let unfinished = unfinished.map(|text| FORMAT.decode::<Journal>(text.as_bytes(), JOURNAL)).transpose()?;
-    let journal = Journal::resume_or_begin(unfinished, stored, to);
-    files::write_secret(Path::new(JOURNAL), FORMAT.encode(&journal)?)?;
+    let journal = Journal::resume_or_begin(Journal::find(&coordinator.host)?, stored, to);
+    journal.save(&coordinator.host)?;
 
     let action = |config: &Config| Action::Configure { config: Some(Box::new(config.clone())) };
     let mut summary = coordinator.roll(&Action::Ping, &action(&journal.to)).await;
@@ -123,7 +126,7 @@ pub(crate) async fn configure(args: &FleetArgs, new: Option<Config>, timeout: Ti
         summary.problems.push(format!(
 "The new configuration stays stored. To revert it, run on {}: wladm config apply --all {PREVIOUS_CONFIG}", coordinator.host.machine.name));
     }
-    files::remove(Path::new(JOURNAL))?;
+    Journal::close(&coordinator.host)?;
     coordinator.close(&summary, "configured").await
 }
 

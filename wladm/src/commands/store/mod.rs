@@ -2,13 +2,13 @@
 
 pub(super) mod quota;
 mod rebuild;
+mod status;
 
 use anyhow::Result;
 use clap::Subcommand;
 
 use crate::node::{self, Host};
 use crate::progress::{Progress, Timeout};
-use crate::store;
 
 /// The subcommands of `wladm store`.
 #[derive(Debug, Subcommand)]
@@ -25,7 +25,7 @@ pub enum StoreCommand {
 pub async fn run(command: StoreCommand) -> Result<()> {
     let host = Host::open_control_plane()?;
     match command {
-        StoreCommand::Status => store::show(&host).await,
+        StoreCommand::Status => status::show(&host).await,
         StoreCommand::Recover(timeout) => quota::recover(&host, Progress::new(timeout)).await,
         StoreCommand::Rebuild(timeout) => {
             let _lock = node::lock()?;

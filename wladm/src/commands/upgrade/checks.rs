@@ -19,7 +19,7 @@ const HELP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn binaries(host: &Host) -> Result<()> {
     let binaries = services::components(host).map(|component| host.binaries.binary(component));
     preflight::report(&binaries.filter_map(|binary| runs(&binary, &[]).err()).collect())?;
-    preflight::report(&preflight::binaries(host))
+    preflight::report(&preflight::binaries(host, crate::commands::support::redact))
 }
 
 /// Whether `binary ARGUMENTS --help` succeeds; the error is a preflight problem.

@@ -10,6 +10,7 @@ use super::rollout::{Rollout, Services};
 use super::{Options, checks};
 use crate::cluster::previous_release;
 use crate::health::verify;
+use crate::node::journal::JournalFile;
 use crate::node::release;
 use crate::node::supervisor::{ServiceHealth, Supervisor};
 use crate::node::{Binaries, Host, Service, runtime, services};
@@ -201,6 +202,7 @@ impl Upgrade {
     fn select(&mut self, release: &Release) -> Result<()> {
         self.host =
             Host { binaries: release.binaries.clone(), wladm: release.wladm.clone(), ..Host::open()? };
+        services::dropped_flags(&self.host).for_each(|warning| self.progress.note(&warning));
         self.host.save()
     }
 

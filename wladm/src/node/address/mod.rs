@@ -8,6 +8,7 @@ use anyhow::Result;
 pub(crate) use self::journal::Journal;
 pub(crate) use self::select::readdress;
 use super::Host;
+use crate::node::journal::JournalFile;
 use crate::text::comma_separated;
 
 /// The remedy for a worker that reaches no API server.

@@ -62,8 +62,8 @@ fn noexec(host: &Host, is_noexec: impl Fn(&Path) -> bool) -> Findings {
     let native = runtime::snapshotters::roots(host).remove("native");
     let images = native.and_then(|root| finding(&root, "images of the native snapshotter"));
     let volumes = [
-        finding("/var/lib/kubelet", "files in emptyDir and ConfigMap volumes"),
-        finding("/var/lib/windlass/volumes", "files in local volumes"),
+        finding(defaults::path::KUBELET_ROOT, "files in emptyDir and ConfigMap volumes"),
+        finding(defaults::path::VOLUMES, "files in local volumes"),
     ];
     Findings { problems: images.into_iter().collect(), warnings: volumes.into_iter().flatten().collect() }
 }

@@ -69,9 +69,10 @@ pub(crate) fn report(problems: &Problems) -> Result<()> {
 }
 
 /// The checks for a host that is not part of a cluster yet.
-pub(crate) fn examine(host: &Host) -> Result<Findings> {
+pub(crate) fn examine(host: &Host, redact: fn(&str) -> String) -> Result<Findings> {
     let mut problems =
-        [packages(host), binaries(host), kernel(host), selinux::problems(), addresses(host)?].concat();
+        [packages(host), binaries(host, redact), kernel(host), selinux::problems(), addresses(host)?]
+            .concat();
     if !network::is_dns_name(&host.machine.name) {
         problems
             .push(format!("{:?} cannot be a node's name: give a DNS name with --name", host.machine.name));
@@ -109,7 +110,7 @@ fn containerd(host: &Host) -> Findings {
 }
 
 /// Whether the components' binaries exist and accept the flags that come from the configuration.
-pub(crate) fn binaries(host: &Host) -> Problems {
+pub(crate) fn binaries(host: &Host, redact: fn(&str) -> String) -> Problems {
     let config = &host.cluster.config;
     let mut problems = Vec::new();
     for component in services::components(host) {
@@ -137,7 +138,8 @@ pub(crate) fn binaries(host: &Host) -> Problems {
                 binary.display()
             ));
         } else if let Some(stderr) = rejection(&binary, &flags, &input.unwrap_or_default()) {
-            problems.push(format!("the {} rejects the configuration: {stderr}", component.name()));
+            // A flag's value may be a URL with a password.
+            problems.push(format!("the {} rejects the configuration: {}", component.name(), redact(&stderr)));
         }
     }
     problems
@@ -157,9 +159,7 @@ fn rejection(binary: &Path, flags: &[String], input: &str) -> Option<String> {
     let output = child.wait_with_output().ok()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stderr = stderr.lines().find_map(|line| line.strip_prefix("error: "))?;
-    let stderr = stderr.replace("invalid value '/dev/stdin' for '--config <FILE>'", "schedulerConfig");
-    // A flag's value may be a URL with a password.
-    Some(crate::commands::support::redact(&stderr))
+    Some(stderr.replace("invalid value '/dev/stdin' for '--config <FILE>'", "schedulerConfig"))
 }
 
 fn packages(host: &Host) -> Problems {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, U
 use std::time::Duration;
 
 use anyhow::Result;
+use defaults::port::{self, VXLAN};
 use futures_util::future::join_all;
 
 use super::Findings;
@@ -13,14 +14,9 @@ use crate::machine::{API_PORT, LOCAL_API, STORE_PEER_PORT, STORE_PORT};
 use crate::network::endpoint::Endpoint;
 use crate::network::firewall::{Firewall, Hook};
 use crate::network::probes;
-use crate::node::services::WIREGUARD_PORT;
 use crate::node::{Host, ingress, services};
 use crate::text::comma_separated;
 
-const KUBELET_PORT: u16 = 10250;
-const VXLAN_PORT: u16 = 8472;
-/// Where the proxy listens for cluster DNS.
-const DNS_PORT: u16 = 10253;
 /// The packets stay within the kernel.
 const TRIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The sources of the firewall's trial, which no network routes.
@@ -33,12 +29,12 @@ pub(super) fn in_use(host: &Host) -> Findings {
     let of = |component| match component {
         Component::Store => &[STORE_PORT, STORE_PEER_PORT, 2381][..],
         Component::Apiserver => &[API_PORT],
-        Component::Scheduler => &[10259],
-        Component::ControllerManager => &[10257],
-        Component::Kubelet => &[10248, KUBELET_PORT],
-        Component::Proxy if config.has(BuiltIn::Dns) => &[DNS_PORT, 10256],
-        Component::Proxy => &[10256],
-        Component::Ingress => &[10244],
+        Component::Scheduler => &[port::SCHEDULER_OPS],
+        Component::ControllerManager => &[port::CONTROLLER_MANAGER_OPS],
+        Component::Kubelet => &[port::KUBELET_OPS, port::KUBELET],
+        Component::Proxy if config.has(BuiltIn::Dns) => &[port::DNS, port::PROXY_OPS],
+        Component::Proxy => &[port::PROXY_OPS],
+        Component::Ingress => &[port::INGRESS_OPS],
     };
     let ports = services::components(host).flat_map(|component| of(component).iter().copied());
     let mut problems: Vec<_> = ports
@@ -49,16 +45,16 @@ pub(super) fn in_use(host: &Host) -> Findings {
         .collect();
     let is_taken = |port| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_err();
     let has_dns = config.has(BuiltIn::Proxy) && config.has(BuiltIn::Dns);
-    for (port, is_needed) in [(DNS_PORT, has_dns), (WIREGUARD_PORT, config.has_wireguard())] {
+    for (port, is_needed) in [(port::DNS, has_dns), (port::WIREGUARD, config.has_wireguard())] {
         if is_needed && is_taken(port) {
             problems.push(format!("UDP port {port} is in use: stop what `ss -ulnp sport = {port}` shows"));
         }
     }
     // VXLAN devices can share the port, and a cluster on one link may never need it.
-    let warning = (config.has_pod_network() && !config.has_wireguard() && is_taken(VXLAN_PORT)).then(|| {
+    let warning = (config.has_pod_network() && !config.has_wireguard() && is_taken(VXLAN)).then(|| {
         format!(
-            "UDP port {VXLAN_PORT} is in use, which may break the tunnel between nodes: see `ss -ulnp sport = \
-             {VXLAN_PORT}`, and `ip link show type vxlan` for what an earlier cluster has left"
+            "UDP port {VXLAN} is in use, which may break the tunnel between nodes: see `ss -ulnp sport = \
+             {VXLAN}`, and `ip link show type vxlan` for what an earlier cluster has left"
         )
     });
     Findings { problems, warnings: warning.into_iter().collect() }
@@ -71,8 +67,8 @@ pub(super) fn closed(host: &Host) -> Vec<String> {
     let Some(firewall) = Firewall::detect(Hook::Input, address.is_ipv4()) else { return Vec::new() };
     let name = firewall.describe(Hook::Input);
     let own = if host.machine.control_plane { &[STORE_PORT, STORE_PEER_PORT, API_PORT][..] } else { &[] };
-    let tcp = [own, &[KUBELET_PORT]].concat();
-    let tunnel = if host.cluster.config.has_wireguard() { WIREGUARD_PORT } else { VXLAN_PORT };
+    let tcp = [own, &[port::KUBELET]].concat();
+    let tunnel = if host.cluster.config.has_wireguard() { port::WIREGUARD } else { VXLAN };
     let udp = Vec::from_iter(host.cluster.config.has_pod_network().then_some(tunnel));
     let closed = match try_ports(address, tcp, udp) {
         Ok(closed) => closed,

@@ -57,7 +57,7 @@ pub(super) fn proxy(host: &Host) -> Findings {
     let run = |flags: &[String]| Command::new(&binary).args(flags).stdin(Stdio::null()).output();
     // `binaries` reports one that cannot be run.
     let Ok(help) = run(&["--help".to_owned()]) else { return Findings::default() };
-    if !String::from_utf8_lossy(&help.stdout).contains("--preflight") {
+    if !crate::node::help::lists(&String::from_utf8_lossy(&help.stdout), "--preflight") {
         let warning = format!(
             "the nftables rules, a VXLAN device and the CNI configuration directory were not checked, because {} has \
              no --preflight: install the binaries of this wladm's release",

@@ -4,10 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use defaults::path::CNI_CONF_FILE;
 use nix::unistd::{AccessFlags, access};
 use process::AtomicFile;
 
-use super::{Containerd, SEPARATE_DEFAULTS, edits, read_config};
+use super::{Containerd, edits, read_config};
+use crate::cluster::generations::Feature;
 use crate::config::containerd::schema::RUNTIME;
 use crate::config::{BuiltIn, Component};
 use crate::files;
@@ -15,11 +17,9 @@ use crate::node::Host;
 use crate::node::supervisor::Supervisor;
 
 /// The usual configuration directory, in which any other network may have left a file that sorts before ours.
-pub const SHARED: &str = "/etc/cni/net.d";
+pub const SHARED: &str = defaults::path::CNI_CONF_DIR;
 /// The configuration directory that only the built-in pod network uses.
 pub const PRIVATE: &str = "/etc/windlass/cni";
-/// The proxy's file in the configuration directory.
-const CONFIGURATION: &str = "10-windlass.conflist";
 /// Where third parties install their plugins, and where upstream's archive goes.
 pub(crate) const THIRD_PARTY_PLUGINS: &str = "/opt/cni/bin";
 /// Where the reference plugins may be: Debian's package, upstream's archive, Fedora's package.
@@ -34,7 +34,8 @@ pub const LAB_OVERLAY_WORK: &str = "/var/lib/opt-cni.work";
 /// The directory from which the host's runtime reads its CNI configuration.
 pub fn conf_directory(host: &Host) -> &'static str {
     let is_shared = wants_shared(host).unwrap_or_else(|| {
-        host.cluster.defaults < SEPARATE_DEFAULTS || !host.path(PRIVATE).exists() && leftover(host).is_none()
+        !host.cluster.defaults_to(Feature::CniDirectories)
+            || !host.path(PRIVATE).exists() && leftover(host).is_none()
     });
     if is_shared || Containerd::of(host).is_none() { SHARED } else { PRIVATE }
 }
@@ -46,13 +47,13 @@ pub(crate) fn proxy_directory(host: &Host) -> &str {
 
 /// The path of the proxy's configuration.
 pub(crate) fn proxy_file(host: &Host) -> String {
-    format!("{}/{CONFIGURATION}", proxy_directory(host))
+    format!("{}/{CNI_CONF_FILE}", proxy_directory(host))
 }
 
 /// A file of another network for which a host that is being set up gets [`PRIVATE`]. Later files do not count: they
 /// may be a meta-plugin's.
 pub(crate) fn leftover(host: &Host) -> Option<PathBuf> {
-    let is_decided = wants_shared(host).is_some() || host.cluster.defaults < SEPARATE_DEFAULTS;
+    let is_decided = wants_shared(host).is_some() || !host.cluster.defaults_to(Feature::CniDirectories);
     if is_decided || host.path(Containerd::of(host)?.config).exists() {
         return None;
     }
@@ -60,7 +61,7 @@ pub(crate) fn leftover(host: &Host) -> Option<PathBuf> {
     let is_configuration = |path: &PathBuf| {
         path.extension().is_some_and(|kind| ["conf", "conflist", "json"].iter().any(|known| kind == *known))
     };
-    paths.filter(|path| is_configuration(path) && !path.ends_with(CONFIGURATION)).min()
+    paths.filter(|path| is_configuration(path) && !path.ends_with(CNI_CONF_FILE)).min()
 }
 
 /// The directory with the reference CNI plugins.
@@ -117,7 +118,7 @@ pub(super) fn prepare(host: &Host) -> Result<()> {
     }
     let used = conf_directory(host);
     let [file, other] =
-        [used, if used == SHARED { PRIVATE } else { SHARED }].map(|one| host.path(one).join(CONFIGURATION));
+        [used, if used == SHARED { PRIVATE } else { SHARED }].map(|one| host.path(one).join(CNI_CONF_FILE));
     // containerd restarts before the proxy does, and the node would be NotReady in between.
     if other.symlink_metadata().is_ok() {
         if host.cluster.config.has_pod_network() && file.symlink_metadata().is_err() {
@@ -169,7 +170,7 @@ fn has_third_party_plugins(host: &Host) -> bool {
         let directory = host.path(THIRD_PARTY_PLUGINS);
         let existing = directory.ancestors().find(|one| one.exists());
         let is_writable = existing.is_some_and(|one| access(one, AccessFlags::W_OK).is_ok());
-        host.cluster.defaults >= SEPARATE_DEFAULTS && conf_directory(host) == SHARED && is_writable
+        host.cluster.defaults_to(Feature::CniDirectories) && conf_directory(host) == SHARED && is_writable
     };
     (host.supervisor != Supervisor::Lab || host.path(LAB_OVERLAY_WORK).exists())
         && wants_shared(host).unwrap_or_else(is_default)

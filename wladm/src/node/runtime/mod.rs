@@ -29,6 +29,7 @@ pub(crate) use self::write::{is_current, read_config, refresh, restore_config, u
 pub(super) use self::write::{validate, write_files};
 use super::supervisor::Supervisor;
 use super::{Host, services};
+use crate::cluster::generations::Feature;
 use crate::files;
 use crate::progress::Progress;
 
@@ -38,9 +39,6 @@ pub(crate) const PAUSE_ARCHIVE: &str = "/var/lib/windlass/images/pause.tar";
 pub const PAUSE_IMAGE: &str = "windlass.local/pause:1";
 /// The configuration that containerd runs with, while it is being changed.
 const IN_FORCE: &str = "/run/windlass/containerd-in-force.toml";
-/// The generation of cluster defaults from which containerd has its own CNI directory and NRI socket, labels
-/// containers for SELinux, and has the same paths in a lab as on a real host.
-const SEPARATE_DEFAULTS: u32 = 2;
 
 /// The paths of a containerd.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +73,7 @@ impl Containerd {
         // A node keeps the paths that its images and containers are in.
         let is_earlier_lab = host.supervisor == Supervisor::Lab
             && !host.path(Self::HOST.config).exists()
-            && (host.cluster.defaults < SEPARATE_DEFAULTS
+            && (!host.cluster.defaults_to(Feature::HostPathsInLabs)
                 || host.path(Self::LAB.root).join("io.containerd.grpc.v1.cri").exists());
         let own = if is_earlier_lab { Self::LAB } else { Self::HOST };
         host.cluster.config.container_runtime_endpoint.is_none().then_some(own)

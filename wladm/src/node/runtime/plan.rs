@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::installed::Installed;
 use super::registries::Login;
-use super::{Containerd, PAUSE_IMAGE, SEPARATE_DEFAULTS, cni, gvisor, registries};
+use super::{Containerd, PAUSE_IMAGE, cni, gvisor, registries};
+use crate::cluster::generations::Feature;
 use crate::config::containerd::schema::{self, DEFAULT_RUNTIME, IMAGES, RUNC_SHIM, RUNTIME, RUNTIMES};
 use crate::node::Host;
 use crate::node::supervisor::Supervisor;
@@ -145,7 +146,7 @@ fn defaults(host: &Host, installed: &Installed) -> Toml {
     if installed.version == (1, 7) {
         settings.set(&format!("{RUNTIME}/enable_cdi"), true);
     }
-    if host.cluster.defaults >= SEPARATE_DEFAULTS {
+    if host.cluster.defaults_to(Feature::ConfinedRuntime) {
         if installed.version >= (1, 7) {
             settings.set("plugins/io.containerd.nri.v1.nri/socket_path", NRI_SOCKET);
         }

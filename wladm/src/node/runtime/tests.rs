@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::installed::{self, Installed};
 use super::*;
-use crate::cluster::record::CURRENT_DEFAULTS;
+use crate::cluster::generations::CURRENT_DEFAULTS;
 use crate::command;
 use crate::config::containerd::Handler;
 use crate::config::containerd::schema::Version;

@@ -146,8 +146,7 @@ pub(super) fn write_config(
 
 impl Record {
     fn read(host: &Host) -> Result<Option<Self>> {
-        let text = files::read_optional(&host.path(RECORD))?;
-        text.map(|text| FORMAT.decode(text.as_bytes(), RECORD)).transpose()
+        FORMAT.read(&host.path(RECORD))
     }
 }
 

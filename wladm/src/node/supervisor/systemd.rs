@@ -275,7 +275,7 @@ mod tests {
         let (mut host, binaries) = (crate::node::Host::example(Path::new("/")), tempfile::tempdir().unwrap());
         host.binaries.directory = binaries.path().to_owned();
         fs::write(binaries.path().join("windlass-ingress"), "").unwrap();
-        host.cluster.defaults = crate::cluster::record::CURRENT_DEFAULTS;
+        host.cluster.defaults = crate::cluster::generations::CURRENT_DEFAULTS;
         let services = crate::node::services::all(&host);
         assert_eq!(services.iter().map(|one| &one.name).collect::<Vec<_>>(), UNITS.map(|(name, _)| name));
     }

@@ -88,7 +88,7 @@ async fn list(client: &Client, cluster: &Cluster) -> Result<Vec<Record>> {
 }
 
 fn oldest_trusted(cluster: &Cluster) -> Timestamp {
-    oldest_trusted(&Certificate::parse_all(&cluster.ca).unwrap_or_default(), cluster)
+    trusted_since(&Certificate::parse_all(&cluster.ca).unwrap_or_default(), cluster)
 }
 
 fn key(node: &str) -> Key {
@@ -102,7 +102,7 @@ fn decode(object: &ConfigMap) -> Result<Record> {
 }
 
 /// The time before which no certificate that is still trusted was issued.
-pub(crate) fn oldest_trusted(cas: &[Certificate], cluster: &Cluster) -> Timestamp {
+pub(crate) fn trusted_since(cas: &[Certificate], cluster: &Cluster) -> Timestamp {
     // Only a CA from a rotation is known to be backdated.
     let created = |ca: &Certificate| match ca.subject.name.starts_with("ca-20") {
         true => ca.not_before + crate::pki::BACKDATE,

@@ -7,13 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::archive::Archive;
 use crate::commands::backup::source::as_s3_url;
-use crate::files;
 use crate::format::Format;
-use crate::machine::{ETC, Machine};
+use crate::machine::Machine;
 use crate::node::Host;
 use crate::node::data_directory::aside_name;
-
-const FORMAT: Format = Format { name: "restore journal", version: 1 };
+use crate::node::journal::JournalFile;
 
 /// `restore.json`, which exists while a restore is unfinished.
 #[derive(Serialize, Deserialize)]
@@ -41,6 +39,12 @@ pub(super) enum Stage {
     Loaded,
 }
 
+impl JournalFile for Journal {
+    const PATH: &str = "/etc/windlass/restore.json";
+    const FORMAT: Format = Format { name: "restore journal", version: 1 };
+    const IS_SECRET: bool = false;
+}
+
 impl Journal {
     /// Starts the journal for a restore of `archive`, replacing that of an abandoned `earlier` restore.
     pub(super) fn new(
@@ -62,25 +66,9 @@ impl Journal {
         }
     }
 
-    /// Loads the journal of an unfinished restore.
-    pub(super) fn find(host: &Host) -> Result<Option<Self>> {
-        let path = path(host);
-        let text = files::read_optional(&path)?;
-        text.map(|text| FORMAT.decode(text.as_bytes(), &path.to_string_lossy())).transpose()
-    }
-
     /// Records a stage durably.
     pub(super) fn record_stage(&mut self, stage: Stage, host: &Host) -> Result<()> {
         self.stage = stage;
-        files::write_public(&path(host), FORMAT.encode(self)?).map(drop)
+        self.save(host)
     }
-
-    /// Marks the restore on `host` as complete.
-    pub(super) fn close(host: &Host) -> Result<()> {
-        files::remove(&path(host)).map(drop)
-    }
-}
-
-fn path(host: &Host) -> PathBuf {
-    host.path(ETC).join("restore.json")
 }

@@ -26,6 +26,7 @@ use crate::commands::setup::{self, HostArgs};
 use crate::config::Component;
 use crate::machine::{Machine, STORE_PORT};
 use crate::node::data_directory::DataDirectory;
+use crate::node::journal::JournalFile;
 use crate::node::{self, Host, StoreStart, preflight, services};
 use crate::progress::Progress;
 use crate::text::comma_separated;
@@ -131,8 +132,11 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
     let revision = binary.verify(&archive)?.revision;
 
     progress.show("Checking this host");
-    let findings =
-        if present.is_some() { preflight::binaries(&host).into() } else { args.host.examine(&host)? };
+    let findings = if present.is_some() {
+        preflight::binaries(&host, crate::commands::support::redact).into()
+    } else {
+        args.host.examine(&host)?
+    };
     let mut problems = Vec::new();
     if Timestamp::now().duration_until(created) > MAX_CLOCK_SKEW {
         problems.push(format!("this host's clock is before the archive's date, {created:.0}: set the clock"));

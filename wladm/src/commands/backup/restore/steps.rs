@@ -15,6 +15,7 @@ use crate::commands::setup;
 use crate::config::Component;
 use crate::machine::{Machine, PKI};
 use crate::node::data_directory::{DataDirectory, aside_name};
+use crate::node::journal::JournalFile;
 use crate::node::{Host, hardened, leaves, services};
 use crate::progress::Progress;
 
