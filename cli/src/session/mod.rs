@@ -6,6 +6,7 @@ mod download;
 pub(crate) mod forward;
 pub(crate) mod oidc;
 mod plugin;
+mod schema;
 mod settings;
 mod transport;
 mod warnings;

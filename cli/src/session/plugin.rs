@@ -1,7 +1,4 @@
 //! Exec credential plugins (`client.authentication.k8s.io`).
-//!
-//! The kube crate's runner starts a plugin three times for one client, before every request in a token's last minute,
-//! and never again for a certificate or after a 401. With a plugin that prompts, each start is a login.
 
 use std::io::{ErrorKind, IsTerminal};
 use std::process::Stdio;
@@ -11,10 +8,10 @@ use api::yaml::confidential::from_value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kube_client::config::{ExecConfig, ExecInteractiveMode};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
+use super::schema::{ExecConfig, ExecInteractiveMode};
 use super::settings::Settings;
 use crate::lookup::Lookup;
 

@@ -8,11 +8,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::rest::escape;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use kube_client::config::{AuthInfo, Cluster};
 use process::kubeconfig::Resolved;
 use serde_json::{Value, json};
 
 use super::ConnectionArgs;
+use super::schema::{AuthInfo, Cluster};
 use crate::failures::VerbatimError;
 use crate::kubeconfig::{self, Files};
 use crate::kuberc::PluginPolicy;
@@ -28,7 +28,7 @@ pub(super) struct Settings {
     pub(super) plugin_policy: PluginPolicy,
     /// The typed form of the resolved cluster.
     pub(super) cluster: Cluster,
-    /// The user in it is validated as an [`AuthInfo`] but kept as JSON, because that type hides its secrets.
+    /// The user in it is validated as an [`AuthInfo`] but kept as JSON.
     pub(super) resolved: Resolved,
     pub(super) impersonation: HeaderMap,
 }
@@ -213,16 +213,16 @@ fn server_url(cluster: &Cluster, user: &Value) -> String {
 
 fn impersonation(user: &AuthInfo) -> Result<HeaderMap> {
     let mut pairs: Vec<(String, &String)> = Vec::new();
-    pairs.extend(user.impersonate_uid.iter().map(|uid| ("uid".to_owned(), uid)));
-    pairs.extend(user.impersonate_groups.iter().flatten().map(|group| ("group".to_owned(), group)));
-    for (key, values) in user.impersonate_user_extra.iter().flatten() {
+    pairs.extend(user.as_uid.iter().map(|uid| ("uid".to_owned(), uid)));
+    pairs.extend(user.as_groups.iter().flatten().map(|group| ("group".to_owned(), group)));
+    for (key, values) in user.as_user_extra.iter().flatten() {
         pairs.extend(values.iter().map(|value| (format!("extra-{}", escape(key)), value)));
     }
     ensure!(
-        pairs.is_empty() || user.impersonate.is_some(),
+        pairs.is_empty() || user.r#as.is_some(),
         "requesting uid, groups or user-extra without impersonating a user; add --as"
     );
-    pairs.extend(user.impersonate.iter().map(|name| ("user".to_owned(), name)));
+    pairs.extend(user.r#as.iter().map(|name| ("user".to_owned(), name)));
     let mut headers = HeaderMap::new();
     for (name, value) in pairs {
         let header = HeaderValue::from_bytes(value.as_bytes())
