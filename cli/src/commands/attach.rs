@@ -8,7 +8,7 @@ use clap::Args;
 use super::containers::{CONTAINER_LISTS, POLL_INTERVAL, container, final_phase, find, named, pod_of};
 use super::logs;
 use super::remote::{self, Streams};
-use crate::output::show;
+use crate::output::{show, show_raw};
 use crate::selection::{ResourceInfo, ResourceQuery};
 use crate::session::Session;
 use crate::time::duration;
@@ -56,15 +56,15 @@ impl AttachArgs {
     }
 }
 
-/// Waits for a container to start and attaches to it. Prints its log instead if it has already ended.
+/// Waits for a container to start and attaches to it. Prints its log instead if it has already ended, or if attaching
+/// fails. With `replay`, what it wrote before the attach is printed first.
 pub(super) async fn to_pod(
     session: &Session,
     namespace: &str,
     pod: &str,
     container: &str,
-    stdin: bool,
-    tty: bool,
-    quiet: bool,
+    [stdin, tty, quiet]: [bool; 3],
+    replay: bool,
 ) -> Result<()> {
     let kind = session.kinds().await?.resolve("pods")?[0].clone();
     let wanted = ResourceQuery { kind, namespace: namespace.to_owned(), names: Vec::new() };
@@ -75,7 +75,7 @@ pub(super) async fn to_pod(
             find(&pod.object["status"], &STATUS_LISTS, container).map(|status| status["state"].clone());
         let state = state.unwrap_or_default();
         if state["terminated"].is_object() || final_phase(&pod).is_some() {
-            return logs::follow(session, &pod, container).await;
+            return logs::follow(session, &pod, container, &[]).await;
         }
         if state["running"].is_object() {
             break pod;
@@ -91,15 +91,17 @@ pub(super) async fn to_pod(
     };
     // Without stdin, the log has the same output, including what was written before the attach.
     if !stdin {
-        return logs::follow(session, &pod, container).await;
+        return logs::follow(session, &pod, container, &[]).await;
     }
+    let printed = if replay { logs::so_far(session, &pod, container).await } else { Default::default() };
+    show_raw(&printed)?;
     match attach(session, &pod, container, [stdin, tty, quiet], parse_keys(DETACH_KEYS)?).await {
-        Err(error) if error.is::<client::Error>() => {
+        Err(error) if !error.is::<crate::ExitCodeError>() => {
             eprintln!(
                 "warning: couldn't attach to pod/{}, falling back to streaming logs: {error}",
                 pod.name()
             );
-            logs::follow(session, &pod, container).await
+            logs::follow(session, &pod, container, &printed).await
         }
         ended => ended,
     }
@@ -145,7 +147,33 @@ fn parse_keys(text: &str) -> Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
     use super::*;
+
+    #[tokio::test]
+    async fn an_attach_that_fails_after_the_upgrade_falls_back_to_the_log() {
+        let pod = r#"{"metadata": {"name": "p"}, "status": {"containerStatuses": [{"name": "c", "state": {"running": {}}}]}}"#;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let kubeconfig = tempfile::NamedTempFile::new().unwrap();
+        let mut args = crate::session::ConnectionArgs::default();
+        args.kubeconfig = Some(kubeconfig.path().into());
+        args.server = Some(format!("http://{}", listener.local_addr().unwrap()));
+        let (sender, requests) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            for (code, body) in [(200, pod), (200, ""), (101, ""), (200, "")] {
+                let (mut stream, _) = listener.accept().unwrap();
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                sender.send(String::from_iter(lines.take_while(|line| !line.is_empty()))).unwrap();
+                write!(stream, "HTTP/1.1 {code} \r\nConnection: close\r\n\r\n{body}").unwrap();
+            }
+        });
+        let session = Session::open(&args).unwrap().with_kinds(crate::tests::extreme::builtin_kinds());
+        to_pod(&session, "n", "p", "c", [true, false, true], true).await.unwrap();
+        for path in ["/p", "/log?container=c ", "/attach?", "/log?container=c&follow=true"] {
+            assert!(requests.try_recv().unwrap().contains(path), "{path}");
+        }
+    }
 
     #[test]
     fn keys_are_control_characters_or_plain_ones() {

@@ -106,7 +106,7 @@ impl LogsArgs {
             let prefix = (self.prefix || self.all_pods).then(|| format!("[pod/{}/{container}] ", pod.name()));
             // Concurrent logs are written by whole lines.
             let prefix = prefix.or(is_concurrent.then(String::new));
-            match copy(session, pod, container, &query, prefix).await {
+            match copy(session, pod, container, &query, prefix, &[]).await {
                 Err(error) if self.ignore_errors => show(format!("error: {error:#}\n")),
                 copied => copied,
             }
@@ -169,9 +169,25 @@ impl LogsArgs {
     }
 }
 
-/// Prints a container's log from its start until the container ends.
-pub(super) async fn follow(session: &Session, pod: &ResourceInfo, container: &str) -> Result<()> {
-    copy(session, pod, container, "&follow=true", None).await
+/// Prints a container's log until the container ends, without the start that was `printed` already.
+pub(super) async fn follow(
+    session: &Session,
+    pod: &ResourceInfo,
+    container: &str,
+    printed: &[u8],
+) -> Result<()> {
+    copy(session, pod, container, "&follow=true", None, printed).await
+}
+
+/// A container's log up to now. A failure is a warning, and gives an empty log.
+pub(super) async fn so_far(session: &Session, pod: &ResourceInfo, container: &str) -> client::Raw {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let uri = format!("{}?container={}", pod.target().sub("log").path(), escape(container));
+    let read =
+        async { anyhow::Ok(tokio::time::timeout(TIMEOUT, session.client.document(&uri, "*/*")).await??) };
+    read.await
+        .inspect_err(|error| eprintln!("warning: couldn't fetch pre-attach logs: {error}"))
+        .unwrap_or_default()
 }
 
 async fn copy(
@@ -180,6 +196,7 @@ async fn copy(
     container: &str,
     query: &str,
     prefix: Option<String>,
+    mut printed: &[u8],
 ) -> Result<()> {
     let uri = format!("{}?container={}{query}", pod.target().sub("log").path(), escape(container));
     let mut body = session.client.rest().open(Request::get(uri).body(Default::default())?).await?;
@@ -193,7 +210,10 @@ async fn copy(
         }
         while let Some(frame) = body.frame().await {
             if let Some(data) = frame?.data_ref() {
-                show_raw(data)?;
+                let repeated = data.len().min(printed.len());
+                // After a restart of the container, the log is another.
+                show_raw(data.strip_prefix(&printed[..repeated]).unwrap_or(&data[..]))?;
+                printed = printed.strip_prefix(&data[..repeated]).unwrap_or_default();
             }
         }
         Ok(())

@@ -183,9 +183,8 @@ impl RunArgs {
             pod.namespace(),
             pod.name(),
             &container,
-            self.stdin,
-            self.tty,
-            self.quiet,
+            [self.stdin, self.tty, self.quiet],
+            true,
         )
         .await?;
         if self.leave_stdin_open || pod.object["spec"]["restartPolicy"] == "Always" {

@@ -140,8 +140,15 @@ impl DebugArgs {
             };
             if self.attach.unwrap_or(self.stdin) && !container.is_empty() {
                 let [namespace, name] = ["namespace", "name"].map(|key| plain(&pod["metadata"][key]));
-                attach::to_pod(session, &namespace, &name, &container, self.stdin, self.tty, self.quiet)
-                    .await?;
+                attach::to_pod(
+                    session,
+                    &namespace,
+                    &name,
+                    &container,
+                    [self.stdin, self.tty, self.quiet],
+                    false,
+                )
+                .await?;
             }
         }
         Ok(())
