@@ -95,6 +95,15 @@ pub(crate) fn io_error(operation: impl Into<String>, source: impl Into<io::Error
     io::Error::other(OperationError::failed(operation, source.into()))
 }
 
+/// Removes the credentials that a plugin was given from its error, which becomes an Event.
+pub(crate) fn redact<'a>(message: String, inputs: impl Iterator<Item = &'a str>) -> String {
+    /// Shorter values are switches and counts.
+    const MIN_BYTES: usize = 6;
+    let mut inputs = Vec::from_iter(inputs.map(str::trim).filter(|input| input.len() >= MIN_BYTES));
+    inputs.sort_by_key(|input| std::cmp::Reverse(input.len()));
+    inputs.iter().fold(message, |message, input| message.replace(input, "[REDACTED]"))
+}
+
 /// Words a connection error as Go does.
 fn connect_message(error: &io::Error) -> String {
     match error.kind() {

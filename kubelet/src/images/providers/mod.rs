@@ -220,14 +220,9 @@ impl Provider {
 
     /// Removes the token, variables and arguments that the provider was given from its error, which becomes an Event.
     fn without_inputs(&self, error: String, token: &str) -> String {
-        /// Shorter values are switches and counts.
-        const MIN_BYTES: usize = 6;
         let variables = self.config.env.iter().flatten().filter_map(|one| one.value.as_deref());
         let arguments = self.config.args.iter().flatten().flat_map(|one| one.splitn(2, '='));
-        let mut inputs = Vec::from_iter(variables.chain(arguments).chain([token]));
-        inputs.retain(|input| input.len() >= MIN_BYTES);
-        inputs.sort_by_key(|input| std::cmp::Reverse(input.len()));
-        let error = inputs.iter().fold(error, |error, input| error.replace(input, "[REDACTED]"));
+        let error = crate::error::redact(error, variables.chain(arguments).chain([token]));
         error.chars().take(MAX_ERROR_CHARS).collect()
     }
 

@@ -13,7 +13,7 @@ use thiserror::Error;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use crate::error::OperationError;
+use crate::error::{OperationError, redact};
 use crate::host::grpc;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,6 +36,15 @@ pub(super) struct CallError {
     message: String,
     /// Whether the driver is known to have stopped working on it. Otherwise it may still take effect.
     pub(super) is_final: bool,
+}
+
+impl CallError {
+    /// Removes the request's secrets, which a driver may quote with a failed mount command.
+    pub(super) fn without<'a>(self, secrets: impl Iterator<Item = &'a String>) -> Self {
+        // A value may be JSON or a file, of which the driver quotes one string or line.
+        let parts = secrets.flat_map(|secret| secret.split(['"', '\n']).chain([secret.as_str()]));
+        Self { message: redact(self.message, parts), ..self }
+    }
 }
 
 impl From<CallError> for OperationError {

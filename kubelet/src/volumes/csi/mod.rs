@@ -364,14 +364,15 @@ impl Csi {
         if let Some(stage) = stage.filter(|_| !is_staged) {
             let is_first = !self.layout.is_staged(&record);
             self.on_disk(&record, |layout, record| layout.begin_stage(record)).await?;
-            if let Err(error) =
-                driver.call("NodeStageVolume", driver.client().node_stage_volume(request(stage))).await
+            if let Err(error) = driver
+                .call("NodeStageVolume", driver.client().node_stage_volume(request(stage.clone())))
+                .await
             {
                 if error.is_final && is_first {
                     // If this fails the record stays, and the teardown undoes the call.
                     _ = self.on_disk(&record, |layout, record| layout.end_stage(record)).await;
                 }
-                return Err(error.into());
+                return Err(error.without(stage.secrets.values()).into());
             }
             self.with_volume(&record, |volume| volume.is_staged = true);
         }
@@ -381,13 +382,15 @@ impl Csi {
         }
         let (is_first, pod) = (!self.layout.is_published(&record, &uid), uid.clone());
         self.on_disk(&record, move |layout, record| layout.begin_publish(record, &pod)).await?;
-        if let Err(error) =
-            driver.call("NodePublishVolume", driver.client().node_publish_volume(request(publish))).await
+        if let Err(error) = driver
+            .call("NodePublishVolume", driver.client().node_publish_volume(request(publish.clone())))
+            .await
         {
             if error.is_final && is_first {
                 _ = self.on_disk(&record, move |layout, record| layout.end_publish(record, &uid)).await;
             }
-            return Err(error.into());
+            let secrets = publish.secrets.values().chain(publish.volume_context.get(TOKENS));
+            return Err(error.without(secrets).into());
         }
         self.with_user(&record, &uid, |user| user.published = Some(capabilities));
         Ok(())

@@ -74,16 +74,18 @@ impl Csi {
         size: i64,
     ) -> Result<Result<(), CallError>> {
         let (record, driver) = (&source.record, self.registry.get(&source.record.driver)?);
+        let secrets = self.secrets(source.expand_secret.as_ref()).await?;
         let expand = request(NodeExpandVolumeRequest {
             volume_id: record.handle.clone(),
             volume_path: path_string(&self.layout.target(record, uid)),
             capacity_range: Some(CapacityRange { required_bytes: size, limit_bytes: 0 }),
             staging_target_path: self.staging_path(record, capabilities),
             volume_capability: Some(source.capability(capabilities, None)),
-            secrets: self.secrets(source.expand_secret.as_ref()).await?,
+            secrets: secrets.clone(),
         });
         let work = async move {
-            driver.call("NodeExpandVolume", driver.client().node_expand_volume(expand)).await.map(drop)
+            let response = driver.call("NodeExpandVolume", driver.client().node_expand_volume(expand)).await;
+            response.map(drop).map_err(|error| error.without(secrets.values()))
         };
         self.run_locked(record, work).await
     }

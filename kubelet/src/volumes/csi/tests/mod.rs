@@ -102,6 +102,21 @@ async fn a_volume_is_in_use_from_before_it_is_staged_until_it_is_unstaged() {
 }
 
 #[tokio::test]
+async fn a_secret_that_the_driver_quotes_is_redacted() {
+    for call in ["Stage", "Publish"] {
+        let node = TestNode::with_driver().await;
+        // "on fire" and a line break.
+        node.api.merge("secrets/s", &json!({"data": {"key": "b24gZmlyZQo="}}));
+        node.change_volume(
+            json!({"csi": {format!("node{call}SecretRef"): {"name": "s", "namespace": "ns"}}}),
+        );
+        fail(&node, call, Some(Code::Internal));
+        let error = node.mount(&pod("a", json!({}))).await.unwrap_err();
+        assert!(error.ends_with("desc = disk [REDACTED]"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn the_driver_gets_secrets_pod_info_tokens_and_options() {
     let node = TestNode::with_driver().await;
     node.driver.script.lock().capabilities.push(rpc::Type::VolumeMountGroup);
