@@ -170,6 +170,12 @@ impl Config {
                 .load(host, directory)
                 .with_context(|| format!("registries.{}", without_userinfo(host)))?;
         }
+        for (name, handler) in config.containerd.parts().flat_map(|part| &part.runtimes) {
+            ensure!(
+                !handler.options.iter().any(|(key, value)| value.is_null() && key.contains([':', '='])),
+                "containerd: write runtimes.{name}.options as `name: value`, with a space"
+            );
+        }
         config.acme.iter_mut().try_for_each(|acme| acme.load(directory)).context("acme")?;
         config.backup.load(directory)?;
         if let Some(file) = config.scheduler_config_file.take() {

@@ -218,8 +218,11 @@ fn init_takes_the_proxy_of_its_environment_unless_the_file_decides() {
 fn an_error_names_the_field_and_no_credential() {
     for (fields, expected) in [
         ("registries: {a.b: 'u:MARK'}", "registries.a.b: invalid type: string, expected"),
-        ("registries: {a.b: {password:MARK, mirrors: 1}}", "registries.a.b: unknown field, expected"),
+        ("registries: {a.b: {password:MARK}}", "registries.a.b: unknown field, expected"),
+        ("registries: {a.b: {username: u, password: a,bcMARK}}", "a.b: unknown field `<key without"),
+        ("extraFlags: {kubelet:--token=MARK}", "extraFlags: unknown variant"),
         ("registries: {a.b: {password: !!int MARK}}", "registries.a.b.password"),
+        ("registries: {a.b: {password: !MARK }}", "registries.a.b.password: quote"),
         ("registries: {a.b: {password: *MARK}}", "line 3"),
         ("registries: {a.b: {mirrors: 'https://u:MARK@m'}}", "registries.a.b.mirrors"),
         ("registries: {a.b: {mirrors: ['u:MARK@m']}}", "mirrors[0]"),
@@ -231,6 +234,7 @@ fn an_error_names_the_field_and_no_credential() {
         ("proxy: {http: 'http://p', noProxy: ['http://u:MARK@p']}", "proxy.noProxy[0]"),
         ("containerd: {settings: 'password = MARK'}", "containerd.settings: invalid TOML in line 1"),
         ("containerd: {runtimes: {a: {options: MARK}}}", "runtimes.a.options"),
+        ("containerd: {runtimes: {runc: {options: {a:MARK}}}}", "runtimes.runc.options"),
         ("backup: {s3: {url: 's3://u:MARK@b', endpoint: 'https://e'}}", "backup.s3.url"),
         ("backup: {recipients: AGE-SECRET-KEY-MARK}", "backup.recipients"),
         ("acme: 'https://u:MARK@ca'", "acme: invalid type"),
