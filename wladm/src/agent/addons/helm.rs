@@ -2,8 +2,9 @@
 //! made from, so all control planes see without running Helm that it is current.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{Seek, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use client::{Client, ListOptions, Object};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
+use tempfile::TempDir;
 use tracing::info;
 
 use super::directory::Listing;
@@ -38,6 +40,8 @@ const BACKOFF_STEP_MINUTES: u64 = 10;
 const MAX_BACKOFF_MINUTES: u64 = 60;
 /// Helm's limit for a release's name.
 const MAX_NAME_BYTES: usize = 53;
+/// Helm's list of repositories, in its working directory.
+const REPOSITORIES: &str = ".repositories";
 
 /// The `spec` of a `HelmChart`.
 #[derive(Debug, Deserialize)]
@@ -88,13 +92,17 @@ impl Chart {
             (&document["metadata"], &["name", "annotations"][..]),
         ] {
             for key in part.as_object().into_iter().flat_map(Map::keys) {
-                let shown = if confidential::is_name(key) { key } else { "..." };
+                let shown = if confidential::is_name(key) && !part[key].is_null() { key } else { "..." };
                 ensure!(known.contains(&key.as_str()), "a HelmChart has no field {shown:?} beside {known:?}");
             }
         }
         let mut spec: Self = confidential::from_value(&document["spec"]).context("spec")?;
         spec.prune = document["metadata"]["annotations"][PRUNE].as_str().map(str::to_owned);
         ensure!(!spec.chart.is_empty(), "spec.chart is empty");
+        ensure!(
+            !spec.chart.starts_with("oci://") || !has_credentials(&spec.chart),
+            "spec.chart: Helm takes no password in an oci:// reference; run `helm registry login` as root"
+        );
         let is_versioned = spec.repo.is_some() || spec.chart.starts_with("oci://");
         ensure!(
             spec.version.is_some() == is_versioned,
@@ -124,6 +132,23 @@ impl Chart {
             std::io::copy(&mut File::open(listing.path(name))?, &mut digest)?;
         }
         Ok(hex(&digest.finalize()))
+    }
+
+    /// If the chart's URL has credentials, makes it a repository in `scratch` and returns the chart's name there.
+    /// Every user of the host can read Helm's arguments.
+    pub(super) fn alias(&self, scratch: &Path) -> Result<Option<String>> {
+        let url = self.repo.as_ref().unwrap_or(&self.chart);
+        if !has_credentials(url) {
+            return Ok(None);
+        }
+        let write = |name: &str, content: Value| std::fs::write(scratch.join(name), content.to_string());
+        write(REPOSITORIES, json!({"repositories": [{"name": "addon", "url": url}]}))?;
+        if self.repo.is_some() {
+            return Ok(Some(format!("addon/{}", self.chart)));
+        }
+        let entry = json!({"name": "archive", "version": "1.0.0", "urls": [url]});
+        write("addon-index.yaml", json!({"apiVersion": "v1", "entries": {"archive": [entry]}}))?;
+        Ok(Some("addon/archive".to_owned()))
     }
 
     fn is_local(&self) -> bool {
@@ -170,16 +195,26 @@ impl Release<'_> {
         // Always set, since Helm would keep the previous value.
         labels.push(format!("{PRUNE}={}", chart.prune.as_deref().unwrap_or("default")));
         let mut flags = vec![format!("--labels={}", comma_separated(labels))];
-        flags.extend(chart.repo.iter().map(|repo| format!("--repo={repo}")));
+        let is_helm_3 = self.helm(&["version", "--short"]).await?.starts_with("v3.");
+        let scratch = scratch()?;
+        let alias = chart.alias(scratch.path())?;
+        if alias.is_none() {
+            flags.extend(chart.repo.iter().map(|repo| format!("--repo={repo}")));
+        } else if chart.repo.is_some() {
+            let mut update = vec!["repo", "update"];
+            update.extend(is_helm_3.then_some("--fail-on-repo-update-fail"));
+            self.helm_in(&scratch, &update, &Value::Null).await?;
+        }
         flags.extend(chart.version.iter().map(|version| format!("--version={version}")));
         // Helm 4 applies on the server, where a field that somebody has edited is a conflict.
-        if !self.helm(&["version", "--short"], "").await?.starts_with("v3.") {
+        if !is_helm_3 {
             flags.extend(["--server-side=true", "--force-conflicts"].map(str::to_owned));
         }
         let mut arguments =
             vec!["upgrade", "--install", "--create-namespace", "--reset-values", "--values=-"];
-        arguments.extend(flags.iter().map(String::as_str).chain(["--", &self.id.name, &chart.chart]));
-        self.helm(&arguments, &Value::from(chart.values.clone().unwrap_or_default()).to_string()).await?;
+        let name = alias.as_ref().unwrap_or(&chart.chart);
+        arguments.extend(flags.iter().map(String::as_str).chain(["--", &self.id.name, name]));
+        self.helm_in(&scratch, &arguments, &Value::from(chart.values.clone().unwrap_or_default())).await?;
         info!(release = %self.id, revision, "installed a chart");
         Ok(())
     }
@@ -189,7 +224,7 @@ impl Release<'_> {
         let Some(newest) = self.newest().await? else { return Ok(None) };
         let mut marks: BTreeMap<_, _> = newest.metadata.labels.unwrap_or_default();
         marks.retain(|_, value| value != "default");
-        let objects = confidential::documents(&self.helm(&["get", "manifest", &self.id.name], "").await?)?;
+        let objects = confidential::documents(&self.helm(&["get", "manifest", &self.id.name]).await?)?;
         let deleted = objects
             .iter()
             .filter(|object| object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep")
@@ -200,7 +235,7 @@ impl Release<'_> {
             deleted.filter_map(|object| Some(deleted_kind(object["kind"].as_str()?, &object["spec"])));
         let reason = reason_to_keep(&marks, &Vec::from_iter(kinds));
         if reason.is_none() {
-            self.helm(&["uninstall", &self.id.name], "").await?;
+            self.helm(&["uninstall", &self.id.name]).await?;
         }
         Ok(reason)
     }
@@ -217,30 +252,47 @@ impl Release<'_> {
             .max_by_key(revision))
     }
 
-    async fn helm(&self, arguments: &[&str], input: &str) -> Result<String> {
+    async fn helm(&self, arguments: &[&str]) -> Result<String> {
+        self.helm_in(&scratch()?, arguments, &Value::Null).await
+    }
+
+    async fn helm_in(&self, scratch: &TempDir, arguments: &[&str], values: &Value) -> Result<String> {
         let binary = installed::find("helm")
             .with_context(|| format!("charts need Helm 3.13 or later in {SERVICE_PATH}"))?;
         // Values may be secret: the file has no name, and is in memory.
         let mut stdin = tempfile::tempfile_in("/run")?;
-        stdin.write_all(input.as_bytes())?;
+        stdin.write_all(values.to_string().as_bytes())?;
         stdin.rewind()?;
-        // Helm prefers a path in its working directory to a repository's chart of that name.
-        let scratch = tempfile::tempdir()?;
         let mut command = tokio::process::Command::new(binary);
         command.args(arguments).current_dir(scratch.path()).stdin(stdin).kill_on_drop(true).env_clear();
         command.envs([("PATH", SERVICE_PATH), ("HOME", "/root"), ("HELM_NAMESPACE", &self.id.namespace)]);
         command.env("KUBECONFIG", self.host.path(ETC).join("admin.conf"));
         command
             .env("HELM_CACHE_HOME", scratch.path().join(".helm"))
+            .env("HELM_REPOSITORY_CONFIG", scratch.path().join(REPOSITORIES))
+            .env("HELM_REPOSITORY_CACHE", scratch.path())
             .env("KUBECACHEDIR", scratch.path().join(".kube"));
         // Charts are downloaded through the same proxy as images.
         command.envs(http_proxy::variables(services::CONTAINERD)?);
         let output = tokio::time::timeout(TIMEOUT, command.output()).await;
         let output = output.map_err(|_| anyhow!("helm did not finish within {} s", TIMEOUT.as_secs()))?;
         let output = output.context("cannot run helm")?;
-        ensure!(output.status.success(), summary::of_helm(&String::from_utf8_lossy(&output.stderr)));
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        // `helm repo update` prints its cause to standard output.
+        ensure!(output.status.success(), summary::of_helm(format!("{stderr}{stdout}"), values));
+        Ok(stdout.into_owned())
     }
+}
+
+/// A private working directory. Helm prefers a path in it to a repository's chart of that name.
+fn scratch() -> std::io::Result<TempDir> {
+    tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()
+}
+
+/// Whether a URL has a user, or a query, which may be a token.
+fn has_credentials(url: &str) -> bool {
+    let (_, rest) = url.split_once("://").unwrap_or_default();
+    rest.contains('?') || rest.split('/').next().is_some_and(|host| host.contains('@'))
 }
 
 fn label<'a>(secret: &'a Secret, name: &str) -> &'a str {

@@ -2,6 +2,7 @@
 //! value in any encoding, so only known forms of text are kept.
 
 use anyhow::anyhow;
+use api::yaml::confidential::without_bare_keys;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use regex::{Captures, Regex};
@@ -25,9 +26,12 @@ const FORMS: &[&str] = &[
     r#"(?:failed calling|admission) webhook "[a-z0-9.-]+"|ValidatingAdmissionPolicy '[a-z0-9.-]+'"#,
     "denied (?:the )?request|violates PodSecurity|exceeded quota|is being terminated|already (?:allocated|exists)",
     r#"no matches for kind "\w+"|Kind=\w+|\bnamespaces\b|no endpoints available"#,
+    "provided port is not in the valid range|must be less than or equal to [a-z-]+ limit",
+    "may not be specified when `NAME` is not empty",
     // Templates.
-    r"[\w./-]+/templates/[\w./-]+(?::\d+)*|<\$?\.Values[\w.]*>|(?:Chart|values)\.yaml|yaml: line \d+",
-    r#"(?:execution|YAML parse|parse) error|error calling \w+|function "\w+" not defined|nil pointer"#,
+    "no template|(?:apiVersion|kind) not set",
+    r"(?:^|[( \n])\w[\w./-]*/templates/[\w./-]+(?::\d+)*|<\$?\.Values[\w.]*>|(?:Chart|values)\.yaml|yaml: line \d+",
+    r"(?:execution|YAML parse|parse) error|error calling \w+|: function\b|not defined|nil pointer",
     r"wrong type for value|can't (?:iterate|evaluate field)|unknown anchor|\bNAME(?:\.NAME)+ is required",
     // The schema of values, in the words of Helm 4 and of Helm 3.
     r"values don't meet the specifications of the schema|- at '[\w./-]*'|does not match pattern|must be one of",
@@ -37,15 +41,18 @@ const FORMS: &[&str] = &[
     // Releases and repositories.
     "(?:pre|post)-(?:install|upgrade|delete)|invalid ownership metadata|chart requires kubeVersion",
     "missing in charts/ directory|not a valid chart repository or cannot be reached|no chart version found",
+    r"(?:does not appear to be|expected) a (?:gzipped archive|valid chart)|chart\.metadata\.\w+(?: is required)?",
+    "library charts are not installable|could not find protocol handler|no chart name found|improper constraint",
     "invalid chart URL|invalid reference|failed to (?:fetch|download)|unknown flag|is in progress",
     "connection refused|no such host|network is unreachable|no route to host|timed out|timeout|deadline exceeded",
     "certificate (?:signed by unknown authority|has expired)|failed to verify certificate|HTTP response to HTTPS client",
     "[Uu]nauthorized|[Ff]orbidden|[Nn]ot [Ff]ound|Too Many Requests|Service Unavailable|Proxy Authentication Required",
 ];
 
-/// The error for what a failed Helm has printed.
-pub(super) fn of_helm(stderr: &str) -> anyhow::Error {
-    let summary = summarize(stderr.split_once("Error: ").map_or(stderr, |(_warnings, error)| error));
+/// The error for what a failed Helm has printed about a chart with `values`.
+pub(super) fn of_helm(output: String, values: &Value) -> anyhow::Error {
+    let output = without_bare_keys(output, values);
+    let summary = summarize(output.split_once("Error: ").map_or(output.as_str(), |(_warnings, error)| error));
     anyhow!("helm failed{summary} (for the whole message, run `helm history` or `helm template`)")
 }
 
@@ -58,7 +65,7 @@ pub(super) fn of_request(error: client::Error, object: &Value) -> anyhow::Error 
     let message = error.to_string();
     let summary = match undecodable_field(object).filter(|_| message.contains("base64")) {
         Some(field) => format!(": {field} is not base64"),
-        None => summarize(&message),
+        None => without_bare_keys(summarize(&message), object),
     };
     let command = if object.is_null() { "delete" } else { "apply --server-side" };
     anyhow!("rejected{code}{summary} (for the whole message, run `wlctl {command} --dry-run=server`)")
@@ -70,7 +77,7 @@ fn undecodable_field(object: &Value) -> Option<String> {
     let is_invalid = |text: &str| STANDARD.decode(text.replace(['\r', '\n'], "")).is_err();
     let (key, _) =
         object[field].as_object()?.iter().find(|(_, value)| value.as_str().is_some_and(is_invalid))?;
-    Some(format!("{field}.{key}"))
+    Some(format!("{field}.{}", key.split([':', '=', ' ']).next()?))
 }
 
 /// The parts of `message` that have one of the [`FORMS`], each after a colon.
@@ -81,7 +88,7 @@ fn summarize(message: &str) -> String {
     let forms = compile(&FORMS.join("|").replace("PATH", PATH).replace("NAME", NAME));
     let brackets = compile(r#"\[(?:([\w.-]+|name="[\w.-]+")|[^\]]*)\]"#);
     let mut parts = Vec::from_iter(forms.find_iter(message).map(|found| {
-        let part = found.as_str().trim_start_matches([':', ',', '-', ' ', '[', '.']);
+        let part = found.as_str().trim_start_matches([':', ',', '-', ' ', '[', '.', '(', '\n']);
         let keep_name = |found: &Captures<'_>| format!("[{}]", found.get(1).map_or("", |name| name.as_str()));
         format!(": {}", brackets.replace_all(part, keep_name))
     }));
@@ -127,6 +134,12 @@ mod tests {
             ),
             ("at <.Values.auth.pw>:\n  range can't iterate over MARK", "<.Values.auth.pw>: can't iterate"),
             ("- at '/auth/pw': 'MARK' does not match pattern '^a$'", "at '/auth/pw': does not match pattern"),
+            ("execution error: https://h/MARK/templates/x", "execution error"),
+            (
+                r#"error calling tpl: gotpl:1: function "MARK" not defined"#,
+                "error calling tpl: function: not defined",
+            ),
+            ("file 'a' does not appear to be a gzipped archive", "does not appear to be a gzipped archive"),
             ("- at '/auth/n': maximum: got 7.331×10¹⁰, want 3", "at '/auth/n': maximum"),
             (
                 r#"Get "http://u:MARK@a.test/index.yaml?t=MARK": dial tcp: connection refused"#,
@@ -139,10 +152,20 @@ mod tests {
     }
 
     #[test]
+    fn what_follows_a_comma_in_a_password_is_not_named() {
+        let object = json!({"env": [{"value": "ab", "mark": null}]});
+        let status = json!({"code": 500, "message": "object: .env[0].mark: field not declared in schema"});
+        let error = of_request(client::Error::Api(serde_json::from_value(status).unwrap()), &object);
+        assert!(error.to_string().contains("env[0].<key without a value>: field not"), "{error}");
+        let error = of_helm("additional properties 'mark' not allowed".to_owned(), &object);
+        assert!(error.to_string().contains("additional properties ("), "{error}");
+    }
+
+    #[test]
     fn the_key_that_is_not_base64_is_named() {
         let status = json!({"code": 400, "message": "illegal base64 data at input byte 4"});
         let error = client::Error::Api(serde_json::from_value(status).unwrap());
-        let error = of_request(error, &json!({"kind": "Secret", "data": {"a": "YQ==", "pw": "MARK-1"}}));
+        let error = of_request(error, &json!({"kind": "Secret", "data": {"a": "YQ==", "pw:MARK": "MARK-1"}}));
         assert!(
             error.to_string().starts_with("rejected with status 400: data.pw is not base64 ("),
             "{error}"

@@ -198,12 +198,31 @@ fn a_parse_error_names_the_place_and_no_value() {
         (chart("chart: c, version: 7331"), "spec: version: invalid type: integer, expected a string"),
         (chart("chart: c, valuesContent: MARK"), "unknown field `valuesContent`"),
         (chart("chart: c, pw:MARK"), "spec: unknown field, expected"),
+        (chart("chart: c, abMARK"), "unknown field `<key without a value>`"),
+        (chart("chart: 'oci://u:MARK@a.test/c'"), "helm registry login"),
         (chart("chart: 'u:MARK@a.test/c'"), "spec.chart"),
         (CHART.replace("name: c", "name: c, pw:MARK"), "has no field"),
         (format!("{{kind: List, items: [{}]}}", chart("chart: c, values: MARK")), "spec: values"),
     ] {
         let error = &inventory(&[("a.yaml", &text)]).files["a.yaml"].errors[0];
         assert!(error.contains(expected) && !error.contains("MARK"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn a_url_with_credentials_reaches_helm_in_a_file() {
+    for (chart, repo, expected) in [
+        ("c", Some("https://u:MARK@a.test"), Some("addon/c")),
+        ("https://a.test/c.tgz?token=MARK", None, Some("addon/archive")),
+        ("oci://a.test/c@sha256:0", None, None),
+        ("c", Some("https://a.test"), None),
+    ] {
+        let scratch = tempfile::tempdir().unwrap();
+        let spec = serde_json::json!({"chart": chart, "repo": repo});
+        let chart: super::helm::Chart = serde_json::from_value(spec).unwrap();
+        assert_eq!(chart.alias(scratch.path()).unwrap().as_deref(), expected);
+        let file = std::fs::read_to_string(scratch.path().join(".repositories")).unwrap_or_default();
+        assert_eq!(file.contains("MARK"), expected.is_some());
     }
 }
 
