@@ -1,7 +1,7 @@
 //! `windlass-proxy`: the network of one node. Services and host ports as nftables, the pod network,
 //! load-balancer addresses, cluster DNS.
 //!
-//! - `cluster`, `sync`: informer caches and the sync loop
+//! - `daemon`, `cluster`, `sync`: startup, informer caches, and the sync loop with its reconcilers
 //! - `rules`: the desired nftables state, as a function of the cluster
 //! - `services`, `policy`: Services and NetworkPolicies
 //! - `pods`: CNI configuration, routes, VXLAN, WireGuard, host ports
@@ -14,12 +14,13 @@ pub mod balancer;
 mod bisect;
 pub mod cleanup;
 pub mod cluster;
+mod compat;
 pub mod conntrack;
+pub mod daemon;
 pub mod dns;
 mod firewall;
 pub mod flags;
 pub mod metrics;
-pub mod netlink;
 pub mod nft;
 pub mod ops;
 pub mod pods;
@@ -33,3 +34,5 @@ pub mod sync;
 pub mod sysctl;
 #[cfg(test)]
 mod tests;
+
+pub use netlink;

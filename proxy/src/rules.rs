@@ -247,12 +247,6 @@ impl Rules {
         self.pods_known = !self.services_only;
     }
 
-    /// The former name of [`Self::enable_pods_table`].
-    #[deprecated(since = "0.3.0", note = "renamed to `enable_pods_table`")]
-    pub fn show_pods(&mut self) {
-        self.enable_pods_table()
-    }
-
     fn update_service(&mut self, cluster: &Cluster, key: &Key) {
         let (service, slices) = cluster.service_with_slices(key);
         let exposure = self.claims.exposure(key);
@@ -334,12 +328,6 @@ impl Rules {
     /// Marks the kernel's tables as unknown, so that the next transaction replaces them.
     pub fn invalidate(&mut self) {
         self.tables().for_each(Table::invalidate);
-    }
-
-    /// The former name of [`Self::invalidate`].
-    #[deprecated(since = "0.3.0", note = "renamed to `invalidate`")]
-    pub fn distrust(&mut self) {
-        self.invalidate()
     }
 
     /// The whole desired ruleset, as input for `nft -f`.

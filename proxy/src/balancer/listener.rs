@@ -9,8 +9,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use nix::sys::socket::{MsgFlags, recv, send};
 use tokio::io::unix::AsyncFd;
 
-use super::{arp, ndp, packet};
-use crate::netlink::Link;
+use super::ndp;
+use crate::netlink::{Link, arp, packet};
 
 const MAX_FRAME_LENGTH: usize = 1514;
 

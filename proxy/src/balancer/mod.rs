@@ -3,12 +3,10 @@
 
 mod adoption;
 mod announcer;
-mod arp;
 mod election;
 mod failover;
 mod listener;
 mod ndp;
-mod packet;
 mod snapshot;
 
 use std::collections::BTreeSet;
@@ -25,7 +23,9 @@ pub(crate) use failover::Failover;
 pub(crate) use snapshot::Snapshot;
 pub use snapshot::remove_state;
 
-use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket};
+#[allow(deprecated)]
+pub use crate::compat::Held;
+use crate::netlink::{AddressEntry, LABEL_SUFFIX, LOOPBACK, Link, Socket, arp};
 
 fn label(link: &Link) -> Option<String> {
     let label = format!("{}{LABEL_SUFFIX}", link.name);
@@ -137,7 +137,3 @@ fn link_of(socket: &mut Socket, present: &[AddressEntry], node: IpAddr) -> io::R
     };
     Ok(socket.links()?.into_iter().find(|link| link.index == index))
 }
-
-/// The former name of [`HeldAddresses`].
-#[deprecated(since = "0.3.0", note = "renamed to `HeldAddresses`")]
-pub type Held = HeldAddresses;

@@ -112,11 +112,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// Watches what Services and DNS need, until the drain. It has no pods and no policies.
-    pub fn watch_services(client: &Client, node: &str, drain: &Drain) -> Self {
-        Self::watch_services_with(Detail::Whole, client, node, drain)
-    }
-
-    /// Watches like [`Self::watch_services`], and keeps objects in the given detail.
     pub fn watch_services_with(detail: Detail, client: &Client, node: &str, drain: &Drain) -> Self {
         let shared = Arc::new(Shared::default());
         let [a, b, c] = [(); 3].map(|()| shared.clone());
@@ -139,11 +134,6 @@ impl Cluster {
     }
 
     /// Watches everything that the proxy needs, until the drain.
-    pub fn watch(client: &Client, node: &str, drain: &Drain) -> Self {
-        Self::watch_with(Detail::Whole, client, node, drain)
-    }
-
-    /// Watches like [`Self::watch`], and keeps objects in the given detail.
     pub fn watch_with(detail: Detail, client: &Client, node: &str, drain: &Drain) -> Self {
         let mut cluster = Self::watch_services_with(detail, client, node, drain);
         let [a, b, c] = [(); 3].map(|()| cluster.shared.clone());
@@ -338,12 +328,6 @@ impl Cluster {
             pending.causes.truncate(MAX_TRIGGER_TIMES);
             pending.since = unapplied.since.or(pending.since);
         });
-    }
-
-    /// The former name of [`Self::requeue`].
-    #[deprecated(since = "0.3.0", note = "renamed to `requeue`")]
-    pub fn put_back(&self, unapplied: Pending) {
-        self.requeue(unapplied)
     }
 
     /// A Service's EndpointSlices, of both families, in the order of their names.

@@ -40,8 +40,22 @@ pub(crate) struct Accepted {
     pub has_wireguard: bool,
 }
 
-/// Keeps the accept rules in place until the sender of `accepted` is dropped.
-pub(crate) async fn run(mut accepted: watch::Receiver<Accepted>, check: Check) {
+#[derive(Clone, Debug)]
+pub(crate) enum Mode {
+    /// Keeps the accept rules in place, and fails the check while it cannot.
+    Manage(Check),
+    /// Removes the accept rules of an earlier run, once.
+    Remove,
+}
+
+/// Reconciles the accept rules until the sender of `accepted` is dropped.
+pub(crate) async fn run(mut accepted: watch::Receiver<Accepted>, mode: Mode) {
+    let Mode::Manage(check) = mode else {
+        if let Err(error) = tokio::task::spawn_blocking(remove).await.map_err(io::Error::from).flatten() {
+            warn!(%error, "cannot remove the accept rules of an earlier run from the host's firewall");
+        }
+        return;
+    };
     let (mut firewall, mut last_error) = (None, None);
     loop {
         let desired = accepted.borrow_and_update().clone();

@@ -91,12 +91,6 @@ impl Table {
         self.needs_replacement = true;
     }
 
-    /// The former name of [`Self::invalidate`].
-    #[deprecated(since = "0.3.0", note = "renamed to `invalidate`")]
-    pub fn distrust(&mut self) {
-        self.invalidate()
-    }
-
     /// Adds the pending changes to a transaction. They count as applied: after a failure call [`Table::invalidate`].
     pub fn take_changes(&mut self, transaction: &mut Transaction) {
         let mut changes = self.elements.take_changes();

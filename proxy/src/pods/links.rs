@@ -14,7 +14,7 @@ use crate::netlink::Socket;
 
 #[derive(Debug)]
 pub(crate) struct Links {
-    pub results: PathBuf,
+    results: PathBuf,
     /// The result of the last read.
     known: Option<Vec<Attachment>>,
     /// The links that existed at the last periodic read.

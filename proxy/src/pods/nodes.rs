@@ -159,12 +159,6 @@ impl Nodes {
         }
     }
 
-    /// The former name of [`Self::local_node`].
-    #[deprecated(since = "0.3.0", note = "renamed to `local_node`")]
-    pub fn place(&self) -> LocalNode {
-        self.local_node()
-    }
-
     /// Names of the Ready nodes that may hold load-balancer addresses; if all are excluded, all Ready ones.
     pub fn balancers(&self) -> Vec<&str> {
         let ready = || self.all().filter(|info| info.ready);

@@ -178,12 +178,6 @@ impl PeerPod {
             && self.spec.node_name == other.spec.node_name
     }
 
-    /// The former name of [`Self::is_equivalent`].
-    #[deprecated(since = "0.3.0", note = "renamed to `is_equivalent`")]
-    pub fn means_the_same(&self, other: &Self) -> bool {
-        self.is_equivalent(other)
-    }
-
     /// The pod's labels.
     pub(super) fn labels(&self) -> &BTreeMap<String, String> {
         labels(&self.metadata)

@@ -30,6 +30,8 @@ pub use stale::{FrontendDigests, Frontends};
 use self::chains::{Chain, NodePods};
 use self::elements::RenderContext;
 pub(crate) use self::elements::Rendered;
+#[allow(deprecated)]
+pub use crate::compat::{Fronts, KnownFronts, Place};
 use crate::nft::{Element, Family, Owner, Table};
 use crate::problems::Problem;
 
@@ -135,15 +137,3 @@ impl Services {
         &mut self.table
     }
 }
-
-/// The former name of [`LocalNode`].
-#[deprecated(since = "0.3.0", note = "renamed to `LocalNode`")]
-pub type Place = LocalNode;
-
-/// The former name of [`Frontends`].
-#[deprecated(since = "0.3.0", note = "renamed to `Frontends`")]
-pub type Fronts = Frontends;
-
-/// The former name of [`FrontendDigests`].
-#[deprecated(since = "0.3.0", note = "renamed to `FrontendDigests`")]
-pub type KnownFronts = FrontendDigests;

@@ -99,12 +99,7 @@ impl Frontends {
         targets.is_some_and(|targets| !targets.serving.contains(&flow.answered_by))
     }
 
-    /// The keys of the affinity entries whose endpoint gets no new clients, from a listing of the map.
-    pub fn stale_affinity(&self, listing: &str) -> Vec<String> {
-        self.stale_entries(listing).into_iter().map(|(key, _)| key.to_owned()).collect()
-    }
-
-    /// The commands that delete those entries from `map`. Each is added first, because one that has expired since the
+    /// The commands that delete the stale entries of a listing from `map`. Each is added first, because one that has expired since the
     /// listing would fail the transaction.
     pub(crate) fn affinity_deletion(&self, map: &str, listing: &str) -> Option<String> {
         let stale = Some(self.stale_entries(listing)).filter(|stale| !stale.is_empty())?;
@@ -114,7 +109,7 @@ impl Frontends {
         Some(format!("add element {map} {{ {entries} }}\ndelete element {map} {{ {keys} }}\n"))
     }
 
-    fn stale_entries<'a>(&self, listing: &'a str) -> Vec<(&'a str, &'a str)> {
+    pub(crate) fn stale_entries<'a>(&self, listing: &'a str) -> Vec<(&'a str, &'a str)> {
         let Some((_, elements)) = listing.split_once("elements = {") else { return Vec::new() };
         let elements = elements.split('}').next().unwrap_or_default().split(',');
         let stale = elements.filter_map(|element| {

@@ -1,48 +1,39 @@
 //! The sync loop: takes the pending changes, renders rules and routes, and applies them. Changes that arrive meanwhile
 //! are batched into the next sync. The counterpart of kube-proxy's SyncLoop and `BoundedFrequencyRunner`, without a
-//! minimum sync period.
+//! minimum sync period. This file decides the order in which the reconcilers act.
 
-mod balancers;
-mod builder;
-mod network;
+mod addresses;
+mod config;
+mod routes;
 mod stale_entries;
+mod tables;
 
 use std::io;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{EventType, Recorder};
-use ipnet::IpNet;
 use jiff::Timestamp;
-use parking_lot::Mutex;
 use process::Drain;
 use process::health::Check;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
-use crate::balancer::{self, Balancers, Failover, HeldAddresses, Snapshot};
+use self::addresses::AddressReconciler;
+use self::routes::RouteReconciler;
+use self::stale_entries::FlowReconciler;
+use self::tables::TableReconciler;
 use crate::cluster::{Cluster, Pending};
-use crate::conntrack::ConntrackArgs;
-use crate::firewall::{self, Accepted};
 use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
-use crate::pods::fallback::{self, Paths, Probes};
-use crate::pods::host_ports::UdpHostPorts;
-use crate::pods::links::Links;
-use crate::pods::topology::Topology;
-use crate::pods::{Nodes, PodNetwork, attachments, wireguard};
-use crate::policy::gate::OpenLinks;
-use crate::policy::inherited;
-use crate::problems::{Kind, Problem, RULES_REJECTED};
-use crate::reserved::ReservedArgs;
-use crate::rules::Rules;
-use crate::services::{Draw, FrontendDigests, HealthPorts};
-use crate::sysctl;
+use crate::pods::{Nodes, PodNetwork, attachments, cni, fallback, wireguard};
+use crate::problems::Kind;
+use crate::services::Draw;
+use crate::{firewall, sysctl};
 
+pub(crate) use self::config::Config;
+pub use self::config::Settings;
 pub use crate::cluster::NOT_SYNCED;
 
 /// The interval of the check for drift in the kernel's state.
@@ -51,140 +42,74 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the pods table waits for the pod list, which another API server may never permit.
 const POD_LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Events expire after an hour, so those that still hold are repeated.
-const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
-/// The node's settings, from the flags.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The name of this node's object.
-    pub node: String,
-    /// The ranges of all pods, if they are known beforehand.
-    pub cluster_ranges: Vec<IpNet>,
-    /// The addresses at which this node serves cluster DNS.
-    pub dns: Vec<SocketAddr>,
-    /// The directory from which the container runtime reads its CNI configuration.
-    pub cni_folder: PathBuf,
-    /// The directory in which the IPAM plugin records its allocations.
-    pub cni_state: PathBuf,
-}
-
-/// The node's network: its desired state, and the sockets that apply it.
+/// The node's network: one reconciler for each part of it.
 #[derive(Debug)]
 pub struct NodeNetwork {
-    settings: Settings,
-    rules: Rules,
-    kernel: Arc<Mutex<Kernel>>,
-    socket: Socket,
-    nodes: Nodes,
-    pod_network: PodNetwork,
-    topology: Topology,
-    wireguard_key_file: PathBuf,
-    conntrack: ConntrackArgs,
-    shapes_traffic: bool,
-    holds_addresses: bool,
-    translates_dns: bool,
-    /// Flows to cluster DNS may have begun while the kernel had no rule to translate them.
-    has_untranslated_dns: bool,
-    has_checksum_offload: bool,
-    routes_check: Option<Check>,
-    cni_check: Option<Check>,
-    /// The check of the host's firewall, or `Some(None)` to remove the accept rules.
-    firewall: Option<Option<Check>>,
-    accepted: watch::Sender<Accepted>,
-    probes: watch::Sender<Probes>,
-    paths: watch::Sender<Paths>,
-    failover: Failover,
-    state_directory: Option<PathBuf>,
-    saved_ranks: Option<Snapshot>,
-    balancers: Balancers,
-    held: watch::Sender<HeldAddresses>,
-    frontends: FrontendDigests,
-    host_ports: UdpHostPorts,
-    health: HealthPorts,
-    links: Option<Links>,
-    /// The links that are open in the kernel; `None` until this run has installed the policies.
-    open_links: Option<OpenLinks>,
-    /// The runtime may have its CNI configuration: new pods would not escape a policy.
-    ready_for_pods: bool,
-    drain: Drain,
+    host: Host,
+    tables: TableReconciler,
+    routes: RouteReconciler,
+    addresses: AddressReconciler,
+    flows: FlowReconciler,
+    /// The input of the firewall's reconciler, which is a task of its own.
+    accepted: watch::Sender<firewall::Accepted>,
     /// When the first sync started. Until then the kernel keeps the previous run's state.
     first_sync: Option<Instant>,
-    /// Whether this run has taken over the pods table.
-    has_pods_table: bool,
-
+    /// The runtime may have its CNI configuration: new pods would not escape a policy.
+    ready_for_pods: bool,
     /// Routes or addresses could not be applied, and must be retried.
     needs_retry: bool,
-    reserved: ReservedArgs,
-    recorder: Option<Recorder>,
-    /// When all current problems were last reported.
-    reported: Instant,
+}
+
+/// What the reconcilers share.
+#[derive(Debug)]
+struct Host {
+    config: Config,
+    nodes: Nodes,
+    socket: Socket,
+    drain: Drain,
 }
 
 impl NodeNetwork {
     /// Opens the kernel's interfaces in the current network namespace.
-    pub fn open(settings: Settings, drain: &Drain) -> Result<Self, NftError> {
+    pub(crate) fn new(config: Config, drain: &Drain) -> Result<Self, NftError> {
         let socket =
             Socket::route().map_err(|error| NftError::Missing(format!("no route socket: {error}")))?;
+        config.cni_check.iter().for_each(Check::pass);
         Ok(Self {
-            rules: Rules::new(settings.cluster_ranges.clone(), &settings.dns),
-            kernel: Arc::new(Mutex::new(Kernel::open()?)),
-            socket,
-            nodes: Nodes::of(&[], &settings.node),
-            pod_network: PodNetwork::default(),
-            topology: Topology::default(),
-            wireguard_key_file: PathBuf::new(),
-            conntrack: ConntrackArgs::default(),
-            shapes_traffic: false,
-            holds_addresses: true,
-            translates_dns: false,
-            has_untranslated_dns: true,
-            has_checksum_offload: true,
-            routes_check: None,
-            cni_check: None,
-            firewall: None,
+            tables: TableReconciler::new(&config, Arc::new(Kernel::open()?.into())),
+            host: Host { nodes: Nodes::of(&[], &config.node), config, socket, drain: drain.clone() },
+            routes: RouteReconciler::default(),
+            addresses: AddressReconciler::default(),
+            flows: FlowReconciler::default(),
             accepted: watch::Sender::default(),
-            probes: watch::Sender::default(),
-            paths: watch::Sender::default(),
-            failover: Failover::default(),
-            state_directory: None,
-            saved_ranks: None,
-            balancers: Balancers::default(),
-            held: watch::Sender::default(),
-            frontends: FrontendDigests::default(),
-            host_ports: UdpHostPorts::default(),
-            health: HealthPorts::default(),
-            links: None,
-            open_links: None,
-            ready_for_pods: false,
-            drain: drain.clone(),
             first_sync: None,
-            has_pods_table: false,
-
+            ready_for_pods: false,
             needs_retry: false,
-            reserved: ReservedArgs::default(),
-            recorder: None,
-            reported: Instant::now(),
-            settings,
         })
+    }
+
+    /// Changes a setting. The tables' form is fixed by the first sync.
+    pub(crate) fn reconfigured(mut self, change: impl FnOnce(&mut Config)) -> Self {
+        change(&mut self.host.config);
+        if self.first_sync.is_none() {
+            self.tables = TableReconciler::new(&self.host.config, self.tables.kernel);
+        }
+        self
     }
 
     /// Syncs until the drain. Rules, routes and addresses stay afterwards, so traffic keeps flowing.
     pub async fn run(mut self, cluster: Cluster, metrics: Metrics, health: Check) {
-        let drain = self.drain.clone();
+        let drain = self.host.drain.clone();
         health.fail(NOT_SYNCED);
-        self.adopt_balancers();
-        let guard = balancer::guard_yielding(self.held.subscribe(), cluster.clone(), self.failover.clone());
-        drain.spawn_until_drain("load-balancer-addresses", guard);
-        let mut taken = self.failover.taken.subscribe();
-        let failover = self.failover.clone().run(self.held.subscribe(), cluster.clone());
-        drain.spawn_until_drain("load-balancer-failover", failover);
+        self.addresses.adopt(&mut self.host, &self.tables);
+        let mut taken = self.addresses.spawn(&self.host, &cluster);
         tokio::select! {
             () = drain.draining() => return,
             () = cluster.synced() => {}
-            () = self.hold_adopted() => {}
+            () = self.addresses.hold_adopted(&mut self.host) => {}
         }
-        if let Some(results) = self.links.as_ref().map(|links| links.results.clone()) {
+        if let Some(results) = self.host.config.cni_results.clone() {
             let cluster = cluster.clone();
             drain.spawn_until_drain("cni-cache", async move {
                 if let Err(error) = attachments::watch(results, || cluster.recheck_policies()).await {
@@ -194,7 +119,7 @@ impl NodeNetwork {
         }
         let mut verify = interval(VERIFY_INTERVAL);
         verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut paths, mut has_host_tasks) = (self.paths.subscribe(), false);
+        let (mut paths, mut has_host_tasks) = (self.routes.paths.subscribe(), false);
         while !drain.is_draining() {
             let outcome = tokio::select! {
                 () = drain.draining() => return,
@@ -221,31 +146,18 @@ impl NodeNetwork {
 
     /// Starts the tasks that would undo an earlier run's work if they began before the Nodes are known.
     fn spawn_host_tasks(&mut self) {
-        if self.pod_network == PodNetwork::Auto {
-            self.drain.spawn_until_drain(
-                "direct-routes",
-                fallback::run(self.probes.subscribe(), self.paths.clone()),
-            );
+        if self.host.config.pod_network == PodNetwork::Auto {
+            let probe = fallback::run(self.routes.probes.subscribe(), self.routes.paths.clone());
+            self.host.drain.spawn_until_drain("direct-routes", probe);
         }
-        let (Some(check), accepted) = (self.firewall.take(), self.accepted.subscribe()) else { return };
-        self.drain.spawn_until_drain("firewall", async move {
-            if let Some(check) = check {
-                firewall::run(accepted, check).await;
-            } else if let Err(error) = blocking(firewall::remove).await {
-                warn!(%error, "cannot remove the accept rules of an earlier run from the host's firewall");
-            }
-        });
+        if let Some(mode) = self.host.config.firewall.clone() {
+            self.host.drain.spawn_until_drain("firewall", firewall::run(self.accepted.subscribe(), mode));
+        }
     }
 
     /// Marks the kernel's rules as unknown after an error, so that the next sync replaces them.
     pub fn invalidate(&mut self) {
-        self.rules.invalidate();
-    }
-
-    /// The former name of [`Self::invalidate`].
-    #[deprecated(since = "0.3.0", note = "renamed to `invalidate`")]
-    pub fn distrust(&mut self) {
-        self.invalidate()
+        self.tables.rules.invalidate();
     }
 
     /// Applies the pending changes to the kernel.
@@ -253,46 +165,46 @@ impl NodeNetwork {
         let started = Instant::now();
         let is_first = self.first_sync.is_none();
         if is_first {
-            self.rules.reserve(self.reserved.clone());
-            self.rules.configure(Draw::supported(&mut self.kernel.lock()), self.translates_dns);
-            self.adopt_fallbacks();
-            self.remove_unused_wireguard();
+            self.tables.rules.reserve(self.host.config.reserved.clone());
+            let draw = Draw::supported(&mut self.tables.kernel.lock());
+            self.tables.rules.configure(draw, self.host.config.translates_dns);
+            self.routes.adopt(&mut self.host);
         }
         // Checked first: if the pod list arrived after the changes were taken, the table would lack its host ports.
         let first_sync = *self.first_sync.get_or_insert(started);
-        self.has_pods_table |= cluster.pods_known() || first_sync.elapsed() > POD_LIST_TIMEOUT;
+        self.tables.has_pods_table |= cluster.pods_known() || first_sync.elapsed() > POD_LIST_TIMEOUT;
         let mut pending = cluster.take_pending();
         if pending.policies || is_first {
-            self.read_attachments(false);
+            self.tables.read_attachments(&mut self.host, false);
         }
         metrics.queued();
         if pending.nodes {
-            let (Settings { node, cluster_ranges, .. }, is_routed) =
-                (&self.settings, self.pod_network != PodNetwork::None);
+            let Config { node, cluster_ranges, pod_network, .. } = &self.host.config;
+            let is_routed = *pod_network != PodNetwork::None;
             let objects = cluster.nodes.list();
             let (nodes, mut problems) = Nodes::checked(&objects, node, cluster_ranges, is_routed);
             wireguard::report_unproved(&objects, &cluster.wireguard_peers(), &mut problems);
-            self.nodes = nodes;
-            self.rules.problems.replace(Kind::Node, problems);
-            self.plan(cluster);
+            self.host.nodes = nodes;
+            self.tables.rules.problems.replace(Kind::Node, problems);
+            self.routes.plan(&mut self.host, cluster, &mut self.tables.rules);
         }
-        let is_full_sync = self.rules.update(cluster, &pending, &self.nodes);
+        let is_full_sync = self.tables.rules.update(cluster, &pending, &self.host.nodes);
         if pending.nodes || pending.services.contains(&crate::cluster::api_service()) {
-            publish(&self.accepted, self.rules.accepted());
+            publish(&self.accepted, self.tables.rules.accepted());
         }
-        if self.has_pods_table {
-            self.rules.enable_pods_table();
+        if self.tables.has_pods_table {
+            self.tables.rules.enable_pods_table();
         }
-        let affected = self.rules.take_affected();
+        let affected = self.tables.rules.take_affected();
         // The set of load-balancer addresses that may be held can change with the affected Services.
         pending.nodes |= !affected.is_empty();
         pending.services.extend(affected);
-        let mut applied = self.apply().await;
-        if applied.is_err() && self.quarantine_culprits(cluster).await {
+        let mut applied = self.tables.apply(&self.host).await;
+        if applied.is_err() && self.tables.quarantine_culprits(&self.host, cluster).await {
             metrics.failures.inc();
-            applied = self.apply().await;
+            applied = self.tables.apply(&self.host).await;
         }
-        self.report(metrics);
+        self.tables.report(&self.host, metrics);
         pending.nodes |= applied.is_ok() && self.become_ready(cluster).await;
         // Routes and addresses do not depend on nftables.
         self.update_network(cluster, &pending);
@@ -300,7 +212,7 @@ impl NodeNetwork {
             cluster.requeue(pending);
             return Err(error);
         }
-        self.rules.problems.forget_released();
+        self.tables.rules.problems.forget_released();
         metrics.synced(started.elapsed(), is_full_sync);
         metrics.service_changes.inc_by(pending.service_changes);
         metrics.endpoint_changes.inc_by(pending.endpoint_changes);
@@ -310,70 +222,8 @@ impl NodeNetwork {
         }
         let waited = pending.since.map(|since| since.elapsed());
         debug!(services = pending.services.len(), took = ?started.elapsed(), since_change = ?waited, "synced the nftables rules");
-        self.delete_stale_entries(cluster, &pending, metrics).await;
-        self.delete_stale_host_port_flows(cluster, &pending, metrics).await;
-        Ok(())
-    }
-
-    /// After a rejected transaction, leaves out the objects that caused it. Returns whether it found any.
-    async fn quarantine_culprits(&mut self, cluster: &Cluster) -> bool {
-        let (suspects, kernel) = (self.rules.suspects(cluster), self.kernel.clone());
-        let search =
-            tokio::task::spawn_blocking(move || suspects.culprits(|commands| kernel.lock().check(commands)));
-        let culprits = search.await.unwrap_or_default();
-        if culprits.is_empty() {
-            return false;
-        }
-        self.rules.quarantine(culprits, cluster, &self.nodes);
-        true
-    }
-
-    /// Reads the pods' attachments, and returns whether they changed.
-    fn read_attachments(&mut self, periodic: bool) -> bool {
-        let Some(links) = &mut self.links else { return false };
-        links
-            .read(&mut self.socket, periodic)
-            .inspect_err(|error| warn!(%error, "cannot read the routes to pods"))
-            .is_ok_and(|found| self.rules.set_attachments(Some(found)))
-    }
-
-    /// Returns true once, when the rules are complete enough for the runtime to attach pods.
-    async fn become_ready(&mut self, cluster: &Cluster) -> bool {
-        if self.ready_for_pods {
-            return false;
-        }
-        if self.open_links.is_none() && self.pod_network != PodNetwork::None {
-            if !cluster.policies_forbidden().await {
-                return false;
-            }
-            warn!("no permission to list NetworkPolicies: only rules installed earlier apply, if any");
-        }
-        self.conntrack.apply();
-        self.ready_for_pods = true;
-        true
-    }
-
-    async fn apply(&mut self) -> Result<(), NftError> {
-        let transaction = self.rules.take_changes();
-        if transaction.is_empty() {
-            return Ok(());
-        }
-        let links = self.rules.open_links().filter(|links| Some(*links) != self.open_links.as_ref()).cloned();
-        if let Some(desired) = links.clone() {
-            let (kernel, before) = (self.kernel.clone(), self.open_links.clone());
-            if let Err(error) =
-                blocking(move || inherited::delete_flows(&kernel, before.as_ref(), &desired)).await
-            {
-                warn!(%error, "cannot delete the conntrack entries of reused pod addresses");
-            }
-        }
-        let kernel = self.kernel.clone();
-        let applied = tokio::task::spawn_blocking(move || kernel.lock().apply(&transaction)).await;
-        applied.unwrap_or_else(|error| Err(NftError::Refused(error.to_string())))?;
-        self.open_links = links.or(self.open_links.take());
-        if std::mem::take(&mut self.has_untranslated_dns) && self.translates_dns {
-            self.delete_untranslated_dns_flows().await;
-        }
+        self.flows.sync_services(&self.host, &self.tables, cluster, &pending, metrics).await;
+        self.flows.sync_host_ports(cluster, &pending, metrics).await;
         Ok(())
     }
 
@@ -382,29 +232,25 @@ impl NodeNetwork {
         if self.first_sync.is_none() {
             return Ok(());
         }
-        self.revisit_problems(cluster, metrics);
-        if self.read_attachments(true) || !self.ready_for_pods || !self.has_pods_table {
+        self.tables.revisit_problems(&self.host, cluster, metrics);
+        let has_changed_links = self.tables.read_attachments(&mut self.host, true);
+        if has_changed_links || !self.ready_for_pods || !self.tables.has_pods_table {
             cluster.recheck_policies();
         }
-        let (kernel, names) = (self.kernel.clone(), self.rules.names());
-        let intact =
-            tokio::task::spawn_blocking(move || kernel.lock().is_intact(&names)).await.unwrap_or(false);
-        if !intact {
-            info!("the proxy's nftables tables may have been changed externally; replacing them");
-            self.has_untranslated_dns = true;
-            self.rules.invalidate();
-        }
+        let intact = self.tables.verify().await;
         // No Node changes when an interface gets another MTU or prefix.
-        if self.plan(cluster) || self.needs_retry {
+        if self.routes.plan(&mut self.host, cluster, &mut self.tables.rules) || self.needs_retry {
             let nodes = Pending { nodes: true, ..Pending::default() };
             self.update_network(cluster, &nodes);
-        } else if let Err(error) = self.set_routes().and(self.set_addresses()) {
+        } else if let Err(error) =
+            self.routes.apply(&mut self.host).and(self.addresses.apply(&mut self.host, &self.routes.topology))
+        {
             self.record_failure(&error);
         }
         let started = Instant::now();
-        self.apply().await?;
+        self.tables.apply(&self.host).await?;
         // The pods table guards the loopback address, which this opens.
-        if self.has_pods_table && self.pod_network != PodNetwork::None {
+        if self.tables.has_pods_table && self.host.config.pod_network != PodNetwork::None {
             sysctl::route_localnet(true);
         }
         if !intact {
@@ -413,37 +259,68 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Reports the problems that are new.
-    fn report(&mut self, metrics: &Metrics) {
-        for (kind, object, Problem { reason, message }) in self.rules.problems.take_events() {
-            warn!(kind = kind.name(), namespace = object.namespace, name = object.name, reason, "{message}");
-            let is_local = matches!(kind, Kind::Pod | Kind::NetworkPolicy) || reason == RULES_REJECTED;
-            if let Some(recorder) = self.recorder.as_ref().filter(|_| is_local || self.nodes.is_reporter()) {
-                recorder.event(object, EventType::Warning, reason, message);
-            }
+    /// Returns true once, when the rules are complete enough for the runtime to attach pods.
+    async fn become_ready(&mut self, cluster: &Cluster) -> bool {
+        if self.ready_for_pods {
+            return false;
         }
-        for kind in Kind::ALL {
-            metrics.set_rejected(kind.name(), self.rules.problems.count(kind));
+        if self.tables.open_links.is_none() && self.host.config.pod_network != PodNetwork::None {
+            if !cluster.policies_forbidden().await {
+                return false;
+            }
+            warn!("no permission to list NetworkPolicies: only rules installed earlier apply, if any");
+        }
+        self.host.config.conntrack.apply();
+        self.ready_for_pods = true;
+        true
+    }
+
+    /// Applies routes, addresses and the CNI configuration, if the Nodes or the load balancers changed.
+    fn update_network(&mut self, cluster: &Cluster, pending: &Pending) {
+        let mut is_changed = pending.nodes;
+        for key in &pending.services {
+            let (service, slices) = cluster.service_with_slices(key);
+            is_changed |= self.addresses.balancers.update(key, service.as_deref(), &slices);
+        }
+        if !is_changed {
+            return;
+        }
+        match self.set_network(pending.nodes) {
+            Err(error) => self.record_failure(&error),
+            // A failure of the routes is cleared only by an attempt that includes them.
+            Ok(()) if self.needs_retry && !pending.nodes => {}
+            Ok(()) => {
+                self.needs_retry = false;
+                self.host.config.routes_check.iter().for_each(Check::pass);
+            }
         }
     }
 
-    /// Repeats old events, and queues the objects whose back-off has ended.
-    fn revisit_problems(&mut self, cluster: &Cluster, metrics: &Metrics) {
-        if self.reported.elapsed() > EVENT_REPEAT_INTERVAL {
-            self.reported = Instant::now();
-            self.rules.problems.repeat();
-            self.report(metrics);
+    /// Applies each part in turn; one that fails does not stop the others.
+    fn set_network(&mut self, nodes: bool) -> io::Result<()> {
+        let config = &self.host.config;
+        let mut outcome = Ok(());
+        if nodes && self.ready_for_pods && !self.routes.topology.own_ranges.is_empty() {
+            let link = cni::PodLink { mtu: self.routes.topology.pod_mtu, is_shaped: config.shapes_traffic };
+            outcome =
+                cni::publish(&config.cni_directory, self.host.nodes.own_ranges(), &config.cni_state, link);
         }
-        let released = self.rules.problems.release_expired(Instant::now());
-        for (kind, key) in self.rules.problems.due(Instant::now()).chain(&released) {
-            let mut pending = Pending::default();
-            match kind {
-                Kind::Service => pending.services.extend([key.clone()]),
-                Kind::Pod => pending.pods.extend([key.clone()]),
-                Kind::NetworkPolicy => pending.policies = true,
-                Kind::Node => pending.nodes = true,
-            }
-            cluster.requeue(pending);
+        self.addresses.elect(&self.host, &self.tables.rules);
+        if nodes {
+            outcome = outcome.and(self.routes.apply(&mut self.host));
+        }
+        self.addresses.apply(&mut self.host, &self.routes.topology).and(outcome)
+    }
+
+    fn record_failure(&mut self, error: &io::Error) {
+        let error = process::error_chain(error);
+        warn!(%error, "cannot apply all routes, tunnels, addresses and the CNI configuration; retrying");
+        self.needs_retry = true;
+        match &self.host.config.routes_check {
+            // With `--pod-network=direct`, routers carry the traffic that has no direct route.
+            Some(check) if self.host.config.pod_network == PodNetwork::Direct => check.pass(),
+            Some(check) => check.fail(error),
+            None => {}
         }
     }
 }

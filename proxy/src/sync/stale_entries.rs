@@ -5,20 +5,23 @@ use std::io;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use super::{NodeNetwork, blocking};
+use super::{Host, TableReconciler, blocking};
 use crate::cluster::{Cluster, Pending};
 use crate::metrics::Metrics;
-use crate::netlink::{Flow, Socket};
+use crate::netlink::Socket;
 use crate::nft::{Family, Kernel};
-use crate::services::{self, Frontends};
+use crate::pods::host_ports::UdpHostPorts;
+use crate::services::{self, FrontendDigests, Frontends, HealthPorts};
 
-impl NodeNetwork {
-    pub(super) async fn delete_stale_host_port_flows(
-        &mut self,
-        cluster: &Cluster,
-        pending: &Pending,
-        metrics: &Metrics,
-    ) {
+#[derive(Debug, Default)]
+pub(super) struct FlowReconciler {
+    frontends: FrontendDigests,
+    host_ports: UdpHostPorts,
+    health: HealthPorts,
+}
+
+impl FlowReconciler {
+    pub(super) async fn sync_host_ports(&mut self, cluster: &Cluster, pending: &Pending, metrics: &Metrics) {
         let update = |key| self.host_ports.update(key, cluster.pods.get(key).as_deref());
         let changed: Vec<_> = pending.pods.iter().flat_map(update).collect();
         if changed.is_empty() {
@@ -32,40 +35,32 @@ impl NodeNetwork {
     }
 
     /// Updates the health-check ports, and deletes the conntrack and affinity entries of removed endpoints.
-    pub(super) async fn delete_stale_entries(
+    pub(super) async fn sync_services(
         &mut self,
+        host: &Host,
+        tables: &TableReconciler,
         cluster: &Cluster,
         pending: &Pending,
         metrics: &Metrics,
     ) {
-        let (local_node, mut changed) = (self.nodes.local_node(), Frontends::default());
+        let (local_node, mut changed) = (host.nodes.local_node(), Frontends::default());
         for key in &pending.services {
             let (service, slices) = cluster.service_with_slices(key);
-            let exposure = self.rules.exposure(key);
+            let exposure = tables.rules.exposure(key);
             let service = service.as_deref();
             let exposed = service.map(|service| (service, &exposure));
             // Each replaces one entry of its own, so a panic leaves them consistent.
             let _ = process::contain_object(&("frontends", key), || {
-                self.health.update(key, service, &slices, &local_node, &self.drain);
+                self.health.update(key, service, &slices, &local_node, &host.drain);
                 self.frontends.update_exposed(key, exposed, &slices, &local_node, &mut changed);
             });
         }
         if changed.is_empty() {
             return;
         }
-        let (kernel, metrics) = (self.kernel.clone(), metrics.clone());
+        let (kernel, metrics) = (tables.kernel.clone(), metrics.clone());
         if let Err(error) = blocking(move || delete_stale_entries(&kernel, &changed, &metrics)).await {
             warn!(%error, "cannot delete the conntrack and session affinity entries of removed endpoints");
-        }
-    }
-
-    /// A client that keeps its UDP socket would otherwise stay with port 53, where the proxy does not listen.
-    pub(super) async fn delete_untranslated_dns_flows(&self) {
-        let dns = self.settings.dns.clone();
-        let is_stale =
-            move |flow: &Flow| flow.protocol == libc::IPPROTO_UDP && dns.contains(&flow.answered_by);
-        if let Err(error) = blocking(move || Socket::netfilter()?.delete_stale_flows(is_stale)).await {
-            warn!(%error, "cannot delete stale conntrack entries of cluster DNS");
         }
     }
 }

@@ -36,55 +36,66 @@ const WGALLOWEDIP_A_IPADDR: u16 = 2;
 const WGALLOWEDIP_A_CIDR_MASK: u16 = 3;
 
 /// A Curve25519 key. No type that holds a private one implements `Debug`.
-pub(crate) type Key = [u8; 32];
+pub type Key = [u8; 32];
 
 /// The configuration of a device.
 #[derive(Default)]
-pub(crate) struct Device {
+pub struct Device {
+    /// All zeros until it is set.
     pub private_key: Key,
+    /// The UDP port to listen on.
     pub port: u16,
+    /// The peers, by public key.
     pub peers: BTreeMap<Key, Peer>,
 }
 
 /// The configuration of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Peer {
+pub struct Peer {
     /// The device replaces it with the source of each authenticated packet.
     pub endpoint: Option<SocketAddr>,
+    /// Zero turns keepalives off.
     pub keepalive_seconds: u16,
+    /// The ranges that are sent to the peer and accepted from it.
     pub allowed_ips: BTreeSet<IpNet>,
 }
 
 /// One change to a device.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Update {
+pub enum Update {
+    /// Changes the device's own settings.
     Interface {
+        /// The device's new key.
         private_key: Key,
+        /// The UDP port to listen on.
         port: u16,
     },
     /// Adds or changes a peer. Without an endpoint, the peer keeps the one that it has.
     SetPeer(Key, Peer),
+    /// Removes the peer with this public key.
     RemovePeer(Key),
 }
 
 /// A socket for the `wireguard` family.
-pub(crate) struct WireguardSocket {
+pub struct WireguardSocket {
     socket: Socket,
     family: u16,
 }
 
 impl WireguardSocket {
     /// Fails with `NotFound` if the kernel lacks WireGuard.
-    pub(crate) fn open() -> io::Result<Self> {
+    pub fn open() -> io::Result<Self> {
         let mut socket = Socket::open(SockProtocol::NetlinkGeneric)?;
         Ok(Self { family: family_id(&mut socket, "wireguard")?, socket })
     }
 
-    pub(crate) fn get(&mut self, name: &str) -> io::Result<Device> {
+    /// Reads the configuration of a device.
+    pub fn get(&mut self, name: &str) -> io::Result<Device> {
         Ok(decode_device(&self.socket.request(&command(self.family, WG_CMD_GET_DEVICE, DUMP, name))?))
     }
 
-    pub(crate) fn set(&mut self, name: &str, update: &Update) -> io::Result<()> {
+    /// Applies one change to a device.
+    pub fn set(&mut self, name: &str, update: &Update) -> io::Result<()> {
         self.socket.request(&encode_update(self.family, name, update)).map(drop)
     }
 }

@@ -18,7 +18,7 @@ const PROXY_PROTOCOL: AddressProtocol = AddressProtocol::Other(87);
 /// The metric that marks the proxy's addresses on those kernels too ("wl" and 87). A single address routes nothing.
 const PROXY_METRIC: u32 = 0x776c_0057;
 /// The suffix of the label of IPv4 addresses that the proxy added, if the interface's name leaves room for it.
-pub(crate) const LABEL_SUFFIX: &str = ":wl";
+pub const LABEL_SUFFIX: &str = ":wl";
 
 /// An interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,8 @@ pub struct Link {
 
 /// The mutable state of an interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LinkState {
+pub struct LinkState {
+    /// The MTU in bytes.
     pub mtu: u32,
     /// Whether it is administratively up.
     pub up: bool,
@@ -60,7 +61,7 @@ pub struct AddressEntry {
 
 impl AddressEntry {
     /// Whether the address has the proxy's protocol number, metric or label.
-    pub(crate) fn is_proxy_owned(&self) -> bool {
+    pub fn is_proxy_owned(&self) -> bool {
         self.ours || self.label.as_ref().is_some_and(|label| label.ends_with(LABEL_SUFFIX))
     }
 
@@ -114,7 +115,7 @@ impl Socket {
     }
 
     /// The state of each interface, by index.
-    pub(crate) fn link_states(&mut self) -> io::Result<BTreeMap<u32, LinkState>> {
+    pub fn link_states(&mut self) -> io::Result<BTreeMap<u32, LinkState>> {
         Ok(self.dump_links()?.map(|(link, state)| (link.index, state)).collect())
     }
 

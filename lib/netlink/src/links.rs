@@ -1,12 +1,13 @@
-//! Tunnel devices, and the static neighbour and forwarding entries that lead through VXLAN.
+//! Tunnel devices and veth pairs, and their static neighbour and forwarding entries.
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
 
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage::{DelLink, DelNeighbour, GetNeighbour, NewLink, NewNeighbour};
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -17,19 +18,24 @@ use super::{CREATE, REPLACE, Socket};
 
 /// The settings of a VXLAN device that does not learn from traffic.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Vxlan {
+pub struct Vxlan {
+    /// The interface name.
     pub name: &'static str,
+    /// The VXLAN network identifier.
     pub vni: u32,
+    /// The UDP port of the outer packets.
     pub port: u16,
     /// The source address of the outer packets.
     pub local: IpAddr,
+    /// The device's MAC address.
     pub mac: [u8; 6],
+    /// The MTU of the inner packets.
     pub mtu: u32,
 }
 
 /// The table that holds a [`Neighbour`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum NeighbourTable {
+pub enum NeighbourTable {
     /// ARP and NDP: from a next hop to its MAC address.
     Ip,
     /// The forwarding database: from a MAC address to the remote end of the tunnel.
@@ -38,10 +44,14 @@ pub(crate) enum NeighbourTable {
 
 /// A permanent entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Neighbour {
+pub struct Neighbour {
+    /// The table that holds the entry.
     pub table: NeighbourTable,
+    /// The interface index.
     pub link: u32,
+    /// The next hop, or the remote end of the tunnel.
     pub address: IpAddr,
+    /// The neighbour's MAC address.
     pub mac: [u8; 6],
 }
 
@@ -85,7 +95,7 @@ fn link(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
 
 impl Socket {
     /// Creates a device and brings it up.
-    pub(crate) fn add_vxlan(&mut self, device: &Vxlan) -> io::Result<()> {
+    pub fn add_vxlan(&mut self, device: &Vxlan) -> io::Result<()> {
         let local = match device.local {
             IpAddr::V4(address) => InfoVxlan::Local(address),
             IpAddr::V6(address) => InfoVxlan::Local6(address),
@@ -105,23 +115,41 @@ impl Socket {
     }
 
     /// Creates a WireGuard device and brings it up. Fails with `EOPNOTSUPP` if the kernel lacks the module.
-    pub(crate) fn add_wireguard(&mut self, name: &str) -> io::Result<()> {
+    pub fn add_wireguard(&mut self, name: &str) -> io::Result<()> {
         let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]);
         self.send(&NewLink(link(0, vec![LinkAttribute::IfName(name.to_owned()), kind])), CREATE).map(drop)
     }
 
+    /// Creates a veth pair from two names and MAC addresses, with the second end in `namespace`. Both ends are down.
+    pub fn add_veth(&mut self, ends: [(&str, [u8; 6]); 2], namespace: BorrowedFd<'_>) -> io::Result<()> {
+        let [mut own, mut peer] = ends.map(|(name, mac)| {
+            let mut end = LinkMessage::default();
+            end.attributes = vec![LinkAttribute::IfName(name.into()), LinkAttribute::Address(mac.into())];
+            end
+        });
+        peer.attributes.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
+        let data = LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)));
+        own.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Veth), data]));
+        self.send(&NewLink(own), CREATE).map(drop)
+    }
+
+    /// Brings a link up.
+    pub fn set_up(&mut self, index: u32) -> io::Result<()> {
+        self.send(&NewLink(link(index, Vec::new())), 0).map(drop)
+    }
+
     /// Sets the MTU of a link and brings it up.
-    pub(crate) fn set_link_up(&mut self, index: u32, mtu: u32) -> io::Result<()> {
+    pub fn set_link_up(&mut self, index: u32, mtu: u32) -> io::Result<()> {
         self.send(&NewLink(link(index, vec![LinkAttribute::Mtu(mtu)])), 0).map(drop)
     }
 
     /// Deletes a link, and with it its addresses, routes and neighbours.
-    pub(crate) fn delete_link(&mut self, index: u32) -> io::Result<()> {
+    pub fn delete_link(&mut self, index: u32) -> io::Result<()> {
         self.send(&DelLink(link(index, Vec::new())), 0).map(drop)
     }
 
     /// The permanent entries of a link in both tables.
-    pub(crate) fn neighbours(&mut self, link: u32) -> io::Result<Vec<Neighbour>> {
+    pub fn neighbours(&mut self, link: u32) -> io::Result<Vec<Neighbour>> {
         let mut entries = Vec::new();
         for (table, family) in
             [(NeighbourTable::Ip, AddressFamily::Unspec), (NeighbourTable::Fdb, AddressFamily::Bridge)]
@@ -135,11 +163,13 @@ impl Socket {
         Ok(entries)
     }
 
-    pub(crate) fn add_neighbour(&mut self, entry: &Neighbour) -> io::Result<()> {
+    /// Adds or replaces an entry.
+    pub fn add_neighbour(&mut self, entry: &Neighbour) -> io::Result<()> {
         self.send(&NewNeighbour(entry.message()), CREATE | REPLACE).map(drop)
     }
 
-    pub(crate) fn delete_neighbour(&mut self, entry: &Neighbour) -> io::Result<()> {
+    /// Deletes an entry. Fails if it is absent.
+    pub fn delete_neighbour(&mut self, entry: &Neighbour) -> io::Result<()> {
         self.send(&DelNeighbour(entry.message()), 0).map(drop)
     }
 }

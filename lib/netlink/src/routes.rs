@@ -74,6 +74,17 @@ fn device_route(table: u32, to: IpNet, link: u32) -> RouteMessage {
     message
 }
 
+/// A route of the main table that the proxy does not own, in the family of `address` and as yet without a destination.
+fn unowned_route(link: u32, address: IpAddr) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(address);
+    message.header.table = RouteHeader::RT_TABLE_MAIN;
+    message.header.protocol = RouteProtocol::Boot;
+    message.header.kind = RouteType::Unicast;
+    message.attributes.push(RouteAttribute::Oif(link));
+    message
+}
+
 fn ip(address: &RouteAddress) -> Option<IpAddr> {
     match address {
         RouteAddress::Inet(address) => Some((*address).into()),
@@ -105,7 +116,7 @@ impl Socket {
     }
 
     /// The ranges that the main table reaches without a gateway, except by a default route, each after its link.
-    pub(crate) fn on_link_ranges(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
+    pub fn on_link_ranges(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
         let routes = self.dump_routes()?.filter(|route| route.header.kind == RouteType::Unicast);
         Ok(routes.filter_map(|route| direct(&route)).collect())
     }
@@ -116,7 +127,7 @@ impl Socket {
     }
 
     /// All routes that the proxy owns, each with the index of its tunnel device if it has one.
-    pub(crate) fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
+    pub fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
         let is_listed = |route: &RouteMessage| {
             route.header.protocol == PROXY_PROTOCOL
                 && find!(route, RouteAttribute::Priority) != Some(&DEVICE_METRIC)
@@ -134,7 +145,7 @@ impl Socket {
     }
 
     /// The single addresses that are routed straight to a link, each after the link's index.
-    pub(crate) fn host_routes(&mut self) -> io::Result<Vec<(u32, IpAddr)>> {
+    pub fn host_routes(&mut self) -> io::Result<Vec<(u32, IpAddr)>> {
         // The kernel adds such a route for the link's own IPv6 address.
         let added = self.dump_routes()?.filter(|route| route.header.protocol != RouteProtocol::Kernel);
         let routes =
@@ -142,18 +153,30 @@ impl Socket {
         Ok(routes.map(|(link, to)| (link, to.addr())).collect())
     }
 
-    /// Adds a route, replacing the proxy's previous one to the same range.
-    pub fn add_route(&mut self, route: &Route) -> io::Result<()> {
-        self.add_route_through(route, None)
+    /// Routes a single address straight to a link. The proxy does not own the route.
+    pub fn add_host_route(&mut self, link: u32, address: IpAddr) -> io::Result<()> {
+        let mut message = unowned_route(link, address);
+        message.header.destination_prefix_length = IpNet::from(address).prefix_len();
+        message.header.scope = RouteScope::Link;
+        message.attributes.push(RouteAttribute::Destination(address.into()));
+        self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
+    }
+
+    /// Adds a default route through a gateway that is in none of the link's subnets. The proxy does not own the route.
+    pub fn add_default_route(&mut self, link: u32, gateway: IpAddr) -> io::Result<()> {
+        let mut message = unowned_route(link, gateway);
+        message.header.flags = RouteFlags::Onlink;
+        message.attributes.push(RouteAttribute::Gateway(gateway.into()));
+        self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
     }
 
     /// Adds a route, as `onlink` through the device `tunnel` if that is given.
-    pub(crate) fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
+    pub fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
         self.send(&NewRoute(route.message(tunnel)), CREATE | REPLACE).map(drop)
     }
 
     /// Routes a range to a device without a next hop. The route ends with the device, and [`Self::routes`] omits it.
-    pub(crate) fn add_device_route(
+    pub fn add_device_route(
         &mut self,
         table: u32,
         to: IpNet,
@@ -166,12 +189,13 @@ impl Socket {
     }
 
     /// The destinations in a table that has only routes of [`Self::add_device_route`].
-    pub(crate) fn device_routes(&mut self, table: u32) -> io::Result<BTreeSet<IpNet>> {
+    pub fn device_routes(&mut self, table: u32) -> io::Result<BTreeSet<IpNet>> {
         let routes = self.dump_routes()?.filter(|route| find!(route, RouteAttribute::Table) == Some(&table));
         Ok(routes.filter_map(|route| destination(&route)).collect())
     }
 
-    pub(crate) fn delete_device_route(&mut self, table: u32, to: IpNet, link: u32) -> io::Result<()> {
+    /// Deletes a route of [`Self::add_device_route`]. Succeeds if it is absent.
+    pub fn delete_device_route(&mut self, table: u32, to: IpNet, link: u32) -> io::Result<()> {
         self.delete(&DelRoute(device_route(table, to, link)), libc::ESRCH)
     }
 

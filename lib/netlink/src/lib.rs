@@ -1,15 +1,18 @@
 //! A small blocking netlink client for routes, addresses, links, WireGuard, conntrack and nftables. Requests take
-//! microseconds.
+//! microseconds. `arp` and `packet` announce an address on its link.
 
 mod addresses;
+pub mod arp;
+mod compat;
 mod flows;
+mod links;
 mod mark_rule;
 mod message;
 mod nftables;
+pub mod packet;
 mod routes;
 mod rtnetlink;
-mod vxlan;
-pub(crate) mod wireguard;
+pub mod wireguard;
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,17 +21,17 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, socket,
 };
 
-pub(crate) use addresses::LABEL_SUFFIX;
-pub use addresses::{AddressEntry, Link};
+pub use addresses::{AddressEntry, LABEL_SUFFIX, Link, LinkState};
+pub use compat::*;
 pub use flows::Flow;
-pub(crate) use mark_rule::MarkRule;
+pub use links::{Neighbour, NeighbourTable, Vxlan};
+pub use mark_rule::MarkRule;
 pub use message::{Message, attribute, attributes, encode, nested};
-pub(crate) use nftables::{GET_TABLE, generation_of};
+pub use nftables::{GET_TABLE, generation_of};
 pub use routes::{Route, Target};
-pub(crate) use vxlan::{Neighbour, NeighbourTable, Vxlan};
 
 /// The index of the loopback interface in every network namespace.
-pub(crate) const LOOPBACK: u32 = 1;
+pub const LOOPBACK: u32 = 1;
 
 /// `NLM_F_REQUEST`.
 const REQUEST: u16 = 1;
@@ -55,10 +58,6 @@ const MAX_TRANSACTION_BYTES: usize = 80 * 1024;
 
 /// A response message: its type, and the payload after the header.
 pub type Response = (u16, Vec<u8>);
-
-/// The former name of [`Response`].
-#[deprecated(since = "0.3.0", note = "renamed to `Response`")]
-pub type Answer = Response;
 
 /// A netlink socket, bound to the network namespace of the thread that opens it.
 #[derive(Debug)]
@@ -94,11 +93,7 @@ impl Socket {
     }
 
     /// Sends a request, and passes each response's type and payload to `visit` without keeping it.
-    pub(crate) fn request_each(
-        &mut self,
-        message: &Message,
-        visit: impl FnMut(u16, &[u8]),
-    ) -> io::Result<()> {
+    pub fn request_each(&mut self, message: &Message, visit: impl FnMut(u16, &[u8])) -> io::Result<()> {
         self.sequence = self.sequence.wrapping_add(1);
         self.first = self.sequence;
         let dump = message.flags & DUMP == DUMP && message.flags & CREATE == 0;

@@ -1,4 +1,4 @@
-//! ARP (RFC 826) on the node's uplink: gratuitous ARP for load-balancer addresses (RFC 5944, section 4.6), and
+//! ARP (RFC 826) for addresses that move between hosts: gratuitous ARP (RFC 5944, section 4.6), and
 //! detection of another host that claims one of them (RFC 5227).
 
 use std::io;
@@ -7,11 +7,11 @@ use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{MsgFlags, send};
 
-use super::packet;
-use crate::netlink::Link;
+use super::{Link, packet};
 
 const BROADCAST: [u8; 6] = [0xff; 6];
-pub(super) const ETHERTYPE_ARP: u16 = 0x0806;
+/// The EtherType of ARP frames.
+pub const ETHERTYPE_ARP: u16 = 0x0806;
 const SENDER_ADDRESS: std::ops::Range<usize> = 28..32;
 
 /// A gratuitous ARP frame: a request whose sender and target are the same address.
@@ -22,14 +22,14 @@ fn frame(hardware: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
 }
 
 /// The MAC and IPv4 address of a frame's sender.
-pub(super) fn sender(frame: &[u8]) -> Option<([u8; 6], Ipv4Addr)> {
+pub fn sender(frame: &[u8]) -> Option<([u8; 6], Ipv4Addr)> {
     let hardware = frame.get(22..28)?.try_into().ok()?;
     let address: [u8; 4] = frame.get(SENDER_ADDRESS)?.try_into().ok()?;
     (frame[12..14] == ETHERTYPE_ARP.to_be_bytes()).then_some((hardware, address.into()))
 }
 
 /// Sends one announcement on a link. Links without an Ethernet address need none.
-pub(super) fn announce(link: &Link, address: Ipv4Addr) -> io::Result<()> {
+pub fn announce(link: &Link, address: Ipv4Addr) -> io::Result<()> {
     let Ok(hardware) = <[u8; 6]>::try_from(link.hardware.as_slice()) else { return Ok(()) };
     let socket = packet::open(link, ETHERTYPE_ARP, &[])?;
     send(socket.as_raw_fd(), &frame(hardware, address), MsgFlags::empty())?;
@@ -37,7 +37,7 @@ pub(super) fn announce(link: &Link, address: Ipv4Addr) -> io::Result<()> {
 }
 
 /// An ARP probe (RFC 5227, section 2.1.1), which changes no cache.
-pub(super) fn probe(hardware: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
+pub fn probe(hardware: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
     let mut frame = frame(hardware, address);
     frame[SENDER_ADDRESS].fill(0);
     frame

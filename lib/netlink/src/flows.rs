@@ -82,7 +82,7 @@ impl Socket {
     }
 
     /// Deletes the stale conntrack entries of both families, and returns their number.
-    pub(crate) fn delete_stale_flows(&mut self, is_stale: impl Fn(&Flow) -> bool) -> io::Result<u64> {
+    pub fn delete_stale_flows(&mut self, is_stale: impl Fn(&Flow) -> bool) -> io::Result<u64> {
         let mut count = 0;
         for of in [IpAddr::from([0; 4]), IpAddr::from([0; 16])] {
             for flow in &self.flows_where(of, &is_stale)? {
@@ -105,12 +105,6 @@ impl Socket {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
             other => other.map(|_| ()),
         }
-    }
-
-    /// The former name of [`Self::delete_flow`].
-    #[deprecated(since = "0.3.0", note = "renamed to `delete_flow`")]
-    pub fn forget(&mut self, flow: &Flow) -> io::Result<()> {
-        self.delete_flow(flow)
     }
 }
 

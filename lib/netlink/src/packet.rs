@@ -8,10 +8,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
-use crate::netlink::Link;
+use super::Link;
 
 /// Opens a non-blocking socket for whole Ethernet frames. It receives only those with each `(offset, byte)` of `filter`.
-pub(super) fn open(link: &Link, ethertype: u16, filter: &[(u8, u8)]) -> io::Result<OwnedFd> {
+pub fn open(link: &Link, ethertype: u16, filter: &[(u8, u8)]) -> io::Result<OwnedFd> {
     // Without a protocol, nothing is received until the bind.
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Packet, SockType::Raw, flags, None)?;

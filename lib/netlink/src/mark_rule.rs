@@ -13,9 +13,12 @@ use super::{CREATE, Socket};
 const EXCLUSIVE: u16 = 0x200;
 
 /// Sends the packets that have all bits of `mark` to a routing table.
-pub(crate) struct MarkRule {
+pub struct MarkRule {
+    /// Rules with lower numbers are tried first.
     pub priority: u32,
+    /// The mark, which is also its own mask.
     pub mark: u32,
+    /// The number of the routing table.
     pub table: u32,
 }
 
@@ -35,7 +38,7 @@ impl MarkRule {
 
 impl Socket {
     /// Adds a rule in the family of an address. Succeeds if it is there already.
-    pub(crate) fn add_rule(&mut self, rule: &MarkRule, of_family: IpAddr) -> io::Result<()> {
+    pub fn add_rule(&mut self, rule: &MarkRule, of_family: IpAddr) -> io::Result<()> {
         match self.send(&NewRule(rule.message(of_family)), CREATE | EXCLUSIVE) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             added => added.map(drop),
@@ -43,7 +46,7 @@ impl Socket {
     }
 
     /// Deletes a rule in both families. Succeeds if it is absent, or the kernel has no policy routing.
-    pub(crate) fn delete_rule(&mut self, rule: &MarkRule) -> io::Result<()> {
+    pub fn delete_rule(&mut self, rule: &MarkRule) -> io::Result<()> {
         [IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])].into_iter().try_for_each(|any| {
             match self.delete(&DelRule(rule.message(any)), libc::ENOENT) {
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EOPNOTSUPP)) => {

@@ -1,0 +1,110 @@
+//! Reconciles the node's addresses. Those of load balancers outlast a restart: their ranks are saved, and acted on
+//! until the caches have synced.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::{Host, TableReconciler, VERIFY_INTERVAL, publish};
+use crate::balancer::{self, Adoption, Balancers, Failover, HeldAddresses, Snapshot};
+use crate::cluster::Cluster;
+use crate::pods::topology::{Topology, gateway};
+use crate::rules::Rules;
+
+#[derive(Debug, Default)]
+pub(super) struct AddressReconciler {
+    pub balancers: Balancers,
+    failover: Failover,
+    held: watch::Sender<HeldAddresses>,
+    saved_ranks: Option<Snapshot>,
+}
+
+impl AddressReconciler {
+    /// Continues with the load-balancer addresses and ranks of an earlier run.
+    pub(super) fn adopt(&mut self, host: &mut Host, tables: &TableReconciler) {
+        if !host.config.holds_addresses {
+            return;
+        }
+        let mut snapshot = host.config.state_directory.as_deref().map(Snapshot::read).unwrap_or_default();
+        // The file may outlive the rules, without which an address that is taken over serves nothing.
+        if !snapshot.ranks.is_empty() && !tables.has_services_table() {
+            snapshot.ranks.clear();
+        }
+        match host.socket.addresses().map(|present| Adoption::plan(snapshot, &present)) {
+            Ok(Some(adoption)) => _ = self.held.send_replace(self.failover.adopt(adoption)),
+            Ok(None) => {}
+            Err(error) => warn!(%error, "cannot read the load-balancer addresses of the earlier run"),
+        }
+    }
+
+    /// Starts announcements and failover. Returns the addresses that this node takes over.
+    pub(super) fn spawn(&self, host: &Host, cluster: &Cluster) -> watch::Receiver<BTreeSet<IpAddr>> {
+        let guard = balancer::guard_yielding(self.held.subscribe(), cluster.clone(), self.failover.clone());
+        host.drain.spawn_until_drain("load-balancer-addresses", guard);
+        let taken = self.failover.taken.subscribe();
+        let failover = self.failover.clone().run(self.held.subscribe(), cluster.clone());
+        host.drain.spawn_until_drain("load-balancer-failover", failover);
+        taken
+    }
+
+    /// Applies each failover to the kernel, and leaves the rest of the earlier run's state alone. Never returns.
+    pub(super) async fn hold_adopted(&mut self, host: &mut Host) {
+        let mut taken = self.failover.taken.subscribe();
+        loop {
+            let _ = timeout(VERIFY_INTERVAL, taken.changed()).await;
+            let HeldAddresses { node, addresses } = self.held.borrow().clone();
+            let Some(node) = node else { continue };
+            if let Err(error) = balancer::hold(&mut host.socket, node, &self.failover.desired(&addresses)) {
+                warn!(%error, "cannot apply the load-balancer addresses; retrying");
+            }
+        }
+    }
+
+    /// Decides which load-balancer addresses this node holds.
+    pub(super) fn elect(&mut self, host: &Host, rules: &Rules) {
+        let Some(own) = host.nodes.local_node().address else { return };
+        let mut desired = self.balancers.held_by(&host.config.node, &host.nodes);
+        desired.retain(|address| host.config.holds_addresses && rules.may_hold(*address));
+        self.held.send_replace(HeldAddresses { node: Some(own), addresses: desired });
+        let mut ranks = self.balancers.ranks(&host.config.node, &host.nodes);
+        ranks.retain(|address, _| host.config.holds_addresses && rules.may_hold(*address));
+        publish(&self.failover.ranks, ranks.clone());
+        self.failover.end_adoption();
+        self.save_ranks(host, Snapshot { node: Some(own), ranks });
+    }
+
+    /// Applies the addresses of load balancers, of cluster DNS, and of the pods' gateway, which responds to probes
+    /// even while the node has no pod.
+    pub(super) fn apply(&mut self, host: &mut Host, topology: &Topology) -> io::Result<()> {
+        let HeldAddresses { node, addresses } = self.held.borrow().clone();
+        let addresses = self.failover.desired(&addresses);
+        let gateways = topology.own_ranges.iter().map(gateway);
+        let local: BTreeSet<_> = host.config.dns.iter().map(SocketAddr::ip).chain(gateways).collect();
+        let outcome = balancer::set_loopback(&mut host.socket, &local, &addresses);
+        match node.filter(|_| host.nodes.local_node().address.is_some()) {
+            Some(node) => balancer::hold(&mut host.socket, node, &addresses).and(outcome),
+            None => outcome,
+        }
+    }
+
+    /// Saves the ranks if they changed, or if the last attempt failed.
+    fn save_ranks(&mut self, host: &Host, snapshot: Snapshot) {
+        let Some(directory) = &host.config.state_directory else { return };
+        if self.saved_ranks.as_ref() == Some(&snapshot) {
+            return;
+        }
+        self.saved_ranks = match snapshot.write(directory) {
+            Ok(()) => Some(snapshot),
+            Err(error) => {
+                warn!(%error, "cannot save the load-balancer ranks for a restart; check --dns-state-dir");
+                // Outdated ranks could bring back the address of a deleted Service.
+                balancer::remove_state(directory);
+                None
+            }
+        };
+    }
+}
