@@ -1,14 +1,12 @@
 //! The virtual IP, as in kube-vip's ARP mode: the control plane that holds a Lease has it on its interface.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, Key};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
@@ -119,14 +117,7 @@ async fn renew(
 
 /// Sends an ARP announcement (RFC 5227, 2.3).
 fn announce(address: Ipv4Addr, interface: &str) -> Result<()> {
-    let mut own = nix::ifaddrs::getifaddrs()?.filter(|one| one.interface_name == interface);
-    let link = own
-        .find_map(|one| one.address?.as_link_addr().copied())
-        .context("the interface has no link address")?;
-    let (mac, ip) = (link.addr().context("the interface has no MAC address")?, address.octets());
-    // Broadcast, our MAC, EtherType ARP; Ethernet and IPv4 with their lengths, request; sender and target.
-    let frame = [&[0xff; 6][..], &mac, &[8, 6], &[0, 1, 8, 0, 6, 4, 0, 1], &mac, &ip, &[0; 6], &ip].concat();
-    let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
-    sendto(socket.as_raw_fd(), &frame, &link, MsgFlags::MSG_DONTWAIT)?;
-    Ok(())
+    let links = netlink::Socket::route()?.links()?;
+    let link = links.iter().find(|link| link.name == interface && !link.hardware.is_empty());
+    Ok(netlink::arp::announce(link.context("the interface has no link address")?, address)?)
 }

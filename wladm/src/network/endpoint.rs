@@ -4,12 +4,14 @@
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsFd;
 
 use anyhow::{Context, Result};
+use ipnet::IpNet;
+use netlink::{AddressEntry, Neighbour, NeighbourTable, Socket};
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns, unshare};
 
-use super::netlink::Socket;
 use crate::command::run_line;
 
 /// Begins the name of the host's end. It is not `veth`, whose links the proxy closes until it knows their pod.
@@ -39,10 +41,11 @@ impl Endpoint {
         let namespace = namespace.context("cannot create a network namespace")?;
         let endpoint = Self { link: format!("{LINK_PREFIX}{number}"), addresses, namespace };
         endpoint.delete_link();
-        let (host, link) = (Socket::open()?, endpoint.link.as_str());
-        host.add_veth((link, HOST_MAC), (OWN_LINK, OWN_MAC), &endpoint.namespace)
+        let mut host = Socket::route()?;
+        let link = endpoint.link.as_str();
+        host.add_veth([(link, HOST_MAC), (OWN_LINK, OWN_MAC)], endpoint.namespace.as_fd())
             .with_context(|| format!("cannot create the veth pair {link}"))?;
-        endpoint.connect(&host).with_context(|| format!("cannot give {link} its addresses and routes"))?;
+        endpoint.connect(host).with_context(|| format!("cannot give {link} its addresses and routes"))?;
         Ok(endpoint)
     }
 
@@ -67,18 +70,23 @@ impl Endpoint {
         })
     }
 
-    fn connect(&self, host: &Socket) -> io::Result<()> {
-        let (own, inner) = self.enter(|| Ok((Socket::open()?, if_nametoindex(OWN_LINK)?)))?;
+    /// `ip` cannot do this: SELinux runs it in a domain that may not reach into another process's network namespace.
+    fn connect(&self, mut host: Socket) -> io::Result<()> {
+        let (mut own, inner) = self.enter(|| Ok((Socket::route()?, if_nametoindex(OWN_LINK)?)))?;
         let outer = if_nametoindex(self.link.as_str())?;
-        own.set_up("lo")?;
-        own.set_up(OWN_LINK)?;
-        host.set_up(&self.link)?;
+        own.set_up(netlink::LOOPBACK)?;
+        own.set_up(inner)?;
+        host.set_up(outer)?;
+        let neighbour = |link, address, mac| Neighbour { table: NeighbourTable::Ip, link, address, mac };
         for &address in &self.addresses {
             let gateway = if address.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 };
-            host.add_neighbour(outer, address, OWN_MAC)?;
+            host.add_neighbour(&neighbour(outer, address, OWN_MAC))?;
             host.add_host_route(outer, address)?;
-            own.add_address(inner, address)?;
-            own.add_neighbour(inner, gateway, HOST_MAC)?;
+            let prefix = IpNet::from(address).prefix_len();
+            let entry =
+                AddressEntry { link: inner, address, prefix, label: None, ours: false, host_only: false };
+            own.add_address(&entry)?;
+            own.add_neighbour(&neighbour(inner, gateway, HOST_MAC))?;
             own.add_default_route(inner, gateway)?;
         }
         Ok(())
@@ -86,7 +94,7 @@ impl Endpoint {
 
     fn delete_link(&self) {
         // Fails if there is none.
-        let _ = Socket::open().and_then(|host| host.delete_link(&self.link));
+        let _ = Socket::route().and_then(|mut host| host.delete_link(if_nametoindex(self.link.as_str())?));
     }
 }
 

@@ -5,8 +5,6 @@ pub(crate) mod firewall;
 pub(crate) mod probes;
 pub(crate) mod readyz;
 
-mod netlink;
-
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
