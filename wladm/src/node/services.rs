@@ -78,7 +78,7 @@ pub(crate) fn component(host: &Host, component: Component) -> Service {
 pub(crate) fn dropped_flags(host: &Host) -> impl Iterator<Item = String> {
     let plans = components(host).map(|one| plan(host, one)).filter(|(_, dropped)| !dropped.is_empty());
     plans.map(|(service, dropped)| {
-        let names = comma_separated(dropped.iter().map(|(name, _)| format!("--{name}")));
+        let names = Vec::from_iter(dropped.iter().map(|(name, _)| format!("--{name}"))).join(", ");
         format!("Warning: left out flags that {} does not support: {names}", service.binary.display())
     })
 }
