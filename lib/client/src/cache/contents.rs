@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet, btree_map};
 use std::sync::Arc;
 
-use super::index::{IndexBy, Indexer};
-use super::objects::{Erased, Item, Objects, packed};
+use super::index::{AnyIndexer, IndexBy, Indexer};
+use super::objects::{Erased, Item, ONE_TYPE, Objects, packed};
 use super::unreadable::Unreadable;
 use crate::projection::PartialMetadata;
 use crate::{Identity, Key};
@@ -40,7 +40,7 @@ struct PendingWrite {
 #[derive(Default)]
 pub(crate) struct Contents {
     store: Objects,
-    indexes: Vec<Indexer>,
+    indexes: Vec<Box<dyn AnyIndexer>>,
     pending: HashMap<Key, PendingWrite>,
     /// The resourceVersion that the watch has reached.
     version: u64,
@@ -66,26 +66,26 @@ impl Contents {
     }
 
     /// Adds an index and returns its position.
-    pub(crate) fn add_index(&mut self, by: IndexBy) -> usize {
+    pub(crate) fn add_index<K: crate::Cached>(&mut self, by: IndexBy<K>) -> usize {
         let mut index = Indexer::new(by);
-        self.store.values().for_each(|object| index.update(None, Some(object)));
-        self.indexes.push(index);
+        self.store.values().for_each(|object| index.apply(None, Some(object)));
+        self.indexes.push(Box::new(index));
         self.indexes.len() - 1
     }
 
-    pub(crate) fn indexer(&self, index: usize) -> &Indexer {
-        &self.indexes[index]
+    pub(crate) fn indexer<K: crate::Cached>(&self, index: usize) -> &Indexer<K> {
+        (&*self.indexes[index] as &dyn std::any::Any).downcast_ref().expect(ONE_TYPE)
     }
 
     fn put(&mut self, key: &Key, object: Item) -> Option<Item> {
         let before = self.store.insert(packed(key), object.clone());
-        self.indexes.iter_mut().for_each(|index| index.update(before.as_ref(), Some(&object)));
+        self.indexes.iter_mut().for_each(|index| index.apply(before.as_ref(), Some(&object)));
         before
     }
 
     fn take(&mut self, key: &Key) -> Option<Item> {
         let before = self.store.remove(&packed(key))?;
-        self.indexes.iter_mut().for_each(|index| index.update(Some(&before), None));
+        self.indexes.iter_mut().for_each(|index| index.apply(Some(&before), None));
         Some(before)
     }
 
@@ -229,7 +229,7 @@ impl Contents {
                 before.insert(packed(key), notified);
             }
         }
-        self.indexes.iter_mut().for_each(Indexer::clear);
+        self.indexes.iter_mut().for_each(|index| index.clear());
         for new in fresh {
             let key = new.identity().key();
             let mut old = before.remove(&packed(&key));
@@ -322,14 +322,14 @@ mod tests {
     fn an_index_reflects_every_change() {
         let mut contents = Contents::default();
         contents.apply_change(pod("p", 1, "n1"));
-        let index = contents.add_index(IndexBy::one(node));
+        let index = contents.add_index(IndexBy::One(node));
         contents.record_write(pod("q", 2, "n1"));
-        assert_eq!(contents.indexer(index).get("n1").len(), 2);
+        assert_eq!(contents.indexer::<Pod>(index).get("n1").len(), 2);
         contents.apply_change(pod("p", 3, "n2"));
         contents.apply_deletion(pod("q", 4, "n1"));
-        assert!(contents.indexer(index).get("n1").next().is_none());
+        assert!(contents.indexer::<Pod>(index).get("n1").is_empty());
         contents.replace(vec![pod("r", 9, "n2")], 9);
-        assert_eq!(contents.indexer(index).get("n2").next().unwrap().identity().name, "r");
+        assert_eq!(contents.indexer::<Pod>(index).get("n2")[0].identity().name, "r");
     }
 
     fn recreated(name: &str, revision: u64) -> Arc<Pod> {

@@ -1,70 +1,76 @@
 //! An index of a cache's objects, as client-go's `Indexer`.
 
+use std::any::Any;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use process::contain;
 
-use super::objects::{Item, downcast_ref};
+use super::objects::{Item, downcast};
 use crate::Cached;
 
-type OneValue = dyn Fn(&Item) -> Option<&str> + Send + Sync;
-type ManyValues = dyn Fn(&Item) -> Vec<String> + Send + Sync;
-
 /// The function that derives an object's index values, as client-go's `IndexFunc`.
-pub(crate) enum IndexBy {
+pub(crate) enum IndexBy<K> {
     /// `None` leaves it out.
-    One(Box<OneValue>),
-    Many(Box<ManyValues>),
-}
-
-impl IndexBy {
-    pub(crate) fn one<K: Cached>(by: fn(&K) -> Option<&str>) -> Self {
-        Self::One(Box::new(move |item| by(downcast_ref(item))))
-    }
-
-    pub(crate) fn many<K: Cached>(by: fn(&K) -> Vec<String>) -> Self {
-        Self::Many(Box::new(move |item| by(downcast_ref(item))))
-    }
+    One(fn(&K) -> Option<&str>),
+    Many(fn(&K) -> Vec<String>),
 }
 
 /// Holds the object itself and no copy of its key, so an entry costs one pointer.
-struct Entry(Item);
+struct Entry<K>(Arc<K>);
 
-impl Ord for Entry {
+impl<K: Cached> Ord for Entry<K> {
     fn cmp(&self, other: &Self) -> Ordering {
         self.0.sort_key().cmp(&other.0.sort_key())
     }
 }
 
-impl PartialOrd for Entry {
+impl<K: Cached> PartialOrd for Entry<K> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Entry {
+impl<K: Cached> PartialEq for Entry<K> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Entry {}
+impl<K: Cached> Eq for Entry<K> {}
 
 /// One index: for each value, the objects that have it.
-pub(crate) struct Indexer {
-    by: IndexBy,
-    entries: HashMap<String, BTreeSet<Entry>>,
+pub(crate) struct Indexer<K> {
+    by: IndexBy<K>,
+    entries: HashMap<String, BTreeSet<Entry<K>>>,
 }
 
-impl Indexer {
-    pub(crate) fn new(by: IndexBy) -> Self {
+/// An index of any kind. Indexes keep their type: a pod has an entry for each label, and an [`Item`] is two pointers.
+pub(crate) trait AnyIndexer: Any + Send + Sync {
+    fn apply(&mut self, old: Option<&Item>, new: Option<&Item>);
+    fn clear(&mut self);
+}
+
+impl<K: Cached> AnyIndexer for Indexer<K> {
+    fn apply(&mut self, old: Option<&Item>, new: Option<&Item>) {
+        self.update(old.map(downcast::<K>).as_ref(), new.map(downcast::<K>).as_ref());
+    }
+
+    fn clear(&mut self) {
+        self.entries.clear();
+    }
+}
+
+impl<K: Cached> Indexer<K> {
+    pub(crate) fn new(by: IndexBy<K>) -> Self {
         Self { by, entries: HashMap::new() }
     }
 
     /// The objects with this value, in the order of their keys.
-    pub(crate) fn get(&self, value: &str) -> impl ExactSizeIterator<Item = &Item> {
-        self.entries.get(value).map(BTreeSet::iter).unwrap_or_default().map(|entry| &entry.0)
+    pub(crate) fn get(&self, value: &str) -> Vec<Arc<K>> {
+        let entries = self.entries.get(value);
+        entries.map(|entries| entries.iter().map(|entry| entry.0.clone()).collect()).unwrap_or_default()
     }
 
     pub(crate) fn count(&self, value: &str) -> usize {
@@ -77,20 +83,16 @@ impl Indexer {
         values
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.entries.clear();
-    }
-
     /// Moves an object's entries from `old` to `new`. An object for which the index function panics is left out.
-    pub(crate) fn update(&mut self, old: Option<&Item>, new: Option<&Item>) {
-        match &self.by {
+    pub(crate) fn update(&mut self, old: Option<&Arc<K>>, new: Option<&Arc<K>>) {
+        match self.by {
             IndexBy::One(by) => {
                 let before = old.and_then(|old| contain(|| by(old)).ok()?);
                 let now = new.and_then(|new| contain(|| by(new)).ok()?);
                 self.update_entries(old, before.as_slice(), new, now.as_slice());
             }
             IndexBy::Many(by) => {
-                let values = |object: Option<&Item>| {
+                let values = |object: Option<&Arc<K>>| {
                     object.and_then(|object| contain(|| by(object)).ok()).unwrap_or_default()
                 };
                 let mut now = values(new);
@@ -101,7 +103,7 @@ impl Indexer {
     }
 
     /// Removes the entries for `before` and adds those for `now`, which must be sorted.
-    fn update_entries<V>(&mut self, old: Option<&Item>, before: &[V], new: Option<&Item>, now: &[V])
+    fn update_entries<V>(&mut self, old: Option<&Arc<K>>, before: &[V], new: Option<&Arc<K>>, now: &[V])
     where
         V: AsRef<str> + Ord,
     {
@@ -144,7 +146,7 @@ mod tests {
     fn an_index_agrees_with_a_scan() {
         let mut random = StdRng::seed_from_u64(17);
         let (mut one, mut many) =
-            (Indexer::new(IndexBy::one(first)), Indexer::new(IndexBy::many(finalizers)));
+            (Indexer::new(IndexBy::One(first)), Indexer::new(IndexBy::Many(finalizers)));
         let mut all = BTreeMap::new();
         for step in 0..500 {
             let (name, mut map) = (random.random_range(0..8).to_string(), ConfigMap::default());
@@ -152,7 +154,7 @@ mod tests {
             map.metadata.generation = Some(step);
             let values = (0..random.random_range(0..4)).map(|_| random.random_range(0..4).to_string());
             map.metadata.finalizers = Some(values.collect());
-            let new = random.random_bool(0.7).then(|| std::sync::Arc::new(map) as Item);
+            let new = random.random_bool(0.7).then(|| Arc::new(map));
             let old = match &new {
                 Some(new) => all.insert(name, new.clone()),
                 None => all.remove(&name),
@@ -161,12 +163,10 @@ mod tests {
             many.update(old.as_ref(), new.as_ref());
             for value in ["0", "1", "2", "3"] {
                 let scan = |has: &dyn Fn(&ConfigMap) -> bool| -> Vec<_> {
-                    all.values().map(downcast_ref::<ConfigMap>).filter(|map| has(map)).collect()
+                    all.values().filter(|map| has(map)).cloned().collect()
                 };
-                let [by_one, by_many] = [&one, &many]
-                    .map(|index| Vec::from_iter(index.get(value).map(downcast_ref::<ConfigMap>)));
-                assert_eq!(by_one, scan(&|map| first(map) == Some(value)), "step {step}");
-                assert_eq!(by_many, scan(&|map| finalizers(map).iter().any(|it| it == value)));
+                assert_eq!(one.get(value), scan(&|map| first(map) == Some(value)), "step {step}");
+                assert_eq!(many.get(value), scan(&|map| finalizers(map).iter().any(|it| it == value)));
                 assert_eq!(many.values().iter().any(|it| it == value), many.count(value) > 0);
             }
         }

@@ -151,12 +151,12 @@ impl<K: Cached> Cache<K> {
 
     /// Adds an index of all present and future objects by the value that `by` returns; `None` leaves an object out.
     pub fn index(&self, by: fn(&K) -> Option<&str>) -> Index<K> {
-        Index { position: self.0.contents.write().add_index(IndexBy::one(by)), cache: self.clone() }
+        Index { position: self.0.contents.write().add_index(IndexBy::One(by)), cache: self.clone() }
     }
 
     /// Adds an index in which an object may have any number of values.
     pub fn index_many(&self, by: fn(&K) -> Vec<String>) -> Index<K> {
-        Index { position: self.0.contents.write().add_index(IndexBy::many(by)), cache: self.clone() }
+        Index { position: self.0.contents.write().add_index(IndexBy::Many(by)), cache: self.clone() }
     }
 
     /// Waits until handlers have been notified of the first complete list, as client-go's `WaitForCacheSync`.
@@ -269,17 +269,17 @@ impl<K> std::fmt::Debug for Index<K> {
 impl<K: Cached> Index<K> {
     /// The objects with this value, in the order of their keys.
     pub fn get(&self, value: &str) -> Vec<Arc<K>> {
-        self.cache.0.contents.read().indexer(self.position).get(value).map(downcast).collect()
+        self.cache.0.contents.read().indexer::<K>(self.position).get(value)
     }
 
     /// How many objects have this value.
     pub fn count(&self, value: &str) -> usize {
-        self.cache.0.contents.read().indexer(self.position).count(value)
+        self.cache.0.contents.read().indexer::<K>(self.position).count(value)
     }
 
     /// The values that at least one object has, sorted.
     pub fn values(&self) -> Vec<String> {
-        self.cache.0.contents.read().indexer(self.position).values()
+        self.cache.0.contents.read().indexer::<K>(self.position).values()
     }
 }
 

@@ -6,21 +6,16 @@ use std::sync::Arc;
 
 use crate::{Cached, Identity, Key};
 
-const ONE_TYPE: &str = "a cache holds objects of one type";
+pub(crate) const ONE_TYPE: &str = "a cache holds objects of one type";
 
 /// The dyn-compatible part of [`Cached`].
 pub(crate) trait Erased: Any + Send + Sync {
     fn identity(&self) -> Identity<'_>;
-    fn sort_key(&self) -> (&str, &str);
 }
 
 impl<K: Cached> Erased for K {
     fn identity(&self) -> Identity<'_> {
         Cached::identity(self)
-    }
-
-    fn sort_key(&self) -> (&str, &str) {
-        Cached::sort_key(self)
     }
 }
 
@@ -28,10 +23,6 @@ pub(crate) type Item = Arc<dyn Erased>;
 
 pub(crate) fn downcast<K: Cached>(item: &Item) -> Arc<K> {
     (item.clone() as Arc<dyn Any + Send + Sync>).downcast().expect(ONE_TYPE)
-}
-
-pub(crate) fn downcast_ref<K: Cached>(item: &Item) -> &K {
-    (&**item as &dyn Any).downcast_ref().expect(ONE_TYPE)
 }
 
 /// Objects by their [`packed`] keys.
