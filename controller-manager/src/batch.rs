@@ -23,7 +23,7 @@ const MAX_SYNC_BYTES: usize = 16 << 20;
 
 /// The size of an object as JSON.
 pub(crate) fn bytes(object: &impl Serialize) -> usize {
-    serde_json::to_vec(object).map_or(1, |json| json.len())
+    api::decode::to_vec(object).len()
 }
 
 /// How many objects of this size one sync may create.

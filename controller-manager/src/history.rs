@@ -58,25 +58,28 @@ pub(crate) fn plan<O: Object>(
 
 /// A revision's data: the strategic merge patch that restores `template`.
 fn snapshot(template: &PodTemplateSpec) -> Value {
-    let mut template = serde_json::to_value(template).expect("a pod template has string keys only");
+    let mut template = to_value(template);
     template["$patch"] = "replace".into();
     json!({"spec": {"template": template}})
 }
 
 /// The pod template of a revision.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
-    template.as_object_mut()?.remove("$patch");
-    serde_json::from_value(template).ok()
+    api::decode::from_value(revision.data.as_ref()?.0.pointer("/spec/template").filter(|it| it.is_object())?)
+        .ok()
+}
+
+fn to_value(template: &PodTemplateSpec) -> Value {
+    serde_json::from_slice(&api::decode::to_vec(template)).expect("a template is less deep than its owner")
 }
 
 /// A revision's template as the API server would store it now, so that a new default or encoding restarts no
 /// StatefulSet. Upstream: `setMatchesLatestExistingRevision`.
 fn defaulted_template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let schema = api::schema::builtin(StatefulSet::GROUP, StatefulSet::VERSION, StatefulSet::KIND)?;
-    let mut set = json!({"spec": {"template": template(revision)?}});
+    let mut set = json!({"spec": {"template": to_value(&template(revision)?)}});
     api::defaults::apply_to(&schema, &mut set);
-    serde_json::from_value(set["spec"]["template"].take()).ok()
+    api::decode::from_value(&set["spec"]["template"]).ok()
 }
 
 fn new_revision<O: Object>(

@@ -64,7 +64,7 @@ pub(crate) async fn delete_for(ctx: &Context, owner: &impl Object, pod: &Pod) ->
 /// Creates a pod, shows it in the cache, and returns its name.
 pub(crate) async fn create(ctx: &Context, pod: &v1::Pod) -> Result<String, Error> {
     let target = Pod::collection().in_namespace(pod.namespace());
-    let json = serde_json::to_vec(pod).expect("a pod has string keys only");
+    let json = api::decode::to_vec(pod);
     let created = Pod::from_json(&ctx.client.create(&target, json.into(), &WriteOptions::default()).await?)?;
     let name = created.name().to_owned();
     ctx.caches.pods.observe_owned(created);

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// FNV-1a of the template's JSON and the collision count. The value differs from upstream's, which hashes a dump of
 /// Go structs.
 pub(crate) fn hash(template: &impl Serialize, collisions: Option<i32>) -> String {
-    let mut json = serde_json::to_vec(template).expect("API types have string keys only");
+    let mut json = api::decode::to_vec(template);
     if let Some(collisions) = collisions {
         json.extend(collisions.to_le_bytes());
     }

@@ -218,7 +218,7 @@ async fn bootstrap(caches: &Caches, token: &str) -> Option<User> {
     id.bytes().chain(secret.bytes()).all(is_lowercase_or_digit).then_some(())?;
     let object: Arc<_> =
         caches.of("", "secrets").await.ok()?.get("kube-system", &format!("bootstrap-token-{id}"))?;
-    bootstrap_user(&serde_json::from_slice(&object.json()).ok()?, id, secret, Timestamp::now())
+    bootstrap_user(&api::decode::from_slice(&object.json()).ok()?, id, secret, Timestamp::now())
 }
 
 fn bootstrap_user(found: &Secret, id: &str, secret: &str, now: Timestamp) -> Option<User> {

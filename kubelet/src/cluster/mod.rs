@@ -47,7 +47,7 @@ impl Cluster for Client {
     fn token<'a>(&'a self, account: &'a Key, request: TokenRequest) -> ApiFuture<'a, TokenRequestStatus> {
         Box::pin(async move {
             let target = Target::of::<ServiceAccount>().in_namespace(&account.namespace).named(&account.name);
-            let body = serde_json::to_vec(&request).expect("API types have string keys only");
+            let body = api::decode::to_vec(&request);
             let response =
                 self.create(&target.sub("token"), Raw::from(body), &WriteOptions::default()).await?;
             let response: TokenRequest =

@@ -177,7 +177,7 @@ async fn configz(State(context): State<ServerState>) -> Response {
 
 async fn list(State(context): State<ServerState>) -> Response {
     let pods = context.pods.list();
-    let items: Vec<_> = pods.iter().map(|pod| &**pod).collect();
+    let items: Vec<_> = pods.iter().map(|pod| crate::spec::raw_json(pod)).collect();
     let list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items});
     Json(list).into_response()
 }

@@ -135,8 +135,13 @@ pub(crate) fn find_container<'a>(spec: &'a PodSpec, name: &str) -> Option<(Role,
 
 /// An ephemeral container as a container: it has the same fields and one more.
 pub(crate) fn ephemeral_container(ephemeral: &EphemeralContainer) -> Container {
-    let json = serde_json::to_value(ephemeral).expect("API types have string keys only");
-    serde_json::from_value(json).expect("an ephemeral container has a container's fields")
+    api::decode::from_slice(&api::decode::to_vec(ephemeral))
+        .expect("an ephemeral container has a container's fields")
+}
+
+/// A pod's JSON, to embed in another document without compiling its encoder again.
+pub(crate) fn raw_json(pod: &Pod) -> Box<serde_json::value::RawValue> {
+    serde_json::from_slice(&api::decode::to_vec(pod)).expect("the encoder writes JSON")
 }
 
 /// Whether the pod shares the node's network.

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{
     CSIVolumeSource, ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection,
     DownwardAPIVolumeSource, EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource,
-    ImageVolumeSource, NFSVolumeSource, PersistentVolumeClaimVolumeSource, ProjectedVolumeSource,
+    ImageVolumeSource, NFSVolumeSource, PersistentVolumeClaimVolumeSource, PodSpec, ProjectedVolumeSource,
     SecretProjection, SecretVolumeSource, Volume, VolumeProjection,
 };
 
@@ -108,8 +108,10 @@ pub(super) fn classify<'a>(pod: &str, volume: &'a Volume) -> Result<VolumeSource
 }
 
 fn unsupported(volume: &Volume) -> String {
-    let json = serde_json::to_value(volume).expect("API types have string keys only");
-    let fields = json.as_object().into_iter().flatten().map(|(field, _)| field.as_str());
+    // Within a `PodSpec`, whose encoder is compiled already.
+    let spec = PodSpec { volumes: Some(vec![volume.clone()]), ..PodSpec::default() };
+    let json: serde_json::Value = serde_json::from_slice(&api::decode::to_vec(&spec)).unwrap_or_default();
+    let fields = json["volumes"][0].as_object().into_iter().flatten().map(|(field, _)| field.as_str());
     let sources: Vec<_> = fields.filter(|field| *field != "name").collect();
     format!("this kubelet does not support {} volumes", sources.join(", "))
 }

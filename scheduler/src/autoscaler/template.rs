@@ -28,7 +28,12 @@ struct Names {
 
 #[derive(Deserialize)]
 struct DaemonSetSpec {
+    #[serde(deserialize_with = "with_shared_decoder")]
     template: Pod,
+}
+
+fn with_shared_decoder<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Pod, D::Error> {
+    api::decode::from_value(&Deserialize::deserialize(from)?).map_err(serde::de::Error::custom)
 }
 
 impl DaemonSet {

@@ -88,7 +88,7 @@ pub(crate) struct Unscheduled {
 impl PodInfo {
     /// Converts a decoded pod. It can be scheduled whether or not it has a node.
     pub(crate) fn new(pod: Arc<Pod>) -> Self {
-        let json = serde_json::to_vec(&pod).expect("API types have string keys only");
+        let json = api::decode::to_vec(&*pod);
         Self::decode(&json, Detail::PodSignature).expect("a Pod's own JSON can be read")
     }
 

@@ -75,7 +75,7 @@ struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 impl NodeProperties {
     /// Converts a decoded node.
     pub(crate) fn new(node: Arc<Node>) -> Self {
-        let json = serde_json::to_vec(&node).expect("API types have string keys only");
+        let json = api::decode::to_vec(&*node);
         Self { object: node.into(), ..Self::decode(&json, false).expect("a Node's own JSON can be read") }
     }
 
