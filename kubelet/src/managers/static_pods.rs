@@ -176,9 +176,11 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
     let resource = api::resource::find("", "v1", "pods").expect("pods are built in");
     let decoded = api::decode::yaml(text, &resource.schema, api::decode::FieldValidation::Strict);
     // Errors become Events, and a static pod cannot keep its passwords in a Secret.
-    let unquoted = |error: api::decode::DecodeError| {
-        let syntax = api::yaml::from_str::<serde_json::Value>(&String::from_utf8_lossy(text)).err();
-        syntax.map_or_else(|| error.to_string(), |syntax| syntax.to_string())
+    let unquoted = |error: api::decode::DecodeError| match api::yaml::from_str::<serde_json::Value>(
+        &String::from_utf8_lossy(text),
+    ) {
+        Ok(document) => api::yaml::confidential::without_bare_keys(error.to_string(), &document),
+        Err(syntax) => syntax.to_string(),
     };
     let mut object = decoded.map_err(unquoted)?.object;
     let hash = Sha256::new()
@@ -206,7 +208,7 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
         });
         return Err(messages.collect::<Vec<_>>().join(", "));
     }
-    let mut pod: Pod = serde_json::from_value(object).map_err(|error| error.to_string())?;
+    let mut pod: Pod = api::decode::from_value(&object).map_err(|error| error.to_string())?;
     if process::features::Feature::PreventStaticPodAPIReferences.is_enabled()
         && let Some(kind) = pod.spec.as_ref().and_then(api_references::first_referenced_kind)
     {
@@ -232,13 +234,16 @@ fn parse(text: &[u8], path: &Path, node: &str) -> Result<Pod, String> {
 
 /// Loads the static pods of the last run, so that a manifest that is invalid at startup keeps its pod.
 fn load_checkpoint(root: &Path) -> Result<Parsed, CheckpointError> {
-    let pods: Vec<(PathBuf, Pod)> = checkpoint::load(&root.join(CHECKPOINT_FILE))?.unwrap_or_default();
-    Ok(pods.into_iter().map(|(path, pod)| (path, Arc::new(pod))).collect())
+    let file = root.join(CHECKPOINT_FILE);
+    let pods: Vec<(PathBuf, serde_json::Value)> = checkpoint::load(&file)?.unwrap_or_default();
+    let pods = pods.into_iter().map(|(path, pod)| Ok((path, Arc::new(api::decode::from_value(&pod)?))));
+    pods.collect::<Result<_, _>>().map_err(|error| CheckpointError::Damaged(file, error))
 }
 
 /// Replaces the checkpoint atomically. It is private because manifests may hold secrets.
 fn save_checkpoint(root: &Path, pods: &[(&PathBuf, &Pod)]) -> io::Result<()> {
-    Ok(AtomicFile::new(&root.join(CHECKPOINT_FILE)).mode(0o600).write(serde_json::to_vec(pods)?)?)
+    let pods = Vec::from_iter(pods.iter().map(|(path, pod)| (path, crate::spec::raw_json(pod))));
+    Ok(AtomicFile::new(&root.join(CHECKPOINT_FILE)).mode(0o600).write(serde_json::to_vec(&pods)?)?)
 }
 
 #[cfg(test)]
@@ -340,6 +345,7 @@ mod tests {
             ("{name: PW, value: *MARK}", "line 4"),
             ("{name: PW, value: [MARK]}", "env.value"),
             ("{name: PW=MARK}", "env[0].name: Invalid value"),
+            ("{name: PW, value:MARK}", "env[0].<key without a value>"),
             ("PW=MARK", "containers.env"),
         ] {
             let text = EXPORTED.replace("image: web", &format!("image: web, env: [{variable}]"));

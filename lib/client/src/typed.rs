@@ -164,5 +164,5 @@ impl<K: Object> Api<K> {
 }
 
 pub(crate) fn encode<T: Serialize>(object: &T) -> Bytes {
-    serde_json::to_vec(object).expect("API types have string keys only").into()
+    api::decode::to_vec(object).into()
 }

@@ -1,4 +1,4 @@
-//! An encrypted backup to SeaweedFS, the loss of all hosts, and the restore of docs/operate/backup.md.
+//! An encrypted backup to SeaweedFS, the loss of all hosts, and the restore of docs/operate/restore.md.
 
 use std::fs;
 
