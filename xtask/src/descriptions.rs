@@ -10,7 +10,8 @@ pub(crate) fn extract(sources: &[String]) -> Result<String> {
     for source in sources {
         let Some((_, body)) = source.split_once("JsonSchema for ") else { continue };
         let name = body.split('"').nth(1).context("a schema has no name")?;
-        if !name.contains("alpha") && !name.contains("beta") {
+        // k8s-openapi's WatchEvent is an enum of its own design.
+        if !["alpha", "beta", "WatchEvent"].iter().any(|part| name.contains(part)) {
             lines.push(format!("{name} {}\n", schema(body).with_context(|| format!("cannot read {name}"))?));
         }
     }

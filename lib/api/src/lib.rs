@@ -39,6 +39,7 @@ pub mod yaml;
 
 mod app_armor;
 mod cause;
+mod codec;
 mod columns;
 mod compat;
 mod descriptions;

@@ -5,9 +5,7 @@
 
 mod blanks;
 mod in_place;
-mod instances;
 mod keys;
-mod lenient;
 mod path;
 mod scalar;
 mod syntax;
@@ -18,13 +16,12 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::Schema;
+pub use crate::codec::{from_slice, from_value, instantiate, to_vec};
 #[allow(deprecated)]
 pub use crate::compat::time_fault;
 use crate::limits::Size;
 use crate::schema::{Shape, StructRef, Type};
 pub use blanks::Blanks;
-pub use instances::{instantiate, to_vec};
-pub use lenient::{from_slice, from_value};
 use path::Path;
 pub use scalar::time_error;
 pub(crate) use syntax::syntax_error;

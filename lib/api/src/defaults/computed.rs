@@ -197,7 +197,7 @@ fn default_pod_resources(spec: &mut Value) {
     let mut containers = spec.clone();
     containers["resources"] = Value::Null;
     containers["overhead"] = Value::Null;
-    let Ok(typed) = crate::decode::from_value::<PodSpec>(&containers) else { return };
+    let Ok(typed) = crate::codec::from_value::<PodSpec>(&containers) else { return };
     let is_huge = |name: &str| name.starts_with("hugepages-");
     let resources = &mut spec["resources"];
     if !is_empty(&resources["limits"]) || !is_empty(&resources["requests"]) {

@@ -23,7 +23,7 @@ const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 const MAX_DEPTH: usize = 127;
 
 /// Deserializes JSON that an API server sent.
-// Not inlined, so that other crates link the instances of `super::instances` instead of compiling their own.
+// Not inlined, so that other crates link this crate's instances instead of compiling their own.
 #[inline(never)]
 pub fn from_slice<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
     let mut decoder = Decoder::new(json)?;

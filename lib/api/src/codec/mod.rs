@@ -3,13 +3,15 @@
 //! rustc links a dependency's instance of a generic function if that is `#[inline(never)]`. A kind that is not listed
 //! works too, and is compiled by each crate that uses it.
 
+mod lenient;
+
 use std::hint::black_box;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::{certificates, coordination, discovery, networking, policy, resource, storage};
 use serde::Serialize;
 
-use super::from_slice;
+pub use self::lenient::{from_slice, from_value};
 
 /// Serializes an API type as JSON.
 #[inline(never)]
