@@ -163,6 +163,9 @@ fn upgrade(lab: &Lab, directory: &Path) -> Result<()> {
 fn restore_from_nothing(lab: &Lab, writer: Writer, directory: &Path) -> Result<()> {
     let (archive, damaged) = (directory.join("whole.backup"), directory.join("damaged.backup"));
     wait_until_healthy(lab)?;
+    lab.kubectl(
+        r#"run lost --image=absent --image-pull-policy=Never --overrides={"spec":{"nodeName":"cp3"}}"#,
+    )?;
     let before_backup = writer.acknowledged();
     lab.wladm_on("cp2", &format!("backup --output {}", archive.display()))?;
     drop(writer);
@@ -182,6 +185,7 @@ fn restore_from_nothing(lab: &Lab, writer: Writer, directory: &Path) -> Result<(
     rejected(lab.wladm_on("cp1", &absent), &["nothing was changed", "no snapshotter stargz"])?;
     lab.wladm_on("cp1", &format!("restore {}", archive.display()))?;
     ensure_stored(lab, &before_backup)?;
+    rejected(lab.kubectl("get pod lost"), &["NotFound"])?;
     Writer::start(lab, "late").assert_survives(lab, "control planes join the restored one", || {
         let join = join_command(lab, "cp1", "--control-plane")?;
         CONTROL_PLANES[1..].iter().try_for_each(|host| lab.wladm_on(host, &join).map(drop))

@@ -1,10 +1,11 @@
 //! The changes of a restore, in an order that allows a kill or a reboot between any two.
 
 use anyhow::{Result, ensure};
-use client::{Client, Key, Object};
+use client::{Client, Key, ListOptions, Object};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 
 use super::journal::{Journal, Stage};
 use crate::backups::archive::Archive;
@@ -124,6 +125,22 @@ async fn adopt(client: &Client, host: &Host) -> Result<Cluster> {
     for lost in stored.control_planes.iter().filter(|one| one.name != host.machine.name) {
         if let Some(node) = nodes.get(&Key::new("", &lost.name)).await? {
             nodes.delete(&node.key(), node.uid()).await?;
+        }
+        // The pod garbage collector would leave them Running, and so unreplaced, for 40 s.
+        let on_node =
+            ListOptions { fields: format!("spec.nodeName={}", lost.name), ..ListOptions::default() };
+        for pod in client.api::<Pod>().list("", &on_node).await? {
+            let preconditions = Some(Preconditions { uid: pod.metadata.uid.clone(), resource_version: None });
+            let at_once =
+                DeleteOptions { grace_period_seconds: Some(0), preconditions, ..Default::default() };
+            match client.api::<Pod>().delete_with(&pod.key(), at_once).await {
+                // A webhook that ran on a lost node must not fail the restore.
+                Err(error) if !error.is_conflict() => {
+                    eprintln!("Warning: cannot delete the pods of {}: {error}", lost.name);
+                    break;
+                }
+                _ => {}
+            }
         }
     }
     let alone = |cluster: &mut Cluster| {
