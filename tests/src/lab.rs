@@ -227,17 +227,29 @@ fn succeed(output: Output, arguments: &[&str]) -> Result<String> {
 
 /// The timeout of every wait. It only guards against hangs, and is generous because a busy machine is slow.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Longer waits are printed, to show where a slow test spends its time.
+const SLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// Polls until `attempt` succeeds, or fails with its last error after [`TIMEOUT`].
 pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {
         match attempt() {
-            Ok(found) => return Ok(found),
+            Ok(found) => {
+                if started.elapsed() > SLOW_WAIT {
+                    eprintln!("waited {:.0?} for: {what}", started.elapsed());
+                }
+                return Ok(found);
+            }
             Err(error) if started.elapsed() > TIMEOUT => {
                 return Err(error.context(format!("timed out waiting for: {what}")));
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(200)),
+            // Most attempts start a process, so a long wait polls less often.
+            Err(_) => {
+                std::thread::sleep((started.elapsed() / 20).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))
+            }
         }
     }
 }
