@@ -4,7 +4,6 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
-use nix::sched::{CloneFlags, unshare};
 use windlass_proxy::balancer;
 use windlass_proxy::netlink::Socket;
 use windlass_proxy::nft::Library;
@@ -109,10 +108,15 @@ fn a_dry_run_is_validated_by_the_kernel_and_changes_nothing() {
 
 #[test]
 fn rules_are_checked_and_applied_with_more_descriptors_than_select_takes() {
-    // Other tests in this process keep their free descriptors.
-    unshare(CloneFlags::CLONE_FILES).unwrap();
-    let pid = format!("--pid={}", std::process::id());
-    assert!(Command::new("prlimit").args([&pid, "--nofile=4096:"]).status().unwrap().success());
+    // It needs a process of its own. Unsharing the descriptor table is not enough: tokio keeps descriptors in a static.
+    const IS_ALONE: &str = "WINDLASS_TEST_IS_ALONE";
+    if std::env::var_os(IS_ALONE).is_none() {
+        let mut command = Command::new("prlimit");
+        command.arg("--nofile=4096:").arg(std::env::current_exe().unwrap()).env(IS_ALONE, "1");
+        let output = command.arg("more_descriptors_than_select_takes").output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        return;
+    }
     let lab = Lab::new("select");
     let (mut network, mut owner) = (lab.network(), lab.within("node", || Library::open().unwrap()));
     let files = std::iter::repeat_with(|| File::open("/").unwrap());
