@@ -51,8 +51,7 @@ pub(super) struct AuthInfo {
 #[expect(dead_code, reason = "only validated")]
 struct AuthProviderConfig {
     name: String,
-    #[serde(default)]
-    config: BTreeMap<String, String>,
+    config: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]

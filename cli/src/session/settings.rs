@@ -236,6 +236,14 @@ fn impersonation(user: &AuthInfo) -> Result<HeaderMap> {
 mod tests {
     use super::*;
 
+    // client-go writes a nil map as null.
+    #[test]
+    fn an_auth_provider_may_have_a_null_config() {
+        let user = |config: Value| json!({"auth-provider": {"name": "gcp", "config": config}});
+        assert!(from_value::<AuthInfo>(&user(Value::Null)).is_ok());
+        assert!(from_value::<AuthInfo>(&user(json!("text"))).is_err());
+    }
+
     #[test]
     fn credentials_are_not_sent_to_another_server_in_clear_text() {
         let file = tempfile::NamedTempFile::new().unwrap();
