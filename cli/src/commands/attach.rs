@@ -8,7 +8,7 @@ use clap::Args;
 use super::containers::{CONTAINER_LISTS, POLL_INTERVAL, container, final_phase, find, named, pod_of};
 use super::logs;
 use super::remote::{self, Streams};
-use crate::output::{show, show_raw};
+use crate::output::{show, write_out};
 use crate::selection::{ResourceInfo, ResourceQuery};
 use crate::session::Session;
 use crate::time::duration;
@@ -94,9 +94,9 @@ pub(super) async fn to_pod(
         return logs::follow(session, &pod, container, &[]).await;
     }
     let printed = if replay { logs::so_far(session, &pod, container).await } else { Default::default() };
-    show_raw(&printed)?;
+    write_out(&printed)?;
     match attach(session, &pod, container, [stdin, tty, quiet], parse_keys(DETACH_KEYS)?).await {
-        Err(error) if !error.is::<crate::ExitCodeError>() => {
+        Err(error) if falls_back(&error) => {
             eprintln!(
                 "warning: couldn't attach to pod/{}, falling back to streaming logs: {error}",
                 pod.name()
@@ -105,6 +105,11 @@ pub(super) async fn to_pod(
         }
         ended => ended,
     }
+}
+
+/// Excludes local I/O errors: printing a log to a closed pipe ends the process, before `run --rm` deletes its pod.
+fn falls_back(error: &anyhow::Error) -> bool {
+    !error.is::<crate::ExitCodeError>() && !error.is::<std::io::Error>()
 }
 
 async fn attach(
@@ -173,6 +178,13 @@ mod tests {
         for path in ["/p", "/log?container=c ", "/attach?", "/log?container=c&follow=true"] {
             assert!(requests.try_recv().unwrap().contains(path), "{path}");
         }
+    }
+
+    #[test]
+    fn only_a_remote_broken_pipe_falls_back_to_the_log() {
+        let broken = || std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        assert!(!falls_back(&broken().into()));
+        assert!(falls_back(&tokio_tungstenite::tungstenite::Error::Io(broken()).into()));
     }
 
     #[test]

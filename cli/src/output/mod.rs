@@ -286,7 +286,7 @@ pub(crate) fn show_progress(text: impl AsRef<str>) -> Result<()> {
 }
 
 /// Writes to standard output. Returns false if the pipe is closed.
-fn write_out(text: &[u8]) -> Result<bool> {
+pub(crate) fn write_out(text: &[u8]) -> Result<bool> {
     use std::io::{ErrorKind, Write};
     let mut out = std::io::stdout().lock();
     match out.write_all(text).and_then(|()| out.flush()) {
