@@ -155,7 +155,7 @@ pub(super) fn or_none(text: String) -> String {
 
 /// Truncates a text to `limit` bytes, adding dots if it was longer.
 pub(super) fn truncate(text: &str, limit: usize) -> String {
-    let end = (0..=limit.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = text.floor_char_boundary(limit);
     format!("{}{}", &text[..end], if end < text.len() { "..." } else { "" })
 }
 
