@@ -14,6 +14,8 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use process::Coalescing;
+use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::{StartHandshake, TlsAcceptor};
@@ -21,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::activity::{Activity, ClientSocket, Phase};
-use super::cork::Corked;
 use super::exchange::Client;
 use super::forwarded::Origin;
 use super::options::{MAX_BUFFER, Options};
@@ -207,17 +208,22 @@ async fn serve_http2(
     let own = client.clone();
     // Boxed, since the future is large and is moved several times on its way into a task.
     let service = service_fn(move |request: Request<Incoming>| Box::pin(respond(own.clone(), request)));
-    let stream = Corked::new(stream);
+    let mut stream = Coalescing::new(stream);
     let connection = pin!(builder.serve_connection(TokioIo::new(stream.clone()), service));
-    stream
-        .flush_after_polls(drive(
-            connection,
-            |connection| connection.graceful_shutdown(),
-            true,
-            client,
-            closing,
-        ))
-        .await
+    let mut driven =
+        pin!(drive(connection, |connection| connection.graceful_shutdown(), true, client, closing));
+    // h2 flushes after nearly every DATA frame, even when other streams have frames ready.
+    poll_fn(|context| {
+        stream.cork();
+        let polled = driven.as_mut().poll(context);
+        stream.uncork(context);
+        // `uncork` drops errors, and h2 may never write again to meet the send timeout itself.
+        match (polled, Pin::new(&mut stream).poll_flush(context)) {
+            (Poll::Pending, failed @ Poll::Ready(Err(_))) => failed,
+            (polled, _) => polled,
+        }
+    })
+    .await
 }
 
 /// Polls a connection to its end. Starts a graceful shutdown when it is idle for too long or its port closes, and

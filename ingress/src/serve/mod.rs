@@ -10,7 +10,6 @@ mod activity;
 mod backend;
 mod balance;
 mod connection;
-mod cork;
 mod exchange;
 mod failure;
 mod forward_auth;
