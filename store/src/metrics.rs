@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
+use process::series::{counters, exponential, histograms};
 use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, exponential_buckets, register_histogram_vec,
-    register_int_counter, register_int_counter_vec, register_int_gauge_vec,
+    Histogram, HistogramVec, IntCounter, IntCounterVec, register_int_counter, register_int_gauge_vec,
 };
 
 /// The process's counters and histograms.
@@ -50,15 +50,11 @@ fn counter(name: &str, help: &str) -> IntCounter {
     register_int_counter!(name, help).expect(UNIQUE)
 }
 
-fn counters(name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-    register_int_counter_vec!(name, help, labels).expect(UNIQUE)
-}
-
 /// Registers a histogram with etcd's buckets, and three more below a millisecond for faster disks.
 fn seconds_by(name: &str, help: &str, labels: &[&str]) -> HistogramVec {
     let mut buckets = vec![0.000_125, 0.000_25, 0.000_5];
-    buckets.extend(exponential_buckets(0.001, 2.0, 14).expect("the bucket parameters are positive"));
-    register_histogram_vec!(name, help, labels, buckets).expect(UNIQUE)
+    buckets.extend(exponential(0.001, 2.0, 14));
+    histograms(name, help, labels, &buckets)
 }
 
 fn seconds(name: &str, help: &str) -> Histogram {

@@ -6,7 +6,7 @@ use proto::etcd_auth::{Permission, permission::Type};
 use rand::distr::{Alphanumeric, SampleString};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::Api;
+use super::{Api, RpcResult};
 use crate::auth::{Auth as AuthStore, Error, hash_password};
 use crate::command::{Command, Login};
 
@@ -55,18 +55,12 @@ fn nobody_else(_: &AuthStore, _: &str) -> bool {
 
 #[async_trait]
 impl Auth for Api {
-    async fn auth_enable(
-        &self,
-        request: Request<AuthEnableRequest>,
-    ) -> Result<Response<AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> RpcResult<AuthEnableResponse> {
         let header = self.propose_auth_change(request, Command::AuthEnable).await?;
         Ok(Response::new(AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(
-        &self,
-        request: Request<AuthDisableRequest>,
-    ) -> Result<Response<AuthDisableResponse>, Status> {
+    async fn auth_disable(&self, request: Request<AuthDisableRequest>) -> RpcResult<AuthDisableResponse> {
         let header = self.propose_auth_change(request, Command::AuthDisable).await?;
         Ok(Response::new(AuthDisableResponse { header }))
     }
@@ -74,7 +68,7 @@ impl Auth for Api {
     async fn user_delete(
         &self,
         request: Request<AuthUserDeleteRequest>,
-    ) -> Result<Response<AuthUserDeleteResponse>, Status> {
+    ) -> RpcResult<AuthUserDeleteResponse> {
         let header = self.propose_auth_change(request, Command::UserDelete).await?;
         Ok(Response::new(AuthUserDeleteResponse { header }))
     }
@@ -82,7 +76,7 @@ impl Auth for Api {
     async fn user_grant_role(
         &self,
         request: Request<AuthUserGrantRoleRequest>,
-    ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
+    ) -> RpcResult<AuthUserGrantRoleResponse> {
         let header = self.propose_auth_change(request, Command::UserGrantRole).await?;
         Ok(Response::new(AuthUserGrantRoleResponse { header }))
     }
@@ -90,15 +84,12 @@ impl Auth for Api {
     async fn user_revoke_role(
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
+    ) -> RpcResult<AuthUserRevokeRoleResponse> {
         let header = self.propose_auth_change(request, Command::UserRevokeRole).await?;
         Ok(Response::new(AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(
-        &self,
-        request: Request<AuthRoleAddRequest>,
-    ) -> Result<Response<AuthRoleAddResponse>, Status> {
+    async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> RpcResult<AuthRoleAddResponse> {
         let header = self.propose_auth_change(request, Command::RoleAdd).await?;
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
@@ -106,7 +97,7 @@ impl Auth for Api {
     async fn role_delete(
         &self,
         request: Request<AuthRoleDeleteRequest>,
-    ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
+    ) -> RpcResult<AuthRoleDeleteResponse> {
         let header = self.propose_auth_change(request, Command::RoleDelete).await?;
         Ok(Response::new(AuthRoleDeleteResponse { header }))
     }
@@ -114,7 +105,7 @@ impl Auth for Api {
     async fn role_grant_permission(
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
+    ) -> RpcResult<AuthRoleGrantPermissionResponse> {
         let header = self.propose_auth_change(request, Command::RoleGrantPermission).await?;
         Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
     }
@@ -122,24 +113,18 @@ impl Auth for Api {
     async fn role_revoke_permission(
         &self,
         request: Request<AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
+    ) -> RpcResult<AuthRoleRevokePermissionResponse> {
         let header = self.propose_auth_change(request, Command::RoleRevokePermission).await?;
         Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
     }
 
-    async fn auth_status(
-        &self,
-        request: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
+    async fn auth_status(&self, request: Request<AuthStatusRequest>) -> RpcResult<AuthStatusResponse> {
         let status = |auth_store: &AuthStore| Ok((auth_store.enabled, auth_store.revision));
         let (header, (enabled, auth_revision)) = self.auth_store(&request, nobody_else, status).await?;
         Ok(Response::new(AuthStatusResponse { header, enabled, auth_revision }))
     }
 
-    async fn authenticate(
-        &self,
-        request: Request<AuthenticateRequest>,
-    ) -> Result<Response<AuthenticateResponse>, Status> {
+    async fn authenticate(&self, request: Request<AuthenticateRequest>) -> RpcResult<AuthenticateResponse> {
         let AuthenticateRequest { name, password } = request.into_inner();
         self.shared.linearizable_read().await?;
         let expected = self.shared.state.read().auth.password(&name)?;
@@ -169,10 +154,7 @@ impl Auth for Api {
         Ok(Response::new(AuthenticateResponse { header: self.shared.header(revision), token }))
     }
 
-    async fn user_add(
-        &self,
-        request: Request<AuthUserAddRequest>,
-    ) -> Result<Response<AuthUserAddResponse>, Status> {
+    async fn user_add(&self, request: Request<AuthUserAddRequest>) -> RpcResult<AuthUserAddResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let mut request = request.into_inner();
         let password = std::mem::take(&mut request.password);
@@ -186,7 +168,7 @@ impl Auth for Api {
     async fn user_change_password(
         &self,
         request: Request<AuthUserChangePasswordRequest>,
-    ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
+    ) -> RpcResult<AuthUserChangePasswordResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let mut request = request.into_inner();
         request.hashed_password = self.hash(std::mem::take(&mut request.password)).await?;
@@ -195,30 +177,21 @@ impl Auth for Api {
     }
 
     /// Without the root role, a user may read only their own record.
-    async fn user_get(
-        &self,
-        request: Request<AuthUserGetRequest>,
-    ) -> Result<Response<AuthUserGetResponse>, Status> {
+    async fn user_get(&self, request: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
         let name = request.get_ref().name.clone();
         let roles = |auth_store: &AuthStore| Ok(auth_store.user(&name)?.roles.clone());
         let (header, roles) = self.auth_store(&request, |_, auth_info| auth_info == name, roles).await?;
         Ok(Response::new(AuthUserGetResponse { header, roles }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<AuthUserListRequest>,
-    ) -> Result<Response<AuthUserListResponse>, Status> {
+    async fn user_list(&self, request: Request<AuthUserListRequest>) -> RpcResult<AuthUserListResponse> {
         let (header, users) =
             self.auth_store(&request, nobody_else, |auth_store| Ok(auth_store.user_names())).await?;
         Ok(Response::new(AuthUserListResponse { header, users }))
     }
 
     /// Without the root role, a user may read only the roles that they have.
-    async fn role_get(
-        &self,
-        request: Request<AuthRoleGetRequest>,
-    ) -> Result<Response<AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
         let name = request.get_ref().role.clone();
         let has_it = |auth_store: &AuthStore, auth_info: &str| {
             auth_store.user(auth_info).is_ok_and(|user| user.roles.contains(&name))
@@ -236,10 +209,7 @@ impl Auth for Api {
         Ok(Response::new(AuthRoleGetResponse { header, perm }))
     }
 
-    async fn role_list(
-        &self,
-        request: Request<AuthRoleListRequest>,
-    ) -> Result<Response<AuthRoleListResponse>, Status> {
+    async fn role_list(&self, request: Request<AuthRoleListRequest>) -> RpcResult<AuthRoleListResponse> {
         let (header, roles) =
             self.auth_store(&request, nobody_else, |auth_store| Ok(auth_store.role_names())).await?;
         Ok(Response::new(AuthRoleListResponse { header, roles }))

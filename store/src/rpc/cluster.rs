@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::errors::{invalid, precondition};
-use super::{Api, quorum};
+use super::{Api, RpcResult, quorum};
 use crate::config::Url;
 use crate::input::{Input, RequestError};
 use crate::raft::MemberChange;
@@ -76,10 +76,7 @@ impl Api {
 
 #[async_trait]
 impl Cluster for Api {
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
         self.check_admin(&request).await?;
         let request = request.into_inner();
         let _guard = match self.route_change().await? {
@@ -97,14 +94,10 @@ impl Cluster for Api {
         let change = if request.is_learner { MemberChange::AddLearner(id) } else { MemberChange::Add(id) };
         self.check_quorum(change).await?;
         let members = self.change(change, member.clone()).await?;
-        let header = self.shared.header(self.shared.state.read().kv.revision());
-        Ok(Response::new(MemberAddResponse { header, member: Some(member), members }))
+        Ok(Response::new(MemberAddResponse { header: self.current_header(), member: Some(member), members }))
     }
 
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
+    async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> RpcResult<MemberRemoveResponse> {
         self.check_admin(&request).await?;
         let request = request.into_inner();
         let _guard = match self.route_change().await? {
@@ -116,14 +109,10 @@ impl Cluster for Api {
             self.check_quorum(MemberChange::Remove(member.id)).await?;
         }
         let members = self.change(MemberChange::Remove(member.id), member).await?;
-        let header = self.shared.header(self.shared.state.read().kv.revision());
-        Ok(Response::new(MemberRemoveResponse { header, members }))
+        Ok(Response::new(MemberRemoveResponse { header: self.current_header(), members }))
     }
 
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
+    async fn member_update(&self, request: Request<MemberUpdateRequest>) -> RpcResult<MemberUpdateResponse> {
         self.check_admin(&request).await?;
         let request = request.into_inner();
         let _guard = match self.route_change().await? {
@@ -140,25 +129,20 @@ impl Cluster for Api {
             MemberChange::Add(member.id)
         };
         let members = self.change(change, member).await?;
-        let header = self.shared.header(self.shared.state.read().kv.revision());
-        Ok(Response::new(MemberUpdateResponse { header, members }))
+        Ok(Response::new(MemberUpdateResponse { header: self.current_header(), members }))
     }
 
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         if request.into_inner().linearizable {
             self.shared.linearizable_read().await?;
         }
-        let header = self.shared.header(self.shared.state.read().kv.revision());
-        Ok(Response::new(MemberListResponse { header, members: self.members() }))
+        Ok(Response::new(MemberListResponse { header: self.current_header(), members: self.members() }))
     }
 
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
+    ) -> RpcResult<MemberPromoteResponse> {
         self.check_admin(&request).await?;
         let request = request.into_inner();
         let _guard = match self.route_change().await? {
@@ -171,7 +155,6 @@ impl Cluster for Api {
         }
         self.check_quorum(MemberChange::Promote(member.id)).await?;
         let members = self.change(MemberChange::Promote(member.id), member).await?;
-        let header = self.shared.header(self.shared.state.read().kv.revision());
-        Ok(Response::new(MemberPromoteResponse { header, members }))
+        Ok(Response::new(MemberPromoteResponse { header: self.current_header(), members }))
     }
 }

@@ -12,7 +12,7 @@ use proto::etcd::{
 use tonic::{Request, Response, Status, async_trait};
 
 use super::errors::invalid;
-use super::{Api, check};
+use super::{Api, RpcResult, check};
 use crate::auth::AuthInfo;
 use crate::command::Command;
 use crate::input::RequestError;
@@ -81,7 +81,7 @@ impl RangeChunks {
 
 #[async_trait]
 impl Kv for Api {
-    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         check::range(&request)?;
@@ -106,10 +106,7 @@ impl Kv for Api {
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
 
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, request: Request<RangeRequest>) -> RpcResult<Self::RangeStreamStream> {
         let auth_info = self.authenticate_request(&request).await?;
         let mut request = request.into_inner();
         check::range(&request)?;
@@ -141,7 +138,7 @@ impl Kv for Api {
         Ok(Response::new(chunks.boxed()))
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+    async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         check::put(&request)?;
@@ -153,10 +150,7 @@ impl Kv for Api {
         Ok(Response::new(response))
     }
 
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
+    async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> RpcResult<DeleteRangeResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         check::delete_range(&request)?;
@@ -169,7 +163,7 @@ impl Kv for Api {
         Ok(Response::new(response))
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+    async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         check::txn(&request, self.max_operations)?;
@@ -192,10 +186,7 @@ impl Kv for Api {
         Ok(Response::new(response))
     }
 
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         let physical = request.physical;

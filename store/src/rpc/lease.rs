@@ -14,10 +14,10 @@ use proto::etcd::{
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::Api;
 use super::availability::requires_leader;
 use super::errors::no_leader;
 use super::kv::mismatch;
+use super::{Api, RpcResult};
 use crate::command::Command;
 use crate::leases::{LeaseClock, NotLeader};
 use crate::metrics::METRICS;
@@ -55,7 +55,7 @@ impl Api {
             return responses.message().await?.ok_or_else(no_leader);
         };
         METRICS.leases_renewed.inc();
-        let header = self.shared.header(self.shared.state.read().kv.revision());
+        let header = self.current_header();
         Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.unwrap_or(0) })
     }
 }
@@ -64,10 +64,7 @@ impl Api {
 impl Lease for Api {
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> RpcResult<LeaseGrantResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let mut request = request.into_inner();
         if request.id == 0 {
@@ -84,10 +81,7 @@ impl Lease for Api {
         Ok(Response::new(response))
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> RpcResult<LeaseRevokeResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let (_, revision) = self.propose(&auth_info, Command::LeaseRevoke(request.into_inner())).await?;
         Ok(Response::new(LeaseRevokeResponse { header: self.shared.header(revision) }))
@@ -96,7 +90,7 @@ impl Lease for Api {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         let (api, requires_leader) = (self.clone(), requires_leader(request.metadata().as_ref()));
         let responses = request.into_inner().then(move |request| {
             let api = api.clone();
@@ -108,7 +102,7 @@ impl Lease for Api {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> RpcResult<LeaseTimeToLiveResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         if request.keys && self.requires_auth() {
@@ -141,10 +135,7 @@ impl Lease for Api {
         }))
     }
 
-    async fn lease_leases(
-        &self,
-        _: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> RpcResult<LeaseLeasesResponse> {
         self.shared.linearizable_read().await?;
         let state = self.shared.state.read();
         let leases = state.kv.leases().map(|(id, _)| LeaseStatus { id }).collect();

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::Api;
 use super::errors::{invalid, precondition};
 use super::kv::mismatch;
+use super::{Api, RpcResult};
 use crate::command::Command;
 use crate::input::Input;
 use crate::raft::Role;
@@ -33,7 +33,7 @@ pub(super) static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 impl Maintenance for Api {
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
 
-    async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
         let auth_info = self.authenticate_request(&request).await?;
         let request = request.into_inner();
         if request.action() == AlarmAction::Get {
@@ -50,7 +50,7 @@ impl Maintenance for Api {
         Ok(Response::new(response))
     }
 
-    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         self.check_admin(&request).await?;
         let status = *self.shared.raft_status.borrow();
         let state = self.shared.state.read();
@@ -88,30 +88,24 @@ impl Maintenance for Api {
     }
 
     /// Waits until the compacted revisions are freed, which happens in the background in any case.
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
         self.check_admin(&request).await?;
         self.shared.housekeeping.sweep_now().await.map_err(|_| crate::input::RequestError::Stopped)?;
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+    async fn hash(&self, request: Request<HashRequest>) -> RpcResult<HashResponse> {
         self.check_admin(&request).await?;
         let HashKvResponse { header, hash, .. } = self.hash_at(0).await?;
         Ok(Response::new(HashResponse { header, hash }))
     }
 
-    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
         self.check_admin(&request).await?;
         self.hash_at(request.into_inner().revision).await.map(Response::new)
     }
 
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         self.check_admin(&request).await?;
         let (send, responses) = mpsc::channel(4);
         let (shared, engine) = (self.shared.clone(), self.engine.clone());
@@ -127,10 +121,7 @@ impl Maintenance for Api {
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> RpcResult<MoveLeaderResponse> {
         self.check_admin(&request).await?;
         let target = request.into_inner().target_id;
         if self.shared.raft_status.borrow().role != Role::Leader {
@@ -148,10 +139,7 @@ impl Maintenance for Api {
         }
     }
 
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
         self.check_admin(&request).await?;
         let request = request.into_inner();
         if request.action() == DowngradeAction::Cancel {

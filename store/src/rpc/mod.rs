@@ -46,6 +46,8 @@ pub(crate) use peers::{seal, store_checkpoint};
 /// Bytes that a gRPC message may have beyond the largest command.
 const OVERHEAD: usize = 512 << 10;
 
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
+
 /// The state that all gRPC services share.
 #[derive(Clone, Debug)]
 pub(crate) struct Api {
@@ -78,6 +80,12 @@ pub(crate) struct Api {
     pub(crate) began_empty: bool,
     /// Held by the one write that deals with an exceeded quota.
     pub(crate) reclaiming: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Api {
+    fn current_header(&self) -> Option<proto::etcd::ResponseHeader> {
+        self.shared.header(self.shared.state.read().kv.revision())
+    }
 }
 
 /// The routes of the client URLs.

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::authn::Credential;
 use super::availability::requires_leader;
-use super::{Api, calls};
+use super::{Api, RpcResult, calls};
 use crate::watch::ServerWatchStream;
 
 /// Bytes of a batch, about: many small responses share the cost of being sent.
@@ -28,10 +28,7 @@ struct ClientGone;
 impl Watch for Api {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
 
-    async fn watch(
-        &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> RpcResult<Self::WatchStream> {
         // One batch waits for the client. More stay in the state until it reads on.
         let (responses, batches) = mpsc::channel(1);
         let batches = self.while_available(
