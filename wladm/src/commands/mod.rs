@@ -14,6 +14,7 @@ pub mod join;
 pub mod kubeconfig;
 pub mod node;
 pub mod preflight;
+mod prompt;
 pub mod reset;
 pub mod setup;
 pub mod status;

@@ -1,9 +1,9 @@
 //! `wladm reset`: undoes `init` or `join` on this host, like `kubeadm reset`.
 
-use std::io::{ErrorKind, IsTerminal};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use client::{Key, Object};
 use defaults::path::{IMAGE_SUFFIX, KUBELET_ROOT, POD_LOGS};
@@ -145,12 +145,8 @@ fn confirm(host: Option<&Host>, args: &ResetArgs) -> Result<()> {
         return Ok(());
     }
     let loss = loss(host, args.force);
-    ensure!(std::io::stdin().is_terminal(), "this deletes {loss}: add --yes to go ahead");
-    eprint!("This deletes {loss}. Type yes to go ahead: ");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    ensure!(line.trim() == "yes", "nothing was changed");
-    Ok(())
+    let hint = format!("this deletes {loss}: add --yes to go ahead");
+    super::prompt::confirm(&format!("This deletes {loss}. "), &hint)
 }
 
 /// Removes a control plane from its cluster, against whose quorum it would otherwise count. A worker may not delete its

@@ -13,10 +13,9 @@ mod plan;
 mod ssh;
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 
 use self::execute::{Executor, in_parallel};
@@ -92,7 +91,9 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
         return Ok(());
     }
     if !steps.is_empty() {
-        confirm(args.yes)?;
+        if !args.yes {
+            super::prompt::confirm("", "add --yes to carry out this plan")?;
+        }
         let (file, members, cluster, connections) = (&file, &members, &cluster, &connections);
         Executor { file, members, cluster, connections, leader, options: args.options }.run(&steps).await?;
         println!("The hosts match {}.", args.filename.display());
@@ -122,18 +123,6 @@ async fn inspect<'a>(
     inspect
         .await
         .with_context(|| format!("cannot inspect {} (a host that is gone takes `state: lost`)", host.name))
-}
-
-fn confirm(is_confirmed: bool) -> Result<()> {
-    if is_confirmed {
-        return Ok(());
-    }
-    ensure!(std::io::stdin().is_terminal(), "add --yes to carry out this plan");
-    eprint!("Type yes to go ahead: ");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    ensure!(line.trim() == "yes", "nothing was changed");
-    Ok(())
 }
 
 async fn write_kubeconfig(leader: &Connection<'_>, group: &str, path: &Path) -> Result<()> {

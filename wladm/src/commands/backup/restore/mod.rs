@@ -3,7 +3,6 @@
 mod journal;
 mod steps;
 
-use std::io::IsTerminal;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,6 +21,7 @@ use crate::backups::save::PartialArchive;
 use crate::backups::store_binary::{self, StoreBinary};
 use crate::backups::volumes::{self, Transfers, VolumeArgs};
 use crate::commands::address::reconnect;
+use crate::commands::prompt;
 use crate::commands::setup::{self, HostArgs};
 use crate::config::Component;
 use crate::machine::{Machine, STORE_PORT};
@@ -257,12 +257,7 @@ fn confirm(effect: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }
-    ensure!(std::io::stdin().is_terminal(), "{effect}: add --yes to go ahead");
-    eprint!("\nWarning: {effect}. Type yes to go ahead: ");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    ensure!(line.trim() == "yes", "nothing was changed");
-    Ok(())
+    prompt::confirm(&format!("\nWarning: {effect}. "), &format!("{effect}: add --yes to go ahead"))
 }
 
 fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan) -> Result<()> {
