@@ -4,17 +4,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use netlink_packet_route::RouteNetlinkMessage::{DelAddress, GetAddress, GetLink, NewAddress};
-use netlink_packet_route::address::{
-    AddressAttribute, AddressHeaderFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
-};
-use netlink_packet_route::link::{LinkFlags, LinkHeader, LinkMessage};
+use super::message::fixed;
+use super::rtnetlink::{address, c_string, family, octets};
+use super::{CREATE, Message, REPLACE, Socket, attribute};
 
-use super::rtnetlink::{family, find};
-use super::{CREATE, DUMP, REPLACE, Socket, attribute};
-
+// From `linux/if_addr.h`; libc lacks them.
+const IFA_RT_PRIORITY: u16 = 9;
+const IFA_PROTO: u16 = 11;
 /// The protocol number that marks the proxy's addresses (`proto 87` in `ip address`). Kernels before 5.18 drop it.
-const PROXY_PROTOCOL: AddressProtocol = AddressProtocol::Other(87);
+const PROXY_PROTOCOL: u8 = 87;
 /// The metric that marks the proxy's addresses on those kernels too ("wl" and 87). A single address routes nothing.
 const PROXY_METRIC: u32 = 0x776c_0057;
 /// The suffix of the label of IPv4 addresses that the proxy added, if the interface's name leaves room for it.
@@ -65,48 +63,60 @@ impl AddressEntry {
         self.ours || self.label.as_ref().is_some_and(|label| label.ends_with(LABEL_SUFFIX))
     }
 
-    fn message(&self) -> AddressMessage {
-        let mut message = AddressMessage::default();
-        message.header.family = family(self.address);
-        message.header.prefix_len = self.prefix;
-        message.header.flags = AddressHeaderFlags::Nodad;
-        message.header.scope = if self.host_only { AddressScope::Host } else { AddressScope::Universe };
-        message.header.index = self.link;
-        message.attributes =
-            vec![AddressAttribute::Local(self.address), AddressAttribute::Address(self.address)];
-        message.attributes.extend(self.ours.then_some(AddressAttribute::Protocol(PROXY_PROTOCOL)));
-        message.attributes.extend(self.ours.then_some(AddressAttribute::RoutePriority(PROXY_METRIC)));
-        if self.ours && self.address.is_ipv6() {
-            // IPv6 has no secondary addresses; only a deprecated one is not chosen as a source.
-            let mut deprecated = CacheInfo::default();
-            deprecated.ifa_valid = u32::MAX;
-            message.attributes.push(AddressAttribute::CacheInfo(deprecated));
-        }
-        message.attributes.extend(self.label.clone().map(AddressAttribute::Label));
-        message
+    fn message(&self, kind: u16, flags: u16) -> Message {
+        let scope = if self.host_only { libc::RT_SCOPE_HOST } else { libc::RT_SCOPE_UNIVERSE };
+        let ifaddrmsg =
+            [[family(self.address), self.prefix, libc::IFA_F_NODAD as u8, scope], self.link.to_ne_bytes()];
+        // IPv6 has no secondary addresses; only a deprecated one is not chosen as a source.
+        // `struct ifa_cacheinfo` holds the preferred and the valid lifetime, then two timestamps.
+        let deprecated = [0, u32::MAX, 0, 0].map(u32::to_ne_bytes).concat();
+        Message::new(kind, flags, ifaddrmsg.as_flattened())
+            .attribute(libc::IFA_LOCAL, &octets(self.address))
+            .attribute(libc::IFA_ADDRESS, &octets(self.address))
+            .optional(IFA_PROTO, self.ours.then_some([PROXY_PROTOCOL]))
+            .optional(IFA_RT_PRIORITY, self.ours.then_some(PROXY_METRIC.to_ne_bytes()))
+            .optional(libc::IFA_CACHEINFO, (self.ours && self.address.is_ipv6()).then_some(deprecated))
+            .optional(libc::IFA_LABEL, self.label.as_deref().map(c_string))
+    }
+
+    fn decode(ifaddrmsg: [u8; 8], fields: &[u8]) -> Option<Self> {
+        let [_family, prefix, _flags, scope, index @ ..] = ifaddrmsg;
+        Some(Self {
+            link: u32::from_ne_bytes(index),
+            // On point-to-point links `IFA_ADDRESS` is the other end.
+            address: address(attribute(fields, libc::IFA_LOCAL).or(attribute(fields, libc::IFA_ADDRESS))?)?,
+            prefix,
+            label: attribute(fields, libc::IFA_LABEL).map(text),
+            ours: fixed(fields, IFA_PROTO) == Some([PROXY_PROTOCOL])
+                || fixed(fields, IFA_RT_PRIORITY) == Some(PROXY_METRIC.to_ne_bytes()),
+            host_only: scope == libc::RT_SCOPE_HOST,
+        })
     }
 }
 
-/// Parses a link from three attributes only: a whole `LinkMessage` fails on any that the kernel has since extended.
-fn link(body: &[u8]) -> Option<(Link, LinkState)> {
-    let header = LinkHeader::parse(body).ok()?;
-    let find = |kind| attribute(body.get(size_of::<libc::ifinfomsg>()..)?, kind);
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned()
+}
+
+fn link(ifinfomsg: [u8; 16], fields: &[u8]) -> Option<(Link, LinkState)> {
+    let [_family_and_type, index, flags, _change] = ifinfomsg.as_chunks().0 else { return None };
+    let flags = i32::from_ne_bytes(*flags);
     let link = Link {
-        index: header.index,
-        name: String::from_utf8_lossy(find(libc::IFLA_IFNAME)?).trim_end_matches('\0').to_owned(),
-        hardware: find(libc::IFLA_ADDRESS).unwrap_or_default().to_vec(),
+        index: u32::from_ne_bytes(*index),
+        name: text(attribute(fields, libc::IFLA_IFNAME)?),
+        hardware: attribute(fields, libc::IFLA_ADDRESS).unwrap_or_default().to_vec(),
     };
     let state = LinkState {
-        mtu: u32::from_ne_bytes(find(libc::IFLA_MTU)?.try_into().ok()?),
-        up: header.flags.contains(LinkFlags::Up),
-        has_neighbours: !header.flags.intersects(LinkFlags::Noarp | LinkFlags::Pointopoint),
+        mtu: u32::from_ne_bytes(fixed(fields, libc::IFLA_MTU)?),
+        up: flags & libc::IFF_UP != 0,
+        has_neighbours: flags & (libc::IFF_NOARP | libc::IFF_POINTOPOINT) == 0,
     };
     Some((link, state))
 }
 
 impl Socket {
     fn dump_links(&mut self) -> io::Result<impl Iterator<Item = (Link, LinkState)> + use<>> {
-        Ok(self.send(&GetLink(LinkMessage::default()), DUMP)?.into_iter().filter_map(|(_, body)| link(&body)))
+        Ok(self.dump(libc::RTM_GETLINK, libc::AF_UNSPEC, link)?.into_iter())
     }
 
     /// All interfaces of the namespace.
@@ -121,30 +131,16 @@ impl Socket {
 
     /// All addresses of the namespace.
     pub fn addresses(&mut self) -> io::Result<Vec<AddressEntry>> {
-        let messages = self.dump::<AddressMessage>(&GetAddress(AddressMessage::default()))?;
-        let entries = messages.iter().filter_map(|message| {
-            Some(AddressEntry {
-                link: message.header.index,
-                // On point-to-point links `Address` is the other end.
-                address: *find!(message, AddressAttribute::Local)
-                    .or(find!(message, AddressAttribute::Address))?,
-                prefix: message.header.prefix_len,
-                label: find!(message, AddressAttribute::Label).cloned(),
-                ours: find!(message, AddressAttribute::Protocol) == Some(&PROXY_PROTOCOL)
-                    || find!(message, AddressAttribute::RoutePriority) == Some(&PROXY_METRIC),
-                host_only: message.header.scope == AddressScope::Host,
-            })
-        });
-        Ok(entries.collect())
+        self.dump(libc::RTM_GETADDR, libc::AF_UNSPEC, AddressEntry::decode)
     }
 
     /// Adds an address to an interface. Succeeds if it is there already.
     pub fn add_address(&mut self, entry: &AddressEntry) -> io::Result<()> {
-        self.send(&NewAddress(entry.message()), CREATE | REPLACE).map(drop)
+        self.request(&entry.message(libc::RTM_NEWADDR, CREATE | REPLACE)).map(drop)
     }
 
     /// Deletes an address. Succeeds if it is absent.
     pub fn delete_address(&mut self, entry: &AddressEntry) -> io::Result<()> {
-        self.delete(&DelAddress(entry.message()), libc::EADDRNOTAVAIL)
+        self.delete(&entry.message(libc::RTM_DELADDR, 0), libc::EADDRNOTAVAIL)
     }
 }

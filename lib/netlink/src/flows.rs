@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use super::rtnetlink::address;
+use super::rtnetlink::{address, family};
 use super::{DUMP, Message, Socket, attribute};
 
 /// `NFNL_SUBSYS_CTNETLINK << 8` and its requests.
@@ -97,19 +97,11 @@ impl Socket {
     pub fn delete_flow(&mut self, flow: &Flow) -> io::Result<()> {
         let header = nfgenmsg(flow.to.ip());
         let message = Message::new(DELETE, 0, &header).nested(ORIGINAL, &flow.original);
-        let message = match &flow.zone {
-            Some(zone) => message.attribute(ZONE, zone),
-            None => message,
-        };
-        match self.request(&message) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
-            other => other.map(|_| ()),
-        }
+        self.delete(&message.optional(ZONE, flow.zone.as_ref()), libc::ENOENT)
     }
 }
 
 /// `struct nfgenmsg` for the address family of `of`.
 fn nfgenmsg(of: IpAddr) -> [u8; 4] {
-    let family = if of.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-    [u8::try_from(family).expect("families are numbered below 256"), 0, 0, 0]
+    [family(of), 0, 0, 0]
 }

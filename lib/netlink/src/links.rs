@@ -4,17 +4,17 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use netlink_packet_route::AddressFamily;
-use netlink_packet_route::RouteNetlinkMessage::{DelLink, DelNeighbour, GetNeighbour, NewLink, NewNeighbour};
-use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
-};
-use netlink_packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
-};
+use super::message::fixed;
+use super::rtnetlink::{address, c_string, family, octets};
+use super::{CREATE, Message, REPLACE, Socket, attribute, encode};
 
-use super::rtnetlink::{address, family, find};
-use super::{CREATE, REPLACE, Socket};
+// From `linux/if_link.h` and `linux/veth.h`; libc lacks them.
+const IFLA_VXLAN_ID: u16 = 1;
+const IFLA_VXLAN_LOCAL: u16 = 4;
+const IFLA_VXLAN_LEARNING: u16 = 7;
+const IFLA_VXLAN_PORT: u16 = 15;
+const IFLA_VXLAN_LOCAL6: u16 = 17;
+const VETH_INFO_PEER: u16 = 1;
 
 /// The settings of a VXLAN device that does not learn from traffic.
 #[derive(Clone, Copy, Debug)]
@@ -56,108 +56,100 @@ pub struct Neighbour {
 }
 
 impl Neighbour {
-    fn message(&self) -> NeighbourMessage {
-        let mut message = NeighbourMessage::default();
-        (message.header.family, message.header.flags) = match self.table {
-            NeighbourTable::Fdb => (AddressFamily::Bridge, NeighbourFlags::Own),
-            NeighbourTable::Ip => (family(self.address), NeighbourFlags::empty()),
+    fn message(&self, kind: u16, flags: u16) -> Message {
+        let (family, entry_flags) = match self.table {
+            NeighbourTable::Fdb => (libc::AF_BRIDGE as u8, libc::NTF_SELF),
+            NeighbourTable::Ip => (family(self.address), 0),
         };
-        message.header.ifindex = self.link;
-        message.header.state = NeighbourState::Permanent;
-        message.attributes = vec![
-            NeighbourAttribute::Destination(self.address.into()),
-            NeighbourAttribute::LinkLayerAddress(self.mac.to_vec()),
-        ];
-        message
+        let state = libc::NUD_PERMANENT.to_ne_bytes();
+        let ndmsg = [&[family, 0, 0, 0][..], &self.link.to_ne_bytes(), &state, &[entry_flags, 0]];
+        Message::new(kind, flags, &ndmsg.concat())
+            .attribute(libc::NDA_DST, &octets(self.address))
+            .attribute(libc::NDA_LLADDR, &self.mac)
     }
 
-    fn permanent(table: NeighbourTable, message: &NeighbourMessage) -> Option<Self> {
-        let address = match find!(message, NeighbourAttribute::Destination)? {
-            NeighbourAddress::Inet(address) => (*address).into(),
-            NeighbourAddress::Inet6(address) => (*address).into(),
-            NeighbourAddress::Other(bytes) => address(bytes)?,
-            _ => return None,
-        };
-        let mac = find!(message, NeighbourAttribute::LinkLayerAddress)?.as_slice().try_into().ok()?;
-        let is_permanent = u16::from(message.header.state) & libc::NUD_PERMANENT != 0;
-        is_permanent.then_some(Self { table, link: message.header.ifindex, address, mac })
+    fn permanent(table: NeighbourTable, ndmsg: [u8; 12], fields: &[u8]) -> Option<Self> {
+        let [_family, index, [state @ .., _flags, _type]] = ndmsg.as_chunks::<4>().0 else { return None };
+        let address = address(attribute(fields, libc::NDA_DST)?)?;
+        let mac = fixed(fields, libc::NDA_LLADDR)?;
+        let is_permanent = u16::from_ne_bytes(*state) & libc::NUD_PERMANENT != 0;
+        is_permanent.then_some(Self { table, link: u32::from_ne_bytes(*index), address, mac })
     }
 }
 
-/// A link that is to be up.
-fn link(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
-    let mut message = LinkMessage::default();
-    message.header.index = index;
-    (message.header.flags, message.header.change_mask) = (LinkFlags::Up, LinkFlags::Up);
-    message.attributes = attributes;
-    message
+/// A request for a link that is to be up.
+fn link(kind: u16, flags: u16, index: u32) -> Message {
+    let up = libc::IFF_UP.to_ne_bytes();
+    // `struct ifinfomsg`: family and type, index, flags, and the mask of the flags to change.
+    Message::new(kind, flags, [[0; 4], index.to_ne_bytes(), up, up].as_flattened())
+}
+
+/// The value of `IFLA_LINKINFO`: a driver's name and its settings.
+fn link_info(driver: &str, data: &[u8]) -> Vec<u8> {
+    [encode(libc::IFLA_INFO_KIND, &c_string(driver)), encode(libc::IFLA_INFO_DATA, data)].concat()
 }
 
 impl Socket {
     /// Creates a device and brings it up.
     pub fn add_vxlan(&mut self, device: &Vxlan) -> io::Result<()> {
-        let local = match device.local {
-            IpAddr::V4(address) => InfoVxlan::Local(address),
-            IpAddr::V6(address) => InfoVxlan::Local6(address),
-        };
-        let data =
-            vec![InfoVxlan::Id(device.vni), local, InfoVxlan::Learning(false), InfoVxlan::Port(device.port)];
-        let attributes = vec![
-            LinkAttribute::IfName(device.name.to_owned()),
-            LinkAttribute::Address(device.mac.to_vec()),
-            LinkAttribute::Mtu(device.mtu),
-            LinkAttribute::LinkInfo(vec![
-                LinkInfo::Kind(InfoKind::Vxlan),
-                LinkInfo::Data(InfoData::Vxlan(data)),
-            ]),
+        let local = if device.local.is_ipv4() { IFLA_VXLAN_LOCAL } else { IFLA_VXLAN_LOCAL6 };
+        let data = [
+            encode(IFLA_VXLAN_ID, &device.vni.to_ne_bytes()),
+            encode(local, &octets(device.local)),
+            encode(IFLA_VXLAN_LEARNING, &[0]),
+            encode(IFLA_VXLAN_PORT, &device.port.to_be_bytes()),
         ];
-        self.send(&NewLink(link(0, attributes)), CREATE).map(drop)
+        let message = link(libc::RTM_NEWLINK, CREATE, 0)
+            .attribute(libc::IFLA_IFNAME, &c_string(device.name))
+            .attribute(libc::IFLA_ADDRESS, &device.mac)
+            .attribute(libc::IFLA_MTU, &device.mtu.to_ne_bytes())
+            .attribute(libc::IFLA_LINKINFO, &link_info("vxlan", &data.concat()));
+        self.request(&message).map(drop)
     }
 
     /// Creates a WireGuard device and brings it up. Fails with `EOPNOTSUPP` if the kernel lacks the module.
     pub fn add_wireguard(&mut self, name: &str) -> io::Result<()> {
-        let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]);
-        self.send(&NewLink(link(0, vec![LinkAttribute::IfName(name.to_owned()), kind])), CREATE).map(drop)
+        let message = link(libc::RTM_NEWLINK, CREATE, 0)
+            .attribute(libc::IFLA_IFNAME, &c_string(name))
+            .attribute(libc::IFLA_LINKINFO, &encode(libc::IFLA_INFO_KIND, &c_string("wireguard")));
+        self.request(&message).map(drop)
     }
 
     /// Creates a veth pair from two names and MAC addresses, with the second end in `namespace`. Both ends are down.
     pub fn add_veth(&mut self, ends: [(&str, [u8; 6]); 2], namespace: BorrowedFd<'_>) -> io::Result<()> {
-        let [mut own, mut peer] = ends.map(|(name, mac)| {
-            let mut end = LinkMessage::default();
-            end.attributes = vec![LinkAttribute::IfName(name.into()), LinkAttribute::Address(mac.into())];
-            end
+        let [own, mut peer] = ends.map(|(name, mac)| {
+            let header = vec![0; size_of::<libc::ifinfomsg>()];
+            [header, encode(libc::IFLA_IFNAME, &c_string(name)), encode(libc::IFLA_ADDRESS, &mac)].concat()
         });
-        peer.attributes.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
-        let data = LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)));
-        own.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Veth), data]));
-        self.send(&NewLink(own), CREATE).map(drop)
+        peer.extend(encode(libc::IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes()));
+        let info = link_info("veth", &encode(VETH_INFO_PEER, &peer));
+        self.request(&Message::new(libc::RTM_NEWLINK, CREATE, &own).attribute(libc::IFLA_LINKINFO, &info))
+            .map(drop)
     }
 
     /// Brings a link up.
     pub fn set_up(&mut self, index: u32) -> io::Result<()> {
-        self.send(&NewLink(link(index, Vec::new())), 0).map(drop)
+        self.request(&link(libc::RTM_NEWLINK, 0, index)).map(drop)
     }
 
     /// Sets the MTU of a link and brings it up.
     pub fn set_link_up(&mut self, index: u32, mtu: u32) -> io::Result<()> {
-        self.send(&NewLink(link(index, vec![LinkAttribute::Mtu(mtu)])), 0).map(drop)
+        self.request(&link(libc::RTM_NEWLINK, 0, index).attribute(libc::IFLA_MTU, &mtu.to_ne_bytes()))
+            .map(drop)
     }
 
     /// Deletes a link, and with it its addresses, routes and neighbours.
     pub fn delete_link(&mut self, index: u32) -> io::Result<()> {
-        self.send(&DelLink(link(index, Vec::new())), 0).map(drop)
+        self.request(&link(libc::RTM_DELLINK, 0, index)).map(drop)
     }
 
     /// The permanent entries of a link in both tables.
     pub fn neighbours(&mut self, link: u32) -> io::Result<Vec<Neighbour>> {
         let mut entries = Vec::new();
-        for (table, family) in
-            [(NeighbourTable::Ip, AddressFamily::Unspec), (NeighbourTable::Fdb, AddressFamily::Bridge)]
+        for (table, family) in [(NeighbourTable::Ip, libc::AF_UNSPEC), (NeighbourTable::Fdb, libc::AF_BRIDGE)]
         {
-            let mut request = NeighbourMessage::default();
-            request.header.family = family;
-            let messages = self.dump::<NeighbourMessage>(&GetNeighbour(request))?;
-            entries.extend(messages.iter().filter_map(|message| Neighbour::permanent(table, message)));
+            let decode = |header, fields: &[u8]| Neighbour::permanent(table, header, fields);
+            entries.extend(self.dump(libc::RTM_GETNEIGH, family, decode)?);
         }
         entries.retain(|entry| entry.link == link);
         Ok(entries)
@@ -165,11 +157,11 @@ impl Socket {
 
     /// Adds or replaces an entry.
     pub fn add_neighbour(&mut self, entry: &Neighbour) -> io::Result<()> {
-        self.send(&NewNeighbour(entry.message()), CREATE | REPLACE).map(drop)
+        self.request(&entry.message(libc::RTM_NEWNEIGH, CREATE | REPLACE)).map(drop)
     }
 
     /// Deletes an entry. Fails if it is absent.
     pub fn delete_neighbour(&mut self, entry: &Neighbour) -> io::Result<()> {
-        self.send(&DelNeighbour(entry.message()), 0).map(drop)
+        self.request(&entry.message(libc::RTM_DELNEIGH, 0)).map(drop)
     }
 }

@@ -24,6 +24,12 @@ impl Message {
         self
     }
 
+    /// Adds an attribute if it has a value.
+    pub(super) fn optional(self, kind: u16, value: Option<impl AsRef<[u8]>>) -> Self {
+        let Some(value) = value else { return self };
+        self.attribute(kind, value.as_ref())
+    }
+
     /// Adds an attribute that holds others.
     pub fn nested(self, kind: u16, attributes: &[u8]) -> Self {
         self.attribute(kind | NESTED, attributes)
@@ -80,4 +86,9 @@ pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 /// The value of the first attribute of a type.
 pub fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
+}
+
+/// The value of the first attribute of a type, if it has `N` bytes.
+pub(super) fn fixed<const N: usize>(bytes: &[u8], kind: u16) -> Option<[u8; N]> {
+    attribute(bytes, kind)?.try_into().ok()
 }

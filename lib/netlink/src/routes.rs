@@ -5,16 +5,17 @@ use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netlink_packet_route::RouteNetlinkMessage::{DelRoute, GetRoute, NewRoute};
-use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
-};
+use libc::{RT_SCOPE_LINK, RT_SCOPE_UNIVERSE, RTM_DELROUTE, RTM_NEWROUTE, RTN_UNICAST, RTPROT_BOOT};
 
-use super::rtnetlink::{family, find};
-use super::{CREATE, REPLACE, Socket};
+use super::message::fixed;
+use super::rtnetlink::{address, family, octets};
+use super::{CREATE, Message, REPLACE, Socket, attribute};
 
+// From `linux/rtnetlink.h`; libc lacks them on some targets.
+const RTA_VIA: u16 = 18;
+const RTNH_F_ONLINK: u32 = 4;
 /// The protocol number that marks the proxy's routes (`proto 87` in `ip route`). No routing daemon uses it.
-const PROXY_PROTOCOL: RouteProtocol = RouteProtocol::Other(87);
+const PROXY_PROTOCOL: u8 = 87;
 /// A metric above the usual defaults, so that another pod network's route to the same range wins and is not replaced.
 const ROUTE_METRIC: u32 = 2048;
 /// A route to a device precedes the `unreachable` one that takes over when the device is gone.
@@ -39,86 +40,93 @@ pub struct Route {
 }
 
 impl Route {
-    fn message(&self, tunnel: Option<u32>) -> RouteMessage {
-        let mut message = RouteMessage::default();
-        message.header = RouteHeader {
-            address_family: family(self.to.addr()),
-            destination_prefix_length: self.to.prefix_len(),
-            table: RouteHeader::RT_TABLE_MAIN,
-            protocol: PROXY_PROTOCOL,
-            kind: if self.target == Target::Nowhere { RouteType::Unreachable } else { RouteType::Unicast },
-            flags: if tunnel.is_some() { RouteFlags::Onlink } else { RouteFlags::empty() },
-            ..RouteHeader::default()
+    fn message(&self, request: u16, tunnel: Option<u32>) -> Message {
+        let (kind, gateway) = match self.target {
+            Target::Via(gateway) => (RTN_UNICAST, Some(octets(gateway))),
+            Target::Nowhere => (libc::RTN_UNREACHABLE, None),
         };
-        message.attributes = vec![
-            RouteAttribute::Destination(self.to.network().into()),
-            RouteAttribute::Priority(ROUTE_METRIC),
-        ];
-        message.attributes.extend(tunnel.map(RouteAttribute::Oif));
-        if let Target::Via(gateway) = self.target {
-            message.attributes.push(RouteAttribute::Gateway(gateway.into()));
-        }
-        message
+        let flags = if tunnel.is_some() { RTNH_F_ONLINK } else { 0 };
+        Header { protocol: PROXY_PROTOCOL, scope: RT_SCOPE_UNIVERSE, kind, flags }
+            .message(request, self.to)
+            .attribute(libc::RTA_DST, &octets(self.to.network()))
+            .attribute(libc::RTA_PRIORITY, &ROUTE_METRIC.to_ne_bytes())
+            .optional(libc::RTA_OIF, tunnel.map(u32::to_ne_bytes))
+            .optional(libc::RTA_GATEWAY, gateway)
     }
 }
 
-fn device_route(table: u32, to: IpNet, link: u32) -> RouteMessage {
-    let mut message = Route { to, target: Target::Nowhere }.message(None);
-    (message.header.kind, message.header.scope) = (RouteType::Unicast, RouteScope::Link);
-    message.attributes = vec![
-        RouteAttribute::Table(table),
-        RouteAttribute::Destination(to.network().into()),
-        RouteAttribute::Priority(DEVICE_METRIC),
-        RouteAttribute::Oif(link),
-    ];
-    message
+fn device_route(request: u16, table: u32, to: IpNet, link: u32) -> Message {
+    Header { protocol: PROXY_PROTOCOL, scope: RT_SCOPE_LINK, kind: RTN_UNICAST, flags: 0 }
+        .message(request, to)
+        .attribute(libc::RTA_TABLE, &table.to_ne_bytes())
+        .attribute(libc::RTA_DST, &octets(to.network()))
+        .attribute(libc::RTA_PRIORITY, &DEVICE_METRIC.to_ne_bytes())
+        .attribute(libc::RTA_OIF, &link.to_ne_bytes())
 }
 
-/// A route of the main table that the proxy does not own, in the family of `address` and as yet without a destination.
-fn unowned_route(link: u32, address: IpAddr) -> RouteMessage {
-    let mut message = RouteMessage::default();
-    message.header.address_family = family(address);
-    message.header.table = RouteHeader::RT_TABLE_MAIN;
-    message.header.protocol = RouteProtocol::Boot;
-    message.header.kind = RouteType::Unicast;
-    message.attributes.push(RouteAttribute::Oif(link));
-    message
+/// The fields of `struct rtmsg` that classify a route.
+struct Header {
+    protocol: u8,
+    scope: u8,
+    kind: u8,
+    flags: u32,
 }
 
-fn ip(address: &RouteAddress) -> Option<IpAddr> {
-    match address {
-        RouteAddress::Inet(address) => Some((*address).into()),
-        RouteAddress::Inet6(address) => Some((*address).into()),
-        _ => None,
+impl Header {
+    /// Starts a request with the family and prefix length of `to`. `RTA_TABLE` overrides the main table.
+    fn message(self, request: u16, to: IpNet) -> Message {
+        let Self { protocol, scope, kind, flags } = self;
+        let head = [family(to.addr()), to.prefix_len(), 0, 0, libc::RT_TABLE_MAIN, protocol, scope, kind];
+        let rtmsg = [&head[..], &flags.to_ne_bytes()].concat();
+        Message::new(request, if request == RTM_NEWROUTE { CREATE | REPLACE } else { 0 }, &rtmsg)
     }
 }
 
-/// `None` for a default route.
-fn destination(route: &RouteMessage) -> Option<IpNet> {
-    IpNet::new(ip(find!(route, RouteAttribute::Destination)?)?, route.header.destination_prefix_length).ok()
+/// A route as the kernel lists it.
+struct Entry {
+    header: Header,
+    table: u8,
+    to: IpNet,
+    fields: Vec<u8>,
 }
 
-/// Link and destination of a route of the main table that has no gateway.
-fn direct(route: &RouteMessage) -> Option<(u32, IpNet)> {
-    let is_gateway =
-        |attribute: &RouteAttribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));
-    if route.header.table != RouteHeader::RT_TABLE_MAIN || route.attributes.iter().any(is_gateway) {
-        return None;
+impl Entry {
+    fn decode(rtmsg: [u8; 12], fields: &[u8]) -> Option<Self> {
+        let [family, prefix, _source_prefix, _tos, table, protocol, scope, kind, flags @ ..] = rtmsg;
+        let header = Header { protocol, scope, kind, flags: u32::from_ne_bytes(flags) };
+        let to = IpNet::new(address(attribute(fields, libc::RTA_DST)?)?, prefix).ok()?;
+        // An MPLS label is as long as an IPv4 address.
+        matches!(family.into(), libc::AF_INET | libc::AF_INET6).then(|| Self {
+            header,
+            table,
+            to,
+            fields: fields.to_vec(),
+        })
     }
-    Some((*find!(route, RouteAttribute::Oif)?, destination(route)?))
+
+    fn number(&self, kind: u16) -> Option<u32> {
+        fixed(&self.fields, kind).map(u32::from_ne_bytes)
+    }
+
+    /// Link and destination of a route of the main table that has no gateway.
+    fn direct(self) -> Option<(u32, IpNet)> {
+        let gateway = attribute(&self.fields, libc::RTA_GATEWAY).or(attribute(&self.fields, RTA_VIA));
+        let link = self.number(libc::RTA_OIF)?;
+        (self.table == libc::RT_TABLE_MAIN && gateway.is_none()).then_some((link, self.to))
+    }
 }
 
 impl Socket {
-    /// All routes but the cached path MTUs and redirects.
-    fn dump_routes(&mut self) -> io::Result<impl Iterator<Item = RouteMessage> + use<>> {
-        let routes = self.dump::<RouteMessage>(&GetRoute(RouteMessage::default()))?;
-        Ok(routes.into_iter().filter(|route| !route.header.flags.contains(RouteFlags::Cloned)))
+    /// All IP routes but the default ones and the cached path MTUs and redirects.
+    fn dump_routes(&mut self) -> io::Result<impl Iterator<Item = Entry> + use<>> {
+        let routes = self.dump(libc::RTM_GETROUTE, libc::AF_UNSPEC, Entry::decode)?;
+        Ok(routes.into_iter().filter(|route| route.header.flags & libc::RTM_F_CLONED == 0))
     }
 
     /// The ranges that the main table reaches without a gateway, except by a default route, each after its link.
     pub fn on_link_ranges(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
-        let routes = self.dump_routes()?.filter(|route| route.header.kind == RouteType::Unicast);
-        Ok(routes.filter_map(|route| direct(&route)).collect())
+        let routes = self.dump_routes()?.filter(|route| route.header.kind == RTN_UNICAST);
+        Ok(routes.filter_map(Entry::direct).collect())
     }
 
     /// All routes that the proxy owns.
@@ -128,18 +136,16 @@ impl Socket {
 
     /// All routes that the proxy owns, each with the index of its tunnel device if it has one.
     pub fn routes_with_tunnels(&mut self) -> io::Result<Vec<(Route, Option<u32>)>> {
-        let is_listed = |route: &RouteMessage| {
-            route.header.protocol == PROXY_PROTOCOL
-                && find!(route, RouteAttribute::Priority) != Some(&DEVICE_METRIC)
+        let is_listed = |route: &Entry| {
+            route.header.protocol == PROXY_PROTOCOL && route.number(libc::RTA_PRIORITY) != Some(DEVICE_METRIC)
         };
         let routes = self.dump_routes()?.filter(is_listed).filter_map(|route| {
-            let target = match find!(route, RouteAttribute::Gateway) {
-                Some(gateway) => Target::Via(ip(gateway)?),
+            let target = match attribute(&route.fields, libc::RTA_GATEWAY) {
+                Some(gateway) => Target::Via(address(gateway)?),
                 None => Target::Nowhere,
             };
-            let is_tunnelled = route.header.flags.contains(RouteFlags::Onlink);
-            let tunnel = find!(route, RouteAttribute::Oif).copied().filter(|_| is_tunnelled);
-            Some((Route { to: destination(&route)?, target }, tunnel))
+            let tunnel = route.number(libc::RTA_OIF).filter(|_| route.header.flags & RTNH_F_ONLINK != 0);
+            Some((Route { to: route.to, target }, tunnel))
         });
         Ok(routes.collect())
     }
@@ -147,32 +153,35 @@ impl Socket {
     /// The single addresses that are routed straight to a link, each after the link's index.
     pub fn host_routes(&mut self) -> io::Result<Vec<(u32, IpAddr)>> {
         // The kernel adds such a route for the link's own IPv6 address.
-        let added = self.dump_routes()?.filter(|route| route.header.protocol != RouteProtocol::Kernel);
-        let routes =
-            added.filter_map(|route| direct(&route)).filter(|(_, to)| to.prefix_len() == to.max_prefix_len());
+        let added = self.dump_routes()?.filter(|route| route.header.protocol != libc::RTPROT_KERNEL);
+        let routes = added.filter_map(Entry::direct).filter(|(_, to)| to.prefix_len() == to.max_prefix_len());
         Ok(routes.map(|(link, to)| (link, to.addr())).collect())
     }
 
     /// Routes a single address straight to a link. The proxy does not own the route.
     pub fn add_host_route(&mut self, link: u32, address: IpAddr) -> io::Result<()> {
-        let mut message = unowned_route(link, address);
-        message.header.destination_prefix_length = IpNet::from(address).prefix_len();
-        message.header.scope = RouteScope::Link;
-        message.attributes.push(RouteAttribute::Destination(address.into()));
-        self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
+        let header = Header { protocol: RTPROT_BOOT, scope: RT_SCOPE_LINK, kind: RTN_UNICAST, flags: 0 };
+        let message =
+            header.message(RTM_NEWROUTE, address.into()).attribute(libc::RTA_OIF, &link.to_ne_bytes());
+        self.request(&message.attribute(libc::RTA_DST, &octets(address))).map(drop)
     }
 
     /// Adds a default route through a gateway that is in none of the link's subnets. The proxy does not own the route.
     pub fn add_default_route(&mut self, link: u32, gateway: IpAddr) -> io::Result<()> {
-        let mut message = unowned_route(link, gateway);
-        message.header.flags = RouteFlags::Onlink;
-        message.attributes.push(RouteAttribute::Gateway(gateway.into()));
-        self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
+        let header = Header {
+            protocol: RTPROT_BOOT,
+            scope: RT_SCOPE_UNIVERSE,
+            kind: RTN_UNICAST,
+            flags: RTNH_F_ONLINK,
+        };
+        let everywhere = IpNet::new_assert(gateway, 0);
+        let message = header.message(RTM_NEWROUTE, everywhere).attribute(libc::RTA_OIF, &link.to_ne_bytes());
+        self.request(&message.attribute(libc::RTA_GATEWAY, &octets(gateway))).map(drop)
     }
 
     /// Adds a route, as `onlink` through the device `tunnel` if that is given.
     pub fn add_route_through(&mut self, route: &Route, tunnel: Option<u32>) -> io::Result<()> {
-        self.send(&NewRoute(route.message(tunnel)), CREATE | REPLACE).map(drop)
+        self.request(&route.message(RTM_NEWROUTE, tunnel)).map(drop)
     }
 
     /// Routes a range to a device without a next hop. The route ends with the device, and [`Self::routes`] omits it.
@@ -183,24 +192,23 @@ impl Socket {
         link: u32,
         source: Option<IpAddr>,
     ) -> io::Result<()> {
-        let mut message = device_route(table, to, link);
-        message.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
-        self.send(&NewRoute(message), CREATE | REPLACE).map(drop)
+        let message = device_route(RTM_NEWROUTE, table, to, link);
+        self.request(&message.optional(libc::RTA_PREFSRC, source.map(octets))).map(drop)
     }
 
     /// The destinations in a table that has only routes of [`Self::add_device_route`].
     pub fn device_routes(&mut self, table: u32) -> io::Result<BTreeSet<IpNet>> {
-        let routes = self.dump_routes()?.filter(|route| find!(route, RouteAttribute::Table) == Some(&table));
-        Ok(routes.filter_map(|route| destination(&route)).collect())
+        let routes = self.dump_routes()?.filter(|route| route.number(libc::RTA_TABLE) == Some(table));
+        Ok(routes.map(|route| route.to).collect())
     }
 
     /// Deletes a route of [`Self::add_device_route`]. Succeeds if it is absent.
     pub fn delete_device_route(&mut self, table: u32, to: IpNet, link: u32) -> io::Result<()> {
-        self.delete(&DelRoute(device_route(table, to, link)), libc::ESRCH)
+        self.delete(&device_route(RTM_DELROUTE, table, to, link), libc::ESRCH)
     }
 
     /// Deletes one of the proxy's routes. Succeeds if it is absent.
     pub fn delete_route(&mut self, route: &Route) -> io::Result<()> {
-        self.delete(&DelRoute(route.message(None)), libc::ESRCH)
+        self.delete(&route.message(RTM_DELROUTE, None), libc::ESRCH)
     }
 }

@@ -1,44 +1,38 @@
-//! Sends and receives the typed messages of `netlink-packet-route`.
+//! The requests and attribute values that addresses, links, routes and rules share; see rtnetlink(7).
 
 use std::io;
 use std::net::IpAddr;
 
-use netlink_packet_core::{Emitable, Parseable};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use tracing::debug;
-
-use super::{DUMP, Message, Response, Socket};
+use super::{DUMP, Message, Socket};
 
 impl Socket {
-    pub(super) fn send(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<Vec<Response>> {
-        let mut body = vec![0; message.buffer_len()];
-        message.emit(&mut body);
-        self.request(&Message::new(message.message_type(), flags, &body))
-    }
-
-    /// Lists objects, skipping those that cannot be decoded: another daemon's exotic entry must not hide the proxy's.
-    pub(super) fn dump<T: Parseable<[u8]>>(&mut self, request: &RouteNetlinkMessage) -> io::Result<Vec<T>> {
-        let parse = |(kind, body): Response| {
-            T::parse(&body)
-                .inspect_err(
-                    |error| debug!(kind, %error, "skipping a netlink message that cannot be decoded"),
-                )
-                .ok()
-        };
-        Ok(self.send(request, DUMP)?.into_iter().filter_map(parse).collect())
+    /// Lists the objects of a family that `decode` accepts, given each one's header of `N` bytes and its attributes.
+    pub(super) fn dump<const N: usize, T>(
+        &mut self,
+        kind: u16,
+        family: i32,
+        decode: impl Fn([u8; N], &[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        let mut header = [0; N];
+        header[0] = family as u8;
+        let mut objects = Vec::new();
+        self.request_each(&Message::new(kind, DUMP, &header), |_, body| {
+            objects.extend(body.split_first_chunk().and_then(|(header, fields)| decode(*header, fields)));
+        })?;
+        Ok(objects)
     }
 
     /// Sends a deletion. The error number `not_found` counts as success.
-    pub(super) fn delete(&mut self, message: &RouteNetlinkMessage, not_found: i32) -> io::Result<()> {
-        match self.send(message, 0) {
+    pub(super) fn delete(&mut self, message: &Message, not_found: i32) -> io::Result<()> {
+        match self.request(message) {
             Err(error) if error.raw_os_error() == Some(not_found) => Ok(()),
             other => other.map(drop),
         }
     }
 }
 
-pub(super) fn family(address: IpAddr) -> AddressFamily {
-    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+pub(super) fn family(address: IpAddr) -> u8 {
+    (if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 }) as u8
 }
 
 /// An IP address in network byte order.
@@ -47,13 +41,13 @@ pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// The value of the first attribute of a variant.
-macro_rules! find {
-    ($message:expr, $variant:path) => {
-        $message
-            .attributes
-            .iter()
-            .find_map(|attribute| if let $variant(value) = attribute { Some(value) } else { None })
-    };
+pub(super) fn octets(ip: IpAddr) -> Vec<u8> {
+    match ip {
+        IpAddr::V4(ip) => ip.octets().into(),
+        IpAddr::V6(ip) => ip.octets().into(),
+    }
 }
-pub(super) use find;
+
+pub(super) fn c_string(text: &str) -> Vec<u8> {
+    [text.as_bytes(), &[0]].concat()
+}

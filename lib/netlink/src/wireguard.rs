@@ -7,7 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use nix::sys::socket::SockProtocol;
 
-use super::rtnetlink::{address, family};
+use super::message::fixed;
+use super::rtnetlink::{address, c_string, family, octets};
 use super::{DUMP, Message, Response, Socket, attribute, attributes, encode, nested};
 
 const GENL_ID_CTRL: u16 = 16;
@@ -102,14 +103,13 @@ impl WireguardSocket {
 
 fn family_id(socket: &mut Socket, name: &str) -> io::Result<u16> {
     let request = Message::new(GENL_ID_CTRL, 0, &[CTRL_CMD_GETFAMILY, VERSION, 0, 0])
-        .attribute(CTRL_ATTR_FAMILY_NAME, format!("{name}\0").as_bytes());
+        .attribute(CTRL_ATTR_FAMILY_NAME, &c_string(name));
     let id = |(_, body): &Response| fixed(body.get(GENL_HEADER_BYTES..)?, CTRL_ATTR_FAMILY_ID);
     Ok(u16::from_ne_bytes(socket.request(&request)?.iter().find_map(id).ok_or(io::ErrorKind::InvalidData)?))
 }
 
 fn command(family: u16, command: u8, flags: u16, name: &str) -> Message {
-    Message::new(family, flags, &[command, VERSION, 0, 0])
-        .attribute(WGDEVICE_A_IFNAME, format!("{name}\0").as_bytes())
+    Message::new(family, flags, &[command, VERSION, 0, 0]).attribute(WGDEVICE_A_IFNAME, &c_string(name))
 }
 
 fn encode_update(family: u16, name: &str, update: &Update) -> Message {
@@ -154,14 +154,7 @@ fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
 }
 
 fn address_family(ip: IpAddr) -> [u8; 2] {
-    u16::from(u8::from(family(ip))).to_ne_bytes()
-}
-
-fn octets(ip: IpAddr) -> Vec<u8> {
-    match ip {
-        IpAddr::V4(ip) => ip.octets().into(),
-        IpAddr::V6(ip) => ip.octets().into(),
-    }
+    u16::from(family(ip)).to_ne_bytes()
 }
 
 /// Merges the messages of a dump, in which a peer may continue with only its key and more allowed IPs.
@@ -188,10 +181,6 @@ fn decode_device(responses: &[Response]) -> Device {
 fn decode_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
     let ip = address(bytes.get(if bytes.len() == size_of::<libc::sockaddr_in>() { 4..8 } else { 8..24 })?)?;
     Some(SocketAddr::new(ip, u16::from_be_bytes([bytes[2], bytes[3]])))
-}
-
-fn fixed<const N: usize>(bytes: &[u8], kind: u16) -> Option<[u8; N]> {
-    attribute(bytes, kind)?.try_into().ok()
 }
 
 fn items(bytes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
