@@ -48,6 +48,12 @@ impl ServerCertVerifier for AnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        // ring cannot verify these, but nothing is verified.
+        let others = vec![
+            SignatureScheme::ECDSA_NISTP521_SHA512,
+            SignatureScheme::ED448,
+            SignatureScheme::RSA_PKCS1_SHA1,
+        ];
+        [provider().signature_verification_algorithms.supported_schemes(), others].concat()
     }
 }
