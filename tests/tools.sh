@@ -12,7 +12,7 @@ install_lint_tools() {
 }
 
 install_test_tools() {
-  install_packages age apache2-utils busybox-static chromium-headless-shell containerd containernetworking-plugins curl \
+  install_packages age apache2-utils busybox-static chromium-headless-shell containerd containernetworking-plugins \
     dbus-daemon dnsmasq-base docker-registry e2fsprogs etcd-client etcd-server ethtool fonts-liberation iproute2 iptables \
     kmod netbase nftables openssl pebble procps python3-dbus python3-gi redis-tools runc strace tinyproxy-bin uidmap \
     valgrind wireguard-go wireguard-tools xz-utils
@@ -32,7 +32,7 @@ is_helm_4() { hash -r; [[ $(helm version --short 2>/dev/null) =~ ^v?4\. ]]; }
 install_packages() {
   # Debian's npm conflicts with a Node.js from elsewhere.
   command -v npm >/dev/null || set -- "$@" nodejs npm
-  deploy/install-packages ca-certificates gcc git libc6-dev python3 python3-venv "$@"
+  deploy/install-packages ca-certificates curl gcc git libc6-dev python3 python3-venv "$@"
   [ -x "$WINDLASS_TEST_PYTHON" ] || python3 -m venv "$cache/tools"
   "$WINDLASS_TEST_PYTHON" -c 'import kubernetes' 2>/dev/null || "$WINDLASS_TEST_PYTHON" -m pip install -q kubernetes
   [ cli/console/node_modules/.package-lock.json -nt cli/console/package-lock.json ] ||
