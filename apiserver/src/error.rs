@@ -216,10 +216,9 @@ impl Error {
             Self::Invalid { .. } | Self::Unprocessable => (422, "Invalid"),
             Self::TooManyRequests { .. } => (429, "TooManyRequests"),
             Self::Internal(_) => (500, "InternalError"),
-            Self::Opaque(_) => (500, ""),
+            Self::Opaque(_) | Self::Status(_) => (500, ""),
             Self::Unavailable(_) | Self::Unreachable(_) => (503, "ServiceUnavailable"),
             Self::Timeout { .. } => (504, "Timeout"),
-            Self::Status(_) => (500, ""),
         }
     }
 
@@ -271,17 +270,8 @@ impl Error {
 
     fn details(&self) -> Option<Value> {
         let on_object = |on: &GroupResource, name: &str| {
-            let mut details = json!({});
-            if !on.resource.is_empty() {
-                details["kind"] = on.resource.as_str().into();
-            }
-            if !name.is_empty() {
-                details["name"] = name.into();
-            }
-            if !on.group.is_empty() {
-                details["group"] = on.group.as_str().into();
-            }
-            details
+            let fields = [("kind", &*on.resource), ("name", name), ("group", &*on.group)];
+            fields.into_iter().filter(|(_, text)| !text.is_empty()).collect::<Value>()
         };
         Some(match self {
             Self::Forbidden { on, name, .. }

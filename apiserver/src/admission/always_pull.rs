@@ -6,17 +6,14 @@ use api::json::{JsonExt, items_mut};
 use serde_json::Value;
 
 use super::{Attributes, Context, Outcome, Plugin};
+use crate::auth::references::containers;
 
 const KINDS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 pub(super) struct AlwaysPullImages;
 
 fn images(pod: &Value) -> BTreeSet<&str> {
-    KINDS
-        .iter()
-        .flat_map(|kind| pod["spec"][kind].items().iter())
-        .map(|container| container["image"].str())
-        .collect()
+    containers(pod).map(|container| container["image"].str()).collect()
 }
 
 impl Plugin for AlwaysPullImages {

@@ -52,14 +52,11 @@ impl Matches {
         if self.find(context, attributes, &self.exclude_resource_rules).is_some() {
             return Ok(None);
         }
-        let matched = if self.resource_rules.is_empty() {
-            attributes.resource.clone()
-        } else {
-            match self.find(context, attributes, &self.resource_rules) {
-                Some(matched) => matched,
-                None => return Ok(None),
-            }
+        let matched = match &self.resource_rules[..] {
+            [] => Some(attributes.resource.clone()),
+            rules => self.find(context, attributes, rules),
         };
+        let Some(matched) = matched else { return Ok(None) };
         let selector = |selector: &LabelSelector| Labels::from_object(selector).map_err(Error::internal);
         let objects = selector(&self.object_selector)?;
         let is_selected = |object: &Value| object.is_object() && objects.matches_object(object);

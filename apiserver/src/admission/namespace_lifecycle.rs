@@ -52,12 +52,7 @@ impl Plugin for NamespaceLifecycle {
 }
 
 impl NamespaceLifecycle {
-    async fn check(
-        &self,
-        context: &Context,
-        attributes: &Attributes<'_>,
-        object: &Value,
-    ) -> Result<(), Error> {
+    async fn check(&self, context: &Context, attributes: &Attributes<'_>, object: &Value) -> Outcome {
         let name = attributes.namespace;
         let cache = context.caches.of("", "namespaces").await?;
         let mut namespace = cache.get("", name);
@@ -65,20 +60,18 @@ impl NamespaceLifecycle {
             tokio::time::sleep(MISSING_WAIT).await;
             namespace = cache.get("", name);
         }
-        let is_terminating = |phase: Option<String>| phase.as_deref() == Some("Terminating");
-        let phase = |namespace: &Namespace| namespace.status.as_ref().and_then(|status| status.phase.clone());
+        let is_terminating = |namespace: &Namespace| {
+            namespace.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Terminating")
+        };
         let cached = namespace.and_then(|object| object.typed::<Namespace>());
         let recently_deleted =
             self.recently_deleted.lock().get(name).is_some_and(|since| since.elapsed() < LIVE_LOOKUP_TTL);
         let terminating = match cached {
-            Some(namespace) if !recently_deleted || is_terminating(phase(&namespace)) => {
-                is_terminating(phase(&namespace))
-            }
+            Some(namespace) if !recently_deleted || is_terminating(&namespace) => is_terminating(&namespace),
             _ => {
                 let stored = context.store.get(&cache.resource, "", name).await?;
                 let missing = || Error::not_found(&*cache.resource, name);
-                let namespace = stored.ok_or_else(missing)?.typed::<Namespace>();
-                is_terminating(namespace.and_then(|namespace| phase(&namespace)))
+                stored.ok_or_else(missing)?.typed::<Namespace>().as_deref().is_some_and(is_terminating)
             }
         };
         if !terminating || attributes.operation != Operation::Create {

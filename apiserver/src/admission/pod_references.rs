@@ -31,10 +31,8 @@ pub(super) fn referenced(pod: &Value) -> Option<&'static str> {
         return Some("resourceclaims");
     }
     let found = sources(pod).find_map(|source| SOURCES.iter().find(|(field, _)| source.get(field).is_some()));
-    let mut projected = pod["spec"]["volumes"]
-        .items()
-        .iter()
-        .flat_map(|volume| volume["projected"]["sources"].items().iter());
+    let mut projected =
+        pod["spec"]["volumes"].items().iter().flat_map(|volume| volume["projected"]["sources"].items());
     let has_unknown = projected.any(|source| source.get("downwardAPI").is_none());
     found.map(|(_, what)| *what).or(has_unknown.then_some("unknown projected volume sources"))
 }

@@ -22,10 +22,7 @@ impl Plugin for RuntimeClass {
             check_overhead(pod, Some(&overhead), false).map_err(|why| attributes.forbidden(pod, why))?;
             pod["spec"]["overhead"] = overhead;
         }
-        match merge_scheduling(&mut pod["spec"], &class) {
-            Ok(()) => Ok(()),
-            Err(why) => Err(attributes.forbidden(pod, why)),
-        }
+        merge_scheduling(&mut pod["spec"], &class).map_err(|why| attributes.forbidden(pod, why))
     }
 
     async fn validate(&self, context: &Context, attributes: &Attributes<'_>, pod: &Value) -> Outcome {
@@ -49,10 +46,8 @@ async fn find_class(
         return Ok(Some(class));
     }
     let stored = context.store.get(&cache.resource, "", name).await?.and_then(|object| object.typed());
-    match stored {
-        Some(class) => Ok(Some(class)),
-        None => Err(attributes.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found"))),
-    }
+    let missing = || attributes.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found"));
+    stored.map(Some).ok_or_else(missing)
 }
 
 fn overhead(class: &Class) -> Option<Value> {

@@ -125,8 +125,7 @@ pub(crate) fn merge_v2(local: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
 pub(crate) fn merge_v3(local: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
     let Ok(mut index) = serde_json::from_slice::<Value>(&local) else { return local };
     for (one, text) in delegates.iter().filter_map(|one| Some((one, one.openapi_v3()?))) {
-        let digest: String = Sha256::digest(text).iter().map(|byte| format!("{byte:02X}")).collect();
-        let url = format!("/openapi/v3/{}?hash={digest}", one.path());
+        let url = format!("/openapi/v3/{}?hash={:X}", one.path(), Sha256::digest(text));
         index["paths"][one.path()] = json!({"serverRelativeURL": url});
     }
     index.to_string().into_bytes()

@@ -128,10 +128,7 @@ fn set_identity_headers(headers: &mut HeaderMap, user: &User) {
 
 /// Percent-encodes the characters that a header name cannot hold.
 fn escape(key: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte);
-    key.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    api::percent_encode(key, b"!#$&'*+^`|")
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::Audit;
 use super::policy::{AuditConfig, Level, Stage};
@@ -102,9 +102,7 @@ impl AuditContext {
         let code = response.status();
         record.event["responseStatus"] = json!({"metadata": {}, "code": code.as_u16()});
         if is_stream || code == StatusCode::SWITCHING_PROTOCOLS {
-            if let Some(event) = record.event_at(Stage::ResponseStarted) {
-                record.audit.record(event).await;
-            }
+            record.emit(Stage::ResponseStarted).await;
             let end = CompleteOnDrop(record);
             return response.map(|body| {
                 Body::new(body.map_frame(move |frame| {
@@ -121,9 +119,7 @@ impl AuditContext {
             record.record_response(&parse(&text, media.unwrap_or_default()));
             body = Body::from(text);
         }
-        if let Some(event) = record.event_at(Stage::ResponseComplete) {
-            record.audit.record(event).await;
-        }
+        record.emit(Stage::ResponseComplete).await;
         Response::from_parts(parts, body)
     }
 
@@ -135,13 +131,17 @@ impl AuditContext {
             Ok(json) => record.record_response(&parse(json, "application/json")),
             Err(error) => record.record_response(&error.status()),
         }
-        if let Some(event) = record.event_at(Stage::ResponseComplete) {
-            record.audit.record(event).await;
-        }
+        record.emit(Stage::ResponseComplete).await;
     }
 }
 
 impl Record {
+    async fn emit(&self, stage: Stage) {
+        if let Some(event) = self.event_at(stage) {
+            self.audit.record(event).await;
+        }
+    }
+
     /// The event of a stage, unless the policy omits it.
     fn event_at(&self, stage: Stage) -> Option<Bytes> {
         if self.config.omit_stages.contains(&stage) {
@@ -156,9 +156,8 @@ impl Record {
     fn record_response(&mut self, object: &Value) {
         if object["kind"] == "Status" {
             let fields = ["metadata", "status", "message", "reason", "details", "code"];
-            let shown =
-                fields.iter().filter_map(|field| Some(((*field).to_owned(), object.get(*field)?.clone())));
-            self.event["responseStatus"] = shown.collect::<Map<_, _>>().into();
+            let shown = fields.into_iter().filter_map(|field| Some((field, object.get(field)?.clone())));
+            self.event["responseStatus"] = shown.collect();
         }
         if self.config.level == Level::RequestResponse {
             self.put("responseObject", object.clone());
@@ -220,10 +219,7 @@ fn base_event(config: &AuditConfig, user: &User, request: &RequestAttributes<'_>
             ("subresource", &access.subresource),
         ];
         let shown = fields.into_iter().filter(|(_, value)| !value.is_empty());
-        event["objectRef"] = shown
-            .map(|(name, value)| (name.to_owned(), Value::from(value.as_str())))
-            .collect::<Map<_, _>>()
-            .into();
+        event["objectRef"] = shown.map(|(name, value)| (name, value.as_str())).collect();
     }
     event
 }
@@ -234,9 +230,7 @@ impl Drop for AuditContext {
         let Some(mut record) = self.0.get_mut().take() else { return };
         record.event["responseStatus"] =
             json!({"metadata": {}, "status": "Success", "message": "Connection closed early", "code": 200});
-        if let Some(event) = record.event_at(Stage::ResponseComplete) {
-            record.audit.try_record(event);
-        }
+        drop(CompleteOnDrop(record));
     }
 }
 

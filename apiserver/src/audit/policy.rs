@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 
+use crate::auth::covers_path;
 use crate::request::{Access, User};
 use crate::settings::read_file;
 
@@ -121,10 +122,7 @@ impl Rule {
                 && includes(&self.namespaces, &access.namespace)
                 && (self.resources.is_empty() || self.resources.iter().any(|one| one.matches(access)));
         }
-        let is_path = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => access.path.starts_with(prefix),
-            None => *pattern == access.path,
-        };
+        let is_path = |pattern: &String| covers_path(pattern, &access.path);
         self.paths.is_empty() || (!access.is_resource() && self.paths.iter().any(is_path))
     }
 }

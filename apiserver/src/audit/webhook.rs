@@ -61,16 +61,8 @@ impl Webhook {
     }
 
     async fn deliver(&self, batch: &[Bytes]) {
-        let mut text =
-            br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
-        for (at, event) in batch.iter().enumerate() {
-            if at > 0 {
-                text.push(b',');
-            }
-            text.extend_from_slice(event);
-        }
-        text.extend_from_slice(b"]}");
-        let text = Bytes::from(text);
+        let head = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
+        let text = Bytes::from([head, &batch.join(&b',')[..], b"]}"].concat());
         for attempt in 1..=MAX_ATTEMPTS {
             match self.server.post(text.clone()).await {
                 Ok(_) => return,

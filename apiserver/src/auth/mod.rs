@@ -21,5 +21,5 @@ mod webhook;
 pub(crate) use authenticate::Authenticator;
 pub(crate) use authorize::Authorizer;
 pub(crate) use node::bound_volumes;
-pub(crate) use rbac::live_rules;
+pub(crate) use rbac::{covers_path, live_rules};
 pub(crate) use tokens::{Bound, Claims, Reference};

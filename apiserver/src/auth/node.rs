@@ -241,9 +241,8 @@ fn selects_node(node: &str, access: &Access) -> bool {
 }
 
 fn lease(node: &str, access: &Access) -> Result<(), String> {
-    match &*access.verb {
-        "get" | "create" | "update" | "patch" | "delete" => {}
-        _ => return reject("can only get, create, update, patch, or delete a node lease"),
+    if !matches!(&*access.verb, "get" | "create" | "update" | "patch" | "delete") {
+        return reject("can only get, create, update, patch, or delete a node lease");
     }
     if access.namespace != "kube-node-lease" {
         return reject("can only access leases in the \"kube-node-lease\" system namespace");
@@ -255,9 +254,8 @@ fn lease(node: &str, access: &Access) -> Result<(), String> {
 }
 
 fn csi_node(node: &str, access: &Access) -> Result<(), String> {
-    match &*access.verb {
-        "get" | "create" | "update" | "patch" | "delete" => {}
-        _ => return reject("can only get, create, update, patch, or delete a CSINode"),
+    if !matches!(&*access.verb, "get" | "create" | "update" | "patch" | "delete") {
+        return reject("can only get, create, update, patch, or delete a CSINode");
     }
     if !access.subresource.is_empty() {
         return reject("cannot authorize CSINode subresources");

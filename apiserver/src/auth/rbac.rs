@@ -290,7 +290,7 @@ pub(super) fn allows(rule: &PolicyRule, access: &Access) -> bool {
 }
 
 /// Whether an entry of `nonResourceURLs` matches a path.
-pub(super) fn covers_path(pattern: &str, path: &str) -> bool {
+pub(crate) fn covers_path(pattern: &str, path: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == path, |prefix| path.starts_with(prefix))
 }
 

@@ -156,10 +156,7 @@ pub(crate) fn uses(pod: &Value) -> HashSet<(Kind, Box<str>)> {
         }
         add(Kind::Secret, &volume["azureFile"]["secretName"]);
     }
-    let containers = ["initContainers", "containers", "ephemeralContainers"]
-        .into_iter()
-        .flat_map(|list| spec[list].items().iter());
-    for container in containers {
+    for container in containers(pod) {
         for from in container["envFrom"].items() {
             add(Kind::Secret, &from["secretRef"]["name"]);
             add(Kind::ConfigMap, &from["configMapRef"]["name"]);
@@ -178,6 +175,12 @@ pub(crate) fn uses(pod: &Value) -> HashSet<(Kind, Box<str>)> {
         .for_each(|claim| add(Kind::ResourceClaim, &claim["resourceClaimName"]));
     add(Kind::ResourceClaim, &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"]);
     used
+}
+
+/// The init, regular and ephemeral containers of a pod, in that order.
+pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let lists = ["initContainers", "containers", "ephemeralContainers"];
+    lists.into_iter().flat_map(|list| pod["spec"][list].items())
 }
 
 #[cfg(test)]

@@ -294,7 +294,7 @@ async fn track_legacy_use(store: &Store, caches: &Caches, namespace: &str, name:
             Ok(())
         };
         // A failed write is retried by the next request.
-        let _ = store.guaranteed_update_tracked(&cache.resource, "", namespace, name, note).await;
+        let _ = store.guaranteed_update_tracked(&cache.resource, "", namespace, name, &note).await;
     }
     if labels[INVALID].is_null() {
         Ok(())

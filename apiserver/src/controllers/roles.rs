@@ -67,8 +67,8 @@ async fn recreate(
     let uid = Some(meta::text(old, "uid").to_owned());
     delete.options.delete.preconditions = Some(Preconditions { uid, resource_version: None });
     for request in [delete, Request::loopback(Verb::Create, resource, namespace, "", wanted)] {
-        match client.send(&request).await {
-            Ok(_) | Err(Error::Conflict { .. } | Error::NotFound { .. } | Error::AlreadyExists { .. }) => {}
+        match client.try_send(&request).await {
+            Ok(()) | Err(Error::AlreadyExists { .. }) => {}
             Err(error) => return Err(error),
         }
     }

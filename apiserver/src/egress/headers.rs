@@ -58,6 +58,11 @@ pub(crate) fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Ite
     lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')).map(str::trim)
 }
 
+/// The first value of a header; empty if there is none, or if it is not ASCII.
+pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
 /// The response that completes a WebSocket handshake whose `Sec-WebSocket-Key` is `key`.
 pub(crate) fn switch_to_websocket(key: &HeaderValue, protocol: Option<HeaderValue>) -> Response {
     let mut switch = Response::new(Body::empty());

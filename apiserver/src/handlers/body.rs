@@ -28,6 +28,19 @@ impl<'a> Expected<'a> {
         }
     }
 
+    /// What an update or a patch is written as: a Scale, or the resource's own kind.
+    pub(super) fn update(request: &'a Request) -> Self {
+        if request.subresource == "scale" {
+            super::scale::expected()
+        } else {
+            Self::resource(&request.resource)
+        }
+    }
+
+    fn rejection(&self, body: &[u8], error: &DecodeError) -> Error {
+        Error::BadRequest(error.rejection_message(body, self.version, self.kind))
+    }
+
     pub(super) fn api_version(&self) -> String {
         kube_core::GroupVersion::gv(self.group, self.version).api_version()
     }
@@ -76,10 +89,8 @@ pub(super) fn read(request: &Request, expected: Expected<'_>) -> Result<Value, E
         }
         "application/yaml" => decode::yaml(body, expected.schema, mode),
         "application/vnd.kubernetes.protobuf" => {
-            let envelope = protobuf::open(body).map_err(|error| {
-                let error = DecodeError::Unrecognized(error.to_string());
-                Error::BadRequest(error.rejection_message(body, expected.version, expected.kind))
-            })?;
+            let envelope = protobuf::open(body)
+                .map_err(|error| expected.rejection(body, &DecodeError::Unrecognized(error.to_string())))?;
             check_type(&expected, &envelope.api_version, &envelope.kind)?;
             let mut object = protobuf::decode(envelope.raw, expected.schema)
                 .map_err(|error| Error::BadRequest(error.to_string()))?;
@@ -94,8 +105,7 @@ pub(super) fn read(request: &Request, expected: Expected<'_>) -> Result<Value, E
             return Err(Error::unknown_format(OBJECT_FORMATS));
         }
     };
-    let decoded = decoded
-        .map_err(|error| Error::BadRequest(error.rejection_message(body, expected.version, expected.kind)))?;
+    let decoded = decoded.map_err(|error| expected.rejection(body, &error))?;
     let mut object = decoded.object;
     *request.blanks.lock() = decoded.blanks.of(&object);
     if request.content_type == "application/yaml" {
@@ -133,11 +143,7 @@ fn check_custom(
     let wanted = expected.api_version();
     if kind.is_empty() {
         let why = format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body));
-        return Err(Error::BadRequest(DecodeError::Unrecognized(why).rejection_message(
-            body,
-            expected.version,
-            expected.kind,
-        )));
+        return Err(expected.rejection(body, &DecodeError::Unrecognized(why)));
     }
     if api_version != wanted {
         return Err(Error::BadRequest(other_version(api_version, &wanted)));

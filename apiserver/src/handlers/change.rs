@@ -75,11 +75,7 @@ pub(super) fn read(request: &Request) -> Result<Change, Error> {
 
 /// An apply configuration must have the right apiVersion and kind, and no managedFields.
 fn check_config(request: &Request, config: &Value) -> Result<(), Error> {
-    let (group, version) = match request.subresource.as_str() {
-        "scale" => ("autoscaling", "v1"),
-        _ => (request.resource.group.as_str(), request.resource.version.as_str()),
-    };
-    let kind = if request.subresource == "scale" { "Scale" } else { request.resource.kind.as_str() };
+    let Expected { group, version, kind, .. } = Expected::update(request);
     let text = |field: &str| config[field].str();
     let own = api::group_version(text("apiVersion"));
     if own.group != group || own.version != version || text("kind") != kind {

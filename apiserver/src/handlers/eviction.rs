@@ -52,7 +52,7 @@ pub(super) async fn evict(handlers: &Handlers, request: &Request) -> Result<Repl
     let current = handlers.store.get(&request.resource, &request.namespace, name).await?;
     let pod = current.ok_or_else(|| Error::not_found(&*request.resource, name))?.value();
     deletion::check_options(&options)?;
-    let is_ready = has_condition(&pod, "Ready");
+    let is_ready = meta::condition(&pod, "Ready", "True").is_some();
     let phase = pod["status"]["phase"].str();
     let counts = !matches!(phase, "Succeeded" | "Failed" | "Pending")
         && pod["metadata"]["deletionTimestamp"].is_null();
@@ -92,11 +92,12 @@ async fn add_disruption_condition(
 ) -> Result<(), Error> {
     let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
         "message": "Eviction API: evicting"});
-    let edited = store.guaranteed_update(&request.resource, &request.namespace, &request.name, |pod| {
+    let mark = |pod: &mut Value| {
         deletion::check_preconditions(&request.resource, pod, options)?;
         set_condition(pod, condition.clone());
         Ok(())
-    });
+    };
+    let edited = store.guaranteed_update(&request.resource, &request.namespace, &request.name, &mark);
     let marked = edited.await?.ok_or_else(|| Error::not_found(&*request.resource, &request.name))?;
     if let Some(version) =
         options.preconditions.as_mut().and_then(|conditions| conditions.resource_version.as_mut())
@@ -104,13 +105,6 @@ async fn add_disruption_condition(
         *version = marked.revision.to_string();
     }
     Ok(())
-}
-
-fn has_condition(object: &Value, kind: &str) -> bool {
-    object["status"]["conditions"]
-        .items()
-        .iter()
-        .any(|condition| condition["type"] == kind && condition["status"] == "True")
 }
 
 async fn budgets(
@@ -163,7 +157,7 @@ async fn check_and_decrement(
         let current = store.get(resource, &request.namespace, name).await?;
         return current.map_or(Ok(()), |object| take(&mut object.value()));
     }
-    store.guaranteed_update_tracked(resource, "status", &request.namespace, name, take).await.map(drop)
+    store.guaranteed_update_tracked(resource, "status", &request.namespace, name, &take).await.map(drop)
 }
 
 fn check_allowed(budget: &Value, name: &str) -> Result<(), Error> {
@@ -190,30 +184,20 @@ fn check_allowed(budget: &Value, name: &str) -> Result<(), Error> {
     if number("status", "disruptionsAllowed") > 0 {
         return Ok(());
     }
-    let condition = budget["status"]["conditions"]
-        .items()
-        .iter()
-        .find(|one| one["type"] == "DisruptionAllowed" && one["status"] == "False");
+    let condition = meta::condition(budget, "DisruptionAllowed", "False");
     let text = |field: &str| condition.and_then(|one| one[field].as_str()).unwrap_or_default();
     let (desired, current) = (number("status", "desiredHealthy"), number("status", "currentHealthy"));
     let (reason, message) = (text("reason"), text("message"));
+    let denies = "does not allow evicting pods currently";
     let why = match () {
         () if reason == "SyncFailed" && !message.is_empty() => {
-            format!(
-                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {message}"
-            )
+            format!("{denies} because it failed sync: {message}")
         }
-        () if current <= desired => {
-            format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently")
-        }
-        () if !message.is_empty() => {
-            format!(
-                "The disruption budget {name} does not allow evicting pods currently ({reason}): {message}"
-            )
-        }
-        () => format!("The disruption budget {name} does not allow evicting pods currently"),
+        () if current <= desired => format!("needs {desired} healthy pods and has {current} currently"),
+        () if !message.is_empty() => format!("{denies} ({reason}): {message}"),
+        () => denies.to_owned(),
     };
-    reject(0, why)
+    reject(0, format!("The disruption budget {name} {why}"))
 }
 
 fn set_disallowed(budget: &mut Value) {

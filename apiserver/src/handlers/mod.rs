@@ -141,7 +141,7 @@ async fn dispatch(handlers: &Handlers, request: &Request) -> Result<Reply, Error
             component_status::read(scheme, &handlers.egress, request).boxed().await
         }
         Verb::Get => read::get(scheme, caches, request).await,
-        Verb::List => read::list(scheme, caches, request).await,
+        Verb::List => read::select(scheme, caches, request).await.map(Reply::List),
         Verb::Watch => watch::watch(scheme, caches, &handlers.watches, request).await,
         Verb::Create => match strategy(&request.resource).endpoint {
             Endpoint::Binding => subresource::bind(handlers, request, "").boxed().await,

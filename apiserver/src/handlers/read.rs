@@ -43,11 +43,6 @@ pub(super) async fn get(scheme: &Scheme, caches: &Caches, request: &Request) -> 
     Ok(Reply::Object { json: object.json(), created: false, source: Some(object) })
 }
 
-/// GET of a collection.
-pub(super) async fn list(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<Reply, Error> {
-    select(scheme, caches, request).await.map(Reply::List)
-}
-
 /// Lists the objects that match the request's selectors, at its resourceVersion and page.
 pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) -> Result<List, Error> {
     check_list(request)?;
@@ -97,7 +92,7 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         } else {
             objects
         };
-        let last = objects.last().map(|object| key(object));
+        let last = objects.last().map(|object| object.key().into_string());
         let seen = objects.len();
         let mut used = 0;
         for object in &objects {
@@ -116,7 +111,7 @@ pub(super) async fn select(scheme: &Scheme, caches: &Caches, request: &Request) 
         }
         let remaining = remaining + seen - used;
         if is_full || remaining == 0 {
-            break (revision, remaining, found.last().map(|object| key(object)));
+            break (revision, remaining, found.last().map(|object| object.key()));
         }
         after = last;
     };
@@ -188,14 +183,6 @@ pub(super) fn parse_version(text: &str) -> Result<i64, Error> {
         ))
     };
     text.parse::<u64>().ok().and_then(|version| i64::try_from(version).ok()).ok_or_else(invalid)
-}
-
-fn key(object: &Object) -> String {
-    if object.namespace.is_empty() {
-        object.name.to_string()
-    } else {
-        format!("{}/{}", object.namespace, object.name)
-    }
 }
 
 fn check_list(request: &Request) -> Result<(), Error> {

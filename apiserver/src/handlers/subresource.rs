@@ -86,15 +86,9 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
     let reject = |why: String| Err(Error::conflict(GroupResource::new("", "pods/binding"), pod, why));
     let assign = |object: &mut Value| {
         let uid = meta::text(&binding, "uid");
-        if !uid.is_empty() && uid != meta::text(object, "uid") {
-            return Err(preconditions::uid_conflict(
-                &handlers.store,
-                request,
-                pods,
-                pod,
-                uid,
-                meta::text(object, "uid"),
-            ));
+        let own = meta::text(object, "uid");
+        if !uid.is_empty() && uid != own {
+            return Err(preconditions::uid_conflict(&handlers.store, request, pods, pod, uid, own));
         }
         if !object["metadata"]["deletionTimestamp"].is_null() {
             return reject(format!("pod {pod} is being deleted, cannot be assigned to a host"));
@@ -134,7 +128,7 @@ pub(super) async fn bind(handlers: &Handlers, request: &Request, name: &str) -> 
             return Ok(success());
         }
     }
-    let written = handlers.store.guaranteed_update(pods, &request.namespace, pod, assign).await?;
+    let written = handlers.store.guaranteed_update(pods, &request.namespace, pod, &assign).await?;
     written.map(|_| success()).ok_or_else(|| Error::not_found(&**pods, pod))
 }
 

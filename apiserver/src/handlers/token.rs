@@ -121,9 +121,7 @@ fn check_expiration(wanted: &Value) -> Result<(), Error> {
     let seconds = wanted["spec"]["expirationSeconds"].as_i64().unwrap_or(3600);
     let why = match seconds {
         ..MIN_EXPIRATION_SECONDS => "may not specify a duration less than 10 minutes",
-        MAX_EXPIRATION_SECONDS.. if seconds > MAX_EXPIRATION_SECONDS => {
-            "may not specify a duration larger than 2^32 seconds"
-        }
+        _ if seconds > MAX_EXPIRATION_SECONDS => "may not specify a duration larger than 2^32 seconds",
         _ => return Ok(()),
     };
     let field_error = FieldError::new(Cause::Invalid, "spec.expirationSeconds", Some(&seconds.into()), why);

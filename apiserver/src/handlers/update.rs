@@ -29,10 +29,7 @@ const MAX_ATTEMPTS: usize = 100;
 /// Serves a PUT.
 pub(super) async fn replace(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
     let resource = &request.resource;
-    let expected = match request.subresource.as_str() {
-        "scale" => scale::expected(),
-        _ => Expected::resource(resource),
-    };
+    let expected = Expected::update(request);
     let mut object = body::read(request, expected)?;
     defaults::apply_to(expected.schema, &mut object);
     meta::match_namespace(resource, request, &mut object)?;

@@ -4,36 +4,31 @@ use api::json::JsonExt;
 use api::{Cause, FieldError, Resource, validation};
 use serde_json::Value;
 
-use super::{Hook, Registry, Transaction};
+use super::Registry;
 use crate::error::Error;
 use crate::request::Request;
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// The hook of ResourceClaims and ResourceClaimTemplates.
-pub(super) struct AdminAccess;
-
-impl Hook for AdminAccess {
-    async fn begin(
-        &self,
-        registry: &Registry,
-        request: &Request,
-        new: &mut Value,
-        old: Option<&Value>,
-    ) -> Result<Transaction, Error> {
-        let Some(path) = requested(&request.resource, new, old) else { return Ok(Transaction::default()) };
-        let metadata = &new["metadata"];
-        let namespace = registry.caches.live("", "namespaces", "", metadata["namespace"].str()).await?;
-        if namespace.value()["metadata"]["labels"][LABEL] == "true" {
-            return Ok(Transaction::default());
-        }
-        let why =
-            format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
-        let mut errors = vec![FieldError::new(Cause::Forbidden, path, None, &why)];
-        // Reports validation errors in the same response.
-        errors.extend(validation::validate(&request.resource, &request.subresource, new, old));
-        Err(Error::invalid(&request.resource, metadata["name"].str(), errors))
+pub(super) async fn check(
+    registry: &Registry,
+    request: &Request,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), Error> {
+    let Some(path) = requested(&request.resource, new, old) else { return Ok(()) };
+    let metadata = &new["metadata"];
+    let namespace = registry.caches.live("", "namespaces", "", metadata["namespace"].str()).await?;
+    if namespace.value()["metadata"]["labels"][LABEL] == "true" {
+        return Ok(());
     }
+    let why =
+        format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
+    let mut errors = vec![FieldError::new(Cause::Forbidden, path, None, &why)];
+    // Reports validation errors in the same response.
+    errors.extend(validation::validate(&request.resource, &request.subresource, new, old));
+    Err(Error::invalid(&request.resource, metadata["name"].str(), errors))
 }
 
 /// The index of the first item whose `field` is true.

@@ -9,6 +9,7 @@ use super::meta;
 use super::strategy::{GarbageCollection, strategy};
 use crate::clock;
 use crate::error::{Error, GroupResource};
+use crate::request::query::check_dry_run;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -153,30 +154,17 @@ pub(crate) fn check_preconditions(
 
 pub(crate) fn check_options(options: &DeleteOptions) -> Result<(), Error> {
     let mut errors = Vec::new();
-    let mut field_error = |cause, message: String| {
-        errors.push(FieldError { cause, field: "propagationPolicy".to_owned(), message })
-    };
+    let policy_error = |cause, message| FieldError { cause, field: "propagationPolicy".to_owned(), message };
     if let Some(policy) = options.propagation_policy.as_deref() {
         if options.orphan_dependents.is_some() {
-            field_error(
-                Cause::Invalid,
-                format!(
-                    "Invalid value: {policy:?}: orphanDependents and deletionPropagation cannot be both set"
-                ),
-            );
+            let why = "orphanDependents and deletionPropagation cannot be both set";
+            errors.push(policy_error(Cause::Invalid, format!("Invalid value: {policy:?}: {why}")));
         } else if !matches!(policy, "Foreground" | "Background" | "Orphan") {
-            let known = "\"Foreground\", \"Background\", \"Orphan\", \"nil\"";
-            field_error(
-                Cause::NotSupported,
-                format!("Unsupported value: {policy:?}: supported values: {known}"),
-            );
+            let known = r#"supported values: "Foreground", "Background", "Orphan", "nil""#;
+            errors.push(policy_error(Cause::NotSupported, format!("Unsupported value: {policy:?}: {known}")));
         }
     }
-    if let Some(dry_run) = options.dry_run.as_ref().filter(|list| list.iter().any(|value| value != "All")) {
-        let list = serde_json::to_string(dry_run).unwrap_or_default();
-        let message = format!("Unsupported value: {list}: supported values: \"All\"");
-        errors.push(FieldError { cause: Cause::NotSupported, field: "dryRun".to_owned(), message });
-    }
+    errors.extend(options.dry_run.as_deref().and_then(check_dry_run));
     if errors.is_empty() { Ok(()) } else { Err(Error::invalid_options("DeleteOptions", errors)) }
 }
 

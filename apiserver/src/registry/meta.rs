@@ -35,6 +35,11 @@ pub(crate) fn set_condition(status: &mut Value, mut condition: Value) {
     *known = condition;
 }
 
+/// The condition of an object that has this type and status.
+pub(crate) fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
+    object["status"]["conditions"].items().iter().find(|one| one["type"] == kind && one["status"] == status)
+}
+
 /// A string field of the metadata; empty if absent.
 pub(crate) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].str()

@@ -22,6 +22,7 @@ pub(crate) use strategy::{Endpoint, Review, strategy};
 use std::sync::Arc;
 
 use api::Resource;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
@@ -48,14 +49,24 @@ impl Registry {
         new: &mut Value,
         old: Option<&Value>,
     ) -> Result<Transaction, Error> {
-        let Some(hook) = strategy(&request.resource).hook else { return Ok(Transaction::default()) };
-        hook.before_write(self, request, new, old).await
+        // Boxed, so that the writes of other kinds reserve no space for a hook.
+        match strategy(&request.resource).hook {
+            Some(Hook::AdminAccess) => admin_access::check(self, request, new, old).boxed().await?,
+            Some(Hook::Escalation) => rbac::check(self, request, new, old).boxed().await?,
+            Some(Hook::MandatorySpec) => flow_control::check(request, new)?,
+            Some(Hook::Timestamps(set)) => set(new, old.unwrap_or(&Value::Null)),
+            Some(Hook::Service) if request.subresource.is_empty() => {
+                return services::assign(self, request, new, old).boxed().await;
+            }
+            Some(Hook::Service) | None => {}
+        }
+        Ok(Transaction::default())
     }
 
     /// Releases what a deleted object had allocated (upstream's `AfterDelete`).
     pub(crate) async fn deleted(&self, resource: &Resource, old: &Value) {
-        if let Some(hook) = strategy(resource).hook {
-            hook.after_delete(self, old).await;
+        if let Some(Hook::Service) = strategy(resource).hook {
+            services::release(self, old).boxed().await;
         }
     }
 }
@@ -83,55 +94,18 @@ impl Transaction {
 }
 
 /// Runs after defaults and mutating admission and before validation, once for each attempt at a write.
-trait Hook: Send + Sync {
-    /// Checks, completes and allocates what a new or changed object needs.
-    fn begin(
-        &self,
-        registry: &Registry,
-        request: &Request,
-        new: &mut Value,
-        old: Option<&Value>,
-    ) -> impl Future<Output = Result<Transaction, Error>> + Send;
-
-    /// Runs after the object is removed from the store.
-    fn deleted(&self, _registry: &Registry, _old: &Value) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
-}
-
-/// A [`Hook`] behind a pointer; `admission::DynPlugin` says why `#[async_trait]` is not used.
-trait DynHook: Send + Sync {
-    fn before_write<'a>(
-        &'a self,
-        registry: &'a Registry,
-        request: &'a Request,
-        new: &'a mut Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<Transaction, Error>>;
-    fn after_delete<'a>(&'a self, registry: &'a Registry, old: &'a Value) -> BoxFuture<'a, ()>;
-}
-
-impl<H: Hook> DynHook for H {
-    fn before_write<'a>(
-        &'a self,
-        registry: &'a Registry,
-        request: &'a Request,
-        new: &'a mut Value,
-        old: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<Transaction, Error>> {
-        Box::pin(self.begin(registry, request, new, old))
-    }
-
-    fn after_delete<'a>(&'a self, registry: &'a Registry, old: &'a Value) -> BoxFuture<'a, ()> {
-        Box::pin(self.deleted(registry, old))
-    }
+enum Hook {
+    AdminAccess,
+    Escalation,
+    MandatorySpec,
+    Service,
+    /// Takes the new object and the old one, which is null for a create.
+    Timestamps(fn(&mut Value, &Value)),
 }
 
 #[cfg(test)]
 mod tests {
     mod extreme;
-
-    use futures_util::FutureExt;
 
     use super::*;
     use crate::storage::KvError;

@@ -6,7 +6,7 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Hook, Registry, Transaction, meta};
+use super::{Registry, meta};
 use crate::auth::coverage::{MAX_STEPS, TooExpensive, missing};
 use crate::auth::live_rules;
 use crate::error::Error;
@@ -17,24 +17,9 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 /// What the garbage collector changes in objects whose permissions it does not hold.
 const COLLECTED: [&str; 4] = ["ownerReferences", "finalizers", "managedFields", "selfLink"];
 
-/// The hook of roles and bindings.
-pub(super) struct Escalation;
-
-impl Hook for Escalation {
-    async fn begin(
-        &self,
-        registry: &Registry,
-        request: &Request,
-        new: &mut Value,
-        old: Option<&Value>,
-    ) -> Result<Transaction, Error> {
-        check(registry, request, new, old).await.map(|()| Transaction::default())
-    }
-}
-
 /// Rejects a role or binding that gives more than the user has, unless the user may `escalate` or `bind`. Unchanged
 /// rules are no exception: a label aggregates them into other roles.
-async fn check(
+pub(super) async fn check(
     registry: &Registry,
     request: &Request,
     new: &Value,

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 use serde_json::Value;
 
 use super::deletion::{Deletion, Grace, has_finalizers};
-use super::{DynHook, admin_access, crd, flow_control, meta, pods, rbac, services, timestamps};
+use super::{Hook, crd, meta, pods, timestamps};
 use crate::clock;
 use crate::error::Error;
 use crate::request::Request;
@@ -25,7 +25,7 @@ pub(crate) struct Strategy {
     pub(crate) unsupported_field: fn(&Resource, &str) -> String,
     /// Whether `spec.selector` is a plain map of labels.
     pub(crate) has_map_selector: bool,
-    pub(super) hook: Option<&'static dyn DynHook>,
+    pub(super) hook: Option<Hook>,
     /// Whether a create keeps the status that the client sends.
     pub(super) creates_with_status: bool,
     /// Rejects a delete or decides it; `None` leaves it to grace period and finalizers.
@@ -91,20 +91,20 @@ const JOB: Strategy = Strategy {
 
 /// The strategy of a kind, in any served version.
 pub(crate) fn strategy(resource: &Resource) -> Strategy {
-    let hooked = |hook: &'static dyn DynHook| Strategy { hook: Some(hook), ..GENERIC };
+    let hooked = |hook| Strategy { hook: Some(hook), ..GENERIC };
     let review = |review| Strategy { endpoint: Endpoint::Review(review), ..GENERIC };
     match resource.builtin_kind() {
         "Binding" => Strategy { endpoint: Endpoint::Binding, ..GENERIC },
         "CertificateSigningRequest" => {
-            Strategy { prepare_for_create: prepare_csr, ..hooked(&timestamps::Timestamps) }
+            Strategy { prepare_for_create: prepare_csr, ..hooked(Hook::Timestamps(timestamps::conditions)) }
         }
-        "ClusterRole" | "ClusterRoleBinding" | "Role" | "RoleBinding" => hooked(&rbac::Escalation),
+        "ClusterRole" | "ClusterRoleBinding" | "Role" | "RoleBinding" => hooked(Hook::Escalation),
         "ComponentStatus" => Strategy { endpoint: Endpoint::ComponentStatus, ..GENERIC },
         "CustomResourceDefinition" => {
             Strategy { check_delete: delete_crd, has_storage_preconditions: true, ..GENERIC }
         }
         "Event" => Strategy { garbage_collection: GarbageCollection::Unsupported, ..GENERIC },
-        "FlowSchema" | "PriorityLevelConfiguration" => hooked(&flow_control::MandatoryObjects),
+        "FlowSchema" | "PriorityLevelConfiguration" => hooked(Hook::MandatorySpec),
         "Job" => JOB,
         "LimitRange" => Strategy { prepare_for_create: prepare_limit_range, ..GENERIC },
         "LocalSubjectAccessReview" | "SubjectAccessReview" => review(Review::Access),
@@ -115,7 +115,7 @@ pub(crate) fn strategy(resource: &Resource) -> Strategy {
             ..GENERIC
         },
         "Node" => Strategy { creates_with_status: true, ..GENERIC },
-        "PersistentVolume" => hooked(&timestamps::Timestamps),
+        "PersistentVolume" => hooked(Hook::Timestamps(timestamps::phase)),
         "Pod" => Strategy { prepare_for_create: pods::prepare_for_create, grace: pods::grace, ..GENERIC },
         "PriorityClass" => Strategy { check_delete: delete_priority_class, ..GENERIC },
         "ReplicationController" => Strategy {
@@ -123,14 +123,15 @@ pub(crate) fn strategy(resource: &Resource) -> Strategy {
             has_map_selector: true,
             ..GENERIC
         },
-        "ResourceClaim" | "ResourceClaimTemplate" => hooked(&admin_access::AdminAccess),
-        "ResourceSlice" => {
-            Strategy { unsupported_field: unsupported_slice_field, ..hooked(&timestamps::Timestamps) }
-        }
+        "ResourceClaim" | "ResourceClaimTemplate" => hooked(Hook::AdminAccess),
+        "ResourceSlice" => Strategy {
+            unsupported_field: unsupported_slice_field,
+            ..hooked(Hook::Timestamps(timestamps::taints))
+        },
         "SelfSubjectAccessReview" => review(Review::SelfAccess),
         "SelfSubjectReview" => review(Review::WhoAmI),
         "SelfSubjectRulesReview" => review(Review::SelfRules),
-        "Service" => hooked(&services::Services),
+        "Service" => hooked(Hook::Service),
         "TokenReview" => review(Review::Token),
         _ => GENERIC,
     }

@@ -5,35 +5,10 @@ use std::collections::HashMap;
 use api::json::JsonExt;
 use serde_json::Value;
 
-use super::{Hook, Registry, Transaction};
 use crate::clock::now;
-use crate::error::Error;
-use crate::request::Request;
-
-/// The hook that sets those timestamps.
-pub(super) struct Timestamps;
-
-impl Hook for Timestamps {
-    async fn begin(
-        &self,
-        _: &Registry,
-        request: &Request,
-        new: &mut Value,
-        old: Option<&Value>,
-    ) -> Result<Transaction, Error> {
-        let old = old.unwrap_or(&Value::Null);
-        match request.resource.kind.as_str() {
-            "PersistentVolume" => phase(new, old),
-            "CertificateSigningRequest" => conditions(new, old),
-            "ResourceSlice" => taints(new),
-            _ => {}
-        }
-        Ok(Transaction::default())
-    }
-}
 
 /// Sets a PersistentVolume's `lastPhaseTransitionTime`.
-fn phase(new: &mut Value, old: &Value) {
+pub(super) fn phase(new: &mut Value, old: &Value) {
     let (field, before) = ("lastPhaseTransitionTime", &old["status"]);
     let changed = old.is_null() || new["status"]["phase"] != before["phase"];
     let time = &mut new["status"][field];
@@ -45,7 +20,7 @@ fn phase(new: &mut Value, old: &Value) {
 }
 
 /// Defaults `lastUpdateTime` and `lastTransitionTime` of a CSR's conditions.
-fn conditions(new: &mut Value, old: &Value) {
+pub(super) fn conditions(new: &mut Value, old: &Value) {
     let before = old["status"]["conditions"].items();
     let Some(conditions) = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut) else {
         return;
@@ -68,7 +43,7 @@ fn conditions(new: &mut Value, old: &Value) {
 }
 
 /// Defaults `timeAdded` of device taints.
-fn taints(new: &mut Value) {
+pub(super) fn taints(new: &mut Value, _old: &Value) {
     let devices = new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten();
     let taints = devices.filter_map(|device| device.get_mut("taints")?.as_array_mut()).flatten();
     for taint in taints.filter(|taint| taint["timeAdded"].is_null()) {

@@ -75,13 +75,10 @@ impl Access {
             namespace => format!("in the namespace {namespace:?}"),
         };
         let (verb, what, group) = (&self.verb, self.combined(), &self.group);
-        Error::Forbidden {
-            on: GroupResource { group: self.group.clone(), resource: self.resource.clone() },
-            name: self.name.clone(),
-            why: format!(
-                "User {:?} cannot {verb} resource {what:?} in API group {group:?} {scope}{more}",
-                user.name
-            ),
-        }
+        let why = format!(
+            "User {:?} cannot {verb} resource {what:?} in API group {group:?} {scope}{more}",
+            user.name
+        );
+        Error::forbidden(GroupResource::new(group, &self.resource), &self.name, why)
     }
 }

@@ -88,11 +88,7 @@ impl Query {
         let mut errors = Vec::new();
         let dry_run = self.all("dryRun");
         let is_dry = !dry_run.is_empty();
-        if dry_run.iter().any(|value| value != "All") {
-            let shown = serde_json::to_string(&dry_run).unwrap_or_default();
-            let message = format!("Unsupported value: {shown}: supported values: \"All\"");
-            errors.push(field_error(Cause::NotSupported, "dryRun", message));
-        }
+        errors.extend(check_dry_run(&dry_run));
         let manager = self.text("fieldManager");
         errors.extend(check_manager(manager));
         let force = self.boolean("force");
@@ -198,6 +194,11 @@ fn field_error(cause: Cause, field: &str, message: String) -> FieldError {
     FieldError { cause, field: field.to_owned(), message }
 }
 
+pub(crate) fn check_dry_run(values: &[String]) -> Option<FieldError> {
+    let message = || format!("Unsupported value: {}: supported values: \"All\"", Value::from(values));
+    values.iter().any(|value| value != "All").then(|| field_error(Cause::NotSupported, "dryRun", message()))
+}
+
 fn check_manager(manager: &str) -> Option<FieldError> {
     if manager.len() > MAX_MANAGER_BYTES {
         let message = format!("Too long: may not be more than {MAX_MANAGER_BYTES} bytes");
@@ -248,19 +249,14 @@ pub(crate) fn decode(text: &str, plus_is_space: bool) -> String {
     while let Some((&first, tail)) = rest.split_first() {
         let code =
             tail.get(..2).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
+        rest = tail;
         match (first, code) {
             (b'%', Some(code)) => {
                 bytes.push(code);
                 rest = &tail[2..];
             }
-            (b'+', _) if plus_is_space => {
-                bytes.push(b' ');
-                rest = tail;
-            }
-            _ => {
-                bytes.push(first);
-                rest = tail;
-            }
+            (b'+', _) if plus_is_space => bytes.push(b' '),
+            _ => bytes.push(first),
         }
     }
     String::from_utf8_lossy(&bytes).into_owned()

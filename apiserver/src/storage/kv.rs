@@ -256,7 +256,7 @@ impl Kv {
     ) -> Result<Outcome, KvError> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
-        self.guarded([(key, expected, Op::RequestPut(put))], 0).await
+        self.guarded(vec![(key, expected, Op::RequestPut(put))], 0).await
     }
 
     /// Puts all values in one transaction if each key is still at its revision. `Differs` is about the first key,
@@ -271,22 +271,17 @@ impl Kv {
             let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), value.clone());
             (key.clone(), *expected, Op::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
         };
-        let steps: Vec<_> = puts.iter().map(step).collect();
-        self.guarded(steps, padding).await
+        self.guarded(puts.iter().map(step).collect(), padding).await
     }
 
     /// Deletes a key if it is still at revision `expected`.
     pub(crate) async fn delete(&self, key: &str, expected: i64) -> Result<Outcome, KvError> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
-        self.guarded([(key, expected, Op::RequestDeleteRange(delete))], 0).await
+        self.guarded(vec![(key, expected, Op::RequestDeleteRange(delete))], 0).await
     }
 
-    async fn guarded(
-        &self,
-        steps: impl IntoIterator<Item = (Bytes, i64, Op)>,
-        padding: usize,
-    ) -> Result<Outcome, KvError> {
+    async fn guarded(&self, steps: Vec<(Bytes, i64, Op)>, padding: usize) -> Result<Outcome, KvError> {
         let mut request = TxnRequest::default();
         for (key, expected, action) in steps {
             if request.failure.is_empty() {

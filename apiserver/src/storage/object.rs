@@ -103,7 +103,7 @@ impl Object {
     }
 
     /// The cache key: `namespace/name`, or `name`.
-    pub(super) fn key(&self) -> Box<str> {
+    pub(crate) fn key(&self) -> Box<str> {
         match &*self.namespace {
             "" => self.name.clone(),
             namespace => format!("{namespace}/{}", self.name).into(),

@@ -244,7 +244,7 @@ impl Store {
         resource: &Resource,
         namespace: &str,
         name: &str,
-        change: impl Fn(&mut Value) -> Result<(), Error>,
+        change: &(dyn Fn(&mut Value) -> Result<(), Error> + Sync),
     ) -> Result<Option<Object>, Error> {
         let mut present = self.get(resource, namespace, name).await?;
         while let Some(object) = present {
@@ -269,9 +269,9 @@ impl Store {
         subresource: &str,
         namespace: &str,
         name: &str,
-        change: impl Fn(&mut Value) -> Result<(), Error>,
+        change: &(dyn Fn(&mut Value) -> Result<(), Error> + Sync),
     ) -> Result<Option<Object>, Error> {
-        self.guaranteed_update(resource, namespace, name, |object| {
+        self.guaranteed_update(resource, namespace, name, &|object| {
             let old = object.clone();
             change(object)?;
             Self::track_server_change(resource, subresource, &old, object);

@@ -29,10 +29,7 @@ impl Plugin for NodeRestriction {
         let old = attributes.old;
         let node = attributes.user.node().unwrap_or_default();
         let request = NodeWrite { context, attributes, node, object, old: old.unwrap_or(&Value::Null) };
-        match request.check().await? {
-            Ok(()) => Ok(()),
-            Err(why) => Err(attributes.forbidden(object, why)),
-        }
+        request.check().await?.map_err(|why| attributes.forbidden(object, why))
     }
 }
 
@@ -58,35 +55,30 @@ impl NodeWrite<'_> {
         if node.is_empty() {
             return Ok(reject(format!("could not determine node from user {:?}", attributes.user.name)));
         }
-        Ok(
-            match (
-                attributes.resource.group.as_str(),
-                attributes.resource.plural.as_str(),
-                attributes.subresource,
-            ) {
-                ("", "pods", "") => return self.check_pod().await,
-                ("", "pods", "status") => self.check_pod_status(),
-                ("", "pods", "eviction") => match self.existing_pod(attributes.name, None).await? {
-                    pod if runs_on(&pod, node) => Ok(()),
-                    _ => reject(format!("node {node} can only evict pods with spec.nodeName set to itself")),
-                },
-                ("", "pods", part) => reject(format!(
-                    "unexpected pod subresource {part:?}, only 'status' and 'eviction' are allowed"
-                )),
-                ("", "nodes", _) => return self.check_node().await,
-                ("", "persistentvolumeclaims", "status") => self.check_pvc_status(),
-                ("", "persistentvolumeclaims", _) => reject("may only update PVC status"),
-                ("", "serviceaccounts", "token") => return self.check_token_request().await,
-                ("coordination.k8s.io", "leases", _) if attributes.namespace != LEASE_NAMESPACE => {
-                    reject(format!("can only access leases in the {LEASE_NAMESPACE:?} system namespace"))
-                }
-                ("coordination.k8s.io", "leases", _) => self.check_own_name("node lease"),
-                ("storage.k8s.io", "csinodes", _) => self.check_own_name("CSINode"),
-                ("resource.k8s.io", "resourceslices", _) => self.check_resource_slice(),
-                ("certificates.k8s.io", "certificatesigningrequests", "") => self.check_csr(),
-                _ => Ok(()),
+        let resource = attributes.resource;
+        Ok(match (resource.group.as_str(), resource.plural.as_str(), attributes.subresource) {
+            ("", "pods", "") => return self.check_pod().await,
+            ("", "pods", "status") => self.check_pod_status(),
+            ("", "pods", "eviction") => match self.existing_pod(attributes.name, None).await? {
+                pod if runs_on(&pod, node) => Ok(()),
+                _ => reject(format!("node {node} can only evict pods with spec.nodeName set to itself")),
             },
-        )
+            ("", "pods", part) => reject(format!(
+                "unexpected pod subresource {part:?}, only 'status' and 'eviction' are allowed"
+            )),
+            ("", "nodes", _) => return self.check_node().await,
+            ("", "persistentvolumeclaims", "status") => self.check_pvc_status(),
+            ("", "persistentvolumeclaims", _) => reject("may only update PVC status"),
+            ("", "serviceaccounts", "token") => return self.check_token_request().await,
+            ("coordination.k8s.io", "leases", _) if attributes.namespace != LEASE_NAMESPACE => {
+                reject(format!("can only access leases in the {LEASE_NAMESPACE:?} system namespace"))
+            }
+            ("coordination.k8s.io", "leases", _) => self.check_own_name("node lease"),
+            ("storage.k8s.io", "csinodes", _) => self.check_own_name("CSINode"),
+            ("resource.k8s.io", "resourceslices", _) => self.check_resource_slice(),
+            ("certificates.k8s.io", "certificatesigningrequests", "") => self.check_csr(),
+            _ => Ok(()),
+        })
     }
 
     /// The [`reduced`] pod. A cached one on this node will do if it has the `uid`: its node and volumes are immutable.

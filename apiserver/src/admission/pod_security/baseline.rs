@@ -6,7 +6,8 @@ use api::json::JsonExt;
 use serde_json::Value;
 
 use super::Violation;
-use super::standards::{bad_containers, containers, named, plural, quoted, setters};
+use super::standards::{bad_containers, named, plural, quoted, setters};
+use crate::auth::references::containers;
 
 const CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",

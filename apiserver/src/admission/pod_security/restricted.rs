@@ -63,14 +63,8 @@ pub(super) fn volumes(pod: &Value) -> Option<Violation> {
     if bad.is_empty() {
         return None;
     }
-    let kind = |volume: &&Value| {
-        let fields = volume.members();
-        fields
-            .map(|(field, _)| field.clone())
-            .find(|field| field != "name")
-            .unwrap_or_else(|| "unknown".to_owned())
-    };
-    let kinds: BTreeSet<_> = bad.iter().map(kind).collect();
+    let kinds = bad.iter().map(|volume| volume.members().find(|(field, _)| *field != "name"));
+    let kinds: BTreeSet<_> = kinds.map(|kind| kind.map_or("unknown", |(field, _)| field)).collect();
     let (volumes, uses) = (plural("volume", "volumes", bad.len()), plural("uses", "use", bad.len()));
     let what = plural("restricted volume type", "restricted volume types", kinds.len());
     let names = quoted(bad.iter().map(|volume| volume["name"].str()));

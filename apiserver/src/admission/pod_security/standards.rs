@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::levels::{Level, Rule};
 use super::{Violation, baseline, restricted};
+use crate::auth::references::containers;
 
 /// The last minor version that changed a check.
 const LATEST: u32 = 35;
@@ -113,12 +114,6 @@ pub(super) fn evaluate(rule: &Rule, pod: &Value) -> Vec<Violation> {
         .collect();
     let kept = BASELINE.iter().filter(|standard| !replaced.contains(standard.id));
     kept.chain(stricter).filter_map(current).filter_map(|check| check(pod)).collect()
-}
-
-/// All containers of a pod.
-pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    let kinds = ["initContainers", "containers", "ephemeralContainers"];
-    kinds.into_iter().flat_map(|kind| pod["spec"][kind].items().iter())
 }
 
 /// The names of the containers that fail a check.

@@ -150,11 +150,9 @@ impl<'a> Target<'a> {
         mutation: &Mutation,
         object: &Value,
     ) -> Result<Result<Value, String>, Error> {
-        let value = match scope.evaluate(&mutation.expression, &mut { BUDGET }) {
-            Ok(value) => value.and_then(|value| value.to_json()),
-            Err(problem) => Err(problem.to_string()),
-        };
-        let mut value = match value {
+        let value =
+            scope.evaluate(&mutation.expression, &mut { BUDGET }).map_err(|problem| problem.to_string());
+        let mut value = match value.and_then(|value| value?.to_json()) {
             Ok(value) => value,
             Err(why) => return Ok(Err(why)),
         };

@@ -131,14 +131,13 @@ impl Plugin for Validating {
 /// The rejection that the client sees.
 fn rejection(attributes: &Attributes<'_>, object: &Value, message: &str, reason: &str) -> Error {
     let mut status = attributes.forbidden(object, message).status();
-    let (reason, code) = match reason {
-        "" | "Invalid" => ("Invalid", 422),
-        "Forbidden" => ("Forbidden", 403),
-        "Unauthorized" => ("Unauthorized", 401),
-        "RequestEntityTooLarge" => ("RequestEntityTooLarge", 413),
-        other => (other, 422),
+    let code = match reason {
+        "Forbidden" => 403,
+        "Unauthorized" => 401,
+        "RequestEntityTooLarge" => 413,
+        _ => 422,
     };
-    status["reason"] = reason.into();
+    status["reason"] = if reason.is_empty() { "Invalid" } else { reason }.into();
     status["code"] = code.into();
     status["details"]["causes"] = json!([{"message": message}]);
     Error::Status(Box::new(status))

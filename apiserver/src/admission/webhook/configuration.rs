@@ -25,7 +25,7 @@ struct Configuration {
 }
 
 /// One webhook of a configuration, already defaulted.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Webhook {
     pub(super) name: String,
@@ -35,25 +35,9 @@ pub(super) struct Webhook {
     match_conditions: Conditions,
     pub(super) failure_policy: String,
     pub(super) side_effects: String,
-    pub(super) timeout_seconds: u64,
+    pub(super) timeout_seconds: Option<u64>,
     pub(super) admission_review_versions: Vec<String>,
     pub(super) reinvocation_policy: String,
-}
-
-impl Default for Webhook {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            client_config: WebhookClientConfig::default(),
-            matches: Matches::default(),
-            match_conditions: Conditions::default(),
-            failure_policy: "Fail".to_owned(),
-            side_effects: String::new(),
-            timeout_seconds: 10,
-            admission_review_versions: Vec::new(),
-            reinvocation_policy: "Never".to_owned(),
-        }
-    }
 }
 
 /// The mutating or validating webhooks in call order, each with a unique ID.

@@ -96,7 +96,7 @@ async fn call(
     let uid = uuid::Uuid::new_v4().to_string();
     let build_review =
         review::build_review(hook, &uid, attributes, resource, objects).map_err(WebhookError::Call)?;
-    let limit = Duration::from_secs(hook.timeout_seconds);
+    let limit = Duration::from_secs(hook.timeout_seconds.unwrap_or(10));
     let response = client
         .post(&context.egress, &hook.client_config, limit, &build_review)
         .await

@@ -172,15 +172,11 @@ pub(super) fn rejection(hook: &str, mut status: Value) -> Value {
         status = json!({});
     }
     let code = status["code"].as_u64().unwrap_or_default().max(400);
-    for (name, value) in [
-        ("kind", "Status".into()),
-        ("apiVersion", "v1".into()),
-        ("status", "Failure".into()),
-        ("message", Value::from(message)),
-        ("code", code.into()),
-    ] {
-        status[name] = value;
-    }
+    status["kind"] = "Status".into();
+    status["apiVersion"] = "v1".into();
+    status["status"] = "Failure".into();
+    status["message"] = message.into();
+    status["code"] = code.into();
     if !status["metadata"].is_object() {
         status["metadata"] = json!({});
     }

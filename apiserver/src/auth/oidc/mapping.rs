@@ -229,14 +229,13 @@ fn is_distributed(name: &str, claims: &Value) -> bool {
 
 /// An extra key must be domain-prefixed, and outside Kubernetes' domains.
 fn check_key(key: &str) -> Result<(), &'static str> {
-    let Some((domain, path)) = key.split_once('/').filter(|(_, path)| !path.is_empty()) else {
+    let Some((domain, _)) =
+        key.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
+    else {
         return Err("must be a domain-prefixed path (such as \"acme.io/foo\")");
     };
     let is_reserved = |reserved: &str| domain == reserved || domain.ends_with(&format!(".{reserved}"));
     match () {
-        () if domain.is_empty() || path.is_empty() => {
-            Err("must be a domain-prefixed path (such as \"acme.io/foo\")")
-        }
         () if key.chars().any(char::is_uppercase) => Err("must be lowercase"),
         () if is_reserved("kubernetes.io") || is_reserved("k8s.io") => {
             Err("k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use")

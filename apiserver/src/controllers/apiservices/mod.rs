@@ -141,7 +141,7 @@ async fn mark_local(client: &Loopback, cache: &Cache, service: &Object) -> Resul
     let mut marked = service.value();
     mark(&mut marked)?;
     if marked != service.value() {
-        client.store.guaranteed_update(&cache.resource, "", &service.name, mark).await?;
+        client.store.guaranteed_update(&cache.resource, "", &service.name, &mark).await?;
     }
     Ok(())
 }

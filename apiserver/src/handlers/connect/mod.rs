@@ -198,10 +198,11 @@ async fn log_target(egress: &Egress, access: &Access, query: &Query) -> Result<O
 async fn session_target(egress: &Egress, access: &Access, query: &Query) -> Result<Target, Error> {
     let pod = pod(&egress.caches, &access.namespace, &access.name).await?;
     let mut parameters: Vec<(&str, String)> = Vec::new();
-    let mut path = match access.subresource.as_str() {
+    let Access { namespace, name, .. } = access;
+    let path = match access.subresource.as_str() {
         "portforward" => {
             parameters.extend(query.all("ports").into_iter().map(|port| ("port", port)));
-            format!("/portForward/{}/{}", access.namespace, access.name)
+            format!("/portForward/{namespace}/{name}")
         }
         kind => {
             for (flag, name) in
@@ -212,12 +213,9 @@ async fn session_target(egress: &Egress, access: &Access, query: &Query) -> Resu
                 }
             }
             parameters.extend(query.all("command").into_iter().map(|word| ("command", word)));
-            format!("/{kind}/{}/{}", access.namespace, access.name)
+            format!("/{kind}/{namespace}/{name}/{}", container(&pod, query.text("container"))?)
         }
     };
-    if access.subresource != "portforward" {
-        let _ = write!(path, "/{}", container(&pod, query.text("container"))?);
-    }
     let node = node_of(&pod)
         .ok_or_else(|| Error::BadRequest(format!("pod {} does not have a host assigned", access.name)))?;
     egress.kubelet(node, with_query(path, &parameters)).await

@@ -57,9 +57,8 @@ pub(super) fn ports_prefix(store: &Store) -> String {
     format!("{}/ranges/servicenodeports/", store.prefix)
 }
 
-fn resource(group: &str, plural: &str) -> Result<&'static std::sync::Arc<api::Resource>, Error> {
-    api::resource::find(group, "v1", plural)
-        .ok_or_else(|| Error::internal(format!("there is no resource {plural}")))
+fn addresses() -> &'static Resource {
+    api::resource::find("networking.k8s.io", "v1", "ipaddresses").expect("IPAddresses are built in")
 }
 
 impl Allocation {
@@ -67,7 +66,7 @@ impl Allocation {
     pub(super) async fn take(self, store: &Store, owner: &Owner) -> Result<bool, Error> {
         match self {
             Self::Address(address) => {
-                let addresses = resource("networking.k8s.io", "ipaddresses")?;
+                let addresses = addresses();
                 let written = store.write(addresses, ip_address(addresses, address, owner), 0).await?;
                 Ok(matches!(written, Write::Done(_)))
             }
@@ -82,10 +81,7 @@ impl Allocation {
     /// Whether it is allocated to any Service.
     async fn is_taken(self, store: &Store) -> Result<bool, Error> {
         Ok(match self {
-            Self::Address(address) => store
-                .get(resource("networking.k8s.io", "ipaddresses")?, "", &address.to_string())
-                .await?
-                .is_some(),
+            Self::Address(address) => store.get(addresses(), "", &address.to_string()).await?.is_some(),
             Self::Port(port) => store.kv.get(&format!("{}{port}", ports_prefix(store))).await?.is_some(),
         })
     }
@@ -100,7 +96,7 @@ impl Allocation {
     async fn try_release(self, store: &Store, owner: &Owner) -> Result<(), Error> {
         match self {
             Self::Address(address) => {
-                let addresses = resource("networking.k8s.io", "ipaddresses")?;
+                let addresses = addresses();
                 let Some(found) = store.get(addresses, "", &address.to_string()).await? else {
                     return Ok(());
                 };
@@ -146,7 +142,7 @@ fn ip_address(addresses: &Resource, address: IpAddr, owner: &Owner) -> Value {
 /// Deletes the Endpoints of a deleted Service.
 pub(super) async fn delete_endpoints(store: &Store, owner: &Owner) {
     let delete = async {
-        let endpoints = resource("", "endpoints")?;
+        let endpoints = api::resource::find("", "v1", "endpoints").expect("Endpoints are built in");
         if let Some(found) = store.get(endpoints, &owner.namespace, &owner.name).await? {
             store.delete(endpoints, &found).await?;
         }
@@ -161,7 +157,7 @@ pub(super) async fn delete_endpoints(store: &Store, owner: &Owner) {
 pub(super) struct Allocator<'a> {
     pub(super) registry: &'a Registry,
     request: &'a Request,
-    owner: Owner,
+    pub(super) owner: Owner,
     taken: HashSet<Allocation>,
     freed: Vec<Allocation>,
     highest_port: Option<u16>,
@@ -227,10 +223,6 @@ impl<'a> Allocator<'a> {
         let field_error =
             FieldError { cause: Cause::Invalid, field, message: format!("Invalid value: {value}: {why}") };
         Error::invalid(&self.request.resource, &self.owner.name, vec![field_error])
-    }
-
-    pub(super) fn owner(&self) -> &Owner {
-        &self.owner
     }
 
     pub(super) fn finish(self) -> Transaction {

@@ -158,7 +158,7 @@ async fn allocate_dynamic(allocator: &mut Allocator<'_>, family: Family) -> Resu
             }
         }
     }
-    let name = &allocator.owner().name;
+    let name = &allocator.owner.name;
     Err(Error::internal(format!("failed to allocate a serviceIP for Service {name:?}: range is full")))
 }
 

@@ -14,39 +14,21 @@ use api::json::JsonExt;
 use k8s_openapi::api::core::v1::ServiceSpec;
 use serde_json::{Value, json};
 
-use super::{Hook, Registry, Transaction};
+use super::{Registry, Transaction};
 use crate::error::Error;
 use crate::request::Request;
 use allocations::{Allocator, Owner};
 
 pub(crate) use repair::Repair;
 
-/// The hook of Services.
-pub(super) struct Services;
-
-impl Hook for Services {
-    async fn begin(
-        &self,
-        registry: &Registry,
-        request: &Request,
-        new: &mut Value,
-        old: Option<&Value>,
-    ) -> Result<Transaction, Error> {
-        if request.subresource.is_empty() {
-            assign(registry, request, new, old).await
-        } else {
-            Ok(Transaction::default())
-        }
+/// Releases the cluster IPs and node ports of a deleted Service, and deletes its Endpoints.
+pub(super) async fn release(registry: &Registry, old: &Value) {
+    let Ok(spec) = read(old) else { return };
+    let owner = Owner::of(old);
+    for allocation in allocations::of(&spec) {
+        allocation.release(&registry.store, &owner).await;
     }
-
-    async fn deleted(&self, registry: &Registry, old: &Value) {
-        let Ok(spec) = read(old) else { return };
-        let owner = Owner::of(old);
-        for allocation in allocations::of(&spec) {
-            allocation.release(&registry.store, &owner).await;
-        }
-        allocations::delete_endpoints(&registry.store, &owner).await;
-    }
+    allocations::delete_endpoints(&registry.store, &owner).await;
 }
 
 fn read(service: &Value) -> Result<ServiceSpec, Error> {
@@ -54,7 +36,7 @@ fn read(service: &Value) -> Result<ServiceSpec, Error> {
 }
 
 /// Defaults and allocates a Service's cluster IPs and node ports.
-async fn assign(
+pub(super) async fn assign(
     registry: &Registry,
     request: &Request,
     new: &mut Value,

@@ -51,7 +51,7 @@ pub(super) fn to_v2(scaler: &mut Value) {
     let current = take(&mut scaler["status"], "currentCPUUtilizationPercentage");
     let status = match take_annotation(scaler, CURRENT_METRICS) {
         Some(Value::Array(list)) => {
-            readable("status", "currentMetrics", list.into_iter().map(status_to_v2).collect())
+            readable("status", "currentMetrics", list.into_iter().map(|one| widen(one, "current")).collect())
         }
         _ => None,
     };
@@ -102,7 +102,7 @@ pub(super) fn to_v1(scaler: &mut Value) {
             if is_cpu(&metric) && !utilization.is_null() {
                 scaler["spec"]["targetCPUUtilizationPercentage"] = utilization.clone();
             } else {
-                others.push(spec_to_v1(metric));
+                others.push(flatten(metric, "target"));
             }
         }
     }
@@ -123,8 +123,7 @@ pub(super) fn to_v1(scaler: &mut Value) {
             scaler["status"][field] = 0.into();
         }
     }
-    for (field, annotation) in [("behavior", BEHAVIOR), ("conditions", CONDITIONS)] {
-        let part = if field == "behavior" { "spec" } else { "status" };
+    for (part, field, annotation) in [("spec", "behavior", BEHAVIOR), ("status", "conditions", CONDITIONS)] {
         if let Some(value) = take(&mut scaler[part], field) {
             annotate(scaler, annotation, &value);
         }
@@ -188,8 +187,8 @@ fn fields(kind: &str, amount: &'static str) -> [(String, &'static str, &'static 
     ]
 }
 
-fn widen(metric: &mut Value, amount: &'static str) {
-    each_source(metric, |kind, source| {
+fn widen(mut metric: Value, amount: &'static str) -> Value {
+    each_source(&mut metric, |kind, source| {
         if let Some(object) = take(source, "target") {
             source["describedObject"] = object;
         }
@@ -204,10 +203,11 @@ fn widen(metric: &mut Value, amount: &'static str) {
             }
         }
     });
+    metric
 }
 
-fn flatten(metric: &mut Value, amount: &'static str) {
-    each_source(metric, |kind, source| {
+fn flatten(mut metric: Value, amount: &'static str) -> Value {
+    each_source(&mut metric, |kind, source| {
         let (amounts, identity) = (take(source, amount), take(source, "metric"));
         for (flat, part, field) in fields(kind, amount) {
             let from = if part == "metric" { &identity } else { &amounts };
@@ -219,10 +219,11 @@ fn flatten(metric: &mut Value, amount: &'static str) {
             source["target"] = object;
         }
     });
+    metric
 }
 
-fn spec_to_v2(mut metric: Value) -> Value {
-    widen(&mut metric, "target");
+fn spec_to_v2(metric: Value) -> Value {
+    let mut metric = widen(metric, "target");
     each_source(&mut metric, |_, source| {
         let kinds = [("averageUtilization", "Utilization"), ("averageValue", "AverageValue")];
         let kind = kinds.iter().find(|(field, _)| !source["target"][*field].is_null());
@@ -231,18 +232,8 @@ fn spec_to_v2(mut metric: Value) -> Value {
     metric
 }
 
-fn status_to_v2(mut metric: Value) -> Value {
-    widen(&mut metric, "current");
-    metric
-}
-
-fn spec_to_v1(mut metric: Value) -> Value {
-    flatten(&mut metric, "target");
-    metric
-}
-
-fn status_to_v1(mut metric: Value) -> Value {
-    flatten(&mut metric, "current");
+fn status_to_v1(metric: Value) -> Value {
+    let mut metric = flatten(metric, "current");
     each_source(&mut metric, |kind, source| {
         // The field is required in `v1`.
         if matches!(kind, "resource" | "containerResource" | "pods")

@@ -77,13 +77,12 @@ impl Conversion {
 /// Validates a `ConversionReview` response, and returns its objects.
 fn converted(mut reply: Value, review: &Value) -> Result<Vec<Value>, String> {
     if review["apiVersion"] == "apiextensions.k8s.io/v1" {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (version, kind) = (text(&reply["apiVersion"]), text(&reply["kind"]));
-        if (version.as_str(), kind.as_str()) != ("apiextensions.k8s.io/v1", "ConversionReview") {
+        let (version, kind) = (reply["apiVersion"].str(), reply["kind"].str());
+        if (version, kind) != ("apiextensions.k8s.io/v1", "ConversionReview") {
             let expected = "apiextensions.k8s.io/v1, Kind=ConversionReview";
             return Err(format!("expected webhook response of {expected}, got {version}, Kind={kind}"));
         }
-        let (wanted, uid) = (text(&review["request"]["uid"]), text(&reply["response"]["uid"]));
+        let (wanted, uid) = (review["request"]["uid"].str(), reply["response"]["uid"].str());
         if reply["response"].is_object() && wanted != uid {
             return Err(format!("expected response.uid={wanted:?}, got {uid:?}"));
         }
@@ -117,8 +116,7 @@ fn restore(old: &Value, mut new: Value, api_version: &str) -> Result<Value, Stri
         ("namespace", &old["metadata"]["namespace"], &new["metadata"]["namespace"]),
         ("UID", &old["metadata"]["uid"], &new["metadata"]["uid"]),
     ] {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (old, new) = (text(old), text(new));
+        let (old, new) = (old.str(), new.str());
         if old != new {
             return Err(format!("must have the same {name}: {old} != {new}"));
         }

@@ -70,8 +70,7 @@ pub(crate) fn to_served(resource: &Resource, mut object: Value) -> Value {
     match (resource.group.as_str(), resource.version.as_str()) {
         ("autoscaling", "v1") => autoscaling::to_v1(&mut object),
         ("events.k8s.io", _) => events::to_new(&mut object),
-        _ if object["apiVersion"] != resource.api_version() => convert_by_schema(resource, &mut object),
-        _ => {}
+        _ => convert_by_schema(resource, &mut object),
     }
     object
 }

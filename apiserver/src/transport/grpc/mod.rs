@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 use super::{has_wrong_scope, peer_pods};
+use crate::egress::headers::text;
 use crate::error::Error;
 use crate::filters::{Chain, Context, Head};
 use crate::handlers::{self, Handlers, List, Reply, StreamEvent};
@@ -62,17 +63,6 @@ struct Layers {
 }
 
 type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-impl Grpc {
-    fn run<T>(
-        &self,
-        call: Request<T>,
-        verb: Verb,
-        arguments: impl FnOnce(T) -> Arguments,
-    ) -> BoxFuture<'_, Result<Response<Reply>, Status>> {
-        self.0.serve(call.map(arguments), verb)
-    }
-}
 
 impl Serve for Layers {
     fn serve(&self, call: Request<Arguments>, verb: Verb) -> BoxFuture<'_, Result<Response<Reply>, Status>> {
@@ -117,10 +107,7 @@ impl Layers {
             offload::identify(&user, &access).await;
             let resource = locate(&self.scheme, &access)?;
             handlers::reserve(&self.handlers, &resource, &access, &content_type, &body).await?;
-            let agent = headers
-                .get(http::header::USER_AGENT)
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or_default();
+            let agent = text(headers, http::header::USER_AGENT);
             let work = ApiRequest {
                 verb,
                 namespace: if resource.namespaced { access.namespace.clone() } else { String::new() },
@@ -236,6 +223,14 @@ fn selection(list: pb::ListRequest) -> (Option<pb::Target>, Vec<(&'static str, S
     (list.target, parameters)
 }
 
+fn read((target, parameters): (Option<pb::Target>, Vec<(&'static str, String)>)) -> Arguments {
+    (target, parameters, String::new(), String::new(), Bytes::new())
+}
+
+fn write(request: pb::WriteRequest) -> Arguments {
+    (request.target, Vec::new(), request.options, "application/json".to_owned(), request.json)
+}
+
 /// Splits a list into messages of about [`PART_BYTES`].
 fn parts(list: List, view: View) -> impl Stream<Item = Result<pb::ListPart, Status>> {
     let revision = list.revision.to_string();
@@ -244,7 +239,7 @@ fn parts(list: List, view: View) -> impl Stream<Item = Result<pb::ListPart, Stat
     let mut objects = list.objects.into_iter().peekable();
     let mut is_first = true;
     stream::iter(std::iter::from_fn(move || {
-        if objects.peek().is_none() && !std::mem::replace(&mut is_first, false) {
+        if objects.peek().is_none() && !is_first {
             return None;
         }
         is_first = false;
@@ -277,40 +272,28 @@ impl Api for Grpc {
     type WatchStream = Parts<pb::WatchEvent>;
 
     async fn get(&self, call: Request<pb::GetRequest>) -> Result<Response<pb::Object>, Status> {
-        let reply = self.run(call, Verb::Get, |get| {
-            (
-                get.target,
-                vec![("resourceVersion", get.resource_version)],
-                String::new(),
-                String::new(),
-                Bytes::new(),
-            )
-        });
-        object(reply.await?)
+        let call = call.map(|get| read((get.target, vec![("resourceVersion", get.resource_version)])));
+        object(self.0.serve(call, Verb::Get).await?)
     }
 
     async fn list(&self, call: Request<pb::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
-        let reply = self.run(call, Verb::List, |list| {
-            let (target, parameters) = selection(list);
-            (target, parameters, String::new(), String::new(), Bytes::new())
-        });
-        objects(reply.await?)
+        objects(self.0.serve(call.map(selection).map(read), Verb::List).await?)
     }
 
     async fn delete_collection(
         &self,
         call: Request<pb::DeleteCollectionRequest>,
     ) -> Result<Response<Self::ListStream>, Status> {
-        let reply = self.run(call, Verb::DeleteCollection, |delete| {
+        let call = call.map(|delete| {
             let (target, parameters) = selection(delete.list.unwrap_or_default());
             (target, parameters, String::new(), "application/json".to_owned(), delete.options_json)
         });
-        objects(reply.await?)
+        objects(self.0.serve(call, Verb::DeleteCollection).await?)
     }
 
     async fn watch(&self, call: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let has_timeout = call.get_ref().timeout_seconds > 0;
-        let reply = self.run(call, Verb::Watch, |watch| {
+        let call = call.map(|watch| {
             let mut parameters = vec![
                 ("labelSelector", watch.label_selector),
                 ("fieldSelector", watch.field_selector),
@@ -326,9 +309,9 @@ impl Api for Grpc {
             if watch.timeout_seconds > 0 {
                 parameters.push(("timeoutSeconds", watch.timeout_seconds.to_string()));
             }
-            (watch.target, parameters, String::new(), String::new(), Bytes::new())
+            read((watch.target, parameters))
         });
-        let reply = reply.await?;
+        let reply = self.0.serve(call, Verb::Watch).await?;
         // A standby that was elected uses a short watch to learn when its cache has caught up.
         if has_timeout && let Reply::Watch(watch) = reply.get_ref() {
             watch.request_bookmark();
@@ -337,30 +320,23 @@ impl Api for Grpc {
     }
 
     async fn create(&self, call: Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {
-        let reply = self.run(call, Verb::Create, |write| {
-            (write.target, Vec::new(), write.options, "application/json".to_owned(), write.json)
-        });
-        object(reply.await?)
+        object(self.0.serve(call.map(write), Verb::Create).await?)
     }
 
     async fn update(&self, call: Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {
-        let reply = self.run(call, Verb::Update, |write| {
-            (write.target, Vec::new(), write.options, "application/json".to_owned(), write.json)
-        });
-        object(reply.await?)
+        object(self.0.serve(call.map(write), Verb::Update).await?)
     }
 
     async fn patch(&self, call: Request<pb::PatchRequest>) -> Result<Response<pb::Object>, Status> {
-        let reply = self.run(call, Verb::Patch, |patch| {
-            (patch.target, Vec::new(), patch.options, patch.content_type, patch.patch)
-        });
-        object(reply.await?)
+        let call =
+            call.map(|patch| (patch.target, Vec::new(), patch.options, patch.content_type, patch.patch));
+        object(self.0.serve(call, Verb::Patch).await?)
     }
 
     async fn delete(&self, call: Request<pb::DeleteRequest>) -> Result<Response<pb::Object>, Status> {
-        let reply = self.run(call, Verb::Delete, |delete| {
+        let call = call.map(|delete| {
             (delete.target, Vec::new(), String::new(), "application/json".to_owned(), delete.options_json)
         });
-        object(reply.await?)
+        object(self.0.serve(call, Verb::Delete).await?)
     }
 }

@@ -175,7 +175,7 @@ async fn dispatch(
     let content_type = media_type(&parts.headers);
     handlers::reserve(&rest.handlers, &resource, access, &content_type, &body).await?;
     let body = if content_type.ends_with("json") { lossy_utf8(body) } else { body };
-    let agent = negotiation::text(&parts.headers, header::USER_AGENT);
+    let agent = egress::headers::text(&parts.headers, header::USER_AGENT);
     // Upstream accepts a POST of a custom resource to an object's path, and takes the name from the body.
     let is_new = verb == Verb::Create && access.subresource.is_empty() && is_custom(&resource);
     let names_object = route.on_object && !is_new;
@@ -261,7 +261,7 @@ fn allows_method(resource: &Resource, access: &Access, method: &Method) -> bool 
 }
 
 fn media_type(headers: &HeaderMap) -> String {
-    let value = negotiation::text(headers, header::CONTENT_TYPE);
+    let value = egress::headers::text(headers, header::CONTENT_TYPE);
     value.split(';').next().unwrap_or_default().trim().to_owned()
 }
 

@@ -4,6 +4,7 @@
 
 use http::{HeaderMap, header};
 
+use crate::egress::headers::text;
 use crate::error::Error;
 use crate::request::Query;
 
@@ -105,10 +106,6 @@ pub(in crate::transport) fn ranges(headers: &HeaderMap) -> Vec<Range<'_>> {
         text(headers, header::ACCEPT).split(',').filter_map(range).collect();
     found.sort_by(|(_, a), (_, b)| b.total_cmp(a));
     found.into_iter().map(|(range, _)| range).collect()
-}
-
-pub(super) fn text(headers: &HeaderMap, name: header::HeaderName) -> &str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 fn range(text: &str) -> Option<(Range<'_>, f32)> {

@@ -44,7 +44,7 @@ impl Documents {
         path: &str,
         headers: &HeaderMap,
     ) -> Result<Option<Response>, Error> {
-        let text = |name| super::negotiation::text(headers, name);
+        let text = |name| crate::egress::headers::text(headers, name);
         // client-go asks for `…v2@v1.0+protobuf`, and is served with a type that MIME allows.
         let negotiated = ranges(headers).iter().find_map(|range| match range.media {
             "application/json" | "application/*" | "*/*" => Some(path),
@@ -111,8 +111,7 @@ impl Documents {
             }
             _ => return Ok(None),
         };
-        let digest: String = Sha256::digest(&text).iter().map(|byte| format!("{byte:02X}")).collect();
-        let etag = HeaderValue::from_str(&format!("\"{digest}\"")).map_err(Error::internal)?;
+        let etag = format!("\"{:X}\"", Sha256::digest(&text)).try_into().map_err(Error::internal)?;
         let mut encoder = GzEncoder::new(Vec::new(), Compression::new(4));
         let compressed = encoder.write_all(&text).and_then(|()| encoder.finish());
         let document = Document { text: compressed.map_err(Error::internal)?.into(), etag };

@@ -62,5 +62,5 @@ fn line(event: StreamEvent) -> Bytes {
         StreamEvent::Bookmark(json) => ("BOOKMARK", json),
         StreamEvent::Error(json) => ("ERROR", json),
     };
-    [format!(r#"{{"type":"{kind}","object":"#).as_bytes(), &object, b"}\n"].concat().into()
+    super::watch::line(kind, &object)
 }

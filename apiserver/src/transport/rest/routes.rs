@@ -113,11 +113,8 @@ pub(super) fn serve(
         ["openid", "v1", "jwks"] => {
             check_route(headers, &["application/jwk-set+json"])?;
             let keys = routes.authenticator.tokens.public_keys();
-            let mut response = value_response(StatusCode::OK, &json!({"keys": keys}), &Negotiated::default());
-            response
-                .headers_mut()
-                .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/jwk-set+json"));
-            return Ok(response);
+            let body = json!({"keys": keys}).to_string();
+            return Ok(([(header::CONTENT_TYPE, "application/jwk-set+json")], body).into_response());
         }
         _ => return Ok(page_not_found()),
     };
@@ -135,9 +132,7 @@ pub(super) fn serve(
 
 /// The plain-text 404 of Go's HTTP server.
 pub(super) fn page_not_found() -> Response {
-    let mut response = (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
-    response.headers_mut().insert("x-content-type-options", header::HeaderValue::from_static("nosniff"));
-    response
+    (StatusCode::NOT_FOUND, [("x-content-type-options", "nosniff")], "404 page not found\n").into_response()
 }
 
 /// Whether the client accepts aggregated discovery, at any quality.
@@ -152,12 +147,9 @@ fn wants_aggregated(headers: &HeaderMap) -> bool {
 }
 
 fn aggregated(scheme: &Scheme, core: bool) -> Response {
-    let document = discovery::aggregated(scheme, core);
-    let mut response = value_response(StatusCode::OK, &document, &Negotiated::default());
+    let body = serde_json::to_vec(&discovery::aggregated(scheme, core)).expect("a tree has string keys only");
     let media = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(media));
-    response.headers_mut().insert(header::VARY, header::HeaderValue::from_static("Accept"));
-    response
+    ([(header::CONTENT_TYPE, media), (header::VARY, "Accept")], body).into_response()
 }
 
 fn version() -> Value {

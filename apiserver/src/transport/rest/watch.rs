@@ -146,10 +146,11 @@ impl Writer {
         if self.negotiated.format == Format::Protobuf {
             return protobuf::from_json(json).expect("a watched kind has a protobuf form").into_event(kind);
         }
-        let mut line = Vec::with_capacity(json.len() + 40);
-        line.extend_from_slice(format!("{{\"type\":\"{kind}\",\"object\":").as_bytes());
-        line.extend_from_slice(json);
-        line.extend_from_slice(b"}\n");
-        line.into()
+        line(kind, json)
     }
+}
+
+/// A watch event as a line of JSON.
+pub(super) fn line(kind: &str, json: &[u8]) -> Bytes {
+    [br#"{"type":""#, kind.as_bytes(), br#"","object":"#, json, b"}\n"].concat().into()
 }
