@@ -131,8 +131,11 @@ async fn shared(
     let images = ImageManager::new(runtime.clone(), cluster.clone())
         .with_max_pulls(settings.max_image_pulls())
         .with_records_in(root)?;
+    let recorder = Recorder::with_rate(client, "kubelet", &node.name, qps, burst, drain);
     Ok(Arc::new(Shared {
-        events: Events::new(Recorder::with_rate(client, "kubelet", &node.name, qps, burst, drain)),
+        events: Events::to(move |object, kind, reason, message| {
+            recorder.event(object, kind, reason, message)
+        }),
         images: images.with_providers(&settings.images, client.clone())?,
         volumes: Arc::new(VolumeManager::new(cluster.clone(), root)),
         devices: DeviceManager::start(

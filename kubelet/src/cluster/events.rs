@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{EventType, Recorder, reference};
+use client::{EventType, reference};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 
 use crate::spec::Role;
@@ -18,11 +18,6 @@ type Sink = dyn Fn(ObjectReference, EventType, &str, String) + Send + Sync;
 pub(crate) struct Events(Arc<Sink>);
 
 impl Events {
-    /// A recorder that writes to the API server.
-    pub(crate) fn new(recorder: Recorder) -> Self {
-        Self::to(move |object, kind, reason, message| recorder.event(object, kind, reason, message))
-    }
-
     /// A recorder that passes each event to `sink`.
     pub(crate) fn to(
         sink: impl Fn(ObjectReference, EventType, &str, String) + Send + Sync + 'static,
@@ -88,14 +83,8 @@ impl Events {
     }
 
     /// Records an event for any object.
-    pub(crate) fn about(
-        &self,
-        object: ObjectReference,
-        kind: EventType,
-        reason: &str,
-        message: impl Into<String>,
-    ) {
-        (self.0)(object, kind, reason, message.into());
+    pub(crate) fn about(&self, object: ObjectReference, kind: EventType, reason: &str, message: String) {
+        (self.0)(object, kind, reason, message);
     }
 
     /// Returns a recorder for one container.

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
 
-use super::environment::{self, Variables};
 use super::expansion::expand;
-use super::{mounts, security};
+use super::{environment, mounts, security};
 use crate::cluster::Cluster;
 use crate::cri::labels;
 use crate::cri::message::{
@@ -18,13 +17,14 @@ use crate::cri::observed::Observed;
 use crate::images::ImageUser;
 use crate::node::cgroups::CgroupManager;
 use crate::settings::Settings;
-use crate::spec::budget::Budget;
 use crate::spec::downward::DownwardContext;
 use crate::spec::{self, resources};
 use crate::volumes::{self, MountedVolumes};
 
-/// The inputs of a container's configuration beside its spec.
+/// The inputs of a container's configuration.
 pub(crate) struct ContainerContext<'a> {
+    pub(crate) pod: &'a Pod,
+    pub(crate) container: &'a Container,
     pub(crate) settings: &'a Settings,
     pub(crate) cgroups: &'a CgroupManager,
     pub(crate) cluster: &'a dyn Cluster,
@@ -45,26 +45,25 @@ pub(crate) struct ContainerContext<'a> {
 }
 
 /// Builds a container's CRI configuration. The error is the message of `CreateContainerConfigError`.
-pub(crate) async fn config(
-    context: &ContainerContext<'_>,
-    pod: &Pod,
-    container: &Container,
-) -> Result<ContainerConfig, String> {
+pub(crate) async fn config(context: &ContainerContext<'_>) -> Result<ContainerConfig, String> {
+    let ContainerContext { pod, container, cgroups, .. } = *context;
     let budget = environment::budget(pod);
-    let variables = environment::variables(context, pod, container, &budget).await?;
-    let command = expand_all(container.command.as_deref(), &variables, &budget)?;
-    let args = expand_all(container.args.as_deref(), &variables, &budget)?;
-    let mounts = mounts::mounts(context, pod, container, &variables)?;
+    let variables = environment::variables(context, &budget).await?;
+    let expand_word = |word: &String| {
+        environment::spend_on(&budget, 0)?;
+        expand(word, |name| variables.get(name).map(String::as_str), &budget)
+    };
+    let command = container.command.iter().flatten().map(expand_word).collect::<Result<_, _>>()?;
+    let args = container.args.iter().flatten().map(expand_word).collect::<Result<_, _>>()?;
+    let mounts = mounts::mounts(context, &variables)?;
     security::check_non_root(pod, container, context.user)?;
     let score = resources::oom_score_adj(spec::of(pod), spec::qos(pod), container, context.node_memory);
     let linux = LinuxContainerConfig {
         resources: Some(LinuxContainerResources {
-            unified: context.cgroups.container_unified_settings(pod, container),
-            hugepage_limits: context
-                .cgroups
-                .huge_pages(&resources::container_limits(spec::of(pod), container)),
+            unified: cgroups.container_unified_settings(pod, container),
+            hugepage_limits: cgroups.huge_pages(&resources::container_limits(spec::of(pod), container)),
             oom_score_adj: context.settings.allowed_oom_score(score),
-            ..resources::Size::of_container(spec::of(pod), container).linux(context.cgroups.cpu_period(pod))
+            ..resources::Size::of_container(spec::of(pod), container).linux(cgroups.cpu_period(pod))
         }),
         security_context: Some(security::linux_context(
             pod,
@@ -129,18 +128,6 @@ pub(crate) fn join_user_namespace(config: &mut ContainerConfig, users: UserNames
     }
     let context = config.linux.get_or_insert_default().security_context.get_or_insert_default();
     context.namespace_options.get_or_insert_default().userns_options = Some(users);
-}
-
-fn expand_all(
-    words: Option<&[String]>,
-    variables: &Variables,
-    budget: &Budget,
-) -> Result<Vec<String>, String> {
-    let one = |word: &String| {
-        environment::spend_on(budget, 0)?;
-        expand(word, |name| variables.get(name).map(String::as_str), budget)
-    };
-    words.unwrap_or_default().iter().map(one).collect()
 }
 
 fn stop_signal(container: &Container) -> i32 {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, EnvFromSource, EnvVar, EnvVarSource, Pod, Secret};
 
 use super::expansion::expand;
 use super::{ContainerContext, env_file, services};
-use crate::cluster::{Cluster, Source, key_in_namespace};
+use crate::cluster::{Source, key_in_namespace};
 use crate::spec::budget::Budget;
 use crate::spec::{self, downward};
 
@@ -26,8 +26,7 @@ pub(crate) type Variables = BTreeMap<String, String>;
 
 /// Config maps and secrets that a container's environment names, fetched once each.
 struct SourceCache<'a> {
-    cluster: &'a dyn Cluster,
-    pod: &'a Pod,
+    context: &'a ContainerContext<'a>,
     known: BTreeMap<(Source, String), Option<Variables>>,
     reads: Budget,
 }
@@ -37,7 +36,8 @@ impl SourceCache<'_> {
     async fn data(&mut self, kind: Source, name: &str, optional: bool) -> Result<Option<&Variables>, String> {
         let id = (kind, name.to_owned());
         if !self.known.contains_key(&id) {
-            let (cluster, key) = (self.cluster, key_in_namespace(self.pod, name));
+            let cluster = self.context.cluster;
+            let key = key_in_namespace(self.context.pod, name);
             let data = match kind {
                 Source::ConfigMap => cluster
                     .get::<ConfigMap>(&key)
@@ -68,17 +68,13 @@ pub(super) fn spend_on(budget: &Budget, bytes: usize) -> Result<(), String> {
 
 /// Resolves a container's variables: those of Services, then `envFrom`, then `env`, each overriding the ones
 /// before. The error is shown in the container's status.
-pub(crate) async fn variables(
-    context: &ContainerContext<'_>,
-    pod: &Pod,
-    container: &Container,
-    budget: &Budget,
-) -> Result<Variables, String> {
+pub(crate) async fn variables(context: &ContainerContext<'_>, budget: &Budget) -> Result<Variables, String> {
+    let ContainerContext { pod, container, .. } = *context;
     let links = spec::of(pod).enable_service_links != Some(false);
     let of_services = services::variables(context.services, client::Object::namespace(pod), links, budget)?;
     let reads = Budget::new("the sources of the container's env and envFrom", MAX_READ_BYTES);
-    let mut fetched = SourceCache { cluster: context.cluster, pod, known: BTreeMap::new(), reads };
-    let mut variables = env_from_variables(container, &mut fetched, budget).await?;
+    let mut fetched = SourceCache { context, known: BTreeMap::new(), reads };
+    let mut variables = env_from_variables(&mut fetched, budget).await?;
     for EnvVar { name, value, value_from } in container.env.iter().flatten() {
         spend_on(budget, name.len())?;
         let value = match (value, value_from) {
@@ -88,7 +84,7 @@ pub(crate) async fn variables(
                 Some(expand(text, known, budget)?)
             }
             (_, Some(source)) => {
-                let value = resolve_value_from(context, pod, container, source, &mut fetched).await?;
+                let value = resolve_value_from(source, &mut fetched).await?;
                 budget.spend(value.as_ref().map_or(0, String::len))?;
                 value
             }
@@ -108,11 +104,8 @@ pub(crate) async fn variables(
     Ok(variables)
 }
 
-async fn env_from_variables(
-    container: &Container,
-    fetched: &mut SourceCache<'_>,
-    budget: &Budget,
-) -> Result<Variables, String> {
+async fn env_from_variables(fetched: &mut SourceCache<'_>, budget: &Budget) -> Result<Variables, String> {
+    let container = fetched.context.container;
     let mut variables = Variables::new();
     for EnvFromSource { prefix, config_map_ref, secret_ref } in container.env_from.iter().flatten() {
         let prefix = prefix.as_deref().unwrap_or_default();
@@ -131,17 +124,14 @@ async fn env_from_variables(
 
 /// Resolves a `valueFrom`; `None` if it is optional and missing.
 async fn resolve_value_from(
-    context: &ContainerContext<'_>,
-    pod: &Pod,
-    container: &Container,
     source: &EnvVarSource,
     fetched: &mut SourceCache<'_>,
 ) -> Result<Option<String>, String> {
     let EnvVarSource { config_map_key_ref, field_ref, file_key_ref, resource_field_ref, secret_key_ref } =
         source;
-    let downward = context.downward;
+    let ContainerContext { pod, container, downward, volumes, .. } = *fetched.context;
     if let Some(selector) = file_key_ref {
-        return env_file::value(selector, context.volumes, &fetched.reads);
+        return env_file::value(selector, volumes, &fetched.reads);
     }
     if let Some(field) = field_ref {
         return downward::field(pod, &field.field_path, downward).map(Some);

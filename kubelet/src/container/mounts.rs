@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, VolumeMount};
 
 use super::ContainerContext;
 use super::environment::Variables;
@@ -28,12 +28,8 @@ pub(crate) struct PodPaths<'a> {
 }
 
 /// All mounts of a container.
-pub(crate) fn mounts(
-    context: &ContainerContext<'_>,
-    pod: &Pod,
-    container: &Container,
-    variables: &Variables,
-) -> Result<Vec<Mount>, String> {
+pub(crate) fn mounts(context: &ContainerContext<'_>, variables: &Variables) -> Result<Vec<Mount>, String> {
+    let ContainerContext { pod, container, .. } = *context;
     let directories = &PodPaths { volumes: context.volumes, pod: context.directory };
     let mut mounts = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {

@@ -133,7 +133,7 @@ fn masked_paths(cpus: &Path) -> Vec<String> {
     MASKED.into_iter().map(str::to_owned).chain(counters.map(|path| path.display().to_string())).collect()
 }
 
-fn profile(kind: ProfileType, localhost_ref: String) -> SecurityProfile {
+pub(crate) fn profile(kind: ProfileType, localhost_ref: String) -> SecurityProfile {
     SecurityProfile { profile_type: kind as i32, localhost_ref }
 }
 

@@ -18,10 +18,7 @@ pub(crate) fn variables(
     budget: &Budget,
 ) -> Result<Variables, String> {
     let mut chosen = BTreeMap::new();
-    for service in services {
-        if address(service).is_none() {
-            continue;
-        }
+    for service in services.iter().filter(|service| address(service).is_some()) {
         let is_api = service.namespace() == "default" && service.name() == "kubernetes";
         if is_api {
             chosen.entry(service.name()).or_insert(service);

@@ -22,11 +22,8 @@ pub(crate) fn read(status: &ContainerStatus) -> String {
     if words.is_empty() && may_use_log && status.reason != "ContainerCannotRun" {
         words = logs::last_lines(&status.log_path, MAX_LOG_LINES, MAX_LOG_BYTES);
     }
-    match (status.message.is_empty(), words.is_empty()) {
-        (true, _) => words,
-        (false, true) => status.message.clone(),
-        (false, false) => format!("{}: {words}", status.message),
-    }
+    let separator = if status.message.is_empty() || words.is_empty() { "" } else { ": " };
+    format!("{}{separator}{words}", status.message)
 }
 
 /// The last bytes of a file.

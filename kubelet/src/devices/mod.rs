@@ -39,7 +39,7 @@ use crate::spec::resources::UNLIMITED;
 use crate::spec::{self, has_terminal_phase};
 use alignment::Alignment;
 use cpu::CpuSet;
-use dra::{DraDrivers, DraManager};
+use dra::DraDrivers;
 use edits::Edits;
 use flags::TopologyScope;
 use plugin::{DevicePlugins, Inventory};
@@ -172,7 +172,7 @@ impl DeviceManager {
     /// Has all claims of the pod prepared. Idempotent and cancel-safe; for claims that are prepared it
     /// needs neither the API server nor a driver. The error is an event's message.
     pub(crate) async fn prepare(&self, pod: &Pod) -> Result<()> {
-        let prepared = DraManager(&self.0).prepare(pod).await;
+        let prepared = self.0.prepare_claims(pod).await;
         prepared.context("Failed to prepare dynamic resources: prepare dynamic resources")
     }
 
@@ -186,7 +186,7 @@ impl DeviceManager {
         if had_any {
             self.0.shared_pool_changed.notify_one();
         }
-        DraManager(&self.0).unprepare(uid).await.context("unprepare dynamic resources")
+        self.0.unprepare_claims(uid).await.context("unprepare dynamic resources")
     }
 
     /// The UIDs of the pods that hold devices, CPUs or claims.
@@ -225,27 +225,25 @@ impl DeviceManager {
             return Ok(());
         }
         let deadline = Instant::now() + ALLOCATION_TIMEOUT;
-        loop {
-            match self.allocate(pod).await {
-                Ok(()) => return Ok(()),
-                Err(AllocationError::Transient(_) | AllocationError::Affinity { is_transient: true })
-                    if Instant::now() < deadline =>
-                {
-                    tokio::time::sleep(ALLOCATION_POLL_INTERVAL).await
-                }
-                Err(error @ AllocationError::Affinity { .. }) => {
-                    return Err(Rejection::new("TopologyAffinityError", error.to_string()));
-                }
-                Err(AllocationError::Unaligned(message)) => {
-                    return Err(Rejection::new("SMTAlignmentError", message));
-                }
-                Err(error) => {
-                    let message =
-                        format!("Allocate failed due to {}, which is unexpected", error_chain(&error));
-                    return Err(Rejection::new("UnexpectedAdmissionError", message));
-                }
+        while let Err(error) = self.allocate(pod).await {
+            let is_transient = matches!(
+                error,
+                AllocationError::Transient(_) | AllocationError::Affinity { is_transient: true }
+            );
+            if !is_transient || Instant::now() >= deadline {
+                let cause = error_chain(&error);
+                return Err(match error {
+                    AllocationError::Affinity { .. } => Rejection::new("TopologyAffinityError", cause),
+                    AllocationError::Unaligned(_) => Rejection::new("SMTAlignmentError", cause),
+                    _ => Rejection::new(
+                        "UnexpectedAdmissionError",
+                        format!("Allocate failed due to {cause}, which is unexpected"),
+                    ),
+                });
             }
+            tokio::time::sleep(ALLOCATION_POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// The resources of device plugins that the container asks for and does not have, with their counts.

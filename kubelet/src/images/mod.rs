@@ -252,48 +252,40 @@ impl ImageManager {
     }
 
     /// Tries each credential in turn, or pulls anonymously if there is none.
-    async fn pull_with_credentials(
+    async fn pull_with_credentials<'a>(
         &self,
         name: &str,
-        credentials: &[Credential],
+        credentials: &'a [Credential],
         sandbox: &PodSandboxConfig,
     ) -> CriResult<Image> {
-        let Some((last, others)) = credentials.split_last() else {
-            return self.pull_as(name, None, sandbox).await;
+        let pull_as = |credential: Option<&'a Credential>| async move {
+            let request = PullImageRequest {
+                image: Some(image_spec(name)),
+                auth: credential.map(|credential| credential.auth.clone()),
+                sandbox_config: Some(sandbox.clone()),
+            };
+            let id = self.runtime.pull_image(request).await?.image_ref;
+            let image = image_status(&*self.runtime, &id).await?.ok_or_else(|| RuntimeError {
+                code: tonic::Code::NotFound,
+                message: format!("image {id:?} not found after its pull"),
+            })?;
+            self.records.lock().await.grant(&image, name, credential).map_err(pull_records_error)?;
+            CriResult::Ok(image)
         };
+        let Some((last, others)) = credentials.split_last() else { return pull_as(None).await };
         let _running = {
             let mut records = self.records.lock().await;
             records.begin(name, &self.list().await?).map_err(pull_records_error)?
         };
         for credential in others {
-            match self.pull_as(name, Some(credential), sandbox).await {
+            match pull_as(Some(credential)).await {
                 Ok(image) => return Ok(image),
                 Err(error) => {
                     tracing::debug!(image = name, %error, "image pull failed; trying the next credentials")
                 }
             }
         }
-        self.pull_as(name, Some(last), sandbox).await
-    }
-
-    async fn pull_as(
-        &self,
-        name: &str,
-        credential: Option<&Credential>,
-        sandbox: &PodSandboxConfig,
-    ) -> CriResult<Image> {
-        let request = PullImageRequest {
-            image: Some(image_spec(name)),
-            auth: credential.map(|credential| credential.auth.clone()),
-            sandbox_config: Some(sandbox.clone()),
-        };
-        let id = self.runtime.pull_image(request).await?.image_ref;
-        let image = image_status(&*self.runtime, &id).await?.ok_or_else(|| RuntimeError {
-            code: tonic::Code::NotFound,
-            message: format!("image {id:?} not found after its pull"),
-        })?;
-        self.records.lock().await.grant(&image, name, credential).map_err(pull_records_error)?;
-        Ok(image)
+        pull_as(Some(last)).await
     }
 
     /// The pod's usable pull secrets. An event names each of the others.

@@ -11,7 +11,7 @@ use tracing::debug;
 
 use super::cgroups::CgroupManager;
 use super::machine;
-use crate::cri::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::cri::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, selector};
 use crate::cri::message::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, ContainerStats, ContainerStatsFilter,
     FilesystemUsage, ImageFsInfoRequest, ListContainerStatsRequest, ListContainersRequest, UInt64Value,
@@ -89,18 +89,14 @@ impl CpuRates {
 
     /// The node's cumulative CPU time in nanoseconds, and its recent usage in nanocores.
     pub(crate) fn node_cpu(&self) -> (u64, u64) {
-        let now = Timestamp::now();
         let cpu = node_cpu();
-        (cpu, rate(&mut self.last.lock(), NODE, cpu, now))
+        (cpu, self.sample(NODE, cpu))
     }
 }
 
 /// The usage of the running containers of one pod or of all, without CPU rates.
 pub(crate) async fn list(runtime: &dyn Runtime, uid: Option<&str>) -> CriResult<Vec<ContainerUsage>> {
-    let filter = uid.map(|uid| ContainerStatsFilter {
-        label_selector: [(POD_UID.to_owned(), uid.to_owned())].into(),
-        ..ContainerStatsFilter::default()
-    });
+    let filter = uid.map(|uid| ContainerStatsFilter { label_selector: selector(uid), ..Default::default() });
     let stats = runtime.list_container_stats(ListContainerStatsRequest { filter }).await?.stats;
     Ok(stats.into_iter().filter_map(used).collect())
 }
@@ -184,10 +180,7 @@ fn used(stats: ContainerStats) -> Option<ContainerUsage> {
 
 /// Nanocores since the last sample. Samples less than a second apart return the previous rate.
 fn rate(last: &mut HashMap<String, (u64, Timestamp, u64)>, id: &str, cpu: u64, now: Timestamp) -> u64 {
-    let Some((before, then, known)) = last.get(id).copied() else {
-        last.insert(id.to_owned(), (cpu, now, 0));
-        return 0;
-    };
+    let (before, then, known) = *last.entry(id.to_owned()).or_insert((cpu, now, 0));
     let seconds = now.duration_since(then).as_secs_f64();
     if seconds < 1.0 {
         return known;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -45,19 +45,15 @@ impl ExitWatcher {
     }
 }
 
-/// The `info` of a verbose container status from containerd or CRI-O.
-#[derive(Deserialize)]
-struct Info {
-    pid: i32,
-}
-
 async fn wait(runtime: Arc<dyn Runtime>, id: String, wake: Arc<Notify>) {
     let request = ContainerStatusRequest { container_id: id.clone(), verbose: true };
     let Ok(response) = runtime.container_status(request).await else { return };
-    let info = response.info.get("info").and_then(|info| serde_json::from_str::<Info>(info).ok());
-    let Some(info) = info.filter(|info| info.pid > 0) else { return };
+    // The verbose status of containerd and CRI-O has the PID.
+    let info = response.info.get("info").and_then(|info| serde_json::from_str::<Value>(info).ok());
+    let pid = info.and_then(|info| i32::try_from(info["pid"].as_i64()?).ok());
+    let Some(pid) = pid.filter(|pid| *pid > 0) else { return };
     // Without pidfds, the next relist detects the exit.
-    if pidfd::wait(info.pid).await.is_err() {
+    if pidfd::wait(pid).await.is_err() {
         return;
     }
     let running = ContainerState::ContainerRunning as i32;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::Object;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Mutex, watch};
@@ -17,15 +18,14 @@ pub(super) type Uninterruptible = Mutex<()>;
 pub(super) async fn wait(
     mut desired: watch::Receiver<DesiredState>,
     start_time: Timestamp,
-    ordered: impl Future,
+    shutdown: impl Future,
+    mut eviction_requests: watch::Receiver<Option<Eviction>>,
     calls: &Uninterruptible,
 ) {
-    let mut ordered = std::pin::pin!(ordered);
+    let mut shutdown = std::pin::pin!(shutdown);
     loop {
         let deadline = match &*desired.borrow_and_update() {
-            DesiredState::Run(pod)
-                if pod.metadata.deletion_timestamp.is_none() && !has_terminal_phase(pod) =>
-            {
+            DesiredState::Run(pod) if !pod.is_terminating() && !has_terminal_phase(pod) => {
                 active_deadline(pod, start_time)
             }
             _ => break,
@@ -33,22 +33,11 @@ pub(super) async fn wait(
         tokio::select! {
             Ok(()) = desired.changed() => {}
             () = sleep_until(deadline) => break,
-            _ = &mut ordered => break,
+            _ = &mut shutdown => break,
+            true = async { eviction_requests.wait_for(Option::is_some).await.is_ok() } => break,
         }
     }
     drop(calls.lock().await);
-}
-
-/// Completes once the node shuts down or evicts the pod.
-pub(super) async fn shutdown_or_eviction(
-    shutdown: impl Future,
-    mut eviction_requests: watch::Receiver<Option<Eviction>>,
-) {
-    let evicted = async { eviction_requests.wait_for(Option::is_some).await.is_ok() };
-    tokio::select! {
-        _ = shutdown => {}
-        true = evicted => {}
-    }
 }
 
 /// The time at which the pod's `activeDeadlineSeconds` expire.

@@ -20,7 +20,7 @@ pub(crate) struct Kill {
 }
 
 impl Kill {
-    fn new(instance: &Instance, message: String, probe: Option<ProbeType>) -> Self {
+    pub(super) fn new(instance: &Instance, message: String, probe: Option<ProbeType>) -> Self {
         Self { id: instance.id.clone(), name: instance.name.clone(), message, probe }
     }
 }
@@ -225,11 +225,11 @@ impl PlanInputs<'_> {
                     // A container that is killed counts too: its probe sets the grace period, and its exit code may
                     // match a rule.
                     kept = true;
-                    let Some((what, probe, restart)) = self.problem(pod_spec, container, instance) else {
+                    let Some((what, probe)) = self.problem(container, instance) else {
                         continue;
                     };
                     let mut message = format!("Container {} {what}", container.name);
-                    if restart {
+                    if probe.is_none() || spec::should_restart_when_killed(container, pod_spec) {
                         message.push_str(", will be restarted");
                         plan.start.push(start);
                     }
@@ -250,26 +250,16 @@ impl PlanInputs<'_> {
         }
     }
 
-    /// Why a running main container must be killed, if it must, and whether it is restarted.
-    fn problem(
-        &self,
-        pod_spec: &PodSpec,
-        container: &Container,
-        instance: &Instance,
-    ) -> Option<(&'static str, Option<ProbeType>, bool)> {
+    /// Why a running main container must be killed, if it must.
+    fn problem(&self, container: &Container, instance: &Instance) -> Option<(&str, Option<ProbeType>)> {
         if changed(container, instance) {
-            return Some(("definition changed", None, true));
+            return Some(("definition changed", None));
         }
-        let restart = spec::should_restart_when_killed(container, pod_spec);
         let results = (self.probe_results)(&instance.id);
         if results.alive == Some(false) {
-            return Some(("failed liveness probe", Some(ProbeType::Liveness), restart));
+            return Some(("failed liveness probe", Some(ProbeType::Liveness)));
         }
-        (results.started == Some(false)).then_some((
-            "failed startup probe",
-            Some(ProbeType::Startup),
-            restart,
-        ))
+        (results.started == Some(false)).then_some(("failed startup probe", Some(ProbeType::Startup)))
     }
 }
 

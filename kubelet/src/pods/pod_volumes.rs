@@ -252,16 +252,16 @@ async fn mount(
         if let Some(ignored) = volume.ignored {
             shared.events.warning(pod, "UnsupportedField", format!("volume {name:?}: {ignored}"));
         }
+        let failure = |message| vec![MountFailure { volume: name.clone(), message }];
         if volume.image.is_some() {
             let version = shared.node.runtime_version.read().clone();
             image::check_runtime(&shared.node.runtime, &version, with_sub_path.contains(name))
-                .map_err(|message| vec![MountFailure { volume: name.clone(), message }])?;
+                .map_err(failure)?;
         }
         if recursive.contains(name) {
             let supported = supports_recursive_read_only(shared, pod).await;
-            volume.supports_recursive_read_only = Some(supported.map_err(|error| {
-                vec![MountFailure { volume: name.clone(), message: error_chain(&error) }]
-            })?);
+            volume.supports_recursive_read_only =
+                Some(supported.map_err(|error| failure(error_chain(&error)))?);
         }
     }
     Ok(mounted)
@@ -281,9 +281,7 @@ async fn supports_recursive_read_only(shared: &Shared, pod: &Pod) -> CriResult<b
     let name = sandbox::handler(shared, pod).await?;
     let status = shared.runtime.status(StatusRequest::default()).await?;
     let handler = status.runtime_handlers.into_iter().find(|handler| handler.name == name);
-    Ok(handler
-        .and_then(|handler| handler.features)
-        .is_some_and(|features| features.recursive_read_only_mounts))
+    Ok(handler.and_then(|handler| handler.features).unwrap_or_default().recursive_read_only_mounts)
 }
 
 fn report(shared: &Shared, pod: &Pod, failures: Vec<MountFailure>) {

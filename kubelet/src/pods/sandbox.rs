@@ -13,7 +13,7 @@ use crate::container::{dns, security};
 use crate::cri::message::security_profile::ProfileType;
 use crate::cri::message::{
     Int64Value, LinuxPodSandboxConfig, LinuxSandboxSecurityContext, NamespaceOption, PodSandboxConfig,
-    PodSandboxMetadata, PortMapping, Protocol, RunPodSandboxRequest, SecurityProfile, UserNamespace,
+    PodSandboxMetadata, PortMapping, Protocol, RunPodSandboxRequest, UserNamespace,
 };
 use crate::cri::{CriResult, RuntimeError, labels, logs};
 use crate::metrics;
@@ -79,10 +79,7 @@ fn linux(shared: &Shared, pod: &Pod, userns_options: Option<UserNamespace>) -> L
         supplemental_groups: security::groups(context),
         supplemental_groups_policy: security::groups_policy(context),
         privileged,
-        seccomp: Some(SecurityProfile {
-            profile_type: ProfileType::RuntimeDefault as i32,
-            ..SecurityProfile::default()
-        }),
+        seccomp: Some(security::profile(ProfileType::RuntimeDefault, String::new())),
         ..LinuxSandboxSecurityContext::default()
     };
     let sysctls = context.and_then(|context| context.sysctls.clone()).unwrap_or_default();

@@ -15,7 +15,7 @@ use crate::cluster::events::ContainerEvents;
 use crate::container::{ContainerContext, config, join_user_namespace, with_target};
 use crate::cri::logs;
 use crate::cri::message::{ContainerConfig, CreateContainerRequest, PodSandboxConfig, StartContainerRequest};
-use crate::cri::observed::Observed;
+use crate::cri::observed::{Instance, Observed};
 use crate::images::LocalImage;
 use crate::metrics;
 use crate::spec::downward::DownwardContext;
@@ -79,6 +79,8 @@ impl StartContext<'_> {
         self.services_synced().await.map_err(misconfigured)?;
         let services = self.shared.services.list();
         let context = ContainerContext {
+            pod: self.pod,
+            container,
             settings: &self.shared.settings,
             cgroups: &self.shared.cgroups,
             cluster: &*self.shared.cluster,
@@ -91,7 +93,7 @@ impl StartContext<'_> {
             restarts,
             node_memory: self.shared.node.memory,
         };
-        let made = config(&context, self.pod, container).await;
+        let made = config(&context).await;
         let made = made.and_then(|config| with_target(config, self.pod, container, self.observed));
         let mut config = made.map_err(misconfigured)?;
         std::fs::create_dir_all(&log_directory).map_err(|error| misconfigured(error_chain(&error)))?;
@@ -106,7 +108,12 @@ impl StartContext<'_> {
         let log = log_directory.join(format!("{restarts}.log"));
         logs::link(&self.shared.settings.pod_logs_dir, self.pod, &container.name, &id, &log);
         drop(guard);
-        self.post_start(container, &id, events).await
+        let Err(error) = self.post_start(container, &id).await else { return Ok(()) };
+        // The hook's output could hold a secret, so only the pod's status has it.
+        events.warning("FailedPostStartHook", "PostStartHook failed");
+        self.kill_after_failed_hook(container, &id).await;
+        let message = error_chain(&error);
+        Err(Failure { reason: "PostStartHookError", message, retry_at: Timestamp::now() })
     }
 
     /// Pulls an image by its policy. A failure is also recorded as an event.
@@ -157,42 +164,18 @@ impl StartContext<'_> {
         Ok(())
     }
 
-    async fn post_start(
-        &self,
-        container: &Container,
-        id: &str,
-        events: ContainerEvents<'_>,
-    ) -> Result<(), Failure> {
-        let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref())
-        else {
-            return Ok(());
-        };
+    async fn post_start(&self, container: &Container, id: &str) -> crate::error::Result<()> {
+        let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
+        let Some(hook) = hook else { return Ok(()) };
         let address = self.observed.address(spec::of(self.pod), self.shared.node.addresses.first());
-        let Err(error) = hooks::run(&*self.shared.runtime, self.pod, container, id, address, hook).await
-        else {
-            return Ok(());
-        };
-        // The hook's output could hold a secret, so only the pod's status has it.
-        events.warning("FailedPostStartHook", "PostStartHook failed");
-        self.kill_after_failed_hook(container, id).await;
-        Err(Failure {
-            reason: "PostStartHookError",
-            message: error_chain(&error),
-            retry_at: Timestamp::now(),
-        })
+        hooks::run(&*self.shared.runtime, self.pod, container, id, address, hook).await
     }
 
     async fn kill_after_failed_hook(&self, container: &Container, id: &str) {
         let mut observed = self.observed.clone();
-        observed
-            .containers
-            .insert(0, crate::cri::observed::Instance::just_started(id, &container.name, self.sandbox));
-        let kill = Kill {
-            id: id.to_owned(),
-            name: container.name.clone(),
-            message: "FailedPostStartHook".to_owned(),
-            probe: None,
-        };
+        let instance = Instance::just_started(id, &container.name, self.sandbox);
+        let kill = Kill::new(&instance, "FailedPostStartHook".to_owned(), None);
+        observed.containers.insert(0, instance);
         let stopper = Stopper { shared: self.shared, pod: self.pod, observed: &observed };
         if let Err(error) = stopper.kill_container(&kill).await {
             tracing::warn!(%error, "cannot stop a container whose postStart hook failed");

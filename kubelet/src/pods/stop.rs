@@ -50,11 +50,7 @@ impl Stopper<'_> {
     /// Stops a pod's containers, then its sandboxes.
     pub(crate) async fn stop_pod(self, options: StopOptions) -> CriResult<()> {
         self.stop_containers(options).await?;
-        for sandbox in &self.observed.sandboxes {
-            let request = StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
-            ignore_not_found(self.shared.runtime.stop_pod_sandbox(request).await)?;
-        }
-        Ok(())
+        stop_sandboxes(self.shared, self.observed).await
     }
 
     /// Stops the running containers, and leaves the sandbox.
@@ -123,6 +119,14 @@ impl Stopper<'_> {
         let request = StopContainerRequest { container_id: instance.id.clone(), timeout };
         ignore_not_found(shared.runtime.stop_container(request).await)
     }
+}
+
+pub(super) async fn stop_sandboxes(shared: &Shared, observed: &Observed) -> CriResult<()> {
+    for sandbox in &observed.sandboxes {
+        let request = StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
+        ignore_not_found(shared.runtime.stop_pod_sandbox(request).await)?;
+    }
+    Ok(())
 }
 
 /// The containers that must exit before a sidecar is stopped: all main containers, and later sidecars.

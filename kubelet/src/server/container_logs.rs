@@ -89,8 +89,7 @@ fn select_instance(pod: &Pod, all: Vec<Instance>, container: &str, previous: boo
     let mut instances =
         all.into_iter().filter(|one| one.name == container && one.run_state != RunState::Created).peekable();
     let pod_spec = spec::of(pod);
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let may_restart = pod.metadata.deletion_timestamp.is_none() && !crate::spec::is_terminal_phase(phase);
+    let may_restart = pod.metadata.deletion_timestamp.is_none() && !spec::has_terminal_phase(pod);
     let is_replaced = |newest: &Instance| {
         let found = spec::find_container(pod_spec, container)
             .filter(|(role, _)| may_restart && *role != Role::Ephemeral && newest.has_exited());

@@ -35,13 +35,8 @@ impl Streams {
             tty,
         };
         let any = streams.stdin || streams.stdout || streams.stderr;
-        let none = || {
-            HttpError(
-                StatusCode::BAD_REQUEST,
-                "you must specify at least 1 of stdin, stdout, stderr".to_owned(),
-            )
-        };
-        if any { Ok(streams) } else { Err(none()) }
+        let message = "you must specify at least 1 of stdin, stdout, stderr";
+        if any { Ok(streams) } else { Err(HttpError(StatusCode::BAD_REQUEST, message.to_owned())) }
     }
 }
 
@@ -147,19 +142,14 @@ async fn proxy_stream(
     if translation.is_some() {
         *request.headers_mut() = translate::runtime_headers();
     }
-    let mut upstream = Request::builder()
-        .method(request.method())
-        .uri(url.path_and_query().map_or("/", |path| path.as_str()));
-    for (name, value) in request.headers() {
-        // The client's credentials must not reach the runtime.
-        if name != http::header::HOST && name != http::header::AUTHORIZATION {
-            upstream = upstream.header(name, value);
-        }
-    }
-    let upstream = upstream
-        .header(http::header::HOST, authority.as_str())
-        .body(Body::empty())
-        .map_err(|error| bad(&error))?;
+    let mut headers = std::mem::take(request.headers_mut());
+    // The client's credentials must not reach the runtime.
+    headers.remove(http::header::AUTHORIZATION);
+    headers.insert(http::header::HOST, authority.as_str().parse().map_err(|error| bad(&error))?);
+    let path = url.path_and_query().map_or("/", |path| path.as_str());
+    let upstream = Request::builder().method(request.method()).uri(path).body(Body::empty());
+    let mut upstream = upstream.map_err(|error| bad(&error))?;
+    *upstream.headers_mut() = headers;
     let mut response = sender.send_request(upstream).await.map_err(|error| bad(&error))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(response.map(Body::new).into_response());
@@ -183,6 +173,5 @@ async fn proxy_stream(
         let ended = joined.await;
         debug!(?ended, "stream ended");
     });
-    let (head, _) = response.into_parts();
-    Ok(Response::from_parts(head, Body::empty()))
+    Ok(response.map(|_| Body::empty()))
 }

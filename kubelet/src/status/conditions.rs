@@ -108,8 +108,9 @@ fn to_condition(
     }
 }
 
-fn containers_message(what: &str, names: &[&str]) -> String {
-    format!("containers with {what} status: [{}]", names.join(" "))
+fn true_unless_any(reason: &'static str, what: &str, containers: &[&str]) -> ConditionValue {
+    let message = || format!("containers with {what} status: [{}]", containers.join(" "));
+    if containers.is_empty() { TRUE } else { false_with(reason, message()) }
 }
 
 /// The value that a terminal phase gives the conditions of a running pod.
@@ -138,11 +139,7 @@ fn containers_ready(pod_spec: &PodSpec, status: &PodStatus) -> ConditionValue {
     let names = spec::sidecars_and_main(pod_spec).map(|one| one.name.as_str());
     let unready: Vec<_> =
         names.filter(|name| statuses.get(name).is_none_or(|status| !status.ready)).collect();
-    if unready.is_empty() {
-        TRUE
-    } else {
-        false_with("ContainersNotReady", containers_message("unready", &unready))
-    }
+    true_unless_any("ContainersNotReady", "unready", &unready)
 }
 
 /// The `Ready` condition: all containers are ready, and all readiness gates are true.
@@ -179,22 +176,10 @@ fn initialized(inputs: &StatusInputs<'_>, status: &PodStatus) -> ConditionValue 
         return TRUE;
     }
     let statuses = by_name(status);
-    let incomplete: Vec<_> = spec::init_containers(pod_spec)
-        .iter()
-        .filter(|container| {
-            let own = statuses.get(container.name.as_str());
-            let done = if spec::is_sidecar(container) {
-                own.and_then(|status| status.started) == Some(true)
-            } else {
-                own.is_some_and(|status| status.ready)
-            };
-            !done
-        })
-        .map(|container| container.name.as_str())
-        .collect();
-    if incomplete.is_empty() {
-        TRUE
-    } else {
-        false_with("ContainersNotInitialized", containers_message("incomplete", &incomplete))
-    }
+    let incomplete = spec::init_containers(pod_spec).iter().filter(|container| {
+        let Some(own) = statuses.get(container.name.as_str()) else { return true };
+        if spec::is_sidecar(container) { own.started != Some(true) } else { !own.ready }
+    });
+    let incomplete: Vec<_> = incomplete.map(|container| container.name.as_str()).collect();
+    true_unless_any("ContainersNotInitialized", "incomplete", &incomplete)
 }

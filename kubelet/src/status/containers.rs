@@ -63,11 +63,11 @@ pub(super) fn generate(inputs: &StatusInputs<'_>) -> PodStatus {
 }
 
 fn status(context: &Context<'_>, role: Role, container: &Container) -> ContainerStatus {
-    let (inputs, old) = (context.inputs, context.old.get(container.name.as_str()).copied());
+    let inputs = context.inputs;
     let mut instances = inputs.observed.containers.iter().filter(|one| one.name == container.name);
     let mut status = match instances.next() {
-        Some(newest) => from_instance(inputs, container, newest, instances.find(|one| one.has_exited()), old),
-        None => without_instance(context, role, container, old),
+        Some(newest) => from_instance(context, container, newest, instances.find(|one| one.has_exited())),
+        None => without_instance(context, role, container),
     };
     apply_start_failure(inputs, role, container, &mut status);
     status.volume_mounts = mounts(container, inputs.observed.latest(&container.name));
@@ -76,14 +76,14 @@ fn status(context: &Context<'_>, role: Role, container: &Container) -> Container
 }
 
 fn from_instance(
-    inputs: &StatusInputs<'_>,
+    context: &Context<'_>,
     container: &Container,
     newest: &Instance,
     before: Option<&Instance>,
-    old: Option<&ContainerStatus>,
 ) -> ContainerStatus {
+    let inputs = context.inputs;
     let id = format!("{}://{}", inputs.runtime, newest.id);
-    let remembered = old.and_then(|old| {
+    let remembered = context.old.get(container.name.as_str()).and_then(|old| {
         let state = if old.container_id.as_ref() == Some(&id) { &old.last_state } else { &old.state };
         let ended = |state: &Option<ContainerState>| state.clone().filter(|state| state.terminated.is_some());
         ended(state).or_else(|| ended(&old.last_state))
@@ -136,36 +136,31 @@ fn state(inputs: &StatusInputs<'_>, container: &Container, instance: &Instance) 
             };
             ContainerState { terminated: Some(ended), ..ContainerState::default() }
         }
-        RunState::Created => waiting(Some("ContainerCreating"), None),
-        RunState::Unknown => waiting(Some(LOST), None),
+        RunState::Created => waiting("ContainerCreating", None),
+        RunState::Unknown => waiting(LOST, None),
     }
 }
 
 /// The status of a container that the runtime does not have: not created yet, or removed.
-fn without_instance(
-    context: &Context<'_>,
-    role: Role,
-    container: &Container,
-    old: Option<&ContainerStatus>,
-) -> ContainerStatus {
+fn without_instance(context: &Context<'_>, role: Role, container: &Container) -> ContainerStatus {
     let inputs = context.inputs;
     let has_init = !spec::init_containers(spec::of(inputs.pod)).is_empty();
     let default = if has_init { "PodInitializing" } else { "ContainerCreating" };
     let mut status = ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
-        state: Some(waiting(Some(default), None)),
+        state: Some(waiting(default, None)),
         last_state: Some(ContainerState::default()),
         ..ContainerStatus::default()
     };
-    let old = old.unwrap_or(&status).clone();
+    let old = context.old.get(container.name.as_str()).copied().unwrap_or(&status).clone();
     let old_state = old.state.clone().unwrap_or_default();
     status.restart_count = old.restart_count;
     status.last_state.clone_from(&old.last_state);
     let is_past = role == Role::Init && !spec::is_sidecar(container) && context.is_initialized;
     if role != Role::Ephemeral && context.restarts_all {
         if old.container_id.is_some() {
-            status.state = Some(waiting(Some(restart_all::REASON), Some(restart_all::MESSAGE)));
+            status.state = Some(waiting(restart_all::REASON, Some(restart_all::MESSAGE)));
             status.last_state = Some(terminated(KILLED, restart_all::REASON, restart_all::MESSAGE));
             status.restart_count = old.restart_count.saturating_add(1);
         }
@@ -202,9 +197,9 @@ fn terminated(exit_code: i32, reason: &str, message: &str) -> ContainerState {
     ContainerState { terminated: Some(ended), ..ContainerState::default() }
 }
 
-fn waiting(reason: Option<&str>, message: Option<&str>) -> ContainerState {
+fn waiting(reason: &str, message: Option<&str>) -> ContainerState {
     let waiting =
-        ContainerStateWaiting { reason: reason.map(str::to_owned), message: message.map(str::to_owned) };
+        ContainerStateWaiting { reason: Some(reason.to_owned()), message: message.map(str::to_owned) };
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
@@ -227,7 +222,7 @@ fn apply_start_failure(
         status.last_state = Some(state);
     }
     let message = Some(failure.message.as_str()).filter(|message| !message.is_empty());
-    status.state = Some(waiting(Some(failure.reason), message));
+    status.state = Some(waiting(failure.reason, message));
 }
 
 fn mounts(container: &Container, instance: Option<&Instance>) -> Option<Vec<VolumeMountStatus>> {

@@ -15,18 +15,16 @@ type Is = fn(&FileType) -> bool;
 pub(crate) fn check(source: &HostPathVolumeSource) -> Result<()> {
     let HostPathVolumeSource { path, type_ } = source;
     let path = Path::new(path);
-    let (what, is): (_, Is) = match type_.as_deref().unwrap_or_default() {
+    let kind = type_.as_deref().unwrap_or_default();
+    match kind {
+        "DirectoryOrCreate" => create_if_missing(path, 0o755, |path| std::fs::create_dir_all(path))?,
+        "FileOrCreate" => create_if_missing(path, 0o644, |path| File::create(path).map(drop))?,
+        _ => {}
+    }
+    let (what, is): (_, Is) = match kind {
         "" => return Ok(()),
-        "DirectoryOrCreate" => {
-            create_if_missing(path, 0o755, |path| std::fs::create_dir_all(path))?;
-            ("directory", FileType::is_dir)
-        }
-        "FileOrCreate" => {
-            create_if_missing(path, 0o644, |path| File::create(path).map(|_| ()))?;
-            ("file", FileType::is_file)
-        }
-        "Directory" => ("directory", FileType::is_dir),
-        "File" => ("file", FileType::is_file),
+        "Directory" | "DirectoryOrCreate" => ("directory", FileType::is_dir),
+        "File" | "FileOrCreate" => ("file", FileType::is_file),
         "Socket" => ("socket", FileTypeExt::is_socket),
         "CharDevice" => ("character device", FileTypeExt::is_char_device),
         "BlockDevice" => ("block device", FileTypeExt::is_block_device),

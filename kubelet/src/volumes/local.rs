@@ -95,15 +95,9 @@ pub(super) fn directory(path: &str, options: &[String], target: PathBuf) -> Resu
         Err(error) => return Err(OperationError::failed(format!("cannot read {path:?}"), error)),
     }
     let (flags, ignored) = flags(options);
-    if flags.is_empty() {
-        return Ok(MountedVolume { path: path.into(), ignored, ..MountedVolume::default() });
-    }
-    Ok(MountedVolume {
-        path: target,
-        read_only: flags.contains(MsFlags::MS_RDONLY),
-        ignored,
-        ..MountedVolume::default()
-    })
+    let path = if flags.is_empty() { path.into() } else { target };
+    let read_only = flags.contains(MsFlags::MS_RDONLY);
+    Ok(MountedVolume { path, read_only, ignored, ..MountedVolume::default() })
 }
 
 fn flags(options: &[String]) -> (MsFlags, Option<&'static str>) {
@@ -123,20 +117,14 @@ pub(super) fn bind(source: &Path, options: &[String], target: &Path) -> io::Resu
         pod_mounts::bind(source, target)?;
     }
     let (flags, _) = flags(options);
+    let change = |flags| Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?);
     if flags.is_empty() {
         // Containers use the source. As its peer, this mount would on removal unmount a disk mounted there since.
-        return Ok(mount(
-            None::<&str>,
-            target,
-            None::<&str>,
-            MsFlags::MS_SLAVE | MsFlags::MS_REC,
-            None::<&str>,
-        )?);
+        return change(MsFlags::MS_SLAVE | MsFlags::MS_REC);
     }
     let has = statvfs(source)?.flags();
     let inherited = INHERITED.iter().filter(|(flag, _)| has.contains(*flag));
-    let flags = inherited.fold(flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT, |all, (_, flag)| all | *flag);
-    Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?)
+    change(inherited.fold(flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT, |all, (_, flag)| all | *flag))
 }
 
 /// Reads the mount table only for a path that exists.

@@ -132,7 +132,10 @@ enum Purpose {
 }
 
 /// What the volumes of one pod share while they are set up.
-struct MountPass {
+struct MountPass<'a> {
+    pod: &'a Pod,
+    downward: &'a DownwardContext,
+    purpose: Purpose,
     limits: payload::Limits,
     /// See [`nested::parents`].
     parents: HashMap<String, HashSet<PathBuf>>,

@@ -7,12 +7,12 @@ use std::sync::OnceLock;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{
     ConfigMap, ConfigMapProjection, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath, Pod, Secret,
-    SecretProjection, VolumeProjection,
+    SecretProjection, ServiceAccountTokenProjection, VolumeProjection,
 };
 
 use super::source::Projected;
-use super::tokens::TokenManager;
-use crate::cluster::{Cluster, Source, key_in_namespace};
+use super::{MountPass, VolumeManager};
+use crate::cluster::{Source, key_in_namespace};
 use crate::error::{Context, Result};
 use crate::spec;
 use crate::spec::budget::Budget;
@@ -76,8 +76,7 @@ impl Limits {
 
 /// The inputs from which one volume's files are built.
 struct Sources<'a> {
-    cluster: &'a dyn Cluster,
-    tokens: &'a TokenManager,
+    manager: &'a VolumeManager,
     pod: &'a Pod,
     downward: &'a DownwardContext,
     limits: &'a Limits,
@@ -86,16 +85,14 @@ struct Sources<'a> {
 
 /// Builds the files of a volume.
 pub(super) async fn build(
-    cluster: &dyn Cluster,
-    tokens: &TokenManager,
-    pod: &Pod,
+    manager: &VolumeManager,
+    pass: &MountPass<'_>,
     volume: &Projected,
-    downward: &DownwardContext,
-    limits: &Limits,
 ) -> Result<Payload> {
+    let MountPass { pod, downward, limits, .. } = pass;
     let mut payload = Payload::new();
     let sources =
-        Sources { cluster, tokens, pod, downward, limits, mode: volume.default_mode.unwrap_or(DEFAULT_MODE) };
+        Sources { manager, pod, downward, limits, mode: volume.default_mode.unwrap_or(DEFAULT_MODE) };
     for projection in &volume.projections {
         // Another volume may have exceeded a limit.
         limits.files.spend(0).and(limits.reads.spend(0))?;
@@ -143,12 +140,12 @@ impl Sources<'_> {
             data.into_iter().flatten().map(|(key, value)| (key, value.0))
         };
         Ok(match kind {
-            Source::ConfigMap => self.cluster.get::<ConfigMap>(&key).await?.map(|map| {
+            Source::ConfigMap => self.manager.cluster.get::<ConfigMap>(&key).await?.map(|map| {
                 let text = map.data.into_iter().flatten().map(|(key, value)| (key, value.into_bytes()));
                 text.chain(bytes(map.binary_data)).collect()
             }),
             Source::Secret => {
-                self.cluster.get::<Secret>(&key).await?.map(|secret| bytes(secret.data).collect())
+                self.manager.cluster.get::<Secret>(&key).await?.map(|secret| bytes(secret.data).collect())
             }
         })
     }
@@ -186,14 +183,16 @@ impl Sources<'_> {
         if let Some(DownwardAPIProjection { items }) = downward_api {
             self.downward(payload, items.as_deref())?;
         }
-        if let Some(source) = service_account_token {
-            let token = self.tokens.get(self.pod, source).await;
-            let token = token.context("failed to fetch token")?;
+        if let Some(projection) = service_account_token {
+            let ServiceAccountTokenProjection { audience, expiration_seconds, path } = projection;
+            let audience = audience.clone().unwrap_or_default();
+            let token = self.manager.tokens.get(self.pod, audience, *expiration_seconds).await;
+            let (token, _) = token.context("failed to fetch token")?;
             let owner = *self.limits.user.get_or_init(|| single_user(self.pod));
             let has_group = super::group(self.pod).is_some();
             // With a known owner or an `fsGroup`, the token need not be world-readable.
             let mode = (owner.is_some() || has_group).then_some(0o600);
-            self.add(payload, &source.path, Entry { owner, ..self.entry(token.into_bytes(), mode) })?;
+            self.add(payload, path, Entry { owner, ..self.entry(token.into_bytes(), mode) })?;
         }
         Ok(())
     }

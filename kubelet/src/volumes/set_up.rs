@@ -8,10 +8,11 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 
+use super::csi::Source;
 use super::pod_spec::{group, mounted_names};
-use super::source::VolumeSource;
+use super::source::{Claim, VolumeSource};
 use super::{
-    MountFailure, MountPass, MountedVolume, MountedVolumes, Purpose, VolumeManager, claims, csi, empty_dir,
+    MountFailure, MountPass, MountedVolume, MountedVolumes, Purpose, VolumeManager, claims, empty_dir,
     host_path, image, local, nested, nfs, ownership, payload, pod_mounts, project, source, stats, unmount,
 };
 use crate::error::{Context, Result};
@@ -27,37 +28,30 @@ impl VolumeManager {
         purpose: Purpose,
     ) -> Result<MountedVolumes, Vec<MountFailure>> {
         let wanted = mounted_names(pod);
-        let pass = &MountPass { limits: payload::Limits::default(), parents: nested::parents(pod) };
+        let pass =
+            &MountPass { pod, downward, purpose, limits: Default::default(), parents: nested::parents(pod) };
         let volumes = spec::of(pod).volumes.iter().flatten();
         let volumes = volumes.filter(|volume| wanted.contains(&volume.name) && is_selected(volume));
         let results = join_all(volumes.map(|volume| async move {
-            let failure = |message| MountFailure { volume: volume.name.clone(), message };
             let start_time = std::time::Instant::now();
-            let made = process::contained(self.set_up(pod, volume, downward, purpose, pass)).await;
+            let made = process::contained(self.set_up(pass, volume)).await;
             let made = made.unwrap_or_else(|panicked| Err(panicked.into()));
             source::observe_mount(volume, made.as_ref().ok(), start_time.elapsed());
-            made.map(|ready| (volume.name.clone(), ready))
-                .map_err(|error| failure(process::error_chain(&error)))
+            (volume.name.clone(), made.map_err(|error| process::error_chain(&error)))
         }))
         .await;
         let (mut mounted, mut failures) = (MountedVolumes::new(), Vec::new());
-        for result in results {
+        for (volume, result) in results {
             match result {
-                Ok((name, ready)) => _ = mounted.insert(name, ready),
-                Err(failure) => failures.push(failure),
+                Ok(ready) => _ = mounted.insert(volume, ready),
+                Err(message) => failures.push(MountFailure { volume, message }),
             }
         }
         if failures.is_empty() { Ok(mounted) } else { Err(failures) }
     }
 
-    async fn set_up(
-        &self,
-        pod: &Pod,
-        volume: &Volume,
-        downward: &DownwardContext,
-        purpose: Purpose,
-        pass: &MountPass,
-    ) -> Result<MountedVolume> {
+    async fn set_up(&self, pass: &MountPass<'_>, volume: &Volume) -> Result<MountedVolume> {
+        let pod = pass.pod;
         let name = &volume.name;
         match source::classify(pod.name(), volume)? {
             VolumeSource::HostPath(source) => {
@@ -65,9 +59,9 @@ impl VolumeManager {
                 Ok(MountedVolume { path: PathBuf::from(&source.path), ..MountedVolume::default() })
             }
             // Boxed, so that a pod without such volumes does not carry their large futures.
-            VolumeSource::Claim(claim) => self.set_up_claim(pod, name, &claim, purpose).boxed().await,
+            VolumeSource::Claim(claim) => self.set_up_claim(pass, name, &claim).boxed().await,
             VolumeSource::Csi(source) => {
-                self.set_up_csi(pod, name, csi::Source::inline(pod, name, source), purpose).boxed().await
+                self.set_up_csi(pass, name, Source::inline(pod, name, source)).boxed().await
             }
             VolumeSource::Nfs(source) => {
                 let ready = Box::pin(nfs::mount(source, &[], &self.pod_directory(pod.uid()), name)).await?;
@@ -90,9 +84,7 @@ impl VolumeManager {
                 let _turn = pass.limits.turns.acquire().await;
                 let parents: Vec<_> = pass.parents.get(name).into_iter().flatten().collect();
                 parents.iter().try_for_each(|parent| pass.limits.spend_on(parent, 0))?;
-                let payload =
-                    payload::build(&*self.cluster, &self.tokens, pod, &source, downward, &pass.limits)
-                        .await?;
+                let payload = payload::build(self, pass, &source).await?;
                 let path = project(&self.root, pod, name, &source, &payload, &parents)?;
                 Ok(MountedVolume {
                     path,
@@ -106,13 +98,8 @@ impl VolumeManager {
     }
 
     /// Mounts the PersistentVolume that the pod's volume `name` stands for.
-    async fn set_up_claim(
-        &self,
-        pod: &Pod,
-        name: &str,
-        wanted: &source::Claim,
-        purpose: Purpose,
-    ) -> Result<MountedVolume> {
+    async fn set_up_claim(&self, pass: &MountPass<'_>, name: &str, wanted: &Claim) -> Result<MountedVolume> {
+        let MountPass { pod, purpose, .. } = *pass;
         let (claim, volume) = claims::fetch(&*self.cluster, pod, wanted).await?;
         let spec = volume.spec.clone().unwrap_or_default();
         claims::check_mode(pod, name, &spec)?;
@@ -137,10 +124,10 @@ impl VolumeManager {
         let options = spec.mount_options.as_deref().unwrap_or_default();
         let ready = if let Some(source) = &spec.csi {
             let read_only = claims::is_claim_read_only(pod, &wanted.name);
-            let source = csi::Source::persistent(volume.name(), &spec, source, read_only, claim);
-            self.set_up_csi(pod, name, source, purpose).await?
+            let source = Source::persistent(volume.name(), &spec, source, read_only, claim);
+            self.set_up_csi(pass, name, source).await?
         } else if let Some(source) = &spec.local {
-            self.set_up_local(pod, name, &source.path, &volume, wanted.read_only, purpose).await?
+            self.set_up_local(pass, name, &source.path, &volume, wanted.read_only).await?
         } else if claims::is_block(&spec) {
             return Err(format!(
                 "volume {} has volumeMode Block, which needs a csi or local source",
@@ -167,13 +154,8 @@ impl VolumeManager {
     }
 
     /// Has the driver publish a volume, and applies `fsGroup` where that is left to the kubelet.
-    async fn set_up_csi(
-        &self,
-        pod: &Pod,
-        name: &str,
-        source: csi::Source,
-        purpose: Purpose,
-    ) -> Result<MountedVolume> {
+    async fn set_up_csi(&self, pass: &MountPass<'_>, name: &str, source: Source) -> Result<MountedVolume> {
+        let MountPass { pod, purpose, .. } = *pass;
         let started = self.started.get().ok_or("CSI volumes are not available yet")?;
         // The markers are in memory: after a reboot an inline volume is a new one, and no other is published.
         let markers = empty_dir::memory_directory(&self.root).join(pod.uid());
@@ -200,13 +182,13 @@ impl VolumeManager {
 
     async fn set_up_local(
         &self,
-        pod: &Pod,
+        pass: &MountPass<'_>,
         name: &str,
         path: &str,
         volume: &PersistentVolume,
         read_only: bool,
-        purpose: Purpose,
     ) -> Result<MountedVolume> {
+        let MountPass { pod, purpose, .. } = *pass;
         let (directory, spec) = (self.pod_directory(pod.uid()), volume.spec.as_ref());
         if spec.is_some_and(claims::is_block) {
             let link = directory.join("volumeDevices/kubernetes.io~local-volume").join(volume.name());

@@ -49,13 +49,8 @@ fn open(volume: &Path, sub_path: &Path) -> io::Result<OwnedFd> {
     let how = || OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_BENEATH);
     let mut reached = PathBuf::new();
     let mut current = root.try_clone()?;
-    for part in sub_path.components() {
-        let Component::Normal(name) = part else {
-            if part == Component::CurDir {
-                continue;
-            }
-            return Err(invalid());
-        };
+    for part in sub_path.components().filter(|part| *part != Component::CurDir) {
+        let Component::Normal(name) = part else { return Err(invalid()) };
         reached.push(name);
         // From the volume's root each time: a link may lead up, but not out.
         current = match openat2(root.as_fd(), &reached, how()) {

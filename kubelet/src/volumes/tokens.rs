@@ -6,7 +6,7 @@ use std::sync::Arc;
 use client::{Error, Object};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
-use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, key_in_namespace};
@@ -37,19 +37,8 @@ impl TokenManager {
         Self { cluster, known: Mutex::default() }
     }
 
-    /// Returns a token with a fifth of its lifetime left, or any valid one while the API server is unreachable.
+    /// A token and its expiry. It has a fifth of its lifetime left, or less while the API server is unreachable.
     pub(crate) async fn get(
-        &self,
-        pod: &Pod,
-        source: &ServiceAccountTokenProjection,
-    ) -> Result<String, Error> {
-        let ServiceAccountTokenProjection { audience, expiration_seconds, path: _ } = source;
-        let token = self.with_expiry(pod, audience.clone().unwrap_or_default(), *expiration_seconds).await;
-        token.map(|(text, _)| text)
-    }
-
-    /// Returns a token as [`Self::get`] does, with its expiry.
-    pub(crate) async fn with_expiry(
         &self,
         pod: &Pod,
         audience: String,
@@ -66,12 +55,9 @@ impl TokenManager {
             }
             old.map(|token| (token.text.clone(), token.expires_at))
         };
-        let account = spec::of(pod).service_account_name.as_deref().unwrap_or("default");
-        let response = match self
-            .cluster
-            .token(&key_in_namespace(pod, account), request(pod, audience, seconds))
-            .await
-        {
+        let account =
+            key_in_namespace(pod, spec::of(pod).service_account_name.as_deref().unwrap_or("default"));
+        let response = match self.cluster.token(&account, request(pod, audience, seconds)).await {
             Ok(response) => response,
             Err(error) => return old.ok_or(error),
         };

@@ -16,9 +16,9 @@ use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
 
 use super::target::Reference;
 use super::worker::resolve_port;
@@ -127,19 +127,14 @@ impl Request {
     async fn send_once(&self) -> Result<Response> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
         let stream = stream.map_err(|error| dial_error(&self.host, self.port, error))?;
-        if self.https {
+        let stream = if self.https {
             // As upstream, the container's certificate is not verified.
             let config = process::tls::unverified_client_config(None).map_err(io::Error::other)?;
             let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-            return self.exchange(TlsConnector::from(Arc::new(config)).connect(name, stream).await?).await;
-        }
-        self.exchange(stream).await
-    }
-
-    async fn exchange(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> Result<Response> {
+            Either::Left(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
+        } else {
+            Either::Right(stream)
+        };
         // Small servers compare header names by case.
         let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
             .title_case_headers(true)

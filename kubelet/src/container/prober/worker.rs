@@ -103,17 +103,9 @@ impl ProbeWorker {
                     return;
                 }
             }
-            let delay = match early.filter(|early| passed != Some(true) && *early < period) {
-                Some(soon) => {
-                    early = Some(EARLY_PROBES.next(soon));
-                    soon
-                }
-                None => {
-                    early = None;
-                    period
-                }
-            };
-            tokio::time::sleep_until(start_time + delay).await;
+            let soon = early.filter(|early| passed != Some(true) && *early < period);
+            early = soon.map(|soon| EARLY_PROBES.next(soon));
+            tokio::time::sleep_until(start_time + soon.unwrap_or(period)).await;
         }
     }
 
@@ -126,8 +118,7 @@ impl ProbeWorker {
             ProbeType::Liveness => &mut probe_results.alive,
             ProbeType::Readiness => &mut probe_results.ready,
         };
-        let changed = *slot != Some(passed);
-        *slot = Some(passed);
+        let changed = slot.replace(passed) != Some(passed);
         drop(results);
         if changed {
             debug!(pod = %self.pod.key(), passed, "probe result changed");

@@ -77,18 +77,14 @@ impl Policy {
         if strict_reservation && reserved == all {
             return Err(format!("strict-cpu-reservation of {reserved} leaves no CPU for pods").into());
         }
-        let placement = match (
-            flags.has(PolicyOption::DistributeAcrossNuma),
-            flags.has(PolicyOption::AlignByUncoreCache),
-        ) {
+        let across_numa_nodes = flags.has(PolicyOption::DistributeAcrossNuma);
+        let placement = match (across_numa_nodes, flags.has(PolicyOption::AlignByUncoreCache)) {
             (false, false) => Placement::Packed,
             (true, false) => Placement::AcrossNumaNodes,
             (false, true) => Placement::ByUncoreCache,
             (true, true) => {
-                return Err(
-                    "distribute-cpus-across-numa and prefer-align-cpus-by-uncorecache exclude each other"
-                        .into(),
-                );
+                let options = "distribute-cpus-across-numa and prefer-align-cpus-by-uncorecache";
+                return Err(format!("{options} exclude each other").into());
             }
         };
         Ok(is_static.then(|| Self {

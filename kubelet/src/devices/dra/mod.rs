@@ -77,11 +77,9 @@ impl ClaimLocks {
 }
 
 /// Prepares and unprepares the ResourceClaims of pods.
-pub(super) struct DraManager<'a>(pub(super) &'a Inner);
-
-impl DraManager<'_> {
+impl Inner {
     /// Has the drivers prepare those of the pod's claims that are not prepared yet.
-    pub(super) async fn prepare(&self, pod: &Pod) -> Result<()> {
+    pub(super) async fn prepare_claims(&self, pod: &Pod) -> Result<()> {
         for claim in self.pending_claims(pod).await? {
             self.prepare_claim(pod.uid(), claim).await?;
         }
@@ -92,19 +90,18 @@ impl DraManager<'_> {
     async fn pending_claims(&self, pod: &Pod) -> Result<Vec<Claim>> {
         let mut pending = Vec::new();
         for (name, is_generated) in claims::names(pod)? {
-            let record = self.0.checkpoint.read();
+            let record = self.checkpoint.read();
             let known = record.claims.get(&claims::key(pod.namespace(), name));
-            if known.is_some_and(|claim| claim.pods.contains(pod.uid()) && claim.is_prepared(&self.0.boot_id))
-            {
+            if known.is_some_and(|claim| claim.pods.contains(pod.uid()) && claim.is_prepared(&self.boot_id)) {
                 continue;
             }
-            let api = self.0.api.as_ref().ok_or("there is no API server")?;
+            let api = self.api.as_ref().ok_or("there is no API server")?;
             let found = api.claim(&key_in_namespace(pod, name)).await;
             let operation = format!("fetch ResourceClaim {name}");
             let found = found.context(&operation)?.ok_or("not found").context(operation)?;
             let claim = Claim::for_pod(pod, &found, is_generated)?;
             for driver in &claim.drivers {
-                self.0.drivers.connect(driver).await?;
+                self.drivers.connect(driver).await?;
             }
             pending.push(claim);
         }
@@ -113,25 +110,24 @@ impl DraManager<'_> {
 
     async fn prepare_claim(&self, uid: &str, wanted: Claim) -> Result<()> {
         let key = claims::key(&wanted.namespace, &wanted.name);
-        let _lock = self.0.claim_locks.lock(&key).await;
+        let _lock = self.claim_locks.lock(&key).await;
         // Checkpointed before the call: the driver may act although its response is lost.
-        let joined = self.0.checkpoint.update(|record| {
+        let joined = self.checkpoint.update(|record| {
             let claim = record.claims.entry(key.clone()).or_insert_with(|| wanted.clone());
             claim.check_same(&wanted)?;
             claim.pods.insert(uid.to_owned());
-            Ok::<_, String>(claim.is_prepared(&self.0.boot_id))
+            Ok::<_, String>(claim.is_prepared(&self.boot_id))
         });
         if joined?? {
             return Ok(());
         }
         let mut devices = Vec::new();
         for driver in &wanted.drivers {
-            let mut client = DraPluginClient::new(self.0.drivers.connect(driver).await?);
+            let mut client = DraPluginClient::new(self.drivers.connect(driver).await?);
             let request = NodePrepareResourcesRequest { claims: vec![wanted.message()] };
             let response = within(CALL_TIMEOUT, client.node_prepare_resources(request)).await;
-            let mut response = response.context("NodePrepareResources")?;
-            let result =
-                response.claims.remove(&wanted.uid).ok_or("NodePrepareResources skipped 1 ResourceClaims")?;
+            let result = response.context("NodePrepareResources")?.claims.remove(&wanted.uid);
+            let result = result.ok_or("NodePrepareResources skipped 1 ResourceClaims")?;
             if !result.error.is_empty() {
                 let operation = format!("NodePrepareResources failed for ResourceClaim {}", wanted.name);
                 return Err(result.error).context(operation);
@@ -139,13 +135,13 @@ impl DraManager<'_> {
             devices.extend(result.devices.into_iter().map(|device| Device::new(driver, device)));
         }
         let prepared =
-            |claim: &mut Claim| (claim.prepared, claim.boot_id) = (devices, Some(self.0.boot_id.clone()));
-        Ok(self.0.checkpoint.update(|record| _ = record.claims.get_mut(&key).map(prepared))?)
+            |claim: &mut Claim| (claim.prepared, claim.boot_id) = (devices, Some(self.boot_id.clone()));
+        Ok(self.checkpoint.update(|record| _ = record.claims.get_mut(&key).map(prepared))?)
     }
 
     /// Takes the pod off its claims, and unprepares those that no other pod here uses.
-    pub(super) async fn unprepare(&self, uid: &str) -> Result<()> {
-        let record = self.0.checkpoint.read();
+    pub(super) async fn unprepare_claims(&self, uid: &str) -> Result<()> {
+        let record = self.checkpoint.read();
         let mut result = Ok(());
         for (key, _) in record.claims.iter().filter(|(_, claim)| claim.pods.contains(uid)) {
             result = result.and(self.unprepare_claim(uid, key).await);
@@ -154,8 +150,8 @@ impl DraManager<'_> {
     }
 
     async fn unprepare_claim(&self, uid: &str, key: &str) -> Result<()> {
-        let _lock = self.0.claim_locks.lock(key).await;
-        let Some(claim) = self.0.checkpoint.read().claims.get(key).cloned() else { return Ok(()) };
+        let _lock = self.claim_locks.lock(key).await;
+        let Some(claim) = self.checkpoint.read().claims.get(key).cloned() else { return Ok(()) };
         if claim.pods != BTreeSet::from([uid.to_owned()]) {
             self.release_claim(key, |claim| claim.pods.retain(|pod| pod != uid));
             return Ok(());
@@ -163,27 +159,24 @@ impl DraManager<'_> {
         // From here on, a pod that joins must have it prepared again.
         self.release_claim(key, |claim| claim.boot_id = None);
         for driver in &claim.drivers {
-            let mut client = DraPluginClient::new(self.0.drivers.connect(driver).await?);
+            let mut client = DraPluginClient::new(self.drivers.connect(driver).await?);
             let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
             let response = within(CALL_TIMEOUT, client.node_unprepare_resources(request)).await;
-            let mut response = response.context("NodeUnprepareResources")?;
-            let result = response
-                .claims
-                .remove(&claim.uid)
-                .ok_or("NodeUnprepareResources skipped 1 ResourceClaims")?;
+            let result = response.context("NodeUnprepareResources")?.claims.remove(&claim.uid);
+            let result = result.ok_or("NodeUnprepareResources skipped 1 ResourceClaims")?;
             if !result.error.is_empty() {
                 let operation = format!("NodeUnprepareResources failed for ResourceClaim {}", claim.name);
                 return Err(result.error).context(operation);
             }
         }
-        self.0.checkpoint.release(|record| drop(record.claims.remove(key)));
+        self.checkpoint.release(|record| drop(record.claims.remove(key)));
         // A pod may be waiting for a new claim of this name.
-        self.0.wake_pods_with_claims();
+        self.wake_pods_with_claims();
         Ok(())
     }
 
     fn release_claim(&self, key: &str, change: impl FnOnce(&mut Claim)) {
-        self.0.checkpoint.release(|record| _ = record.claims.get_mut(key).map(change));
+        self.checkpoint.release(|record| _ = record.claims.get_mut(key).map(change));
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{Client, Object};
-use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 
 use super::config::{CacheType, TokenAttributes};
 use crate::cluster::key_in_namespace;
@@ -52,13 +52,9 @@ impl Identities {
             return Ok(None);
         }
         annotations.retain(|key, _| required.contains(key) || optional.contains(key));
-        let projection = ServiceAccountTokenProjection {
-            audience: Some(wanted.service_account_token_audience.clone()),
-            expiration_seconds: Some(TOKEN_SECONDS),
-            path: String::new(),
-        };
-        let token = self.tokens.get(pod, &projection).await;
-        let token =
+        let audience = wanted.service_account_token_audience.clone();
+        let token = self.tokens.get(pod, audience, Some(TOKEN_SECONDS)).await;
+        let (token, _) =
             token.map_err(|error| format!("cannot get a token of the service account {name:?}: {error}"))?;
         let holder = if wanted.cache_type == CacheType::Token { &token } else { account.uid() };
         let cache_scope = serde_json::json!([holder, annotations]).to_string();

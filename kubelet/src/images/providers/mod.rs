@@ -7,7 +7,7 @@ mod config;
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ struct Provider {
     config: Config,
     binary: PathBuf,
     /// By scope and key. Locked while the binary runs, so that pods that start together run it once.
-    cache: tokio::sync::Mutex<HashMap<(String, CacheKey), (Instant, Logins)>>,
+    cache: tokio::sync::Mutex<HashMap<CacheKey, (Instant, Logins)>>,
 }
 
 /// A provider's credentials by pattern of hosts and paths.
@@ -66,12 +66,8 @@ struct Login {
     password: Option<String>,
 }
 
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum CacheKey {
-    Image(String),
-    Registry(String),
-    Global,
-}
+/// An identity's cache scope, a `cacheKeyType`, and the image or registry.
+type CacheKey = (String, &'static str, String);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -86,25 +82,16 @@ struct Response {
 impl Providers {
     /// Loads the providers; `None` if the flags configure none.
     pub(super) fn new(flags: &Flags, client: Client) -> Result<Option<Self>, String> {
-        let paths = flags
-            .image_credential_provider_config
-            .as_ref()
-            .zip(flags.image_credential_provider_bin_dir.as_ref());
-        let identities = Identities::new(client);
-        paths.map(|(config, binaries)| Self::load(config, binaries, identities)).transpose()
-    }
-
-    fn load(config: &Path, binaries: &Path, identities: Identities) -> Result<Self, String> {
+        let Some(config) = &flags.image_credential_provider_config else { return Ok(None) };
+        let Some(binaries) = &flags.image_credential_provider_bin_dir else { return Ok(None) };
         let binaries = std::path::absolute(binaries).map_err(|error| error.to_string())?;
         let provider = |config: Config| Provider {
             binary: binaries.join(&config.name),
             config,
             cache: Default::default(),
         };
-        Ok(Self {
-            providers: config::load(config, &binaries)?.into_iter().map(provider).collect(),
-            identities,
-        })
+        let providers = config::load(config, &binaries)?.into_iter().map(provider).collect();
+        Ok(Some(Self { providers, identities: Identities::new(client) }))
     }
 
     /// The credentials for an image, the most specific first, and a message for each provider that failed.
@@ -157,25 +144,17 @@ impl Providers {
 impl Provider {
     async fn logins(&self, repository: &str, identity: &Identity) -> Result<Logins, String> {
         let registry = repository.split('/').next().unwrap_or_default();
-        let keys = [
-            CacheKey::Image(repository.to_owned()),
-            CacheKey::Registry(registry.to_owned()),
-            CacheKey::Global,
-        ];
-        let [image, registry, global] = keys.map(|key| (identity.cache_scope.clone(), key));
+        let keys = [("Image", repository), ("Registry", registry), ("Global", "")]
+            .map(|(key_type, name)| (identity.cache_scope.clone(), key_type, name.to_owned()));
         let mut cache = self.cache.lock().await;
         cache.retain(|_, (expires, _)| *expires > Instant::now());
-        if let Some((_, logins)) = [&image, &registry, &global].into_iter().find_map(|key| cache.get(key)) {
+        if let Some((_, logins)) = keys.iter().find_map(|key| cache.get(key)) {
             return Ok(logins.clone());
         }
         let response = self.exchange(repository, identity).await?;
-        let key = match response.cache_key_type.as_str() {
-            "Image" => image,
-            "Registry" => registry,
-            "Global" => global,
-            other => {
-                return Err(format!("its cacheKeyType is {other:?}, and must be Image, Registry or Global"));
-            }
+        let key_type = response.cache_key_type;
+        let Some(key) = keys.into_iter().find(|(_, own, _)| *own == key_type) else {
+            return Err(format!("its cacheKeyType is {key_type:?}, and must be Image, Registry or Global"));
         };
         let logins = response.auth.unwrap_or_default();
         let is_shared = !identity.token.is_empty() && !identity.cache_scope.contains(&identity.token);

@@ -144,16 +144,14 @@ impl EvictionManager {
             }
         }
         let victim = self.candidates(signal).await.map(|all| rank::victim(all, resource));
-        let mut victim = match victim {
-            Ok(Some(victim)) => victim,
-            Ok(None) => {
-                warn!(signal = signal.name(), "the node is under pressure, and no pod can be evicted");
-                return tokio::time::sleep(RETRY_DELAY).await;
+        let Ok(Some(mut victim)) = victim else {
+            match victim {
+                Ok(_) => {
+                    warn!(signal = signal.name(), "the node is under pressure, and no pod can be evicted")
+                }
+                Err(error) => warn!(signal = signal.name(), %error, "cannot rank pods for eviction"),
             }
-            Err(error) => {
-                warn!(signal = signal.name(), %error, "cannot rank pods for eviction");
-                return tokio::time::sleep(RETRY_DELAY).await;
-            }
+            return tokio::time::sleep(RETRY_DELAY).await;
         };
         if resource == Resource::Memory {
             victim.containers = usage::container_working_sets(&shared.cgroups, &victim.pod);

@@ -114,8 +114,7 @@ fn health(conditions: &[RuntimeCondition]) -> RuntimeHealth {
     let problem = |kind: &str, what: &str| match conditions.iter().find(|condition| condition.r#type == kind)
     {
         Some(condition) if condition.status => None,
-        Some(condition) => {
-            let RuntimeCondition { reason, message, .. } = condition;
+        Some(RuntimeCondition { reason, message, .. }) => {
             Some(format!("{what} not ready: {kind}=false reason:{reason} message:{message}"))
         }
         None => Some(format!("{what} not ready: <nil>")),

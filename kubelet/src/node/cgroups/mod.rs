@@ -52,8 +52,8 @@ impl Default for CgroupOptions {
     }
 }
 
-/// Creates, limits and removes the cgroups of pods and QoS classes.
-#[derive(Clone, Debug)]
+/// Creates, limits and removes the cgroups of pods and QoS classes. The default has no hierarchy.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CgroupManager {
     /// The mount points of the hierarchies: one for each controller on v1, a single one on v2.
     trees: Vec<PathBuf>,
@@ -90,25 +90,11 @@ impl CgroupManager {
         }
     }
 
-    /// A manager without any hierarchy.
-    #[cfg(test)]
-    pub(crate) fn none() -> Self {
-        Self {
-            trees: Vec::new(),
-            hybrid: None,
-            unified: false,
-            base: String::new(),
-            systemd: None,
-            page_sizes: Vec::new(),
-            options: CgroupOptions::default(),
-        }
-    }
-
     /// Cgroup v2 in a plain directory, where only the control files that a test has made exist.
     #[cfg(test)]
     pub(crate) fn in_directory(tree: &Path) -> Self {
         let (trees, base) = (vec![tree.to_owned()], "/kubepods".to_owned());
-        Self { trees, unified: true, base, page_sizes: vec![2 << 20], ..Self::none() }
+        Self { trees, unified: true, base, page_sizes: vec![2 << 20], ..Self::default() }
     }
 
     /// Creates the cgroups of the QoS classes.

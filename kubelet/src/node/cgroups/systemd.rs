@@ -128,19 +128,12 @@ pub(super) fn properties(wanted: &Limits, unified: bool) -> Vec<String> {
             properties.push(format!("CPUQuotaPeriodSec={}us", wanted.period));
         }
     }
-    for (name, limit) in
-        [(if unified { "MemoryMax" } else { "MemoryLimit" }, wanted.memory), ("TasksMax", wanted.pids)]
-    {
-        match limit {
-            0 => {}
-            UNLIMITED => properties.push(format!("{name}=infinity")),
-            limit => properties.push(format!("{name}={limit}")),
-        }
-    }
-    match wanted.swap {
-        None => {}
-        Some(UNLIMITED) => properties.push("MemorySwapMax=infinity".to_owned()),
-        Some(limit) => properties.push(format!("MemorySwapMax={limit}")),
+    let memory = if unified { "MemoryMax" } else { "MemoryLimit" };
+    let limits = [(memory, wanted.memory), ("TasksMax", wanted.pids)].into_iter();
+    let swap = wanted.swap.map(|limit| ("MemorySwapMax", limit));
+    for (name, limit) in limits.filter(|(_, limit)| *limit != 0).chain(swap) {
+        let limit = if limit == UNLIMITED { "infinity".to_owned() } else { limit.to_string() };
+        properties.push(format!("{name}={limit}"));
     }
     properties
 }

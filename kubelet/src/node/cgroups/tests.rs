@@ -21,7 +21,7 @@ fn cgroups(directory: &Path, unified: bool, base: &str) -> CgroupManager {
         unified,
         base: base.to_owned(),
         systemd,
-        ..CgroupManager::none()
+        ..CgroupManager::default()
     }
 }
 
@@ -111,7 +111,7 @@ fn a_slice_is_given_the_hugetlb_controller() {
 
 #[test]
 fn pods_are_grouped_by_class() {
-    let cgroups = CgroupManager { base: "/lab/n1/kubepods".to_owned(), ..CgroupManager::none() };
+    let cgroups = CgroupManager { base: "/lab/n1/kubepods".to_owned(), ..CgroupManager::default() };
     let pod = |qos: &str| {
         let object = json!({"metadata": {"uid": "7"}, "status": {"qosClass": qos}});
         cgroups.parent(&serde_json::from_value(object).unwrap())
@@ -244,8 +244,11 @@ async fn a_container_from_before_limited_swap_cannot_use_a_siblings() {
 #[tokio::test]
 async fn a_pod_leaves_no_cgroup_in_a_hybrid_hosts_v2_hierarchy() {
     let tree = tempfile::tempdir().unwrap();
-    let cgroups =
-        CgroupManager { hybrid: Some(tree.path().into()), base: "/kubepods".into(), ..CgroupManager::none() };
+    let cgroups = CgroupManager {
+        hybrid: Some(tree.path().into()),
+        base: "/kubepods".into(),
+        ..CgroupManager::default()
+    };
     std::fs::create_dir_all(tree.path().join("kubepods/besteffort/podu")).unwrap();
     assert_eq!(cgroups.pods(), ["u"]);
     cgroups.remove("u").await.unwrap();

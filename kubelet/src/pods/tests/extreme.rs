@@ -27,6 +27,8 @@ async fn configure(shared: &Shared, pod: &Pod) -> Result<usize, String> {
     let volumes: MountedVolumes =
         spec::of(pod).volumes.iter().flatten().map(|one| (one.name.clone(), ready.clone())).collect();
     let context = ContainerContext {
+        pod,
+        container: &spec::of(pod).containers[0],
         settings: &shared.settings,
         cgroups: &shared.cgroups,
         cluster: &*shared.cluster,
@@ -39,7 +41,7 @@ async fn configure(shared: &Shared, pod: &Pod) -> Result<usize, String> {
         restarts: 0,
         node_memory: 1 << 30,
     };
-    let config = container::config(&context, pod, &spec::of(pod).containers[0]).await?;
+    let config = container::config(&context).await?;
     Ok(config.envs.iter().map(|one| one.value.len()).chain(config.args.iter().map(String::len)).sum())
 }
 

@@ -149,19 +149,14 @@ impl PodWorker {
             let span = self.span(&desired);
             // `contained` boxes, so that a waiting worker does not keep the 40 KiB that a sync needs.
             let (next, kind) = match &desired {
-                DesiredState::Run(pod) => (
-                    span.scope(process::contained_object(("sync", &pod.metadata.uid), self.sync_pod(pod)))
-                        .await,
-                    kind,
-                ),
-                DesiredState::Remove(pod) => (
-                    span.scope(process::contained_object(
-                        ("removal", self.uid.clone()),
-                        self.remove(pod.as_deref()),
-                    ))
-                    .await,
-                    "kill",
-                ),
+                DesiredState::Run(pod) => {
+                    let sync = process::contained_object(("sync", &pod.metadata.uid), self.sync_pod(pod));
+                    (span.scope(sync).await, kind)
+                }
+                DesiredState::Remove(pod) => {
+                    let key = ("removal", self.uid.clone());
+                    (span.scope(process::contained_object(key, self.remove(pod.as_deref()))).await, "kill")
+                }
             };
             let next = match next {
                 Ok(next) => next,
@@ -197,13 +192,10 @@ impl PodWorker {
 
     /// Starts the OpenTelemetry span of one sync.
     fn span(&self, desired: &DesiredState) -> telemetry::Span {
-        let (name, pod) = match desired {
-            DesiredState::Run(pod) => ("syncPod", Some(pod)),
-            DesiredState::Remove(pod) => ("syncTerminatedPod", pod.as_ref()),
-        };
+        let name = if matches!(desired, DesiredState::Run(_)) { "syncPod" } else { "syncTerminatedPod" };
         let span = telemetry::Span::internal(name);
         span.set("k8s.pod.uid", &self.uid);
-        if let Some(pod) = pod {
+        if let Some(pod) = desired.pod() {
             span.set("k8s.pod.name", pod.name());
             span.set("k8s.namespace.name", pod.namespace());
         }
@@ -282,10 +274,10 @@ impl PodWorker {
             return self.sync_terminating_pod(pod, observed).await;
         }
         let (updates, calls) = (self.desired.clone(), self.uninterruptible.clone());
-        let ordered = interrupt::shutdown_or_eviction(shutdown.due(pod), self.eviction_requests.clone());
+        let evictions = self.eviction_requests.clone();
         let next = tokio::select! {
             biased;
-            () = interrupt::wait(updates, start_time, ordered, &calls) => Next::Now,
+            () = interrupt::wait(updates, start_time, shutdown.due(pod), evictions, &calls) => Next::Now,
             next = self.sync_containers(pod, &observed, plan) => next?,
         };
         Ok(match next {
@@ -353,16 +345,12 @@ impl PodWorker {
 
     /// Removes the starts that are in back-off from the plan. Returns when the first of them is due.
     fn defer_backed_off_starts(&self, pod: &Pod, plan: &mut Plan, now: Timestamp) -> Option<Timestamp> {
-        let mut earliest: Option<Timestamp> = None;
-        plan.start.retain(|start| {
-            let failure = container(pod, *start).and_then(|container| self.failures.get(&container.name));
-            let Some(failure) = failure.filter(|failure| failure.retry_at > now) else { return true };
-            earliest = Some(earliest.map_or(failure.retry_at, |earliest| earliest.min(failure.retry_at)));
-            false
-        });
+        let retry_at = |name: &str| Some(self.failures.get(name)?.retry_at).filter(|at| *at > now);
+        let deferred_until = |start: &Start| retry_at(&container(pod, *start)?.name);
+        let earliest = plan.start.iter().filter_map(deferred_until).min();
+        plan.start.retain(|start| deferred_until(start).is_none());
         // A container in an unknown state is killed along with its restart, not in a loop before it.
-        let waits = |name: &str| self.failures.get(name).is_some_and(|failure| failure.retry_at > now);
-        plan.kill.retain(|kill| kill.probe.is_some() || !waits(&kill.name));
+        plan.kill.retain(|kill| kill.probe.is_some() || retry_at(&kill.name).is_none());
         earliest
     }
 

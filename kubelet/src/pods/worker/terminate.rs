@@ -12,13 +12,13 @@ use tracing::{info, warn};
 
 use super::{Next, PodWorker};
 use crate::cri::logs::{self};
-use crate::cri::message::{RemovePodSandboxRequest, StopContainerRequest, StopPodSandboxRequest};
+use crate::cri::message::{RemovePodSandboxRequest, StopContainerRequest};
 use crate::cri::observed::Observed;
 use crate::cri::{self, CriResult, ignore_not_found};
 use crate::pods::error::{Result, SyncError};
 use crate::pods::in_flight::InFlight;
 use crate::pods::orphans;
-use crate::pods::stop::{StopOptions, Stopper};
+use crate::pods::stop::{StopOptions, Stopper, stop_sandboxes};
 use crate::spec::{self, DesiredState};
 use crate::status::eviction::PREEMPTING;
 
@@ -34,10 +34,7 @@ impl PodWorker {
         if observed.is_running() {
             return Err(SyncError::StillRunning);
         }
-        let pod = match &*self.desired.borrow() {
-            DesiredState::Run(newest) => newest.clone(),
-            DesiredState::Remove(_) => pod.clone(),
-        };
+        let pod = self.desired.borrow().pod_to_run().unwrap_or_else(|| pod.clone());
         let status = self.generate_status(&pod, &observed);
         self.probes.clear();
         // The final phase tells the scheduler that the pod's devices are free.
@@ -175,11 +172,7 @@ impl PodWorker {
             let request = StopContainerRequest { container_id: instance.id.clone(), timeout: ORPHAN_GRACE };
             ignore_not_found(runtime.stop_container(request).await)?;
         }
-        for sandbox in &observed.sandboxes {
-            let request = StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
-            ignore_not_found(runtime.stop_pod_sandbox(request).await)?;
-        }
-        Ok(())
+        stop_sandboxes(&self.shared, observed).await
     }
 }
 

@@ -141,9 +141,8 @@ impl Csi {
                 state.volumes.entry(record.unique_name()).or_insert_with(|| Volume::new(record.clone()));
             volume.users.extend(uid.map(|uid| ((uid, record.name.clone()), User::new(record))));
         }
-        let key = Key::new("", node.as_str());
         let csi = Arc::new(Self {
-            registry: Arc::new(Registry::new(client.clone(), key, events.clone(), waiting, drain)),
+            registry: Arc::new(Registry::new(start, waiting, drain)),
             tokens: TokenManager::new(Arc::new(client.clone())),
             client: client.clone(),
             layout,
@@ -350,7 +349,7 @@ impl Csi {
         let mut tokens = serde_json::Map::new();
         for wanted in policy.token_requests.iter().flatten() {
             let audience = &wanted.audience;
-            let token = self.tokens.with_expiry(pod, audience.clone(), wanted.expiration_seconds).await;
+            let token = self.tokens.get(pod, audience.clone(), wanted.expiration_seconds).await;
             let (token, expiry) = token.context(format!("cannot get a token for audience {audience:?}"))?;
             tokens.insert(audience.clone(), json!({"token": token, "expirationTimestamp": Time(expiry)}));
         }

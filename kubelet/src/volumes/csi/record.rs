@@ -66,7 +66,7 @@ impl Layout {
         if record.block {
             self.devices().join("staging").join(&record.name)
         } else {
-            self.plugin().join(&record.driver).join(sha256(&record.handle)).join("globalmount")
+            self.shared(record).join("globalmount")
         }
     }
 

@@ -21,6 +21,7 @@ use super::driver::{Driver, request};
 use crate::cluster::events::Events;
 use crate::error::{OperationError, Result};
 use crate::plugins::{Handler, Plugin};
+use crate::volumes::Start;
 use crate::volumes::watches::BlockedPods;
 
 /// A JSON map from driver name to the driver's ID of this node.
@@ -59,16 +60,12 @@ struct NodeInfoManager {
 }
 
 impl Registry {
-    pub(super) fn new(
-        client: Client,
-        node: Key,
-        events: Events,
-        waiting: Arc<BlockedPods>,
-        drain: &Drain,
-    ) -> Self {
-        let node_info = Arc::new(NodeInfoManager { client, node, lock: tokio::sync::Mutex::default() });
+    pub(super) fn new(start: &Start, waiting: Arc<BlockedPods>, drain: &Drain) -> Self {
+        let node = Key::new("", start.node.as_str());
+        let node_info =
+            Arc::new(NodeInfoManager { client: start.client.clone(), node, lock: Default::default() });
         let (instances, registered) = (Mutex::default(), watch::Sender::default());
-        Self { node_info, instances, registered, waiting, events, drain: drain.clone() }
+        Self { node_info, instances, registered, waiting, events: start.events.clone(), drain: drain.clone() }
     }
 
     pub(super) fn get(&self, name: &str) -> Result<Driver, String> {
