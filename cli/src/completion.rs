@@ -104,13 +104,8 @@ pub(crate) async fn complete(words: &[String]) -> Result<()> {
     }
     found.sort();
     found.dedup();
-    show(
-        found
-            .iter()
-            .map(|item| format!("{prefix}{item}\n"))
-            .filter(|item| item.starts_with(word))
-            .collect::<String>(),
-    )
+    let lines = found.iter().map(|item| format!("{prefix}{item}\n"));
+    show(lines.filter(|line| line.starts_with(word)).collect::<String>())
 }
 
 /// Where candidates come from.

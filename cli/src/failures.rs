@@ -41,6 +41,11 @@ pub(crate) fn is_not_found(error: &Error) -> bool {
     error.downcast_ref::<client::Error>().is_some_and(client::Error::is_not_found)
 }
 
+/// The HTTP status code, if the error is the API server's.
+pub(crate) fn status_code(error: &Error) -> Option<u16> {
+    error.downcast_ref().and_then(client::Error::code)
+}
+
 /// The non-zero exit code of a command that ran in a container.
 #[derive(Debug, thiserror::Error)]
 #[error("command terminated with exit code {0}")]
@@ -104,13 +109,10 @@ fn format_request_error(error: &Error, server: &str) -> Option<String> {
 fn format_invalid(status: &Status) -> String {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let details = status.details.clone().unwrap_or_default();
-    let (mut causes, mut seen) = (Vec::new(), HashSet::new());
-    for cause in details.causes.iter().flatten() {
-        let line = format!("{}: {}", text(&cause.field), text(&cause.message));
-        if seen.insert(line.clone()) {
-            causes.push(line);
-        }
-    }
+    let mut seen = HashSet::new();
+    let causes = details.causes.iter().flatten();
+    let causes = causes.map(|cause| format!("{}: {}", text(&cause.field), text(&cause.message)));
+    let causes: Vec<_> = causes.filter(|line| seen.insert(line.clone())).collect();
     let head = match (text(&details.kind), text(&details.name)) {
         (kind, name) if !kind.is_empty() || !name.is_empty() => format!("The {kind} {name:?} is invalid"),
         _ if causes.is_empty() => format!("The request is invalid: {}", text(&status.message)),

@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::diagnosis::{Diagnosis, Logs, Verdict, diagnose, diagnose_with};
+use crate::failures::status_code;
 use crate::selection::ResourceInfo;
 use crate::session::Session;
 use crate::terminal::{escape_line, has_color};
@@ -98,14 +99,11 @@ async fn check(session: &Session, found: &ResourceInfo) -> (State, String) {
             let cause = diagnosis.causes.first().map(|cause| format!("; {}", cause.message));
             (state(&diagnosis), format!("{}{}", diagnosis.summary, cause.unwrap_or_default()))
         }
-        Err(error) => {
-            // A briefly unreachable API server is no reason to give up.
-            let code = error.downcast_ref::<client::Error>().and_then(client::Error::code);
-            (
-                if matches!(code, Some(401 | 403 | 404)) { State::Failed } else { State::Pending },
-                format!("{error:#}"),
-            )
+        Err(error) if matches!(status_code(&error), Some(401 | 403 | 404)) => {
+            (State::Failed, format!("{error:#}"))
         }
+        // A briefly unreachable API server is no reason to give up.
+        Err(error) => (State::Pending, format!("{error:#}")),
     }
 }
 

@@ -15,7 +15,7 @@ macro_rules! eprintln {
         ::std::eprintln!()
     };
     ($($argument:tt)*) => {
-        ::std::eprintln!("{}", $crate::terminal::escape(&format!($($argument)*)))
+        eprint!("{}\n", format!($($argument)*))
     };
 }
 

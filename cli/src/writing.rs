@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use api::Schema;
 use clap::Args;
-use client::{PatchKind, Target, WriteOptions};
+use client::{DeleteRequest, PatchKind, Target, WriteOptions};
 use serde_json::{Map, Value, json};
 
 use crate::discovery::Kind;
@@ -193,6 +193,12 @@ pub(crate) async fn patch(
     options: &WriteOptions<'_>,
 ) -> Result<Value> {
     Ok(serde_json::from_slice(&session.client.patch(target, kind, patch.to_string().into(), options).await?)?)
+}
+
+/// Deletes an object, with `DeleteOptions` given as JSON.
+pub(crate) async fn delete(session: &Session, target: &Target, options: Value) -> Result<()> {
+    let request = DeleteRequest { options: Some(serde_json::from_value(options)?) };
+    Ok(session.client.delete(target, &request).await.map(drop)?)
 }
 
 /// Implements `--record` after a write that could not carry the annotation. Returns the object if it was patched.

@@ -88,15 +88,12 @@ impl Context {
     }
 
     /// Adds or removes a finalizer if the object is unchanged. One that is gone is a success.
-    pub(crate) async fn set_finalizer<K>(
+    pub(crate) async fn set_finalizer<K: Object + Shared>(
         &self,
         object: &K,
         finalizer: &str,
         is_set: bool,
-    ) -> Result<(), Error>
-    where
-        K: Object + Shared,
-    {
+    ) -> Result<(), Error> {
         // An update, since upstream's roles for the protection controllers do not allow a patch.
         let mut updated = object.clone();
         let finalizers = updated.metadata_mut().finalizers.get_or_insert_default();

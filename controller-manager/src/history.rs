@@ -169,9 +169,7 @@ pub(crate) async fn write(ctx: &Context, history: &History) -> Result<Option<Con
                     None => return Ok(None),
                 }
             }
-            Err(error) if error.is_namespace_terminating() => {
-                return Ok(Some(current.clone()));
-            }
+            Err(error) if error.is_namespace_terminating() => return Ok(Some(current.clone())),
             created => created?,
         }
     } else {

@@ -17,11 +17,7 @@ pub(crate) fn scaled_value(value: Option<&IntOrString>, total: i32, round: Round
         Some(IntOrString::String(text)) => {
             let percent: i64 = text.strip_suffix('%').and_then(|digits| digits.parse().ok()).unwrap_or(0);
             let hundredths = i128::from(total) * i128::from(percent);
-            let rounded = if round == Round::Up {
-                (hundredths + 99).div_euclid(100)
-            } else {
-                hundredths.div_euclid(100)
-            };
+            let rounded = (hundredths + if round == Round::Up { 99 } else { 0 }).div_euclid(100);
             i32::try_from(rounded.max(0)).unwrap_or(i32::MAX)
         }
     }

@@ -57,12 +57,11 @@ impl ApiResourcesArgs {
             OutputFormat::Table { wide } => {
                 let headings =
                     ["NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND", "VERBS", "CATEGORIES"];
-                let lines = (!self.no_headers)
-                    .then(|| headings.map(str::to_owned))
-                    .into_iter()
-                    .chain(resources.iter().map(row));
-                Columns::default()
-                    .render(&lines.map(|line| line[..if wide { 7 } else { 5 }].to_vec()).collect::<Vec<_>>())
+                let mut lines =
+                    Vec::from_iter((!self.no_headers).then(|| headings.map(str::to_owned).to_vec()));
+                lines.extend(resources.iter().map(row));
+                lines.iter_mut().filter(|_| !wide).for_each(|line| line.truncate(5));
+                Columns::default().render(&lines)
             }
             OutputFormat::Name => resources
                 .iter()
@@ -95,18 +94,11 @@ impl ApiResourcesArgs {
     }
 }
 
-fn row(resource: &Resource) -> [String; 7] {
+fn row(resource: &Resource) -> Vec<String> {
     let Resource { api, short_names, namespaced, verbs, categories, .. } = resource;
     let (name, version, kind) = (api.plural.clone(), api.api_version.clone(), api.kind.clone());
-    [
-        name,
-        short_names.join(","),
-        version,
-        namespaced.to_string(),
-        kind,
-        verbs.join(","),
-        categories.join(","),
-    ]
+    let [short_names, verbs, categories] = [short_names, verbs, categories].map(|list| list.join(","));
+    vec![name, short_names, version, namespaced.to_string(), kind, verbs, categories]
 }
 
 /// Converts a resource to an `APIResource`.

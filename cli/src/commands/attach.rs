@@ -9,9 +9,10 @@ use super::containers::{CONTAINER_LISTS, POLL_INTERVAL, container, final_phase, 
 use super::logs;
 use super::remote::{self, Streams};
 use crate::output::{show, write_out};
-use crate::selection::{ResourceInfo, ResourceQuery};
+use crate::selection::ResourceInfo;
 use crate::session::Session;
 use crate::time::duration;
+use crate::writing;
 
 /// How long a new container may take to start, its image pull included.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -60,17 +61,15 @@ impl AttachArgs {
 /// fails. With `replay`, what it wrote before the attach is printed first.
 pub(super) async fn to_pod(
     session: &Session,
-    namespace: &str,
-    pod: &str,
+    pod: &ResourceInfo,
     container: &str,
     [stdin, tty, quiet]: [bool; 3],
     replay: bool,
 ) -> Result<()> {
-    let kind = session.kinds().await?.resolve("pods")?[0].clone();
-    let wanted = ResourceQuery { kind, namespace: namespace.to_owned(), names: Vec::new() };
     let (started, mut reported) = (Instant::now(), String::new());
     let pod = loop {
-        let pod = wanted.get(session, pod).await?;
+        let pod =
+            ResourceInfo { kind: pod.kind.clone(), object: writing::get(session, &pod.target()).await? };
         let state =
             find(&pod.object["status"], &STATUS_LISTS, container).map(|status| status["state"].clone());
         let state = state.unwrap_or_default();
@@ -116,10 +115,9 @@ async fn attach(
     session: &Session,
     pod: &ResourceInfo,
     container: &str,
-    flags: [bool; 3],
+    [stdin, tty, quiet]: [bool; 3],
     detach_keys: Vec<u8>,
 ) -> Result<()> {
-    let [stdin, tty, quiet] = flags;
     let has_tty =
         find(&pod.object["spec"], &CONTAINER_LISTS, container).is_some_and(|spec| spec["tty"] == true);
     if tty && !has_tty && !quiet {
@@ -173,8 +171,10 @@ mod tests {
                 write!(stream, "HTTP/1.1 {code} \r\nConnection: close\r\n\r\n{body}").unwrap();
             }
         });
-        let session = Session::open(&args).unwrap().with_kinds(crate::tests::extreme::builtin_kinds());
-        to_pod(&session, "n", "p", "c", [true, false, true], true).await.unwrap();
+        let session = Session::open(&args).unwrap();
+        let kind = crate::discovery::tests::some().0.remove(0);
+        let pod = ResourceInfo { kind, object: serde_json::from_str(pod).unwrap() };
+        to_pod(&session, &pod, "c", [true, false, true], true).await.unwrap();
         for path in ["/p", "/log?container=c ", "/attach?", "/log?container=c&follow=true"] {
             assert!(requests.try_recv().unwrap().contains(path), "{path}");
         }

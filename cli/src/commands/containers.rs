@@ -74,14 +74,8 @@ pub(super) async fn pod_of(
 
 /// Sort key of pods: running first, then ready, then not terminating, then oldest.
 fn rank(pod: &Value) -> (bool, bool, bool, String) {
-    let metadata = &pod["metadata"];
-    let is_terminating = !metadata["deletionTimestamp"].is_null();
-    (
-        pod["status"]["phase"] != "Running",
-        !pod.is("Ready"),
-        is_terminating,
-        metadata["creationTimestamp"].to_string(),
-    )
+    let created = pod.at("metadata.creationTimestamp").to_string();
+    (pod["status"]["phase"] != "Running", !pod.is("Ready"), pod.has("metadata.deletionTimestamp"), created)
 }
 
 /// The names of a pod's containers in one of the lists of its `spec`.
@@ -92,8 +86,7 @@ pub(super) fn names(pod: &ResourceInfo, list: &str) -> Vec<String> {
 
 /// Chooses a container: the named one, else the one in the default-container annotation, else the first.
 pub(super) fn container(pod: &ResourceInfo, name: Option<&str>, quiet: bool) -> Result<String> {
-    let exists =
-        |name: &str| CONTAINER_LISTS.iter().any(|list| names(pod, list).iter().any(|info| info == name));
+    let exists = |name: &str| find(&pod.object["spec"], &CONTAINER_LISTS, name).is_some();
     let mut all = names(pod, "containers");
     let first = all.first().context("the pod has no containers")?.clone();
     all.extend(names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")));

@@ -253,14 +253,8 @@ impl DrainArgs {
             let sent = if self.disable_eviction {
                 session.client.delete(&pod.target(), &deletion).await
             } else {
-                session
-                    .client
-                    .create(
-                        &pod.target().sub("eviction"),
-                        eviction.to_string().into(),
-                        &WriteOptions::default(),
-                    )
-                    .await
+                let target = pod.target().sub("eviction");
+                session.client.create(&target, eviction.to_string().into(), &WriteOptions::default()).await
             };
             match sent {
                 Ok(_) => break,

@@ -9,7 +9,7 @@ use clap::Args;
 use client::{PatchKind, WriteOptions};
 use serde_json::{Value, json};
 
-use crate::failures::{Failures, format_error};
+use crate::failures::{Failures, format_error, status_code};
 use crate::manifests::{documents, local_kind, resolve_manifest};
 use crate::output::{OutputFormat, PrintArgs, compact, drop_managed_fields, render, show_progress};
 use crate::selection::{ResourceInfo, SelectionArgs};
@@ -102,11 +102,8 @@ impl Editor<'_> {
         let mut originals = originals.to_vec();
         originals.iter_mut().for_each(|found| drop_managed_fields(&mut found.object));
         let is_json = self.print.format()? == OutputFormat::Json;
-        let text = render(
-            &if is_json { OutputFormat::Json } else { OutputFormat::Yaml },
-            &originals,
-            originals.len() == 1,
-        )?;
+        let format = if is_json { OutputFormat::Json } else { OutputFormat::Yaml };
+        let text = render(&format, &originals, originals.len() == 1)?;
         let suffix = if is_json { ".json" } else { ".yaml" };
         let file = tempfile::Builder::new().prefix("wlctl-edit-").suffix(suffix).tempfile()?.into_temp_path();
         let Err(error) = self.edit(session, &by_identity(&originals), &file, text, is_json).await else {
@@ -175,11 +172,7 @@ impl Editor<'_> {
                     self.print.report(&found, operation)?;
                     saved.insert(object);
                 }
-                Err(error)
-                    if matches!(error.downcast_ref().and_then(client::Error::code), Some(400 | 422)) =>
-                {
-                    errors.push(error)
-                }
+                Err(error) if matches!(status_code(&error), Some(400 | 422)) => errors.push(error),
                 Err(error) => return Err(error),
             }
         }

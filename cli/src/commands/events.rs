@@ -70,13 +70,12 @@ impl EventsArgs {
             event.time("series.lastObservedTime").or(event.time("lastTimestamp")).or(event.time("eventTime"))
         });
         let (mut columns, mut with_headings) = (Columns::default(), !self.no_headers);
-        let mut print = |events: Vec<Value>, is_list: bool| match &format {
+        let mut print = |mut events: Vec<Value>, is_list: bool| match &format {
             _ if events.is_empty() => Ok(()),
             OutputFormat::Table { .. } => {
                 show(columns.render(&self.lines(&events, std::mem::take(&mut with_headings))))
             }
             _ if is_list && format != OutputFormat::Name => {
-                let mut events = events;
                 events.iter_mut().filter(|_| !self.print.show_managed_fields).for_each(drop_managed_fields);
                 show_raw(render_value(
                     &format,
@@ -88,12 +87,11 @@ impl EventsArgs {
             }),
         };
         if events.is_empty() && !self.watch {
-            let place = if self.all_namespaces {
-                String::new()
+            if self.all_namespaces {
+                eprintln!("No events found.");
             } else {
-                format!(" in {} namespace", session.namespace)
-            };
-            eprintln!("No events found{place}.");
+                eprintln!("No events found in {} namespace.", session.namespace);
+            }
         }
         print(events, true)?;
         if !self.watch {
@@ -113,21 +111,11 @@ impl EventsArgs {
 
     fn lines(&self, events: &[Value], with_headings: bool) -> Vec<Vec<String>> {
         let headings = ["NAMESPACE", "LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE"].map(str::to_owned);
-        let text = |value: &Value| plain(value).trim().to_owned();
         let rows = events.iter().map(|event| {
-            let object = format!(
-                "{}/{}",
-                text(&event["involvedObject"]["kind"]),
-                text(&event["involvedObject"]["name"])
-            );
-            [
-                text(&event["metadata"]["namespace"]),
-                last_seen(event),
-                text(&event["type"]),
-                text(&event["reason"]),
-                object,
-                text(&event["message"]),
-            ]
+            let text = |path: &str| plain(event.at(path)).trim().to_owned();
+            let object = format!("{}/{}", text("involvedObject.kind"), text("involvedObject.name"));
+            let namespace = text("metadata.namespace");
+            [namespace, last_seen(event), text("type"), text("reason"), object, text("message")]
         });
         let lines = with_headings.then_some(headings).into_iter().chain(rows);
         lines.map(|line| line[usize::from(!self.all_namespaces)..].to_vec()).collect()

@@ -50,9 +50,7 @@ impl ExplainArgs {
         let schemas = Schemas(&document["components"]["schemas"]);
         let mut all = fields(schemas.0).map(|(_, schema)| schema);
         let mut schema = all
-            .find(|schema| {
-                schema["x-kubernetes-group-version-kind"].as_array().into_iter().flatten().any(is_kind)
-            })
+            .find(|schema| schema.items("x-kubernetes-group-version-kind").iter().any(is_kind))
             .with_context(|| format!("{} is not in the server's OpenAPI schema", kind.full_plural()))?;
         let mut text =
             if kind.group.is_empty() { String::new() } else { format!("GROUP:      {}\n", kind.group) };
@@ -98,12 +96,8 @@ impl ExplainArgs {
         let Some(version) = &self.api_version else { return Ok((found[0], &words[count..])) };
         let kind =
             kinds.0.iter().find(|kind| kind.plural == found[0].plural && kind.api_version() == *version);
-        Ok((
-            kind.with_context(|| {
-                format!("couldn't find resource for \"{version}, Resource={}\"", found[0].plural)
-            })?,
-            &words[count..],
-        ))
+        let missing = || format!("couldn't find resource for \"{version}, Resource={}\"", found[0].plural);
+        Ok((kind.with_context(missing)?, &words[count..]))
     }
 }
 
@@ -152,17 +146,10 @@ impl<'a> Schemas<'a> {
         for part in
             self.parts(schema).into_iter().filter(|part| !above.iter().any(|seen| std::ptr::eq(*seen, *part)))
         {
-            let mut properties: Vec<_> = fields(&part["properties"]).collect();
-            properties.sort_by_key(|(name, _)| *name);
             let required: HashSet<_> = part.texts("required").into_iter().collect();
-            for (name, field) in properties {
-                let is_required = required.contains(name.as_str());
-                writeln!(
-                    text,
-                    "{margin}{name}\t<{}>{}",
-                    self.type_name(field),
-                    if is_required { " -required-" } else { "" }
-                )?;
+            for (name, field) in part.entries("properties") {
+                let mark = if required.contains(name) { " -required-" } else { "" };
+                writeln!(text, "{margin}{name}\t<{}>{mark}", self.type_name(field))?;
                 if let Some(mut values) = enum_values(field) {
                     if values.len() > MAX_ENUM_VALUES {
                         values.splice(MAX_ENUM_VALUES.., ["....".to_owned()]);

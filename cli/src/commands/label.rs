@@ -6,9 +6,10 @@ use anyhow::{Result, bail, ensure};
 use api::jsonpath::plain;
 use clap::Args;
 use client::PatchKind;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::failures::Failures;
+use crate::lookup::Lookup;
 use crate::output::{show, show_progress, show_values};
 use crate::record::CHANGE_CAUSE;
 use crate::selection::{ResourceInfo, SelectionArgs};
@@ -165,10 +166,6 @@ fn list(map: MetadataField, found: &ResourceInfo, is_single: bool) -> Result<()>
     if !is_single {
         show(format!("Listing {} for {}.{}/{}:\n", map.field(), kind.kind, kind.group, found.name()))?;
     }
-    let entries = found.object["metadata"][map.field()].as_object().into_iter().flatten();
-    show_values(
-        entries
-            .map(|(key, value): (_, &Value)| format!("{indent}{key}={}\n", plain(value)))
-            .collect::<String>(),
-    )
+    let entries = found.object["metadata"].entries(map.field()).into_iter();
+    show_values(entries.map(|(key, value)| format!("{indent}{key}={}\n", plain(value))).collect::<String>())
 }

@@ -7,7 +7,7 @@ use clap::Args;
 use client::PatchKind;
 use serde_json::Value;
 
-use crate::failures::Failures;
+use crate::failures::{Failures, status_code};
 use crate::manifests::{documents, local_kind};
 use crate::selection::{ResourceInfo, SelectionArgs};
 use crate::session::Session;
@@ -81,7 +81,7 @@ impl PatchArgs {
             writing::patch_locally(&found, patch)?
         } else {
             match writing::patch(session, &target, patch, &self.write.options(MANAGER)).await {
-                Err(error) if error.downcast_ref().and_then(client::Error::code) == Some(415) => {
+                Err(error) if status_code(&error) == Some(415) => {
                     return Err(error)
                         .context("custom resources take no strategic merge patch, try --type merge");
                 }

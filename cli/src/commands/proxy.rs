@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::rest::escape;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -20,7 +20,7 @@ use tokio_util::either::Either;
 
 use crate::output::show;
 use crate::session::Session;
-use crate::session::forward::{Body, forward, plain};
+use crate::session::forward::{Body, forward, plain, typed};
 
 const DEFAULT_PORT: u16 = 8001;
 /// Further connections wait in the listen queue.
@@ -217,7 +217,6 @@ fn decode_path(path: &str) -> Option<String> {
 
 async fn file_response(path: PathBuf) -> Option<Response<Body>> {
     let path = if path.is_dir() { path.join("index.html") } else { path };
-    let mut response = plain(StatusCode::OK, tokio::fs::read(&path).await.ok()?);
     let media_type = match path.extension().and_then(|extension| extension.to_str()) {
         Some("html" | "htm") => "text/html; charset=utf-8",
         Some("css") => "text/css",
@@ -226,11 +225,10 @@ async fn file_response(path: PathBuf) -> Option<Response<Body>> {
         Some("svg") => "image/svg+xml",
         Some("png") => "image/png",
         Some("jpg" | "jpeg") => "image/jpeg",
-        Some("txt" | "yaml" | "md") => return Some(response),
+        Some("txt" | "yaml" | "md") => "text/plain; charset=utf-8",
         _ => "application/octet-stream",
     };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-    Some(response)
+    Some(typed(StatusCode::OK, tokio::fs::read(&path).await.ok()?.into(), media_type))
 }
 
 /// Lists a directory as HTML links. `url_path` is its decoded path in the request.
@@ -245,9 +243,7 @@ fn directory_listing(directory: &Path, url_path: &str) -> Option<Response<Body>>
         let label = name.replace('&', "&amp;").replace('<', "&lt;");
         page += &format!("<a href=\"{base}/{}{slash}\">{label}{slash}</a>\n", escape(&name));
     }
-    let mut response = plain(StatusCode::OK, page + "</pre>\n");
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    Some(response)
+    Some(typed(StatusCode::OK, (page + "</pre>\n").into(), "text/html; charset=utf-8"))
 }
 
 #[cfg(test)]

@@ -15,13 +15,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 use crate::ExitCodeError;
 use crate::lookup::Lookup;
 use crate::selection::ResourceInfo;
 use crate::session::Session;
+use crate::session::forward::websocket;
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -189,11 +189,7 @@ fn status_to_result(status: &[u8]) -> Result<()> {
     if status["status"] == "Success" {
         return Ok(());
     }
-    let causes = status.items("details.causes").iter();
-    let code = causes
-        .into_iter()
-        .find(|cause| cause["reason"] == "ExitCode")
-        .and_then(|cause| cause["message"].as_str());
+    let code = status.item("details.causes", "reason", "ExitCode")["message"].as_str();
     match code.and_then(|code| code.parse().ok()) {
         Some(code) => Err(ExitCodeError(code).into()),
         None => bail!("{}", status["message"].as_str().unwrap_or("the command failed")),
@@ -202,13 +198,8 @@ fn status_to_result(status: &[u8]) -> Result<()> {
 
 /// Opens the WebSocket. Also returns the subprotocol that the server chose.
 async fn connect(session: &Session, uri: &str) -> Result<(Socket, &'static str)> {
-    let request = Request::get(uri)
-        .header(header::CONNECTION, "Upgrade")
-        .header(header::UPGRADE, "websocket")
-        .header(header::SEC_WEBSOCKET_VERSION, "13")
-        .header(header::SEC_WEBSOCKET_KEY, generate_key())
-        .header(header::SEC_WEBSOCKET_PROTOCOL, format!("{PROTOCOL_V5}, {PROTOCOL_V4}"))
-        .body(Default::default())?;
+    let request =
+        websocket(Request::get(uri), &format!("{PROTOCOL_V5}, {PROTOCOL_V4}")).body(Default::default())?;
     let response = session.client.rest().upgrade(request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(rejection(response).await.into());

@@ -178,15 +178,7 @@ impl RunArgs {
         };
         self.wait_for(session, pod, has_started).await?;
         let container = plain(&pod.object["spec"]["containers"][0]["name"]);
-        super::attach::to_pod(
-            session,
-            pod.namespace(),
-            pod.name(),
-            &container,
-            [self.stdin, self.tty, self.quiet],
-            true,
-        )
-        .await?;
+        super::attach::to_pod(session, pod, &container, [self.stdin, self.tty, self.quiet], true).await?;
         if self.leave_stdin_open || pod.object["spec"]["restartPolicy"] == "Always" {
             return Ok(());
         }
@@ -220,11 +212,8 @@ impl RunArgs {
     async fn remove(&self, session: &Session, created: &[ResourceInfo]) -> Result<()> {
         let mut deleted = Vec::new();
         for found in created {
-            match session
-                .client
-                .delete(&found.target(), &self.deletion.request_for(found, DryRun::None))
-                .await
-            {
+            let request = self.deletion.request_for(found, DryRun::None);
+            match session.client.delete(&found.target(), &request).await {
                 Err(error) if error.is_not_found() || error.is_conflict() => continue,
                 response => deleted.push((found.target(), delete::uid(&response?))),
             }
@@ -238,10 +227,8 @@ impl RunArgs {
 
 /// The outcome of a pod that has ended, with its container's exit code.
 fn exit(pod: &ResourceInfo, status: &Value) -> Result<()> {
-    let (ended, name) = (
-        &status["containerStatuses"][0]["state"]["terminated"],
-        format!("{}/{}", pod.namespace(), pod.name()),
-    );
+    let ended = &status["containerStatuses"][0]["state"]["terminated"];
+    let name = format!("{}/{}", pod.namespace(), pod.name());
     match ended["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok()) {
         _ if status["phase"] == "Succeeded" => Ok(()),
         None | Some(0) => bail!("pod {name} failed with unknown exit code"),

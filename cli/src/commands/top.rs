@@ -235,19 +235,14 @@ impl PodArgs {
 
     fn table(&self, metrics: &[ResourceInfo]) -> Vec<Vec<String>> {
         let shared = &self.shared;
-        let names: Vec<_> =
-            [self.all_namespaces.then_some("NAMESPACE"), self.containers.then_some("POD"), Some("NAME")]
-                .into_iter()
-                .flatten()
-                .collect();
+        let first = usize::from(!self.all_namespaces);
+        let names: &[&str] =
+            if self.containers { &["NAMESPACE", "POD", "NAME"] } else { &["NAMESPACE", "NAME"] };
+        let names = &names[first..];
         let mut lines = shared
-            .headings(&[&names, &["CPU(cores)", "MEMORY(bytes)", "SWAP(bytes)"][..shared.count()]].concat());
+            .headings(&[names, &["CPU(cores)", "MEMORY(bytes)", "SWAP(bytes)"][..shared.count()]].concat());
         let line = |names: &[&str], values: [String; 3]| {
-            names
-                .iter()
-                .map(|name| (*name).to_owned())
-                .chain(values.into_iter().take(shared.count()))
-                .collect()
+            names.iter().map(ToString::to_string).chain(values).take(names.len() + shared.count()).collect()
         };
         let mut pods = Vec::new();
         for pod in metrics {
@@ -258,7 +253,6 @@ impl PodArgs {
             pods.push((sum(containers.iter().map(|(_, usage)| *usage)), pod, containers));
         }
         pods.sort_by_key(|(total, ..)| shared.order(*total));
-        let first = usize::from(!self.all_namespaces);
         for (total, pod, containers) in &pods {
             if self.containers {
                 lines.extend(containers.iter().map(|(name, usage)| {

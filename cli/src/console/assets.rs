@@ -1,11 +1,11 @@
 //! The page's files, which build.rs has embedded.
 
 use anyhow::{Result, bail};
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode, header};
 use hyper::body::Bytes;
 
 use super::guard::random_hex;
-use crate::session::forward::{Body, plain};
+use crate::session::forward::{Body, typed};
 
 include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
@@ -31,7 +31,7 @@ pub(super) fn get(path: &str, host: &str) -> Option<Response<Body>> {
         "svg" => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    Some(typed(Bytes::from_static(content), media_type))
+    Some(typed(StatusCode::OK, Bytes::from_static(content), media_type))
 }
 
 /// The nonce admits the import map, and the style elements of the editor and the terminal.
@@ -43,13 +43,7 @@ fn page(content: &[u8], host: &str) -> Option<Response<Body>> {
          connect-src 'self' ws://{host}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
          require-trusted-types-for 'script'; trusted-types 'none'"
     );
-    let mut response = typed(text.into(), "text/html; charset=utf-8");
+    let mut response = typed(StatusCode::OK, text.into(), "text/html; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy.parse().ok()?);
     Some(response)
-}
-
-fn typed(content: Bytes, media_type: &'static str) -> Response<Body> {
-    let mut response = plain(StatusCode::OK, content);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-    response
 }

@@ -13,7 +13,6 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -21,7 +20,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::guard::Rejection;
 use super::relay::UNREACHABLE;
 use crate::session::Session;
-use crate::session::forward::{Body, plain};
+use crate::session::forward::{Body, plain, websocket};
 
 const MAX_ERROR_BYTES: usize = 1 << 20;
 
@@ -107,12 +106,7 @@ async fn open(session: &Session, uri: Uri, mode: Mode) -> Result<Response<Incomi
     let request = match mode {
         Mode::Objects => request.header(header::ACCEPT, "application/json, */*"),
         Mode::Table => request.header(header::ACCEPT, "application/json;as=Table;v=v1;g=meta.k8s.io"),
-        Mode::Exec => request
-            .header(header::CONNECTION, "Upgrade")
-            .header(header::UPGRADE, "websocket")
-            .header(header::SEC_WEBSOCKET_VERSION, "13")
-            .header(header::SEC_WEBSOCKET_KEY, generate_key())
-            .header(header::SEC_WEBSOCKET_PROTOCOL, "v4.channel.k8s.io"),
+        Mode::Exec => websocket(request, "v4.channel.k8s.io"),
     };
     let request = request.body(Full::default()).expect("the URI and the headers are valid");
     let rest = session.client.rest();

@@ -6,6 +6,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 
 use super::Session;
 
@@ -25,12 +26,24 @@ pub(crate) type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 
 /// Builds a plain-text response.
 pub(crate) fn plain(code: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Full::new(text.into()).map_err(|never| match never {}).boxed_unsync());
+    typed(code, text.into(), "text/plain; charset=utf-8")
+}
+
+pub(crate) fn typed(code: StatusCode, content: Bytes, media_type: &'static str) -> Response<Body> {
+    let mut response = Response::new(Full::new(content).map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = code;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response
+}
+
+/// Adds the headers of a WebSocket handshake.
+pub(crate) fn websocket(request: http::request::Builder, protocols: &str) -> http::request::Builder {
+    request
+        .header(header::CONNECTION, "Upgrade")
+        .header(header::UPGRADE, "websocket")
+        .header(header::SEC_WEBSOCKET_VERSION, "13")
+        .header(header::SEC_WEBSOCKET_KEY, generate_key())
+        .header(header::SEC_WEBSOCKET_PROTOCOL, protocols)
 }
 
 /// Forwards a request whose URI is a path of the API. The response streams; after an upgrade, a task joins the two
@@ -83,7 +96,5 @@ fn drop_hop_by_hop(headers: &mut HeaderMap) {
 
 fn failure(code: StatusCode, message: &str) -> Response<Body> {
     let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code.as_u16(), "message": message});
-    let mut response = plain(code, status.to_string());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    typed(code, status.to_string().into(), "application/json")
 }

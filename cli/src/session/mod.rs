@@ -57,19 +57,17 @@ impl Session {
     /// Reads the kubeconfig. A missing server or unusable credentials fail the first request.
     pub(crate) fn open(args: &ConnectionArgs) -> Result<Self> {
         let settings = Settings::resolve(args)?;
-        let (server, context) = (settings.server.clone(), settings.context.clone());
         let given = args.namespace.clone().filter(|namespace| !namespace.is_empty());
-        let (is_namespace_given, namespace) =
-            (given.is_some(), given.unwrap_or_else(|| settings.resolved.namespace.clone()));
+        let (server, context) = (settings.server.clone(), settings.context.clone());
+        let namespace = given.clone().unwrap_or_else(|| settings.resolved.namespace.clone());
         let timeout = Some(args.request_timeout).filter(|timeout| !timeout.is_zero());
         let transport = Arc::new(Transport::new(settings, timeout, args.v));
-        let client = Client::with_http(transport.clone())?;
         Ok(Self {
-            client,
+            client: Client::with_http(transport.clone())?,
             server,
             context,
             namespace,
-            is_namespace_given,
+            is_namespace_given: given.is_some(),
             timeout,
             verbosity: args.v,
             page_size: DEFAULT_PAGE_SIZE,

@@ -173,21 +173,16 @@ async fn expected_scale(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
 ) -> Result<i32, Error> {
-    let (mut owners, mut has_unmanaged) = (BTreeMap::new(), false);
-    for pod in pods {
-        match pod.controller() {
-            Some(owner) => drop(
-                owners.entry(owner.uid.clone()).or_insert_with(|| (owner.clone(), pod.name().to_owned())),
-            ),
-            None => has_unmanaged = true,
-        }
+    let mut owners = BTreeMap::new();
+    for (owner, pod) in pods.iter().filter_map(|pod| Some((pod.controller()?, pod.name()))) {
+        owners.entry(&owner.uid).or_insert((owner, pod));
     }
-    if has_unmanaged {
+    if pods.iter().any(|pod| pod.controller().is_none()) {
         ctx.warn(budget, "UnmanagedPods", unmanaged_message(budget));
     }
     let mut wanted = BTreeMap::new();
     for (owner, pod) in owners.into_values() {
-        let (uid, replicas) = scale(ctx, budget.namespace(), &owner, &pod).await?;
+        let (uid, replicas) = scale(ctx, budget.namespace(), owner, pod).await?;
         wanted.insert(uid, replicas);
     }
     Ok(total(wanted.into_values()))
@@ -206,7 +201,7 @@ async fn scale(
     let unknown = || Error::Config(format!("found no controllers for pod {pod:?}"));
     let replicas = match owner.kind.as_str() {
         _ if !matches!(owner.api_version.as_str(), "v1" | "apps/v1") => {
-            Some(custom_scale(ctx, namespace, owner, pod).await?)
+            custom_scale(ctx, namespace, owner).await?
         }
         ReplicaSet::KIND => {
             let set = ctx.caches.replica_sets.get(&key);
@@ -225,30 +220,22 @@ async fn scale(
         ReplicationController::KIND => {
             ctx.caches.replication_controllers.get(&key).and_then(|owner| owner.spec.as_ref()?.replicas)
         }
-        _ => Some(custom_scale(ctx, namespace, owner, pod).await?),
+        _ => custom_scale(ctx, namespace, owner).await?,
     };
     Ok((owner.uid.clone(), replicas.ok_or_else(unknown)?))
 }
 
-async fn custom_scale(
-    ctx: &Context,
-    namespace: &str,
-    owner: &OwnerReference,
-    pod: &str,
-) -> Result<i32, Error> {
-    let none = || Error::Config(format!("found no controllers for pod {pod:?}"));
+async fn custom_scale(ctx: &Context, namespace: &str, owner: &OwnerReference) -> Result<Option<i32>, Error> {
     let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
     let resources = discovery::resources(&ctx.client).await?;
     let resource = resources.into_iter().find(|one| one.target.group == group && one.kind == owner.kind);
-    let target = resource.ok_or_else(none)?.target.in_namespace(namespace).named(&owner.name).sub("scale");
-    match ctx.client.get(&target).await {
-        Ok(json) => {
-            let replicas = client::decode::<serde_json::Value>(&json)?["spec"]["replicas"].as_i64();
-            Ok(replicas.map_or(0, |replicas| i32::try_from(replicas).unwrap_or(i32::MAX)))
-        }
-        Err(error) if error.is_not_found() => Err(none()),
-        Err(error) => Err(error),
-    }
+    let Some(resource) = resource else { return Ok(None) };
+    let target = resource.target.in_namespace(namespace).named(&owner.name).sub("scale");
+    let scale: serde_json::Value = match ctx.client.get(&target).await {
+        Err(error) if error.is_not_found() => return Ok(None),
+        json => client::decode(&json?)?,
+    };
+    Ok(Some(i32::try_from(scale["spec"]["replicas"].as_i64().unwrap_or(0)).unwrap_or(i32::MAX)))
 }
 
 fn unmanaged_message(budget: &PodDisruptionBudget) -> String {

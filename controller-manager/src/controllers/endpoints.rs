@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use client::{Error, Key, Next, WorkQueue};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpointslice::backend::{self, TriggerTimeTracker};
 use super::endpointslice::ports::PortSets;
@@ -76,14 +75,9 @@ fn plan(service: &Service, pods: &[Arc<Pod>], current: Option<&Endpoints>) -> Op
     let (subsets, is_truncated) = subsets(service, pods);
     let mut labels = backend::labels(service);
     labels.insert(MANAGED_BY.to_owned(), "endpoint-controller".to_owned());
-    let mut metadata = current.map_or_else(
-        || ObjectMeta {
-            name: service.metadata.name.clone(),
-            namespace: service.metadata.namespace.clone(),
-            ..Default::default()
-        },
-        |current| current.metadata.clone(),
-    );
+    let mut metadata = current.map(|current| current.metadata.clone()).unwrap_or_default();
+    metadata.name.clone_from(&service.metadata.name);
+    metadata.namespace.clone_from(&service.metadata.namespace);
     metadata.labels = Some(labels);
     let annotations = metadata.annotations.get_or_insert_default();
     if is_truncated {
@@ -132,14 +126,9 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bool) 
         list.get_or_insert_default().push(address);
     }
     let used = ports.sets.into_iter().zip(subsets).filter(|(_, subset)| *subset != EndpointSubset::default());
-    let by_ports: BTreeMap<Vec<_>, _> = used
-        .map(|(ports, subset)| {
-            (
-                ports.into_iter().map(|(name, protocol, port, app)| (name, port, protocol, app)).collect(),
-                subset,
-            )
-        })
-        .collect();
+    let sort_key = |(name, protocol, port, app)| (name, port, protocol, app);
+    let by_ports: BTreeMap<Vec<_>, _> =
+        used.map(|(ports, subset)| (ports.into_iter().map(sort_key).collect(), subset)).collect();
     let with_ports = |(ports, subset): (Vec<_>, EndpointSubset)| EndpointSubset {
         ports: (!ports.is_empty()).then(|| ports.into_iter().map(port).collect()),
         ..subset

@@ -111,33 +111,26 @@ impl CaBundle {
 }
 
 /// Keeps the object `name` in every active namespace as `desired` says. The queue's keys are namespaces.
-fn run<K: Object, D: Fn(&str, Option<&K>) -> Option<K> + Send + Sync + 'static>(
+fn run<K: Object>(
     setup: &mut Setup,
     controller: &'static str,
     name: &'static str,
     queue: WorkQueue<Key>,
     cache: Cache<K>,
-    desired: D,
+    desired: impl Fn(&str, Option<&K>) -> Option<K> + Send + Sync + 'static,
 ) {
     super::enqueue_changes(&mut setup.informers.namespaces, &queue);
-    let state = (setup.client.api::<K>(), cache, desired);
-    let sync = move |state: Arc<(_, Cache<K>, D)>, namespace: Arc<Namespace>| async move {
-        let ((api, cache, desired), namespace) = (&*state, &*namespace);
-        if !namespace.is_terminating() {
-            let current = cache.get(&Key::new(namespace.name(), name));
-            create_or_update(api, cache, desired(namespace.name(), current.as_deref())).await?;
-        }
-        Ok(Next::Wait)
+    let sync = move |api: Arc<Api<K>>, namespace: Arc<Namespace>| {
+        let current = cache.get(&Key::new(namespace.name(), name));
+        let object = desired(namespace.name(), current.as_deref()).filter(|_| !namespace.is_terminating());
+        write(api, cache.clone(), object)
     };
-    setup.workers(controller, WORKERS, &queue).sync_objects(state, sync);
+    let api = setup.client.api::<K>();
+    setup.workers(controller, WORKERS, &queue).sync_objects(api, sync);
 }
 
-async fn create_or_update<K: Object>(
-    api: &Api<K>,
-    cache: &Cache<K>,
-    desired: Option<K>,
-) -> Result<(), Error> {
-    let Some(object) = desired else { return Ok(()) };
+async fn write<K: Object>(api: Arc<Api<K>>, cache: Cache<K>, desired: Option<K>) -> Result<Next, Error> {
+    let Some(object) = desired else { return Ok(Next::Wait) };
     let written = if object.uid().is_empty() { api.create(&object).await } else { api.update(&object).await };
     match written {
         Ok(written) => cache.observe(&written),
@@ -146,7 +139,7 @@ async fn create_or_update<K: Object>(
             if error.is_already_exists() || error.is_namespace_terminating() || error.is_not_found() => {}
         Err(error) => return Err(error),
     }
-    Ok(())
+    Ok(Next::Wait)
 }
 
 #[cfg(test)]

@@ -59,11 +59,7 @@ pub(super) fn register(setup: &mut Setup) {
         reported_foreign: Mutex::default(),
     };
     // One key for all nodes: concurrent syncs would give one CIDR to two nodes.
-    setup.workers(NAME, 1, &queue).sync_keys(
-        |_, _| None,
-        controller,
-        |controller, _| Controller::sync(controller),
-    );
+    setup.workers(NAME, 1, &queue).sync_keys(|_, _| None, controller, Controller::sync);
 }
 
 fn cidrs(node: &Node) -> &[String] {
@@ -155,7 +151,7 @@ struct Controller {
 }
 
 impl Controller {
-    async fn sync(self: Arc<Self>) -> Result<Next, Error> {
+    async fn sync(self: Arc<Self>, _: &'static str) -> Result<Next, Error> {
         let nodes = self.ctx.caches.nodes.list();
         reserve(&mut self.reservations.lock(), &self.pools, &self.reserved, &nodes);
         let reservations = self.reservations.lock().clone();
@@ -178,11 +174,8 @@ impl Controller {
     }
 
     fn report_foreign_cidrs(&self, nodes: &[Arc<Node>]) {
-        let foreign: Vec<_> = nodes
-            .iter()
-            .map(|node| &**node)
-            .filter(|node| foreign_cidr(&self.pools, node).is_some())
-            .collect();
+        let foreign: Vec<_> =
+            nodes.iter().map(Arc::as_ref).filter(|node| foreign_cidr(&self.pools, node).is_some()).collect();
         for node in unreported(&mut self.reported_foreign.lock(), &foreign) {
             let cidr = foreign_cidr(&self.pools, node).map_or("", String::as_str);
             warn!(node = node.name(), cidr, "the node's podCIDR is outside --cluster-cidr");

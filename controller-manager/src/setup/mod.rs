@@ -3,8 +3,6 @@
 mod required_apis;
 mod workers;
 
-use std::fmt::Display;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +11,6 @@ use k8s_openapi::api::core::v1::Node;
 use process::{Drain, Reloading};
 use tracing::{info, warn};
 
-use self::workers::Workers;
 pub(crate) use self::workers::holds_templates;
 use crate::caches::{Caches, Informers, Shared};
 use crate::context::Context;
@@ -92,18 +89,6 @@ impl Setup {
         let (queue, caches) = (queue.clone(), self.caches.clone());
         T::shared_informer(&mut self.informers)
             .add_event_handler(move |change| handler(change, &queue, &caches));
-    }
-
-    pub(crate) fn workers<K>(
-        &mut self,
-        name: &'static str,
-        count: usize,
-        queue: &WorkQueue<K>,
-    ) -> Workers<'_, K>
-    where
-        K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static,
-    {
-        Workers::new(self, name, count, queue.clone())
     }
 
     /// Calls `start` once the caches have synced and this process leads. Nothing may act before that.

@@ -35,19 +35,26 @@ pub(crate) struct Workers<'a, K> {
     skips_undecodable: bool,
 }
 
-impl<'a, K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'a, K> {
-    pub(super) fn new(setup: &'a mut Setup, name: &'static str, count: usize, queue: WorkQueue<K>) -> Self {
-        Self {
-            setup,
+impl Setup {
+    pub(crate) fn workers<K>(
+        &mut self,
+        name: &'static str,
+        count: usize,
+        queue: &WorkQueue<K>,
+    ) -> Workers<'_, K> {
+        Workers {
+            setup: self,
             name,
             count,
-            queue,
+            queue: queue.clone(),
             namespace_of: None,
             wants_templates: false,
             skips_undecodable: true,
         }
     }
+}
 
+impl<K: Clone + Eq + Hash + Ord + Display + Send + Sync + 'static> Workers<'_, K> {
     /// By default a key is skipped while its object, or a dependent, cannot be decoded: the caches would show an old
     /// version or none.
     pub(crate) fn include_undecodable(self) -> Self {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use self::rules::{Rule, bracketed};
 use crate::failures::VerbatimError;
 use crate::kubeconfig::fields;
+use crate::lookup::Lookup;
 use crate::output::columns::Columns;
 use crate::output::{OutputFormat, PrintArgs, render_value, show, show_raw};
 use crate::session::Session;
@@ -138,18 +139,13 @@ impl CanIArgs {
         if status["incomplete"] == true {
             eprintln!("Warning: the list may be incomplete: {}", plain(&status["evaluationError"]));
         }
-        let all = ["resourceRules", "nonResourceRules"]
-            .into_iter()
-            .filter_map(|key| status[key].as_array())
-            .flatten();
+        let all = status.items("resourceRules").iter().chain(status.items("nonResourceRules"));
         let rules = all.map(Rule::deserialize).collect::<Result<Vec<_>, _>>()?;
         let headings =
             ["Resources", "Non-Resource URLs", "Resource Names", "Verbs"].map(str::to_owned).to_vec();
-        let lines = (!self.no_headers)
-            .then_some(headings)
-            .into_iter()
-            .chain(rules::compact(&rules).iter().map(Rule::row).collect::<Vec<_>>());
-        show(Columns::default().render(&lines.collect::<Vec<_>>()))
+        let mut lines = Vec::from_iter((!self.no_headers).then_some(headings));
+        lines.extend(rules::compact(&rules).iter().map(Rule::row));
+        show(Columns::default().render(&lines))
     }
 }
 

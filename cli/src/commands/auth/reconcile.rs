@@ -1,12 +1,11 @@
 //! `wlctl auth reconcile` (upstream's RBAC `reconciliation` package).
 
 use std::collections::HashSet;
-use std::fmt::Write;
 
 use anyhow::{Result, ensure};
 use api::jsonpath::plain;
 use clap::Args;
-use client::{DeleteRequest, Target, WriteOptions};
+use client::{Target, WriteOptions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -86,24 +85,21 @@ impl ReconcileArgs {
             &ResourceInfo { kind: manifest.kind, object: plan.object },
             &format!("reconciled{}", dry_run.suffix()),
         )?;
-        let mut text = String::new();
-        if !plan.operation.is_empty() {
-            let caveat = if is_protected {
-                format!(", but object opted out ({AUTOUPDATE}: false)")
-            } else {
-                String::new()
-            };
-            writeln!(text, "\treconciliation required {}{caveat}", plan.operation)?;
+        match plan.operation {
+            "" => {}
+            operation if is_protected => {
+                eprintln!("\treconciliation required {operation}, but object opted out ({AUTOUPDATE}: false)")
+            }
+            operation => eprintln!("\treconciliation required {operation}"),
         }
         let what = if is_binding { "subjects" } else { "rules" };
         for (title, lines) in
             [(format!("missing {what} added"), plan.missing), (format!("extra {what} removed"), plan.extra)]
         {
             if !lines.is_empty() {
-                writeln!(text, "\t{title}:\n\t\t{}", lines.join("\n\t\t"))?;
+                eprintln!("\t{title}:\n\t\t{}", lines.join("\n\t\t"));
             }
         }
-        eprint!("{text}");
         Ok(())
     }
 }
@@ -121,14 +117,8 @@ async fn write(
         ("update", _) => return writing::update(session, &target, &plan.object, options).await,
         (_, Some(present)) => {
             // The old binding is deleted only once the server has found nothing else wrong with the new one.
-            let trial = writing::create(
-                session,
-                collection,
-                &plan.object,
-                &WriteOptions { dry_run: true, ..*options },
-            )
-            .await;
-            if let Err(error) = trial
+            let trial = WriteOptions { dry_run: true, ..*options };
+            if let Err(error) = writing::create(session, collection, &plan.object, &trial).await
                 && !error.downcast_ref().is_some_and(client::Error::is_already_exists)
             {
                 return Err(error);
@@ -136,10 +126,8 @@ async fn write(
             if options.dry_run {
                 return Ok(plan.object.clone());
             }
-            let options =
-                serde_json::from_value(json!({"preconditions": {"uid": present["metadata"]["uid"]}}))?;
-            let request = DeleteRequest { options: Some(options) };
-            session.client.delete(&target, &request).await?;
+            let options = json!({"preconditions": {"uid": present["metadata"]["uid"]}});
+            writing::delete(session, &target, options).await?;
         }
         _ if collection.namespace.is_empty() => {}
         _ => {

@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
+
+use crate::commands::get::null_as_empty;
 
 /// Bytes that the rules of one table may expand to. A rule is the product of four lists.
 const MAX_EXPANDED_BYTES: usize = 2 << 20;
@@ -18,20 +20,16 @@ const MAX_COMPARISON_COST: usize = 8_000_000_000;
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Hash, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Rule {
-    #[serde(deserialize_with = "list")]
+    #[serde(deserialize_with = "null_as_empty")]
     verbs: Vec<String>,
-    #[serde(deserialize_with = "list")]
+    #[serde(deserialize_with = "null_as_empty")]
     api_groups: Vec<String>,
-    #[serde(deserialize_with = "list")]
+    #[serde(deserialize_with = "null_as_empty")]
     resources: Vec<String>,
-    #[serde(deserialize_with = "list")]
+    #[serde(deserialize_with = "null_as_empty")]
     resource_names: Vec<String>,
-    #[serde(deserialize_with = "list", rename = "nonResourceURLs")]
+    #[serde(deserialize_with = "null_as_empty", rename = "nonResourceURLs")]
     urls: Vec<String>,
-}
-
-fn list<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<String>, D::Error> {
-    Option::deserialize(list).map(Option::unwrap_or_default)
 }
 
 /// Formats a list as Go prints it.
@@ -111,14 +109,10 @@ impl Rule {
     pub(crate) fn row(&self) -> Vec<String> {
         let resource = self.resources.first().map_or("", String::as_str);
         let (name, subresource) = resource.split_at(resource.find('/').unwrap_or(resource.len()));
-        let group = self
-            .api_groups
-            .first()
-            .filter(|group| !group.is_empty())
-            .map(|group| format!(".{group}"))
-            .unwrap_or_default();
+        let group = self.api_groups.first().map_or("", String::as_str);
+        let dot = if group.is_empty() { "" } else { "." };
         vec![
-            format!("{name}{group}{subresource}"),
+            format!("{name}{dot}{group}{subresource}"),
             bracketed(&self.urls),
             bracketed(&self.resource_names),
             bracketed(&self.verbs),

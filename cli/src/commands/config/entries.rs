@@ -79,10 +79,9 @@ impl ContextArgs {
         ensure!(!name.is_empty(), "you must specify a non-empty context name or --current");
         let done = if config["contexts"].get(&name).is_some() { "modified" } else { "created" };
         let context = object(&mut config["contexts"][&name], "context")?;
-        assign(
-            context,
-            [("cluster", &flags.cluster), ("user", &flags.user), ("namespace", &flags.namespace)],
-        );
+        assign(context, "cluster", &flags.cluster);
+        assign(context, "user", &flags.user);
+        assign(context, "namespace", &flags.namespace);
         Ok(format!("Context {name:?} {done}."))
     }
 }
@@ -101,14 +100,9 @@ impl ClusterArgs {
         if flags.server.is_some() {
             remove(cluster, "tls-server-name");
         }
-        assign(
-            cluster,
-            [
-                ("server", &flags.server),
-                ("tls-server-name", &flags.tls_server_name),
-                ("proxy-url", &self.proxy_url),
-            ],
-        );
+        assign(cluster, "server", &flags.server);
+        assign(cluster, "tls-server-name", &flags.tls_server_name);
+        assign(cluster, "proxy-url", &self.proxy_url);
         if has_ca || flags.insecure_skip_tls_verify.is_some() {
             cluster["insecure-skip-tls-verify"] = json!(is_insecure);
         }
@@ -117,13 +111,7 @@ impl ClusterArgs {
             remove(cluster, "certificate-authority-data");
         }
         let origin = files.origin("clusters", &self.name);
-        set_file(
-            cluster,
-            "certificate-authority",
-            flags.certificate_authority.as_deref(),
-            self.embed_certs,
-            origin,
-        )?;
+        set_file(cluster, "certificate-authority", &flags.certificate_authority, self.embed_certs, origin)?;
         Ok(format!("Cluster {:?} set.", self.name))
     }
 }
@@ -143,14 +131,16 @@ impl UserArgs {
         );
         let user = object(&mut config["users"][&self.name], "user")?;
         let origin = files.origin("users", &self.name);
-        set_file(user, "client-certificate", flags.client_certificate.as_deref(), self.embed_certs, origin)?;
-        set_file(user, "client-key", flags.client_key.as_deref(), self.embed_certs, origin)?;
-        assign(user, [("token", &flags.token), ("username", &flags.username), ("password", &flags.password)]);
-        for (key, is_replaced) in [("username", has_token), ("password", has_token), ("token", has_password)]
-        {
-            if is_replaced {
-                remove(user, key);
-            }
+        set_file(user, "client-certificate", &flags.client_certificate, self.embed_certs, origin)?;
+        set_file(user, "client-key", &flags.client_key, self.embed_certs, origin)?;
+        assign(user, "token", &flags.token);
+        assign(user, "username", &flags.username);
+        assign(user, "password", &flags.password);
+        if has_token {
+            remove(user, "username");
+            remove(user, "password");
+        } else if has_password {
+            remove(user, "token");
         }
         if let Some(name) = self.auth_provider.as_ref().filter(|name| user["auth-provider"]["name"] != **name)
         {
@@ -186,13 +176,9 @@ impl UserArgs {
         }
         let exec = &mut user["exec"];
         ensure!(exec.is_object(), "user {:?} has no exec plugin; add --exec-command", self.name);
-        assign(
-            exec,
-            [("apiVersion", &self.exec_api_version), ("interactiveMode", &self.exec_interactive_mode)],
-        );
-        if let Some(provides) = self.exec_provide_cluster_info {
-            exec["provideClusterInfo"] = json!(provides);
-        }
+        assign(exec, "apiVersion", &self.exec_api_version);
+        assign(exec, "interactiveMode", &self.exec_interactive_mode);
+        assign(exec, "provideClusterInfo", &self.exec_provide_cluster_info);
         if !self.exec_arg.is_empty() {
             exec["args"] = json!(self.exec_arg);
         }
@@ -212,11 +198,9 @@ fn is_set(flag: &Option<String>) -> bool {
     flag.as_ref().is_some_and(|text| !text.is_empty())
 }
 
-fn assign<const N: usize>(settings: &mut Value, flags: [(&str, &Option<String>); N]) {
-    for (key, value) in flags {
-        if let Some(value) = value {
-            settings[key] = json!(value);
-        }
+fn assign(settings: &mut Value, key: &str, flag: &Option<impl serde::Serialize>) {
+    if let Some(value) = flag {
+        settings[key] = json!(value);
     }
 }
 
@@ -230,18 +214,19 @@ fn pair(text: &str) -> Result<(&str, Option<&str>)> {
 }
 
 /// Sets `field` to a path, or `field-data` to the file's content, and drops the other.
-fn set_file(settings: &mut Value, field: &str, path: Option<&str>, embed: bool, origin: &Path) -> Result<()> {
-    let (Some(path), data) = (path, format!("{field}-data")) else { return Ok(()) };
-    remove(settings, field);
+fn set_file(entry: &mut Value, field: &str, path: &Option<String>, embed: bool, origin: &Path) -> Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    let data = format!("{field}-data");
+    remove(entry, field);
     if path.is_empty() {
         return Ok(());
     }
     if embed {
         let content = std::fs::read(path).with_context(|| format!("could not read {field} file {path}"))?;
-        settings[data] = json!(STANDARD.encode(content));
+        entry[data] = json!(STANDARD.encode(content));
     } else {
-        remove(settings, &data);
-        settings[field] = json!(stored_path(path, origin, false)?);
+        remove(entry, &data);
+        entry[field] = json!(stored_path(path, origin, false)?);
     }
     Ok(())
 }

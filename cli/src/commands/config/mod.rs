@@ -87,12 +87,8 @@ impl ConfigCommand {
             Self::GetClusters => names(&paths, "clusters")?,
             Self::GetUsers => names(&paths, "users")?,
             Self::CurrentContext => {
-                format!(
-                    "{}\n",
-                    Files::read(&paths)?.merged()["current-context"]
-                        .as_str()
-                        .context("current-context is not set")?
-                )
+                let config = Files::read(&paths)?.merged();
+                format!("{}\n", config["current-context"].as_str().context("current-context is not set")?)
             }
             _ => Files::edit(&paths, &|files, config| self.change(files, config, flags))? + "\n",
         })

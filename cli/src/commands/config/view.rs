@@ -55,10 +55,9 @@ impl ViewArgs {
                 }
             }
         }
-        let format = if let OutputFormat::Table { .. } = self.print.format()? {
-            OutputFormat::Yaml
-        } else {
-            self.print.format()?
+        let format = match self.print.format()? {
+            OutputFormat::Table { .. } => OutputFormat::Yaml,
+            format => format,
         };
         render_value(&format, &document(&config))
     }

@@ -2,7 +2,7 @@
 
 mod extract;
 
-use std::io::BufWriter;
+use std::io::{BufWriter, ErrorKind};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -159,10 +159,7 @@ impl Remote<'_> {
             .exec(&command, Streams { input: Some(Box::new(input)), ..Streams::standard(false, false, true) })
             .await;
         match packed.await? {
-            Err(error)
-                if error.kind() != std::io::ErrorKind::BrokenPipe
-                    && error.kind() != std::io::ErrorKind::ConnectionReset =>
-            {
+            Err(error) if !matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
                 Err(error).context("cannot read the source")
             }
             _ => sent,

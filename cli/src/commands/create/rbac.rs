@@ -125,10 +125,9 @@ impl ClusterRoleArgs {
         let (rule, urls) = (&self.rule, distinct(&self.non_resource_url));
         if !self.aggregation_rule.is_empty() {
             ensure!(
-                urls.is_empty()
-                    && rule.verb.is_empty()
-                    && rule.resource.is_empty()
-                    && rule.resource_name.is_empty(),
+                [&self.non_resource_url, &rule.verb, &rule.resource, &rule.resource_name]
+                    .iter()
+                    .all(|list| list.is_empty()),
                 "aggregation rule must be specified without nonResourceURLs, verbs, resources or resourceNames"
             );
             let selectors = json!([{"matchLabels": labels(&self.aggregation_rule.join(","))?}]);

@@ -5,7 +5,6 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::generator::object;
-use crate::failures::Failures;
 use crate::manifests::FileArgs;
 use crate::selection::SelectionArgs;
 use crate::session::Session;
@@ -85,10 +84,9 @@ impl JobArgs {
             _ => bail!("either --image or --from must be specified"),
         };
         ensure!(self.command.is_empty(), "cannot specify --from and command");
-        let (selection, mut failures) =
-            (SelectionArgs::new(vec![from.clone()], FileArgs::default()), Failures::default());
-        let found = selection.find_to_change(session, (false, false), &mut failures).await?;
-        failures.into_result()?;
+        let selection = SelectionArgs::new(vec![from.clone()], FileArgs::default());
+        selection.ensure_specific(false)?;
+        let found = selection.find_all(session).await?;
         let Some(cron_job) = found.first().filter(|found| found.kind.kind == "CronJob") else {
             bail!("from must be an existing cronjob");
         };
@@ -104,12 +102,8 @@ impl JobArgs {
 impl CronJobArgs {
     pub(super) fn generate(&self, name: &str) -> Result<Value> {
         let job = json!({"metadata": {"name": name}, "spec": job_spec(name, &self.image, &self.command, &self.restart)});
-        Ok(object(
-            "batch/v1",
-            "CronJob",
-            name,
-            json!({"spec": {"schedule": self.schedule, "jobTemplate": job}}),
-        ))
+        let spec = json!({"schedule": self.schedule, "jobTemplate": job});
+        Ok(object("batch/v1", "CronJob", name, json!({"spec": spec})))
     }
 }
 

@@ -16,7 +16,7 @@ use super::attach;
 use super::containers::{CONTAINER_LISTS, find, names};
 
 use crate::flags::OnByDefault;
-use crate::manifests::FileArgs;
+use crate::manifests::{FileArgs, local_kind};
 use crate::output::show;
 use crate::selection::{ResourceInfo, SelectionArgs};
 use crate::session::Session;
@@ -139,16 +139,8 @@ impl DebugArgs {
                 }
             };
             if self.attach.unwrap_or(self.stdin) && !container.is_empty() {
-                let [namespace, name] = ["namespace", "name"].map(|key| plain(&pod["metadata"][key]));
-                attach::to_pod(
-                    session,
-                    &namespace,
-                    &name,
-                    &container,
-                    [self.stdin, self.tty, self.quiet],
-                    false,
-                )
-                .await?;
+                let pod = ResourceInfo { kind: local_kind(&pod), object: pod };
+                attach::to_pod(session, &pod, &container, [self.stdin, self.tty, self.quiet], false).await?;
             }
         }
         Ok(())
@@ -173,13 +165,9 @@ impl DebugArgs {
                 "--target is incompatible with --copy-to. Use --share-processes instead."
             );
         } else {
-            for (flag, is_given) in [
-                ("replace", copy.replace),
-                ("same-node", copy.same_node),
-                ("set-image", !copy.set_image.is_empty()),
-            ] {
-                ensure!(!is_given, "--{flag} may only be used with --copy-to.");
-            }
+            ensure!(!copy.replace, "--replace may only be used with --copy-to.");
+            ensure!(!copy.same_node, "--same-node may only be used with --copy-to.");
+            ensure!(copy.set_image.is_empty(), "--set-image may only be used with --copy-to.");
             ensure!(self.image.is_some(), "you must specify --image when not using --copy-to.");
             let keeps = [
                 copy.keep_labels,
@@ -260,24 +248,14 @@ impl DebugArgs {
             .map(|name| json!({"name": name}))
             .collect();
         let patch = json!({"spec": {"ephemeralContainers": [container], "$setElementOrder/ephemeralContainers": order}});
-        Ok((
-            writing::patch(
-                session,
-                &pod.target().sub("ephemeralcontainers"),
-                (PatchKind::Strategic, &patch),
-                &OPTIONS,
-            )
-            .await?,
-            name,
-        ))
+        let target = pod.target().sub("ephemeralcontainers");
+        Ok((writing::patch(session, &target, (PatchKind::Strategic, &patch), &OPTIONS).await?, name))
     }
 
     async fn debug_node(&self, session: &Session, node: &ResourceInfo) -> Result<(Value, String)> {
         ensure!(self.copy.copy_to.is_none() && self.target.is_none(), "--copy-to and --target are for pods");
-        let (name, container) = (
-            format!("node-debugger-{}-{}", node.name(), suffix()),
-            self.container.as_deref().unwrap_or("debugger"),
-        );
+        let name = format!("node-debugger-{}-{}", node.name(), suffix());
+        let container = self.container.as_deref().unwrap_or("debugger");
         self.print_unless_quiet(&format!(
             "Creating debugging pod {name} with container {container} on node {}.",
             node.name()
@@ -322,13 +300,7 @@ impl DebugArgs {
             writing::create(session, &original.kind.target(original.namespace()), &pod, &OPTIONS).await?;
         if self.copy.replace {
             let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": original.object["metadata"]["uid"]}});
-            session
-                .client
-                .delete(
-                    &original.target(),
-                    &client::DeleteRequest { options: Some(serde_json::from_value(options)?) },
-                )
-                .await?;
+            writing::delete(session, &original.target(), options).await?;
         }
         Ok((created, container))
     }

@@ -38,13 +38,7 @@ impl Profile {
         let context = &mut container["securityContext"];
         let mut allow = |names: &[&str]| {
             let added = &mut context["capabilities"]["add"];
-            *added = added
-                .as_array()
-                .into_iter()
-                .flatten()
-                .cloned()
-                .chain(names.iter().map(|name| json!(name)))
-                .collect();
+            *added = added.items("").iter().cloned().chain(names.iter().map(|name| json!(name))).collect();
         };
         match self {
             Self::General if style != Style::Node => allow(&["SYS_PTRACE"]),

@@ -3,7 +3,7 @@
 use api::quantity::Quantity;
 use serde_json::Value;
 
-use super::text::{PrefixWriter, fill, or_none};
+use super::text::{PrefixWriter, concat, fill, or_none};
 use crate::lookup::Lookup;
 
 /// Describes all containers. `level` is 0 for a pod and 1 for a template.
@@ -47,8 +47,7 @@ fn describe(text: &mut PrefixWriter, container: &Value, status: &Value) {
     for (title, template) in
         [("Port", "{containerPort}/{protocol}"), ("Host Port", "{hostPort|0}/{protocol}")]
     {
-        let port =
-            |port: &Value| [template, " ({name?})"].into_iter().filter_map(|part| fill(part, port)).collect();
+        let port = |port: &Value| concat(&[template, " ({name?})"], port);
         let ports: Vec<String> = container.items("ports").iter().map(port).collect();
         text.field(
             2,

@@ -161,5 +161,5 @@ async fn related(
 /// Reads an object that a description mentions.
 async fn get(session: &Session, kind: &str, namespace: &str, name: &str) -> Result<Value> {
     let target = session.kinds().await?.resolve(kind)?[0].target(namespace).named(name);
-    Ok(serde_json::from_slice(&session.client.get(&target).await?)?)
+    crate::writing::get(session, &target).await
 }

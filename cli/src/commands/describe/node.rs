@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::container::amounts;
 use super::text::{ANNOTATIONS, CREATED, LABELS, NAME, PrefixWriter, or_none};
 use super::{get, related};
+use crate::failures::status_code;
 use crate::lookup::{Lookup, pod_total, taint};
 use crate::session::Session;
 use crate::time::age;
@@ -76,9 +77,7 @@ pub(super) async fn describe(text: &mut PrefixWriter, session: &Session, node: &
         Ok(pods) => {
             usage(text, &status[if status.has("allocatable") { "allocatable" } else { "capacity" }], &pods)
         }
-        Err(error) if error.downcast_ref().and_then(client::Error::code) == Some(403) => {
-            text.field(0, "Pods", "not authorized")
-        }
+        Err(error) if status_code(&error) == Some(403) => text.field(0, "Pods", "not authorized"),
         Err(error) => return Err(error),
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::text::{ANNOTATIONS, LABELS, NAME, NAMESPACE, PrefixWriter, fill};
+use super::text::{ANNOTATIONS, LABELS, NAME, NAMESPACE, PrefixWriter, concat, fill};
 use super::{container, volume};
 use crate::lookup::Lookup;
 use crate::time::age;
@@ -49,13 +49,8 @@ pub(super) fn describe(text: &mut PrefixWriter, pod: &Value) {
     }
     let conditions = status.items_by("conditions", "type");
     for gate in spec.items("readinessGates").iter().map(|gate| gate.text("conditionType")) {
-        text.line(
-            1,
-            &format!(
-                "{gate} \t{} ",
-                conditions.get(gate).and_then(|item| item["status"].as_str()).unwrap_or("<none>")
-            ),
-        );
+        let status = conditions.get(gate).and_then(|item| item["status"].as_str());
+        text.line(1, &format!("{gate} \t{} ", status.unwrap_or("<none>")));
     }
     text.section(0, "Conditions:\n  Type\tStatus", status.items("conditions"), &["{type} \t{status} "]);
     volumes(text, 0, spec);
@@ -111,16 +106,9 @@ fn tolerations(text: &mut PrefixWriter, level: usize, spec: &Value) {
     let mut tolerations: Vec<_> = spec.items("tolerations").iter().collect();
     tolerations.sort_by_key(|item| item.text("key"));
     let lines = tolerations.into_iter().map(|item| {
-        let part = |template: &str| fill(template, item).unwrap_or_default();
         let exists = if item["operator"] == "Exists" { " op=Exists" } else { "" };
-        let line = [
-            &part("{key}"),
-            &part("={value?}"),
-            &part(":{effect?}"),
-            exists,
-            &part(" for {tolerationSeconds?}s"),
-        ];
-        line.concat().trim_start().to_owned()
+        let parts = ["{key}", "={value?}", ":{effect?}", exists, " for {tolerationSeconds?}s"];
+        concat(&parts, item).trim_start().to_owned()
     });
     text.list(level, "Tolerations", &lines.collect::<Vec<_>>());
 }
@@ -134,7 +122,7 @@ fn spread(text: &mut PrefixWriter, level: usize, spec: &Value) {
             "{topologyKey}:{whenUnsatisfiable} when max skew {maxSkew} is exceeded",
             " for selector {labelselector labelSelector?}",
         ];
-        let line: String = parts.into_iter().filter_map(|part| fill(part, item)).collect();
+        let line = concat(&parts, item);
         text.line(level, &format!("{}\t{line}", std::mem::take(&mut title)));
     }
 }

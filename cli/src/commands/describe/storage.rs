@@ -3,7 +3,9 @@
 use anyhow::Result;
 use serde_json::Value;
 
-use super::text::{ANNOTATIONS, CREATED, INLINE_ANNOTATIONS, LABELS, NAME, NAMESPACE, PrefixWriter, fill};
+use super::text::{
+    ANNOTATIONS, CREATED, INLINE_ANNOTATIONS, LABELS, NAME, NAMESPACE, PrefixWriter, concat, fill,
+};
 use super::{pod, related, volume};
 use crate::lookup::{Lookup, uses_claim};
 use crate::session::Session;
@@ -91,16 +93,8 @@ pub(super) fn csi_node(text: &mut PrefixWriter, node: &Value) {
 
 fn terms(text: &mut PrefixWriter, level: usize, terms: &[Value], field: &str) {
     for (index, term) in terms.iter().enumerate() {
-        let expression = |item: &Value| {
-            ["{key} {lower operator|in}", " [{words values?}]"]
-                .into_iter()
-                .filter_map(|part| fill(part, item))
-                .collect()
-        };
-        text.list(
-            level,
-            &format!("Term {index}"),
-            &term.items(field).iter().map(expression).collect::<Vec<_>>(),
-        );
+        let parts = ["{key} {lower operator|in}", " [{words values?}]"];
+        let expressions: Vec<_> = term.items(field).iter().map(|item| concat(&parts, item)).collect();
+        text.list(level, &format!("Term {index}"), &expressions);
     }
 }

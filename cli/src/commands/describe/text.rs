@@ -110,6 +110,11 @@ pub(super) fn fill(template: &str, value: &Value) -> Option<String> {
     Some(line)
 }
 
+/// Fills the templates and joins those that are not dropped.
+pub(super) fn concat(templates: &[&str], value: &Value) -> String {
+    templates.iter().filter_map(|template| fill(template, value)).collect()
+}
+
 pub(super) fn format(name: &str, value: &Value) -> String {
     match name {
         "" => plain(value),

@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::Value;
 
 use super::pod::{self, CONTROLLED_BY};
-use super::text::{ANNOTATIONS, CREATED, HEAD, LABELS, NAME, NAMESPACE, PrefixWriter, fill, or_none};
+use super::text::{ANNOTATIONS, CREATED, HEAD, LABELS, NAME, NAMESPACE, PrefixWriter, concat, fill, or_none};
 use super::{related, volume};
 use crate::lookup::{Lookup, has_current_template, pod_selector};
 use crate::session::Session;
@@ -120,11 +120,7 @@ pub(super) fn job(text: &mut PrefixWriter, job: &Value) {
     }
     text.lines(0, spec, &["Active Deadline Seconds:\t{activeDeadlineSeconds?}s"]);
     let counts = ["{active|0} Active", " ({ready?} Ready)", " / {succeeded|0} Succeeded / {failed|0} Failed"];
-    text.field(
-        0,
-        "Pods Statuses",
-        &counts.into_iter().filter_map(|part| fill(part, status)).collect::<String>(),
-    );
+    text.field(0, "Pods Statuses", &concat(&counts, status));
     if spec["completionMode"] == "Indexed" {
         let indexes = status.text("completedIndexes");
         let cut = indexes.match_indices(',').find(|(index, _)| *index >= INDEX_BYTES);

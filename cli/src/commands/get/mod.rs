@@ -11,7 +11,7 @@ use client::ListOptions;
 use client::rest::escape;
 use http::Request;
 use http_body_util::BodyExt;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
@@ -266,11 +266,8 @@ impl GetArgs {
             loop {
                 let token = std::mem::take(&mut table.metadata.r#continue);
                 let more = if token.is_empty() { token } else { format!("&continue={}", escape(&token)) };
-                table.append(
-                    failures
-                        .record(fetch(format!("{}?{query}{more}", collection.path())).await)
-                        .unwrap_or_default(),
-                );
+                let page = fetch(format!("{}?{query}{more}", collection.path())).await;
+                table.append(failures.record(page).unwrap_or_default());
                 if table.metadata.r#continue.is_empty() {
                     return Ok(table);
                 }
@@ -278,12 +275,8 @@ impl GetArgs {
         }
         let mut targets: Vec<_> = wanted.names.iter().map(|name| collection.clone().named(name)).collect();
         if targets.is_empty() {
-            targets.extend(
-                all(session, &wanted.kind, &wanted.namespace, &self.options())
-                    .await?
-                    .iter()
-                    .map(|info| info.target()),
-            );
+            let found = all(session, &wanted.kind, &wanted.namespace, &self.options()).await?;
+            targets.extend(found.iter().map(ResourceInfo::target));
         }
         for target in targets {
             let path = format!("{}?{}", target.sub(&self.subresource).path(), self.include_object());
@@ -321,11 +314,8 @@ impl GetArgs {
             line.extend(with_namespace.then_some(namespace));
             for (column, value) in columns.iter().zip(row.cells).filter(|(column, _)| is_shown(column)) {
                 let is_name = layout.with_kind && column.format == "name";
-                line.push(if is_name {
-                    format!("{}/{}", kind.qualified(), cell(value))
-                } else {
-                    cell(value)
-                });
+                let text = cell(value);
+                line.push(if is_name { format!("{}/{text}", kind.qualified()) } else { text });
             }
             line.extend(
                 self.label_columns.iter().map(|label| labels.get(label).cloned().unwrap_or_default()),
@@ -368,7 +358,7 @@ impl GetArgs {
             failures.into_result()?;
             version.clone_from(&table.metadata.resource_version);
             if !self.watch_only {
-                rows.print(self, wanted, "ADDED", self.sorted(table)?)?;
+                rows.print(self, &wanted.kind, "ADDED", self.sorted(table)?)?;
             }
         } else {
             let page = session
@@ -388,7 +378,7 @@ impl GetArgs {
                     Table::parse(object.to_string().as_bytes())?.column_definitions;
                 Ok(())
             }
-            true => rows.print(self, wanted, change, Table::parse(object.to_string().as_bytes())?),
+            true => rows.print(self, &wanted.kind, change, Table::parse(object.to_string().as_bytes())?),
             false => self.print_change(&mut format, wanted, change, object),
         })
         .await
@@ -477,8 +467,10 @@ struct Layout {
     with_headings: bool,
 }
 
-fn null_as_empty<'de, D: serde::Deserializer<'de>>(rows: D) -> Result<Vec<Row>, D::Error> {
-    Option::deserialize(rows).map(Option::unwrap_or_default)
+pub(super) fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    list: D,
+) -> Result<Vec<T>, D::Error> {
+    Option::deserialize(list).map(Option::unwrap_or_default)
 }
 
 impl Table {
@@ -529,13 +521,7 @@ struct WatchPrinter {
 }
 
 impl WatchPrinter {
-    fn print(
-        &mut self,
-        args: &GetArgs,
-        wanted: &ResourceQuery,
-        change: &str,
-        mut table: Table,
-    ) -> Result<()> {
+    fn print(&mut self, args: &GetArgs, kind: &Kind, change: &str, mut table: Table) -> Result<()> {
         match table.column_definitions.clone().filter(|columns| !columns.is_empty()) {
             Some(columns) => self.known.column_definitions = Some(columns),
             None => table.column_definitions.clone_from(&self.known.column_definitions),
@@ -543,7 +529,7 @@ impl WatchPrinter {
         if table.rows.is_empty() {
             return Ok(());
         }
-        let mut lines = args.lines(table, &wanted.kind, self.layout);
+        let mut lines = args.lines(table, kind, self.layout);
         for line in &mut lines {
             let first = if std::mem::take(&mut self.layout.with_headings) { "EVENT" } else { change };
             if args.output_watch_events {

@@ -9,12 +9,8 @@ use serde_json::Value;
 pub(super) fn by<T>(path: &str, items: Vec<T>, object: fn(&T) -> Value) -> Result<Vec<T>> {
     let template = Template::parse(path)?;
     let field = |item: &T| {
-        template
-            .values(&object(item))
-            .unwrap_or_default()
-            .first()
-            .filter(|value| !value.is_null())
-            .map(|value| plain(value))
+        let object = object(item);
+        template.values(&object).ok()?.first().filter(|value| !value.is_null()).map(|value| plain(value))
     };
     let fields: Vec<_> = items.iter().map(field).collect();
     let braced = if path.starts_with('{') {

@@ -57,16 +57,10 @@ async fn revisions(session: &Session, owner: &ResourceInfo, role: &str) -> Resul
     let owned = all.into_iter().filter(|info| {
         info.object.items("metadata.ownerReferences").iter().any(|owner| owner["uid"] == *uid)
     });
-    let mut revisions: Vec<_> = owned
-        .map(|info| {
-            let number = if is_deployment {
-                plain(&info.object["metadata"]["annotations"][REVISION])
-            } else {
-                plain(&info.object["revision"])
-            };
-            (number.parse().unwrap_or(0), info)
-        })
-        .collect();
+    let number = |object: &Value| {
+        plain(if is_deployment { &object["metadata"]["annotations"][REVISION] } else { &object["revision"] })
+    };
+    let mut revisions: Vec<_> = owned.map(|info| (number(&info.object).parse().unwrap_or(0), info)).collect();
     revisions.sort_by_key(|(number, _)| *number);
     Ok(revisions)
 }
@@ -144,11 +138,8 @@ async fn roll_back(session: &Session, args: &UndoArgs, found: &mut ResourceInfo)
     };
     let (mut template, is_deployment) = (template(wanted), found.kind.kind == "Deployment");
     if args.dry_run.dry_run.is_client() {
-        return Ok(format!(
-            "{}{}",
-            if is_deployment { "" } else { "will roll back to " },
-            pod_template(&template)
-        ));
+        let text = pod_template(&template);
+        return Ok(if is_deployment { text } else { format!("will roll back to {text}") });
     }
     ensure!(
         found.object["spec"]["paused"] != true,

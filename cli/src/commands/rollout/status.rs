@@ -81,7 +81,7 @@ async fn wait_for_rollout(
 /// Returns a rollout's status line, and whether it is complete.
 fn progress(kind: &str, object: &Value) -> Result<(String, bool)> {
     let name = plain(&object["metadata"]["name"]);
-    let number = |path: &Value| path.as_i64().unwrap_or(0);
+    let number = |field: &str| object["status"].number(field);
     let (spec, status) = (&object["spec"], &object["status"]);
     ensure!(
         matches!(kind, "Deployment" | "DaemonSet" | "StatefulSet"),
@@ -89,22 +89,19 @@ fn progress(kind: &str, object: &Value) -> Result<(String, bool)> {
     );
     let is_rolling = kind == "Deployment" || spec["updateStrategy"]["type"] == "RollingUpdate";
     ensure!(is_rolling, "rollout status is only available for RollingUpdate strategy type");
-    let (updated, available) = (number(&status["updatedReplicas"]), number(&status["availableReplicas"]));
-    if number(&object["metadata"]["generation"]) > number(&status["observedGeneration"]) {
-        let what = match kind {
-            "Deployment" => "deployment spec update to be observed...",
-            "DaemonSet" => "daemon set spec update to be observed...",
-            _ => "statefulset spec update to be observed...",
-        };
-        return Ok((format!("Waiting for {what}"), false));
+    let updated = number(if kind == "DaemonSet" { "updatedNumberScheduled" } else { "updatedReplicas" });
+    let what = if kind == "DaemonSet" { "daemon set".to_owned() } else { kind.to_lowercase() };
+    if object.number("metadata.generation") > number("observedGeneration") {
+        return Ok((format!("Waiting for {what} spec update to be observed..."), false));
     }
+    let head = format!("Waiting for {what} \"{name}\" rollout to finish:");
+    let wanted = spec["replicas"].as_i64().unwrap_or(1);
     match kind {
         "Deployment" => {
-            let conditions = status.items("conditions").iter();
-            let stuck = conditions.into_iter().any(|item| item["reason"] == "ProgressDeadlineExceeded");
-            ensure!(!stuck, "deployment \"{name}\" exceeded its progress deadline");
-            let (wanted, all) = (spec["replicas"].as_i64().unwrap_or(1), number(&status["replicas"]));
-            let head = format!("Waiting for deployment \"{name}\" rollout to finish:");
+            let stuck = status.item("conditions", "reason", "ProgressDeadlineExceeded");
+            ensure!(stuck.is_null(), "deployment \"{name}\" exceeded its progress deadline");
+            let all = number("replicas");
+            let available = number("availableReplicas");
             Ok(if updated < wanted {
                 (format!("{head} {updated} out of {wanted} new replicas have been updated..."), false)
             } else if all > updated {
@@ -116,10 +113,8 @@ fn progress(kind: &str, object: &Value) -> Result<(String, bool)> {
             })
         }
         "DaemonSet" => {
-            let (wanted, updated) =
-                (number(&status["desiredNumberScheduled"]), number(&status["updatedNumberScheduled"]));
-            let available = number(&status["numberAvailable"]);
-            let head = format!("Waiting for daemon set \"{name}\" rollout to finish:");
+            let wanted = number("desiredNumberScheduled");
+            let available = number("numberAvailable");
             Ok(if updated < wanted {
                 (format!("{head} {updated} out of {wanted} new pods have been updated..."), false)
             } else if available < wanted {
@@ -129,8 +124,8 @@ fn progress(kind: &str, object: &Value) -> Result<(String, bool)> {
             })
         }
         _ => {
-            let (wanted, ready) = (spec["replicas"].as_i64().unwrap_or(1), number(&status["readyReplicas"]));
-            let new = wanted - number(&spec["updateStrategy"]["rollingUpdate"]["partition"]);
+            let ready = number("readyReplicas");
+            let new = wanted - spec.number("updateStrategy.rollingUpdate.partition");
             Ok(if ready < wanted {
                 (format!("Waiting for {} pods to be ready...", wanted - ready), false)
             } else if updated < new {

@@ -165,11 +165,9 @@ impl EnvArgs {
 impl Changes {
     fn parse(words: &[String]) -> Result<Self> {
         let mut changes = Self::default();
-        let variable = |name: &str, value: &str| {
-            api::patch::merge(
-                &json!({}),
-                &json!({"name": name, "value": (!value.is_empty()).then_some(value)}),
-            )
+        let variable = |name: &str, value: &str| match value {
+            "" => json!({"name": name}),
+            _ => json!({"name": name, "value": value}),
         };
         for word in words {
             match (word.split_once('='), word.strip_suffix('-')) {

@@ -35,11 +35,9 @@ impl SubjectArgs {
     pub(crate) fn subjects(&self, namespace: &str) -> Result<Vec<Value>> {
         let mut subjects = Vec::new();
         for (kind, names) in [("User", &self.user), ("Group", &self.group)] {
-            subjects.extend(
-                names
-                    .iter()
-                    .map(|name| json!({"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name})),
-            );
+            for name in names {
+                subjects.push(json!({"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name}));
+            }
         }
         for account in &self.serviceaccount {
             let (namespace, name) = match account.split(':').collect::<Vec<_>>()[..] {

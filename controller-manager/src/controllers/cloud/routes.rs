@@ -39,11 +39,7 @@ pub(crate) fn register(setup: &mut Setup) {
         period: setup.flags.route_reconciliation_period,
         routes,
     };
-    setup.workers(NAME, 1, &queue).sync_keys(
-        |_, _| None,
-        controller,
-        |controller, _| Controller::sync(controller),
-    );
+    setup.workers(NAME, 1, &queue).sync_keys(|_, _| None, controller, Controller::sync);
 }
 
 fn desired(node: &Node) -> Vec<Route> {
@@ -71,7 +67,7 @@ struct Controller {
 }
 
 impl Controller {
-    async fn sync(self: Arc<Self>) -> Result<Next, Error> {
+    async fn sync(self: Arc<Self>, _: &'static str) -> Result<Next, Error> {
         let listed = self
             .routes
             .list()

@@ -42,11 +42,8 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     for (condition, limit) in
         [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)]
     {
-        let mut ended: Vec<_> = jobs
-            .iter()
-            .filter(|job| finished_condition(job) == Some(condition) && !job.is_terminating())
-            .cloned()
-            .collect();
+        let mut ended = jobs.to_vec();
+        ended.retain(|job| finished_condition(job) == Some(condition) && !job.is_terminating());
         ended.sort_by_key(|job| {
             (job.status.as_ref().and_then(|status| status.start_time.clone()), job.name().to_owned())
         });

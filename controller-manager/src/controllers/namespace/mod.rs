@@ -45,7 +45,7 @@ pub(super) fn register(setup: &mut Setup) {
 }
 
 async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
-    let Some(namespace) = ctx.api::<Namespace>().get(&key).await?.filter(|it| it.is_terminating()) else {
+    let Some(mut namespace) = ctx.api::<Namespace>().get(&key).await?.filter(|it| it.is_terminating()) else {
         return Ok(Next::Wait);
     };
     let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
@@ -55,27 +55,20 @@ async fn sync(ctx: Arc<Context>, key: Key) -> Result<Next, Error> {
     let remaining = delete_all_content(&ctx, &namespace).await;
     let mut status = namespace.status.clone().unwrap_or_default();
     let changed = conditions::update(&mut status.conditions, &remaining, Timestamp::now());
-    let current = if changed || status.phase.as_deref() != Some("Terminating") {
+    if changed || status.phase.as_deref() != Some("Terminating") {
         status.phase = Some("Terminating".to_owned());
-        let updated = Namespace { status: Some(status), ..Namespace::clone(&namespace) };
-        ctx.update_status(&updated).await?
-    } else {
-        Namespace::clone(&namespace)
-    };
+        namespace = ctx.update_status(&Namespace { status: Some(status), ..namespace }).await?;
+    }
     if !remaining.is_empty() {
         let start =
             namespace.metadata.deletion_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
         let age = Duration::try_from(Timestamp::now().duration_since(start)).unwrap_or_default();
         return Ok(Next::After((age / 8).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)));
     }
-    finalize(&ctx, current).await?;
-    Ok(Next::Wait)
-}
-
-async fn finalize(ctx: &Context, mut namespace: Namespace) -> Result<(), Error> {
     let spec = namespace.spec.get_or_insert_default();
     spec.finalizers.get_or_insert_default().retain(|finalizer| finalizer != FINALIZER);
-    live::ignore_not_found(ctx.api::<Namespace>().update_part("finalize", &namespace).await)
+    live::ignore_not_found(ctx.api::<Namespace>().update_part("finalize", &namespace).await)?;
+    Ok(Next::Wait)
 }
 
 /// Deletes the namespace's contents and returns what remains. Upstream: `deleteAllContent`.

@@ -105,12 +105,8 @@ impl Controller {
             let on_node = self.ctx.caches.pods_by_node.get(&key.name);
             let ready: Vec<_> = on_node.iter().filter(|pod| pods::is_ready(pod)).collect();
             if !ready.is_empty()
-                && self
-                    .ctx
-                    .api::<Node>()
-                    .get(&key)
-                    .await?
-                    .is_some_and(|live| health::ready(&live) == Some("Unknown"))
+                && let Some(live) = self.ctx.api::<Node>().get(&key).await?
+                && health::ready(&live) == Some("Unknown")
             {
                 batch::all(ready.iter().map(|pod| self.mark_not_ready(pod, now))).await?;
             }
@@ -202,7 +198,9 @@ impl Controller {
             |zones: &mut Zones| zones.may_evict(node, || self.ctx.caches.nodes.list(), Instant::now());
         let desired = taints::desired(node, || may_evict(&mut self.zones.lock()), now);
         let Some(desired) = desired else { return Ok(()) };
-        self.patch(node, json!({"spec": {"taints": desired}})).await
+        // A merge patch replaces the whole list of taints, so it needs a precondition.
+        let metadata = json!({"resourceVersion": node.metadata.resource_version});
+        self.ctx.patch(node, &json!({"metadata": metadata, "spec": {"taints": desired}})).await.map(drop)
     }
 
     /// Copies the OS and architecture labels to their beta names, which older clients read.
@@ -220,15 +218,7 @@ impl Controller {
         if missing.is_empty() {
             return Ok(());
         }
-        self.patch(node, json!({"metadata": {"labels": missing}})).await
-    }
-
-    async fn patch(&self, node: &Node, mut patch: serde_json::Value) -> Result<(), Error> {
-        // A merge patch replaces the whole list of taints, so it needs a precondition.
-        if patch["spec"].is_object() {
-            patch["metadata"] = json!({"resourceVersion": node.metadata.resource_version});
-        }
-        self.ctx.patch(node, &patch).await.map(drop)
+        self.ctx.patch(node, &json!({"metadata": {"labels": missing}})).await.map(drop)
     }
 
     async fn mark_not_ready(&self, pod: &Pod, now: Timestamp) -> Result<(), Error> {

@@ -64,7 +64,9 @@ async fn sync(ctx: Arc<Context>, set: Arc<StatefulSet>) -> Result<Next, Error> {
     let current = history.old.iter().find(|revision| Some(revision.name()) == named);
     let current = current.map_or(&update, |revision| revision);
 
-    let pods = claim_pods(&ctx, &set, &selector).await?;
+    let claims =
+        controller_ref::plan_pods(&ctx, &*set, &selector, |pod| identity::ordinal(&set, pod).is_some());
+    let pods = by_ordinal(&set, controller_ref::execute(&ctx, &*set, claims).await?);
     let observed = Observed { set: &set, current, update: &update, pods, now: Timestamp::now() };
     let result = step(&ctx, &observed, &selector).await;
     let status = plan::status(&observed, collisions);
@@ -101,15 +103,6 @@ async fn step(ctx: &Context, observed: &Observed<'_>, selector: &Labels) -> Resu
     Ok(())
 }
 
-async fn claim_pods(
-    ctx: &Context,
-    set: &StatefulSet,
-    selector: &Labels,
-) -> Result<BTreeMap<i32, Arc<Pod>>, Error> {
-    let claims = controller_ref::plan_pods(ctx, set, selector, |pod| identity::ordinal(set, pod).is_some());
-    Ok(by_ordinal(set, controller_ref::execute(ctx, set, claims).await?))
-}
-
 async fn execute(ctx: &Context, observed: &Observed<'_>, action: Action) -> Result<(), Error> {
     let set = observed.set;
     match action {
@@ -132,17 +125,13 @@ async fn execute(ctx: &Context, observed: &Observed<'_>, action: Action) -> Resu
                 event(ctx, "Create", set, pod.name(), Some(&error));
                 return Err(error);
             }
-            match pod_control::create(ctx, &pod).await {
-                Ok(_) => {}
+            let result = match pod_control::create(ctx, &pod).await {
                 Err(error) if error.is_namespace_terminating() => return Ok(()),
-                Err(error) => {
-                    if !error.is_already_exists() {
-                        event(ctx, "Create", set, pod.name(), Some(&error));
-                    }
-                    return Err(error);
-                }
-            }
-            event(ctx, "Create", set, pod.name(), None);
+                Err(error) if error.is_already_exists() => return Err(error),
+                result => result,
+            };
+            event(ctx, "Create", set, pod.name(), result.as_ref().err());
+            result?;
         }
         Action::Claims(ordinal, pod) => create_claims(ctx, set, ordinal, pod.name()).await?,
         Action::Update(ordinal, pod) => {

@@ -142,10 +142,8 @@ impl Binder {
     async fn sync_volume(&self, key: &Key) -> Result<Next, Error> {
         let Some(volume) = self.ctx.caches.volumes.get(key) else { return Ok(Next::Wait) };
         let owner = claim_of(&volume);
-        let mut claim = owner
-            .as_ref()
-            .and_then(|owner| self.ctx.caches.claims.get(owner))
-            .map(|claim| PersistentVolumeClaim::clone(&claim));
+        let mut claim =
+            owner.as_ref().and_then(|owner| self.ctx.caches.claims.get(owner)).map(Arc::unwrap_or_clone);
         let is_settled = claim.as_ref().and_then(volume_of).as_ref() == Some(key);
         let seems_released = plan::phase(&volume, claim.as_ref()) == "Released";
         if let Some(owner) = owner.as_ref().filter(|_| seems_released) {

@@ -109,18 +109,14 @@ fn class_of_volume(volume: &PersistentVolume) -> Option<&String> {
 pub(in crate::controllers) fn register_class_protection(setup: &mut Setup) {
     let queue = queue_of(&mut setup.informers.volume_classes);
     setup.watch(&queue, move |change: &Change<PersistentVolumeClaim>, queue, _| {
-        change
-            .old
-            .iter()
-            .flat_map(|claim| attributes_classes(claim))
-            .for_each(|name| queue.add(Key::new("", name)));
+        for name in change.old.iter().flat_map(|claim| attributes_classes(claim)) {
+            queue.add(Key::new("", name));
+        }
     });
     setup.watch(&queue, move |change: &Change<PersistentVolume>, queue, _| {
-        change
-            .old
-            .iter()
-            .filter_map(|volume| class_of_volume(volume))
-            .for_each(|name| queue.add(Key::new("", name)));
+        if let Some(name) = change.old.as_deref().and_then(class_of_volume) {
+            queue.add(Key::new("", name));
+        }
     });
     let claims =
         setup.caches.claims.index_many(|claim| attributes_classes(claim).into_iter().cloned().collect());
