@@ -3,7 +3,6 @@
 use api::Resource;
 use api::json::JsonExt;
 use k8s_openapi::api::rbac::v1::PolicyRule;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Registry, meta};
@@ -97,8 +96,8 @@ async fn compare(
 ) -> Result<(), String> {
     // The cost is a product of list lengths, up to `MAX_STEPS` even for a small role.
     offload::charge(offload::UNKNOWN_COST).await;
-    let wanted = Option::<Vec<PolicyRule>>::deserialize(&role["rules"]);
-    let wanted = wanted.map_err(|error| format!("the rules cannot be read: {error}"))?.unwrap_or_default();
+    let wanted = api::decode::from_value::<Vec<PolicyRule>>(&role["rules"]);
+    let wanted = wanted.map_err(|error| format!("the rules cannot be read: {error}"))?;
     let lines = missing(held, &wanted).map_err(|TooExpensive| {
         format!(
             "rules: they grant too much to be compared with the user's in {MAX_STEPS} steps: split them, or get \

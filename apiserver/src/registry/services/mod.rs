@@ -32,7 +32,7 @@ pub(super) async fn release(registry: &Registry, old: &Value) {
 }
 
 fn read(service: &Value) -> Result<ServiceSpec, Error> {
-    serde_json::from_value(service["spec"].clone()).map_err(|error| Error::BadRequest(error.to_string()))
+    api::decode::from_value(&service["spec"]).map_err(|error| Error::BadRequest(error.to_string()))
 }
 
 /// Defaults and allocates a Service's cluster IPs and node ports.
