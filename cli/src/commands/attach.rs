@@ -106,7 +106,7 @@ pub(super) async fn to_pod(
     }
 }
 
-/// Excludes local I/O errors: printing a log to a closed pipe ends the process, before `run --rm` deletes its pod.
+/// Excludes local I/O errors, which printing the log would meet too.
 fn falls_back(error: &anyhow::Error) -> bool {
     !error.is::<crate::ExitCodeError>() && !error.is::<std::io::Error>()
 }

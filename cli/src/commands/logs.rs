@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 
 use super::containers::{CONTAINER_LISTS, container, named, names, pods_of};
 use crate::failures::is_not_found;
-use crate::output::{show, show_raw, warn_no_resources};
+use crate::output::{show, show_raw, warn_no_resources, write_out};
 use crate::selection::{ResourceInfo, list};
 use crate::session::Session;
 use crate::time::duration;
@@ -212,7 +212,9 @@ async fn copy(
             if let Some(data) = frame?.data_ref() {
                 let repeated = data.len().min(printed.len());
                 // After a restart of the container, the log is another.
-                show_raw(data.strip_prefix(&printed[..repeated]).unwrap_or(&data[..]))?;
+                let new = data.strip_prefix(&printed[..repeated]).unwrap_or(&data[..]);
+                // `show_raw` would exit on a closed pipe, before `run --rm` has deleted its pod.
+                ensure!(write_out(new)?, crate::VerbatimError { text: String::new(), code: 0 });
                 printed = printed.strip_prefix(&data[..repeated]).unwrap_or_default();
             }
         }

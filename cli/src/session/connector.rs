@@ -38,7 +38,7 @@ pub(super) fn client(
     }
     let config = match ca {
         _ if !has_tls => tls::plain_client_config()?,
-        Some(ca) => tls::client_config(ca, identity)?,
+        Some(ca) => tls::trusting_client_config(ca, identity)?,
         None if is_insecure => tls::unverified_client_config(identity)?,
         None => with_system_roots(identity)?,
     };
