@@ -71,7 +71,7 @@ fn fuzz(root: &Path, target: &str, corpora: [&Path; 2], until: &str) -> Result<(
     let options = format!("-artifact_prefix={inputs}- -max_len={MAX_INPUT} {until} {LIMITS}");
     let arguments = format!("fuzz run {CARGO_FUZZ} fuzz-{target} {inputs} {corpus} -- {options}");
     eprintln!("cargo {arguments}");
-    // A higher level takes longer to build than most runs last.
+    // A higher level takes longer to build than most runs last. The hot crates of `release` keep theirs.
     check(target, crate::cargo_command(root, &arguments).env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"))
 }
 
