@@ -234,7 +234,12 @@ impl Runner {
             if self.uploaded != wanted {
                 let bucket = Bucket::of_cluster(host, &self.client, s3).await?;
                 let synced = bucket.sync(&catalog::directory(host), &newest, policy.keep_in_bucket).await;
-                synced.with_context(|| format!("{newest} is on this host's disk"))?;
+                if let Some(reason) = synced.with_context(|| format!("{newest} is on this host's disk"))? {
+                    warn!(
+                        "expired archives stay in {} unless a lifecycle rule removes them: {reason}",
+                        bucket.url
+                    );
+                }
                 self.uploaded = wanted;
             }
         }

@@ -64,6 +64,12 @@ pub struct S3Config {
     /// Replaces `backup.keep` in the bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub keep: Option<usize>,
+    /// The `x-amz-server-side-encryption` header of uploads, which a bucket's policy may require.
+    #[serde(skip_serializing_if = "is_default")]
+    pub server_side_encryption: Option<String>,
+    /// The KMS key for `server_side_encryption`, in place of the store's default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kms_key_id: Option<String>,
 }
 
 /// `s3://BUCKET/PREFIX`.
@@ -160,6 +166,8 @@ impl S3Config {
             ca: None,
             ca_file: None,
             keep: None,
+            server_side_encryption: None,
+            kms_key_id: None,
         }
     }
 
@@ -169,6 +177,19 @@ impl S3Config {
             "the region is not a name such as eu-central-1"
         );
         ensure!(self.keep != Some(0), "keep must be at least 1");
+        let encryption = self.server_side_encryption.as_deref();
+        let uses_kms = matches!(encryption, Some("aws:kms" | "aws:kms:dsse"));
+        ensure!(
+            uses_kms || matches!(encryption, None | Some("AES256")),
+            "serverSideEncryption must be AES256, aws:kms or aws:kms:dsse"
+        );
+        if let Some(id) = &self.kms_key_id {
+            ensure!(uses_kms, "kmsKeyId needs `serverSideEncryption: aws:kms`");
+            ensure!(
+                !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_graphic()),
+                "kmsKeyId is not a key's ID or ARN"
+            );
+        }
         if let Some(ca) = &self.ca {
             ensure!(self.endpoint.starts_with("https://"), "a CA needs an https:// endpoint");
             process::tls::certificates(ca.as_bytes()).context("ca")?;
@@ -256,6 +277,8 @@ mod tests {
             ("s3: {url: 's3://b', endpoint: 'http://192.0.2.1', virtualHosted: true}", "host name"),
             ("s3: {url: 's3://b/a/../c', endpoint: 'https://s3.test'}", "segment"),
             ("s3: {url: 's3://b', endpoint: 'https://s3.test', secretKey: hunter2}", "unknown field"),
+            ("s3: {url: 's3://b', endpoint: 'https://s3.test', serverSideEncryption: kms}", "AES256"),
+            ("s3: {url: 's3://b', endpoint: 'https://s3.test', kmsKeyId: hunter2}", "kmsKeyId needs"),
             ("volumes: {keep: 0}", "volumes.keep"),
             ("nodeTimeout: -1h", "between 1s and 12h"),
             ("nodeTimeout: 13h", "between 1s and 12h"),

@@ -2,11 +2,12 @@
 
 mod credentials;
 mod request;
+mod response;
 mod upload;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
+use std::io::{IsTerminal, Write, stderr};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,10 +16,11 @@ use http::StatusCode;
 use http::header::{CONTENT_LENGTH, RANGE};
 use hyper::body::Bytes;
 use rusty_s3::actions::ListObjectsV2;
-use rusty_s3::{Credentials, S3Action};
+use rusty_s3::{Credentials, Method};
 
 pub(crate) use self::credentials::from_environment as environment_credentials;
-use self::request::Transport;
+use self::request::{Operation, Retry, Transport};
+use self::response::{ErrorKind, in_amazon_namespace};
 use super::catalog::{self, Name};
 use super::reserve::Reserve;
 use crate::config::{HttpProxy, S3Config, S3Url};
@@ -30,12 +32,14 @@ const PART_BYTES: u64 = 8 << 20;
 const MAX_UNCHECKED_BYTES: u64 = 64 << 20;
 /// A page of a listing has up to 1,000 objects.
 const MAX_PAGES: usize = 1000;
+/// A few archives under a hold must not stop retention, but a key that cannot delete must not try thousands.
+const MAX_DENIED_DELETIONS: usize = 16;
 
 /// The objects directly below one prefix of a bucket.
 pub(crate) struct Bucket {
     pub url: S3Url,
-    signer: rusty_s3::Bucket,
-    credentials: Credentials,
+    server_side_encryption: Option<String>,
+    kms_key_id: Option<String>,
     transport: Transport,
 }
 
@@ -47,8 +51,12 @@ impl Bucket {
         proxy: Option<&HttpProxy>,
     ) -> Result<Self> {
         config.validate()?;
-        let (signer, transport) = (config.bucket()?, Transport::new(config, proxy)?);
-        Ok(Self { url: config.url.0.clone(), signer, credentials, transport })
+        Ok(Self {
+            url: config.url.0.clone(),
+            server_side_encryption: config.server_side_encryption.clone(),
+            kms_key_id: config.kms_key_id.clone(),
+            transport: Transport::new(config, credentials, proxy)?,
+        })
     }
 
     /// A bucket with the credentials in the cluster's Secret.
@@ -58,13 +66,17 @@ impl Bucket {
 
     /// The names and sizes of the archives.
     pub(crate) async fn list(&self) -> Result<BTreeMap<String, u64>> {
-        let mut action = self.signer.list_objects_v2(Some(&self.credentials));
-        action.with_prefix(&self.url.prefix);
-        action.with_delimiter("/");
-        let (mut archives, failed) = (BTreeMap::new(), || format!("cannot list {}", self.url));
+        let mut operation = Operation::new(Method::Get, "");
+        operation.query.insert("list-type", "2");
+        operation.query.insert("encoding-type", "url");
+        operation.query.insert("prefix", &self.url.prefix);
+        operation.query.insert("delimiter", "/");
+        let mut archives = BTreeMap::new();
+        let failed = || format!("cannot list {}", self.url);
         for _ in 0..MAX_PAGES {
-            let response = self.transport.send(action.clone(), Bytes::new()).await.with_context(failed)?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(response.body()));
+            let response = self.transport.send(&operation, Retry::Briefly).await.with_context(failed)?;
+            let page =
+                ListObjectsV2::parse_response(&in_amazon_namespace(response.body(), "ListBucketResult"));
             let page = page.context("the response is not an S3 listing").with_context(failed)?;
             archives.extend(page.contents.iter().filter_map(|object| {
                 let name =
@@ -72,7 +84,7 @@ impl Bucket {
                 Some((name.to_owned(), object.size.unwrap_or_default()))
             }));
             let Some(token) = page.next_continuation_token else { return Ok(archives) };
-            action.with_continuation_token(token);
+            operation.query.insert("continuation-token", token);
         }
         bail!(
             "the listing of {} has more than {MAX_PAGES} pages: give the backups a prefix of their own",
@@ -81,41 +93,75 @@ impl Bucket {
     }
 
     /// Uploads `newest` from `directory` unless the bucket has it, and only then removes the expired archives.
-    pub(crate) async fn sync(&self, directory: &Path, newest: &Name, keep: usize) -> Result<()> {
-        let (present, name) = (self.list().await?, newest.to_string());
+    ///
+    /// Returns a warning if those still take up space. That is no failure: buckets are protected so on purpose.
+    pub(crate) async fn sync(&self, directory: &Path, newest: &Name, keep: usize) -> Result<Option<String>> {
+        let listing = match self.list().await {
+            Err(error) if ErrorKind::of(&error) == ErrorKind::Denied => None,
+            listing => Some(listing?),
+        };
+        let name = newest.to_string();
         let path = directory.join(&name);
-        if !present.contains_key(&name) || self.verify(&File::open(&path)?, &name).await.is_err() {
+        let is_uploaded = self.has(&path, &name, listing.as_ref()).await;
+        if !is_uploaded.with_context(|| format!("cannot check {}{name}", self.url))? {
             self.upload(&path, &name).await?;
         }
-        let names = present.keys().filter_map(|name| Name::parse(name));
+        let Some(listing) = listing else { return Ok(Some("the key cannot list them".to_owned())) };
+        let names = listing.keys().filter_map(|name| Name::parse(name));
         let own = names.filter(|name| name.cluster_id == newest.cluster_id).collect();
-        for name in catalog::expired(own, newest, keep) {
+        self.delete(catalog::expired(own, newest, keep)).await
+    }
+
+    /// Deletes by key and never by version, so that versioning still protects the archives. Returns why some stay.
+    async fn delete(&self, mut expired: Vec<Name>) -> Result<Option<String>> {
+        // Retention locks end for the oldest first.
+        expired.sort();
+        let mut warning = None;
+        let mut denied = 0;
+        for name in expired {
             let key = self.key(&name.to_string());
-            let action = self.signer.delete_object(Some(&self.credentials), &key);
-            let deleted = self.transport.send(action, Bytes::new()).await;
-            deleted.with_context(|| format!("cannot delete the expired {}{name}", self.url))?;
+            match self.transport.send(&Operation::new(Method::Delete, &key), Retry::Briefly).await {
+                Ok(response) => {
+                    if response.headers().get("x-amz-delete-marker").is_some_and(|value| value == "true") {
+                        warning
+                            .get_or_insert_with(|| "the bucket keeps them as noncurrent versions".to_owned());
+                    }
+                }
+                Err(error) => match ErrorKind::of(&error) {
+                    // Unlike Amazon, Google reports an object that is already gone.
+                    ErrorKind::NotFound => {}
+                    ErrorKind::Denied => {
+                        warning = Some(format!("cannot delete {name}: {error:#}"));
+                        denied += 1;
+                    }
+                    _ => return Err(error.context(format!("cannot delete the expired {}{name}", self.url))),
+                },
+            }
+            if denied == MAX_DENIED_DELETIONS {
+                break;
+            }
         }
-        Ok(())
+        Ok(warning)
     }
 
     /// Appends an object to `file`, range by range, so that a broken connection costs only one range.
     pub(crate) async fn download(&self, name: &str, mut file: &File, reserve: &Reserve) -> Result<()> {
         // The error response to a HEAD request has no body that gives the cause.
-        self.read(name, 0, 1).await?;
-        let size = self.size(name).await?;
+        self.read(name, 0, 1, Retry::Briefly).await?;
+        let size = self.size(name, Retry::ThroughOutage).await?;
         for offset in (0..size).step_by(PART_BYTES as usize) {
             if size > MAX_UNCHECKED_BYTES {
                 reserve.ensure(file, size - offset, 0)?;
             }
-            file.write_all(&self.read(name, offset, PART_BYTES.min(size - offset)).await?)?;
+            let length = PART_BYTES.min(size - offset);
+            file.write_all(&self.read(name, offset, length, Retry::ThroughOutage).await?)?;
         }
         Ok(())
     }
 
-    async fn size(&self, name: &str) -> Result<u64> {
+    async fn size(&self, name: &str, retry: Retry) -> Result<u64> {
         let key = self.key(name);
-        let response =
-            self.transport.send(self.signer.head_object(Some(&self.credentials), &key), Bytes::new()).await?;
+        let response = self.transport.send(&Operation::new(Method::Head, &key), retry).await?;
         Ok(response
             .headers()
             .get(CONTENT_LENGTH)
@@ -124,11 +170,11 @@ impl Bucket {
             .parse()?)
     }
 
-    async fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes> {
+    async fn read(&self, name: &str, offset: u64, length: u64, retry: Retry) -> Result<Bytes> {
         let key = self.key(name);
-        let mut action = self.signer.get_object(Some(&self.credentials), &key);
-        action.headers_mut().insert(RANGE.to_string(), format!("bytes={offset}-{}", offset + length - 1));
-        let response = self.transport.send(action, Bytes::new()).await?;
+        let mut operation = Operation::new(Method::Get, &key);
+        operation.headers.insert(RANGE.to_string(), format!("bytes={offset}-{}", offset + length - 1));
+        let response = self.transport.send(&operation, retry).await?;
         let is_range = offset == 0 || response.status() == StatusCode::PARTIAL_CONTENT;
         ensure!(
             is_range && response.body().len() as u64 == length,
@@ -142,5 +188,17 @@ impl Bucket {
     }
 }
 
+/// Warns in the agent's log, or on the standard error of a command, which has no log.
+fn warn(text: &str) {
+    if tracing::enabled!(tracing::Level::ERROR) {
+        tracing::warn!("{text}");
+    } else {
+        let clear_progress = if stderr().is_terminal() { "\r\x1b[K" } else { "" };
+        let _ = writeln!(stderr(), "{clear_progress}warning: {text}");
+    }
+}
+
+#[cfg(test)]
+mod mock;
 #[cfg(test)]
 mod tests;

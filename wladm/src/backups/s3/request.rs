@@ -1,45 +1,75 @@
-//! Sends one S3 request, with retries. Errors hold neither the presigned URL nor the response's text, which may quote
-//! the credentials.
+//! Signs and sends one S3 request, with retries. Errors never hold the presigned URL.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use http::header::CONTENT_LENGTH;
-use http::{Request, Response, StatusCode, Uri};
+use http::{Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper_util::client::proxy::matcher::Matcher;
+use jiff::Timestamp;
 use process::https::{self, Options, Proxy};
 use process::{Backoff, tls};
-use rusty_s3::{Method, S3Action};
+use rusty_s3::{Credentials, Map, Method};
+use tokio::time::{Instant, sleep};
 
-use super::PART_BYTES;
+use super::response::{ErrorKind, Rejection};
+use super::{PART_BYTES, warn};
 use crate::config::{HttpProxy, S3Config};
 
+/// The attempts of [`Retry::Briefly`], which span 8 s.
 const MAX_ATTEMPTS: u32 = 6;
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
+const MAX_OUTAGE: Duration = Duration::from_mins(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
+/// A download only receives, so without probes it would not notice that a router has dropped its connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Enough for a part at 30 kB/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
 const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
-const MAX_CODE_BYTES: usize = 64;
 
-/// The connection pool for one endpoint.
+/// The credentials and the connection pool for one bucket.
 pub(super) struct Transport {
+    pub bucket: rusty_s3::Bucket,
+    credentials: Credentials,
     client: https::Client,
     endpoint: String,
 }
 
-/// An S3 error response.
-#[derive(Debug)]
-pub(super) struct Rejection {
-    pub status: StatusCode,
-    code: String,
+/// An unsigned request. rusty-s3's actions are not used, as they send `?uploads=1` where the stores document no value.
+pub(super) struct Operation<'a> {
+    method: Method,
+    key: &'a str,
+    pub query: Map<'a>,
+    pub headers: Map<'a>,
+    pub body: Bytes,
+}
+
+/// How long transient errors are retried.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Retry {
+    /// For seconds, so that a wrong endpoint is reported soon.
+    Briefly,
+    /// For [`MAX_OUTAGE`], where giving up would discard a transfer.
+    ThroughOutage,
+}
+
+impl<'a> Operation<'a> {
+    /// An empty `key` addresses the bucket.
+    pub(super) fn new(method: Method, key: &'a str) -> Self {
+        Self { method, key, query: Map::new(), headers: Map::new(), body: Bytes::new() }
+    }
 }
 
 impl Transport {
-    pub(super) fn new(config: &S3Config, proxy: Option<&HttpProxy>) -> Result<Self> {
-        let uri: Uri = config.bucket()?.base_url().as_str().parse()?;
+    pub(super) fn new(
+        config: &S3Config,
+        credentials: Credentials,
+        proxy: Option<&HttpProxy>,
+    ) -> Result<Self> {
+        let bucket = config.bucket()?;
+        let uri: Uri = bucket.base_url().as_str().parse()?;
         let tls = match uri.scheme_str() {
             Some("https") => {
                 tls::trusting_client_config(config.ca.as_deref().unwrap_or_default().as_bytes(), None)?
@@ -47,76 +77,82 @@ impl Transport {
             _ => tls::plain_client_config()?,
         };
         let proxy = proxy.map_or(Proxy::Environment, |proxy| choose_proxy(proxy, &uri));
-        let options = Options { dial_timeout: Some(DIAL_TIMEOUT), proxy, ..Options::default() };
-        Ok(Self { client: https::client(tls, options), endpoint: config.endpoint.clone() })
+        let options = Options {
+            dial_timeout: Some(DIAL_TIMEOUT),
+            tcp_keep_alive: Some(KEEP_ALIVE),
+            proxy,
+            ..Options::default()
+        };
+        Ok(Self {
+            bucket,
+            credentials,
+            client: https::client(tls, options),
+            endpoint: config.endpoint.clone(),
+        })
     }
 
     /// Returns a successful response. Redirects are not followed.
-    pub(super) async fn send<'a, A: S3Action<'a>>(
-        &self,
-        mut action: A,
-        body: Bytes,
-    ) -> Result<Response<Bytes>> {
-        let mut attempt = 1;
-        loop {
-            let url = action.sign(SIGNATURE_LIFETIME);
-            let mut request = Request::builder().method(A::METHOD.to_str()).uri(url.as_str());
-            for (name, value) in action.headers_mut().iter() {
-                request = request.header(name, value);
-            }
-            if matches!(A::METHOD, Method::Post | Method::Put) {
-                request = request.header(CONTENT_LENGTH, body.len());
-            }
-            match self.exchange(request.body(Full::new(body.clone()))?).await {
-                Err(error)
-                    if attempt < MAX_ATTEMPTS && error.downcast_ref().is_none_or(Rejection::is_transient) => {
-                }
-                result => return result.with_context(|| self.endpoint.clone()),
-            }
-            tokio::time::sleep(BACKOFF.delay(attempt)).await;
-            attempt += 1;
-        }
+    pub(super) async fn send(&self, operation: &Operation<'_>, retry: Retry) -> Result<Response<Bytes>> {
+        retry.run(|| async { self.exchange(operation).await.with_context(|| self.endpoint.clone()) }).await
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>> {
-        let is_post = request.method() == http::Method::POST;
+    async fn exchange(&self, operation: &Operation<'_>) -> Result<Response<Bytes>> {
+        let request = self.sign(operation)?;
         let response =
             https::send(&self.client, request, |_| true, PART_BYTES as usize, REQUEST_TIMEOUT).await?;
-        let (status, text) = (response.status(), || String::from_utf8_lossy(response.body()));
+        let text = || String::from_utf8_lossy(response.body());
         // CompleteMultipartUpload can fail after it has sent the status 200.
-        if status.is_success() && !(is_post && text().contains("<Error")) {
+        if response.status().is_success() && !(operation.method == Method::Post && text().contains("<Error"))
+        {
             return Ok(response);
         }
-        let text = text();
-        let code = text.split_once("<Code>").unwrap_or_default().1.chars();
-        let code = code.take_while(char::is_ascii_alphanumeric).take(MAX_CODE_BYTES).collect();
-        Err(anyhow!(Rejection { status, code }))
+        Err(anyhow!(Rejection::new(response.status(), &text())))
+    }
+
+    fn sign(&self, operation: &Operation<'_>) -> Result<Request<Full<Bytes>>> {
+        let Operation { method, key, query, headers, body } = operation;
+        let url = rusty_s3::signing::sign(
+            &Timestamp::now(),
+            *method,
+            self.bucket.object_url(key),
+            self.credentials.key(),
+            self.credentials.secret(),
+            self.credentials.token(),
+            self.bucket.region(),
+            SIGNATURE_LIFETIME.as_secs(),
+            query.iter(),
+            headers.iter(),
+        );
+        let mut request = Request::builder().method(method.to_str()).uri(url.as_str());
+        for (name, value) in headers.iter() {
+            request = request.header(name, value);
+        }
+        if matches!(method, Method::Post | Method::Put) {
+            request = request.header(CONTENT_LENGTH, body.len());
+        }
+        Ok(request.body(Full::new(body.clone()))?)
     }
 }
 
-impl Rejection {
-    fn is_transient(&self) -> bool {
-        self.status.is_server_error()
-            || self.status == StatusCode::TOO_MANY_REQUESTS
-            || matches!(
-                self.code.as_str(),
-                "BadDigest" | "InternalError" | "RequestTimeout" | "ServiceUnavailable" | "SlowDown"
-            )
-    }
-}
-
-impl std::fmt::Display for Rejection {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let hint = match self.code.as_str() {
-            "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" => ": check the credentials",
-            "AccessDenied" => ": check the key's permissions and this host's clock",
-            "PermanentRedirect" | "AuthorizationQueryParametersError" => {
-                ": check the endpoint and the region"
+impl Retry {
+    pub(super) async fn run<T, F: Future<Output = Result<T>>>(self, attempt: impl Fn() -> F) -> Result<T> {
+        let mut failures = 0;
+        let mut first_failure = None;
+        loop {
+            let error = match attempt().await {
+                Err(error) if ErrorKind::of(&error) == ErrorKind::Transient => error,
+                result => return result,
+            };
+            failures += 1;
+            let outage = first_failure.get_or_insert_with(Instant::now).elapsed();
+            if outage >= MAX_OUTAGE || (self == Self::Briefly && failures == MAX_ATTEMPTS) {
+                return Err(error);
             }
-            "" => return write!(formatter, "{}", self.status),
-            _ => "",
-        };
-        write!(formatter, "{} ({}){hint}", self.code, self.status)
+            if failures == MAX_ATTEMPTS {
+                warn(&format!("{error:#}; retrying for up to {} minutes", MAX_OUTAGE.as_secs() / 60));
+            }
+            sleep(BACKOFF.delay(failures)).await;
+        }
     }
 }
 

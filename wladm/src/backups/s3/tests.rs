@@ -1,165 +1,238 @@
-//! Uploads, listings and retention against a mock of the S3 API that can fail on demand.
+//! Transfers, listings and retention with the stores' dialects, protected buckets and outages.
 
-use std::sync::{Arc, Mutex};
+use std::fs;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
-use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use tokio::net::TcpListener;
+use anyhow::anyhow;
+use tokio::time::Instant;
 
+use super::mock::Action::{Abort, Complete, Create, Delete, Get, Head, List, Part};
+use super::mock::{Failure, Store};
+use super::response::Rejection;
 use super::*;
 
-const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
+const DENIED: Failure = (403, "AccessDenied");
 
-#[derive(Default)]
-struct Store {
-    objects: BTreeMap<String, Vec<u8>>,
-    /// The data of unfinished uploads, by key.
-    uploads: BTreeMap<String, Vec<u8>>,
-    /// Each fails the next request with this method, with this status.
-    faults: Vec<(&'static str, u16)>,
-    /// The Content-MD5 of each part.
-    checksums: Vec<http::HeaderValue>,
-    /// Whether CompleteMultipartUpload ends after its keep-alive white space.
-    never_completes: bool,
+struct Fixture {
+    config: S3Config,
+    store: Arc<Mutex<Store>>,
+    directory: tempfile::TempDir,
 }
 
-impl Store {
-    fn handle(&mut self, request: &http::request::Parts, body: &[u8]) -> (u16, Vec<u8>) {
-        let query = BTreeMap::from_iter(
-            request.uri.query().unwrap().split('&').filter_map(|pair| pair.split_once('=')),
-        );
-        let key = request.uri.path().strip_prefix("/bucket/").unwrap().to_owned();
-        let is_upload = query.contains_key("uploadId");
-        if is_upload && self.faults.first().is_some_and(|(method, _)| request.method == *method) {
-            let error = format!("<Error><Code>Injected</Code><Message>{}</Message></Error>", request.uri);
-            return (self.faults.remove(0).1, error.into());
-        }
-        match (request.method.as_str(), is_upload) {
-            ("GET", _) if key.is_empty() => {
-                return (
-                    200,
-                    self.page(query.get("continuation-token").map_or(0, |at| at.parse().unwrap())).into(),
-                );
-            }
-            ("GET", _) => {
-                let (first, last) =
-                    request.headers[RANGE].to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
-                return (206, self.objects[&key][first.parse().unwrap()..=last.parse().unwrap()].to_vec());
-            }
-            ("HEAD", _) if !self.objects.contains_key(&key) => return (404, Vec::new()),
-            ("HEAD", _) => return (200, self.objects[&key].clone()),
-            ("POST", false) => {
-                self.uploads.insert(key, Vec::new());
-                let tag = "InitiateMultipartUploadResult";
-                return (200, format!("<{tag} {XMLNS}><UploadId>1</UploadId></{tag}>").into());
-            }
-            ("PUT", true) => {
-                self.checksums.push(request.headers["content-md5"].clone());
-                self.uploads.get_mut(&key).unwrap().extend(body);
-            }
-            ("POST", true) if self.never_completes => return (200, "  ".into()),
-            ("POST", true) => self.objects.extend(self.uploads.remove_entry(&key)),
-            ("DELETE", true) => drop(self.uploads.remove(&key)),
-            ("DELETE", false) => drop(self.objects.remove(&key)),
-            other => panic!("{other:?}"),
-        }
-        (200, Vec::new())
+impl Fixture {
+    async fn new(names: &[String]) -> Self {
+        let objects = names.iter().map(|name| (name.clone(), b"old".to_vec())).collect();
+        let store = Arc::new(Mutex::new(Store { objects, ..Store::default() }));
+        let config = S3Config::new("s3://bucket/prod".parse().unwrap(), mock::serve(store.clone()).await);
+        Self { config, store, directory: tempfile::tempdir().unwrap() }
     }
 
-    /// A page of one object.
-    fn page(&self, index: usize) -> String {
-        let content = self.objects.keys().nth(index).map(|key| {
-            format!(
-                "<Contents><Key>{key}</Key></Contents><NextContinuationToken>{}</NextContinuationToken>",
-                index + 1
-            )
-        });
-        format!("<ListBucketResult {XMLNS}>{}</ListBucketResult>", content.unwrap_or_default())
+    fn bucket(&self) -> Bucket {
+        Bucket::new(&self.config, Credentials::new_with_token("id", "secret", "hunter2"), None).unwrap()
     }
-}
 
-async fn serve(keys: &[String]) -> (Bucket, Arc<Mutex<Store>>) {
-    let objects = keys.iter().map(|name| (format!("prod/{name}"), Vec::new())).collect();
-    let store = Arc::new(Mutex::new(Store { objects, ..Store::default() }));
-    let (listener, shared) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), store.clone());
-    let config = S3Config::new(
-        "s3://bucket/prod".parse().unwrap(),
-        format!("http://{}", listener.local_addr().unwrap()),
-    );
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let (store, (head, body)) = (shared.clone(), request.into_parts());
-        async move {
-            let body = body.collect().await.unwrap().to_bytes();
-            let (status, body) = store.lock().unwrap().handle(&head, &body);
-            Response::builder().status(status).header("etag", "\"1\"").body(Full::new(Bytes::from(body)))
-        }
-    });
-    tokio::spawn(async move {
-        loop {
-            let socket = hyper_util::rt::TokioIo::new(listener.accept().await.unwrap().0);
-            tokio::spawn(
-                hyper::server::conn::http1::Builder::new().serve_connection(socket, service.clone()),
-            );
-        }
-    });
-    (Bucket::new(&config, Credentials::new_with_token("id", "secret", "hunter2"), None).unwrap(), store)
+    fn store(&self) -> MutexGuard<'_, Store> {
+        self.store.lock().unwrap()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.store().objects.keys().cloned().collect()
+    }
+
+    fn local_files(&self) -> usize {
+        fs::read_dir(self.directory.path()).unwrap().count()
+    }
+
+    /// Syncs the archive of `day`, as a newly started agent does.
+    async fn sync(&self, day: u8, keep: usize) -> Result<Option<String>, String> {
+        let path = self.directory.path().join(name(day));
+        fs::write(&path, "abc").unwrap();
+        let synced = self.bucket().sync(self.directory.path(), &Name::parse(&name(day)).unwrap(), keep).await;
+        // A process that another test is spawning may still share the archive's lock.
+        File::open(path).unwrap().lock_shared().unwrap();
+        synced.map_err(|error| format!("{error:#}"))
+    }
 }
 
 fn name(day: u8) -> String {
-    format!("c_cp1_2027010{day}T000000.000Z_scheduled.0a0a0a0a.backup.age")
+    format!("c_cp1_202701{day:02}T000000.000Z_scheduled.0a0a0a0a.backup.age")
 }
 
 #[tokio::test]
-async fn an_upload_survives_a_failed_part_and_expires_only_its_own_series() {
+async fn only_the_own_series_expires_in_any_xml_namespace() {
     let foreign =
         [("cp1", "cp2"), ("0a0a", "0b0b"), ("scheduled", "manual"), ("scheduled", "scheduled-volumes")];
     let foreign = foreign.map(|(from, to)| name(1).replace(from, to));
-    let (bucket, store) = serve(&[&foreign[..], &[1, 2, 3].map(name)].concat()).await;
-    let (directory, content) = (tempfile::tempdir().unwrap(), b"1234567".repeat(PART_BYTES as usize / 6));
-    std::fs::write(directory.path().join(name(4)), &content).unwrap();
-    store.lock().unwrap().faults = vec![("PUT", 503)];
-    bucket.sync(directory.path(), &Name::parse(&name(4)).unwrap(), 2).await.unwrap();
-
     let mut expected = [&foreign[..], &[3, 4].map(name)].concat();
     expected.sort();
-    assert_eq!(Vec::from_iter(bucket.list().await.unwrap().into_keys()), expected);
-    let copy = directory.path().join("copy");
-    bucket.download(&name(4), &File::create(&copy).unwrap(), &Reserve::default()).await.unwrap();
-    assert!(std::fs::read(copy).unwrap() == content);
+    let amazon = r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
+    for xmlns in [amazon, " xmlns='http://doc.s3.amazonaws.com/2006-03-01'", ""] {
+        let fixture = Fixture::new(&[&foreign[..], &[1, 2, 3].map(name)].concat()).await;
+        fixture.store().xmlns = xmlns;
+        assert_eq!(fixture.sync(4, 2).await, Ok(None));
+        assert_eq!(Vec::from_iter(fixture.bucket().list().await.unwrap().into_keys()), expected);
+    }
 }
 
 #[tokio::test]
 async fn a_failed_upload_expires_nothing_and_is_aborted_then_or_later() {
-    let ((bucket, store), directory) = (serve(&[name(1)]).await, tempfile::tempdir().unwrap());
-    let sync = async |day, faults: &[_]| {
-        store.lock().unwrap().faults = faults.to_vec();
-        std::fs::write(directory.path().join(name(day)), "archive").unwrap();
-        bucket.sync(directory.path(), &Name::parse(&name(day)).unwrap(), 1).await
-    };
-    for (day, faults, unfinished) in [(2, &[("POST", 200)][..], 0), (3, &[("PUT", 403), ("DELETE", 403)], 1)]
-    {
-        let error = format!("{:#}", sync(day, faults).await.unwrap_err());
+    let fixture = Fixture::new(&[name(1)]).await;
+    for (day, rejected, unfinished) in [
+        (2, vec![(Complete, (200, "Injected"))], 0),
+        (3, vec![(Part, (403, "Injected")), (Abort, DENIED)], 1),
+    ] {
+        fixture.store().rejected = rejected;
+        let error = fixture.sync(day, 1).await.unwrap_err();
         assert!(error.contains("Injected") && !error.contains("hunter2"), "{error}");
-        assert_eq!(Vec::from_iter(bucket.list().await.unwrap().into_keys()), [name(1)]);
-        assert_eq!(store.lock().unwrap().uploads.len(), unfinished);
+        assert_eq!(fixture.names(), [name(1)]);
+        assert_eq!(fixture.store().uploads.len(), unfinished);
     }
-    // A process that another test is spawning may still share the archive's lock.
-    File::open(directory.path().join(name(3))).unwrap().lock_shared().unwrap();
-    sync(4, &[]).await.unwrap();
-    assert_eq!(Vec::from_iter(bucket.list().await.unwrap().into_keys()), [name(4)]);
-    assert!(store.lock().unwrap().uploads.is_empty());
+    fixture.store().rejected.clear();
+    fixture.sync(4, 1).await.unwrap();
+    assert_eq!(fixture.names(), [name(4)]);
+    assert!(fixture.store().uploads.is_empty());
 }
 
 #[tokio::test]
 async fn parts_have_checksums_and_are_removed_if_no_object_appears() {
-    let ((bucket, store), directory) = (serve(&[]).await, tempfile::tempdir().unwrap());
-    let path = directory.path().join(name(1));
-    std::fs::write(&path, "abc").unwrap();
-    store.lock().unwrap().never_completes = true;
-    assert!(bucket.upload(&path, &name(1)).await.is_err());
-    let store = store.lock().unwrap();
-    // The digest of "abc" in RFC 1321.
-    assert_eq!(store.checksums, ["kAFQmDzST7DWlj99KOF/cg=="]);
-    assert!(store.uploads.is_empty());
+    for rejected in [vec![], vec![(Head, DENIED)]] {
+        let fixture = Fixture::new(&[]).await;
+        *fixture.store() = Store { rejected, never_completes: true, ..Store::default() };
+        assert!(fixture.sync(1, 1).await.unwrap_err().contains("did not confirm"));
+        // The digest of "abc" in RFC 1321.
+        assert_eq!(fixture.store().requests(Part)[0]["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
+        assert!(fixture.store().uploads.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_different_object_is_replaced_even_if_the_last_response_is_lost() {
+    for failure in [(404, "NoSuchUpload"), (400, "InvalidRequest")] {
+        let fixture = Fixture::new(&[name(1)]).await;
+        fixture.store().after_completion = Some(failure);
+        assert_eq!(fixture.sync(1, 1).await, Ok(None));
+        assert_eq!(fixture.store().objects[&name(1)], b"abc");
+    }
+}
+
+#[tokio::test]
+async fn any_key_that_can_write_uploads_an_archive_once() {
+    for (denied, expires) in [
+        (vec![], true),
+        (vec![Head, Get], true),
+        (vec![Delete], false),
+        (vec![List], false),
+        (vec![List, Head, Get, Delete, Abort], false),
+    ] {
+        let fixture = Fixture::new(&[name(1)]).await;
+        fixture.store().rejected = denied.iter().map(|action| (*action, DENIED)).collect();
+        for _ in 0..2 {
+            assert_eq!(fixture.sync(2, 1).await.unwrap().is_none(), expires, "{denied:?}");
+        }
+        assert_eq!(fixture.store().requests(Create).len(), 1, "{denied:?}");
+        assert_eq!(fixture.names(), [1, 2].map(name)[usize::from(expires)..], "{denied:?}");
+    }
+}
+
+#[tokio::test]
+async fn markers_and_receipts_do_not_pile_up() {
+    let fixture = Fixture::new(&[]).await;
+    fixture.store().rejected = [Head, Abort, Part].map(|action| (action, DENIED)).to_vec();
+    fixture.sync(1, 1).await.unwrap_err();
+    fixture.store().rejected.pop();
+    for day in [2, 3] {
+        fs::remove_file(fixture.directory.path().join(name(day - 1))).unwrap();
+        fixture.sync(day, 1).await.unwrap();
+        assert_eq!(fixture.local_files(), 2, "the archive and its receipt");
+    }
+}
+
+#[tokio::test]
+async fn locked_archives_stay_until_their_locks_end_and_others_expire() {
+    for lock in [(403, "RetentionPolicyNotMet"), (409, "ObjectLockedByBucketPolicy")] {
+        let fixture = Fixture::new(&Vec::from_iter((1..30).map(name))).await;
+        fixture.store().locked = (1..30).filter(|day| *day != 2).map(|day| (name(day), lock)).collect();
+        assert!(fixture.sync(30, 1).await.unwrap().unwrap().contains(lock.1));
+        assert!(!fixture.names().contains(&name(2)));
+        assert_eq!(fixture.store().requests(Delete).len(), MAX_DENIED_DELETIONS + 1);
+        fixture.store().locked.clear();
+        assert_eq!(fixture.sync(31, 1).await, Ok(None));
+        assert_eq!(fixture.names(), [name(31)]);
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_warns_of_versions_ignores_a_missing_object_and_fails_otherwise() {
+    let fixture = Fixture::new(&[name(1)]).await;
+    fixture.store().is_versioned = true;
+    assert!(fixture.sync(2, 1).await.unwrap().unwrap().contains("noncurrent versions"));
+    fixture.store().rejected = vec![(Delete, (404, "NoSuchKey"))];
+    assert_eq!(fixture.sync(3, 1).await, Ok(None));
+    fixture.store().rejected = vec![(Delete, (403, "InvalidAccessKeyId"))];
+    assert!(fixture.sync(3, 1).await.unwrap_err().contains("check the credentials"));
+}
+
+#[tokio::test]
+async fn server_side_encryption_is_suggested_and_is_requested_only_when_an_upload_begins() {
+    const HEADER: &str = "x-amz-server-side-encryption";
+    let mut fixture = Fixture::new(&[]).await;
+    fixture.store().rejected = vec![(Create, DENIED)];
+    assert!(fixture.sync(1, 1).await.unwrap_err().contains("backup.s3.serverSideEncryption"));
+    fixture.store().rejected.clear();
+    fixture.config.server_side_encryption = Some("aws:kms".into());
+    fixture.config.kms_key_id = Some("alias/backups".into());
+    fixture.sync(2, 1).await.unwrap();
+    let store = fixture.store();
+    assert_eq!(store.requests(Create)[1][HEADER], "aws:kms");
+    assert_eq!(store.requests(Create)[1]["x-amz-server-side-encryption-aws-kms-key-id"], "alias/backups");
+    assert_eq!(store.served.iter().filter(|one| one.1.contains_key(HEADER)).count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfers_continue_after_an_outage_before_each_request_but_the_first() {
+    // A blocking task keeps the paused clock from jumping to a timeout while a socket is awaited.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_mins(5)));
+    let fixture = Fixture::new(&[]).await;
+    let expected = [Create, Part, Part, Complete, Head, Get, Get, Head, Get, Get];
+    fixture.store().outages = (1..6).chain(7..10).map(|served| (served, 10)).collect();
+    let content = b"1234567".repeat(PART_BYTES as usize / 6);
+    let path = fixture.directory.path().join(name(1));
+    fs::write(&path, &content).unwrap();
+    let started = Instant::now();
+
+    fixture.bucket().upload(&path, &name(1)).await.unwrap();
+    fixture.bucket().download(&name(1), &File::create(&path).unwrap(), &Reserve::default()).await.unwrap();
+
+    assert!(fs::read(path).unwrap() == content);
+    assert_eq!(Vec::from_iter(fixture.store().served.iter().map(|one| one.0)), expected);
+    assert_eq!(started.elapsed(), Duration::from_mins(80));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_transient_errors_are_retried_and_not_forever() {
+    async fn seconds(retry: Retry, error: impl Fn() -> anyhow::Error) -> u64 {
+        let started = Instant::now();
+        retry.run(|| std::future::ready(Err::<(), _>(error().context("endpoint")))).await.unwrap_err();
+        started.elapsed().as_secs()
+    }
+    let broken = || anyhow::Error::from(process::https::Error::Body("connection reset".into()));
+    assert_eq!(seconds(Retry::Briefly, broken).await, 7);
+    assert_eq!(seconds(Retry::ThroughOutage, broken).await / 60, 15);
+    for (status, text, minutes) in [
+        (200, "<Code>InternalError", 15),
+        (400, "<Code>ClientDisconnect", 15),
+        (400, "<Code>InvalidRequest</Code><Message>The request body was too small", 15),
+        (408, "", 15),
+        (429, "", 15),
+        (502, "<html>", 15),
+        (400, "<Code>InvalidRequest", 0),
+        (403, "<Code>AccessDenied", 0),
+        (501, "<Code>NotImplemented", 0),
+        (507, "<Code>XMinioStorageFull", 0),
+    ] {
+        let error = || anyhow!(Rejection::new(StatusCode::from_u16(status).unwrap(), text));
+        assert_eq!(seconds(Retry::ThroughOutage, error).await / 60, minutes, "{status} {text}");
+    }
 }
