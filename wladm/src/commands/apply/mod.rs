@@ -10,6 +10,7 @@ mod file;
 mod labels;
 mod observed;
 mod plan;
+mod shell;
 mod ssh;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use self::file::{ClusterFile, HostSpec, State};
 use self::observed::{ClusterView, Member};
 use self::plan::Members;
 use self::remote::Request;
+use self::shell::Ssh;
 use self::ssh::Connection;
 use crate::commands::upgrade::Options;
 use crate::orders::staging::Source;
@@ -48,6 +50,9 @@ pub struct ApplyArgs {
     /// The configuration file for ssh [default: ~/.ssh/config]
     #[arg(long, value_name = "FILE")]
     ssh_config: Option<PathBuf>,
+    /// Read the password for sudo from standard input [default: ask in a terminal, if a host needs one]
+    #[arg(long)]
+    sudo_password_stdin: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -56,9 +61,12 @@ pub struct ApplyArgs {
 pub async fn run(args: ApplyArgs) -> Result<()> {
     let file = ClusterFile::load(&args.filename)?;
     let sources = Source::read_all(&args.from)?;
+    let password =
+        args.sudo_password_stdin.then(|| super::prompt::password("sudo password: ")).transpose()?;
+    let ssh = Ssh::new(args.ssh_config.as_deref(), password)?;
     eprintln!("Inspecting the hosts");
     let (mut members, mut connections) = (Members::new(), BTreeMap::new());
-    let inspected = in_parallel(file.hosts.iter().map(|host| inspect(host, &args, &sources))).await?;
+    let inspected = in_parallel(file.hosts.iter().map(|host| inspect(host, &ssh, &args, &sources))).await?;
     for (name, connection, member) in inspected.into_iter().flatten() {
         members.insert(name.clone(), member);
         connections.insert(name, connection);
@@ -107,6 +115,7 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
 /// Returns `None` for a host that no step can concern.
 async fn inspect<'a>(
     host: &'a HostSpec,
+    ssh: &'a Ssh<'a>,
     args: &'a ApplyArgs,
     sources: &'a [Source],
 ) -> Result<Option<(String, Connection<'a>, Option<Member>)>> {
@@ -114,8 +123,7 @@ async fn inspect<'a>(
         return Ok(None);
     }
     let inspect = async {
-        let opened =
-            Connection::open(host, args.ssh_config.as_deref(), sources, args.options.timeout).await?;
+        let opened = Connection::open(host, ssh, sources, args.options.timeout).await?;
         let Some(connection) = opened else { return anyhow::Ok(None) };
         let member = connection.call(Request::Inspect(connection.source.manifest.clone())).await?;
         Ok(Some((host.name.clone(), connection, member)))

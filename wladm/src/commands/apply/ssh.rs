@@ -1,28 +1,16 @@
-//! Reaches a host through the system's ssh, so that its keys, agent, known hosts and jump hosts apply.
+//! Installs the helper on a host, and sends it requests over SSH.
 
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Command;
 
 use super::file::{HostSpec, State};
 use super::remote::{Envelope, FORMAT, Request};
+use super::shell::{Shell, Ssh};
 use crate::node::release;
-use crate::node::supervisor::SERVICE_PATH;
-use crate::orders::action;
-use crate::orders::staging::{self, BUFFER_BYTES, Source, WLADM};
+use crate::orders::staging::{self, Source, WLADM};
 use crate::progress::Timeout;
-
-/// No prompts, since several connections run at once; and a dead host ends its connection within a minute.
-const OPTIONS: [&str; 4] = ["-T", "-oBatchMode=yes", "-oConnectTimeout=20", "-oServerAliveInterval=15"];
-/// The exit code of ssh for its own errors.
-const SSH_FAILED: i32 = 255;
-/// Limit of each output stream of a remote command.
-const MAX_OUTPUT_BYTES: u64 = 32 << 20;
 
 /// A host that has the helper: a copy of the wladm that is applied, which performs the requests.
 pub(super) struct Connection<'a> {
@@ -33,21 +21,15 @@ pub(super) struct Connection<'a> {
     timeout: Timeout,
 }
 
-/// Runs scripts on a host as root.
-struct Shell<'a> {
-    host: &'a HostSpec,
-    config: Option<&'a Path>,
-}
-
 impl<'a> Connection<'a> {
     /// Uploads the helper unless the host has it. Returns `None` for an empty host that is to stay so.
     pub(super) async fn open(
         host: &'a HostSpec,
-        config: Option<&'a Path>,
+        ssh: &'a Ssh<'a>,
         sources: &'a [Source],
         timeout: Timeout,
     ) -> Result<Option<Self>> {
-        let shell = Shell { host, config };
+        let shell = ssh.log_in(host).await?;
         let directories = release::staging_directories().map(|path| path.display().to_string()).join(" ");
         let probe =
             shell.run(&format!("set -- {directories}\n{}", include_str!("probe.sh")), "", &[]).await?;
@@ -99,51 +81,4 @@ impl<'a> Connection<'a> {
         serde_json::from_str(&response)
             .context("unexpected response: run the wladm of the release that you apply")
     }
-}
-
-impl Shell<'_> {
-    /// Runs `script` with `text` and then `files` as its input, and returns the last line of its output.
-    async fn run(&self, script: &str, text: &str, files: &[PathBuf]) -> Result<String> {
-        let (destination, mut command) = (self.host.destination(), Command::new("ssh"));
-        if let Some(config) = self.config {
-            command.arg("-F").arg(config);
-        }
-        command.args(OPTIONS).args(["--", &destination, &as_root(script)]).kill_on_drop(true);
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut child = child.context("cannot run ssh: install OpenSSH's client")?;
-        let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
-        let ((mut stdin, stdout), stderr) = pipes.expect("all streams are piped");
-        let send = async move {
-            stdin.write_all(text.as_bytes()).await?;
-            for path in files {
-                let mut file = BufReader::with_capacity(BUFFER_BYTES, tokio::fs::File::open(path).await?);
-                tokio::io::copy_buf(&mut file, &mut stdin).await?;
-            }
-            anyhow::Ok(())
-        };
-        let receive = async move {
-            let mut output = Vec::new();
-            stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await.map(|_| output)
-        };
-        let prefix = format!("  {}: ", self.host.name);
-        let (sent, output, error) =
-            tokio::join!(send, receive, action::relay(stderr.take(MAX_OUTPUT_BYTES), &prefix));
-        match (child.wait().await?, error) {
-            (status, _) if status.success() => sent?,
-            (_, Some(error)) => bail!(error),
-            (status, None) if status.code() == Some(SSH_FAILED) => {
-                bail!("ssh failed: `ssh {destination}` must log in without a question or password")
-            }
-            (status, None) => {
-                bail!("the remote command failed ({status}); it needs root, or sudo without a password")
-            }
-        }
-        Ok(String::from_utf8_lossy(&output?).lines().last().unwrap_or_default().to_owned())
-    }
-}
-
-/// The command line for the login shell. The script is encoded because csh and fish quote differently from sh.
-fn as_root(script: &str) -> String {
-    let script = BASE64_STANDARD.encode(format!("set -eu; umask 022; export PATH={SERVICE_PATH}\n{script}"));
-    format!(r#"sh -c 's=; [ "$(id -u)" = 0 ] || s="sudo -nH"; exec $s sh -c "$(echo {script} | base64 -d)"'"#)
 }
