@@ -19,6 +19,8 @@ pub fn cleanup(cni_directory: &Path) -> anyhow::Result<()> {
     for entry in socket.addresses()?.iter().filter(|entry| is_ours(entry)) {
         socket.delete_address(entry)?;
     }
+    services::routes::apply(&mut socket, &[], &[])
+        .context("cannot remove the routes to the Service ranges")?;
     // A broken firewall tool must not keep a host from being reset.
     if let Err(error) = firewall::remove() {
         warn!(%error, "cannot remove the accept rules from the host's firewall; run --cleanup again once it works");

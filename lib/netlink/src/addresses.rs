@@ -14,7 +14,7 @@ const IFA_PROTO: u16 = 11;
 /// The protocol number that marks the proxy's addresses (`proto 87` in `ip address`). Kernels before 5.18 drop it.
 const PROXY_PROTOCOL: u8 = 87;
 /// The metric that marks the proxy's addresses on those kernels too ("wl" and 87). A single address routes nothing.
-const PROXY_METRIC: u32 = 0x776c_0057;
+pub(super) const PROXY_METRIC: u32 = 0x776c_0057;
 /// The suffix of the label of IPv4 addresses that the proxy added, if the interface's name leaves room for it.
 pub const LABEL_SUFFIX: &str = ":wl";
 

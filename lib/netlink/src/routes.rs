@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use libc::{RT_SCOPE_LINK, RT_SCOPE_UNIVERSE, RTM_DELROUTE, RTM_NEWROUTE, RTN_UNICAST, RTPROT_BOOT};
 
+use super::addresses::PROXY_METRIC;
 use super::message::fixed;
 use super::rtnetlink::{address, family, octets};
 use super::{CREATE, Message, REPLACE, Socket, attribute};
@@ -55,6 +56,29 @@ impl Route {
     }
 }
 
+/// A route that gives connections to a Service range their source address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceRoute {
+    /// The destination.
+    pub to: IpNet,
+    /// The interface index.
+    pub link: u32,
+    /// The source address. An IPv6 route loses it when the address is deleted.
+    pub source: Option<IpAddr>,
+}
+
+impl ServiceRoute {
+    /// The metric marks the route. With the proxy's protocol number, it would count as a stale route to pods.
+    fn message(&self, request: u16) -> Message {
+        Header { protocol: RTPROT_BOOT, scope: RT_SCOPE_LINK, kind: RTN_UNICAST, flags: 0 }
+            .message(request, self.to)
+            .attribute(libc::RTA_DST, &octets(self.to.network()))
+            .attribute(libc::RTA_PRIORITY, &PROXY_METRIC.to_ne_bytes())
+            .attribute(libc::RTA_OIF, &self.link.to_ne_bytes())
+            .optional(libc::RTA_PREFSRC, self.source.map(octets))
+    }
+}
+
 fn device_route(request: u16, table: u32, to: IpNet, link: u32) -> Message {
     Header { protocol: PROXY_PROTOCOL, scope: RT_SCOPE_LINK, kind: RTN_UNICAST, flags: 0 }
         .message(request, to)
@@ -94,14 +118,15 @@ impl Entry {
     fn decode(rtmsg: [u8; 12], fields: &[u8]) -> Option<Self> {
         let [family, prefix, _source_prefix, _tos, table, protocol, scope, kind, flags @ ..] = rtmsg;
         let header = Header { protocol, scope, kind, flags: u32::from_ne_bytes(flags) };
-        let to = IpNet::new(address(attribute(fields, libc::RTA_DST)?)?, prefix).ok()?;
-        // An MPLS label is as long as an IPv4 address.
-        matches!(family.into(), libc::AF_INET | libc::AF_INET6).then(|| Self {
-            header,
-            table,
-            to,
-            fields: fields.to_vec(),
-        })
+        let unspecified = match i32::from(family) {
+            libc::AF_INET => IpAddr::from([0_u8; 4]),
+            libc::AF_INET6 => IpAddr::from([0_u8; 16]),
+            _ => return None,
+        };
+        let to =
+            IpNet::new(attribute(fields, libc::RTA_DST).map_or(Some(unspecified), address)?, prefix).ok()?;
+        // Cached path MTUs and redirects are listed as clones.
+        (header.flags & libc::RTM_F_CLONED == 0).then(|| Self { header, table, to, fields: fields.to_vec() })
     }
 
     fn number(&self, kind: u16) -> Option<u32> {
@@ -117,10 +142,42 @@ impl Entry {
 }
 
 impl Socket {
-    /// All IP routes but the default ones and the cached path MTUs and redirects.
+    /// All IP routes but the default ones.
     fn dump_routes(&mut self) -> io::Result<impl Iterator<Item = Entry> + use<>> {
         let routes = self.dump(libc::RTM_GETROUTE, libc::AF_UNSPEC, Entry::decode)?;
-        Ok(routes.into_iter().filter(|route| route.header.flags & libc::RTM_F_CLONED == 0))
+        Ok(routes.into_iter().filter(|route| route.to.prefix_len() > 0))
+    }
+
+    /// The Service routes, and the ranges that the main table reaches without them, including by a default route.
+    pub fn service_routes(&mut self) -> io::Result<(Vec<ServiceRoute>, Vec<IpNet>)> {
+        let mut own = Vec::new();
+        let mut reachable = Vec::new();
+        let routes = self.dump(libc::RTM_GETROUTE, libc::AF_UNSPEC, Entry::decode)?;
+        for route in routes.iter().filter(|route| route.table == libc::RT_TABLE_MAIN) {
+            // The kernel's routes for the proxy's addresses have that metric too.
+            if route.header.protocol == RTPROT_BOOT && route.number(libc::RTA_PRIORITY) == Some(PROXY_METRIC)
+            {
+                let source = attribute(&route.fields, libc::RTA_PREFSRC).and_then(address);
+                own.extend(route.number(libc::RTA_OIF).map(|link| ServiceRoute {
+                    to: route.to,
+                    link,
+                    source,
+                }));
+            } else if route.header.kind == RTN_UNICAST {
+                reachable.push(route.to);
+            }
+        }
+        Ok((own, reachable))
+    }
+
+    /// Adds a Service route.
+    pub fn add_service_route(&mut self, route: &ServiceRoute) -> io::Result<()> {
+        self.request(&route.message(RTM_NEWROUTE)).map(drop)
+    }
+
+    /// Deletes a Service route. Succeeds if it is absent.
+    pub fn delete_service_route(&mut self, route: &ServiceRoute) -> io::Result<()> {
+        self.delete(&route.message(RTM_DELROUTE), libc::ESRCH)
     }
 
     /// The ranges that the main table reaches without a gateway, except by a default route, each after its link.

@@ -141,7 +141,7 @@ impl Nodes {
         std::iter::once(&self.own).chain(&self.others)
     }
 
-    pub(super) fn own_addresses(&self) -> &[IpAddr] {
+    pub(crate) fn own_addresses(&self) -> &[IpAddr] {
         &self.own.addresses
     }
 

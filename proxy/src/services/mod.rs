@@ -6,6 +6,7 @@ mod elements;
 mod endpoints;
 mod exposure;
 mod health;
+pub(crate) mod routes;
 mod source_ranges;
 mod stale;
 

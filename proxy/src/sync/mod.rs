@@ -185,6 +185,7 @@ impl NodeNetwork {
             let (nodes, mut problems) = Nodes::checked(&objects, node, cluster_ranges, is_routed);
             wireguard::report_unproved(&objects, &cluster.wireguard_peers(), &mut problems);
             self.host.nodes = nodes;
+            self.routes.service_ranges = cluster.service_ranges();
             self.tables.rules.problems.replace(Kind::Node, problems);
             self.routes.plan(&mut self.host, cluster, &mut self.tables.rules);
         }

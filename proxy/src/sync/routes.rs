@@ -1,8 +1,9 @@
-//! Reconciles the routes and tunnels to other nodes' pods, and the sysctls that they need.
+//! Reconciles the routes and tunnels to other nodes' pods, the sysctls that they need, and the routes to Services.
 
 use std::collections::BTreeMap;
 use std::io;
 
+use ipnet::IpNet;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -13,13 +14,14 @@ use crate::pods::topology::{Topology, Underlay};
 use crate::pods::wireguard::{self, Mesh};
 use crate::pods::{PodNetwork, cni, routes, vxlan};
 use crate::rules::Rules;
-use crate::sysctl;
+use crate::{services, sysctl};
 
 #[derive(Debug, Default)]
 pub(super) struct RouteReconciler {
     pub topology: Topology,
     pub probes: watch::Sender<Probes>,
     pub paths: watch::Sender<Paths>,
+    pub service_ranges: Vec<IpNet>,
 }
 
 impl RouteReconciler {
@@ -92,7 +94,11 @@ impl RouteReconciler {
                 )),
             }
         }
-        let routed = routes::apply(socket, &self.topology);
+        let mut routed = routes::apply(socket, &self.topology);
+        // Until the ServiceCIDRs are listed, the routes of an earlier run stay.
+        if !self.service_ranges.is_empty() {
+            routed = routed.and(services::routes::apply(socket, &self.service_ranges, nodes.own_addresses()));
+        }
         let encrypted = wireguard::apply(socket, &self.topology, &config.wireguard_key_file);
         if self.topology.mesh.is_some() {
             // The main table routes nodes' addresses elsewhere. The allowed IPs filter sources instead.

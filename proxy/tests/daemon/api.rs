@@ -92,6 +92,9 @@ impl MockApi {
             "configmaps" if self.objects.iter().any(|object| object["kind"] == "ConfigMap") => {
                 ("v1", "ConfigMap")
             }
+            "servicecidrs" if self.objects.iter().any(|object| object["kind"] == "ServiceCIDR") => {
+                ("networking.k8s.io/v1", "ServiceCIDR")
+            }
             // As with kube-proxy's permissions.
             "configmaps" => return Err("403 Forbidden"),
             // As an older API server.

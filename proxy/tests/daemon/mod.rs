@@ -3,6 +3,7 @@
 mod api;
 mod outages;
 pub(crate) mod process;
+mod service_routes;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
