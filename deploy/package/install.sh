@@ -60,28 +60,57 @@ fetch_package() {
     package=$work/$name
 }
 
+# Runs a package manager, and waits up to 15 minutes for its locks, which cloud-init and unattended-upgrades take after a boot.
+# apt can wait only for dpkg's lock, not for that of its lists or its archives, and dnf 5 may not wait at all.
+when_unlocked() {
+    waited=0
+    until output=$(LC_ALL=C "$@" 2>&1 </dev/null); do
+        if ! lock=$(printf '%s\n' "$output" | grep -E 'Could not get lock|locked by another process|Failed to obtain .*transaction lock'); then
+            printf '%s\n' "$output" >&2
+            return 1
+        fi
+        [ "$waited" -lt 900 ] || fail "the package manager is still busy; run this again when it has finished: $lock"
+        [ $((waited % 60)) != 0 ] || printf 'Waiting for the package manager: %s\n' "$lock" >&2
+        sleep 5
+        waited=$((waited + 5))
+    done
+    [ -z "$output" ] || printf '%s\n' "$output"
+}
+
 install_packages() {
     [ "$(id -u)" = 0 ] || fail "installing $* needs root"
+    echo "Installing $*" >&2
     if has apt-get; then
-        apt-get update -qq || echo "install.sh: cannot update the package lists; using the old ones" >&2
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-remove "$@"
+        when_unlocked apt-get update -qq || echo "install.sh: cannot update the package lists; using the old ones" >&2
+        # dpkg asks about existing configuration files whatever the frontend, and needrestart would restart other services.
+        when_unlocked env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y -qq --no-remove \
+            -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
     elif has dnf; then
-        dnf install -y -q "$@"
+        when_unlocked dnf install -y -q --refresh "$@"
     else
         fail "there is neither apt-get nor dnf; install $* and run this again"
-    fi </dev/null || fail "cannot install $*"
+    fi || fail "cannot install $*"
+}
+
+has_cni_plugins() { [ -x /usr/lib/cni/ptp ] || [ -x /usr/libexec/cni/ptp ] || [ -x /opt/cni/bin/ptp ]; }
+
+# RHEL 10 has no such package. wladm's preflight decides whether the cluster needs the plugins.
+install_cni_plugins() {
+    has_cni_plugins || (install_packages containernetworking-plugins) ||
+        echo "install.sh: for the pod network, unpack a release of https://github.com/containernetworking/plugins into /opt/cni/bin" >&2
 }
 
 # Installs what a tarball cannot depend on.
 install_dependencies() {
     set --
     has containerd || set -- "$@" containerd
-    has runc || set -- "$@" runc
     has nft || set -- "$@" nftables
     has modprobe || set -- "$@" kmod
     has ip || if has apt-get; then set -- "$@" iproute2; else set -- "$@" iproute; fi
-    [ -x /usr/lib/cni/ptp ] || [ -x /usr/libexec/cni/ptp ] || [ -x /opt/cni/bin/ptp ] || set -- "$@" containernetworking-plugins
     [ $# = 0 ] || install_packages "$@"
+    # Docker's containerd.io contains runc, and conflicts with the package of that name.
+    has runc || install_packages runc
+    install_cni_plugins
 }
 
 install_tarball() {
@@ -140,6 +169,7 @@ main() {
     else
         prefix=/usr
         install_packages "$package"
+        install_cni_plugins
     fi
     installed=$("$prefix/bin/wladm" --version) || fail "$prefix/bin/wladm is installed, but does not run on this host"
     echo "Installed $installed in $prefix/bin."

@@ -13,8 +13,11 @@ Release: 1
 Summary: Kubernetes-compatible container orchestrator
 License: %{windlass_license}
 Requires: (containerd >= 1.6 or containerd.io >= 1.6)
-Requires: runc, containernetworking-plugins, nftables, iproute, kmod
-Recommends: ca-certificates, e2fsprogs
+# Docker's containerd.io contains runc, and conflicts with the package of that name.
+Requires: (runc or containerd.io)
+Requires: nftables, iproute, kmod
+# RHEL 10 has no package of the CNI plugins.
+Recommends: containernetworking-plugins, ca-certificates, e2fsprogs
 
 %description
 Windlass serves the Kubernetes API and runs pods on containerd. This package

@@ -23,7 +23,8 @@ pub(crate) const CNI_PLUGINS: &str = "containernetworking-plugins";
 
 /// Each package manager's command, and its names for those packages that Debian names otherwise.
 const MANAGERS: [(&str, &[(&str, &str)]); 4] = [
-    ("apt-get install", &[]),
+    // A new host has no package lists.
+    ("apt-get update && apt-get install", &[]),
     ("dnf install", &[("iproute2", "iproute"), ("busybox-static", "busybox"), ("etcd-server", "etcd")]),
     ("zypper install", &[(CNI_PLUGINS, "cni-plugins"), ("etcd-server", "etcd")]),
     ("pacman -S", &[(CNI_PLUGINS, "cni-plugins"), ("busybox-static", "busybox"), ("etcd-server", "etcd")]),
@@ -43,6 +44,10 @@ fn install_with(is_installed: impl Fn(&str) -> bool, binaries: &[&str]) -> Strin
         packages.push(names.iter().find(|names| names.0 == debian).map_or(debian, |names| names.1));
     }
     packages.dedup();
+    // Every containerd package brings runc, and Docker's conflicts with the package of that name.
+    if packages.contains(&"containerd") {
+        packages.retain(|package| *package != "runc");
+    }
     format!("{command} {}", packages.join(" "))
 }
 
@@ -116,15 +121,55 @@ mod tests {
     #[test]
     fn a_remedy_names_the_hosts_package_manager_and_its_packages() {
         for (manager, expected) in [
-            ("apt-get", "apt-get install iproute2 containerd containernetworking-plugins"),
+            ("apt-get", "apt-get update && apt-get install iproute2 containerd containernetworking-plugins"),
             ("dnf", "dnf install iproute containerd containernetworking-plugins"),
             ("pacman", "pacman -S iproute2 containerd cni-plugins"),
             ("none", "install iproute2 containerd containernetworking-plugins"),
         ] {
             assert_eq!(
-                install_with(|name| name == manager, &["ip", "containerd", "ctr", CNI_PLUGINS]),
+                install_with(|name| name == manager, &["ip", "containerd", "ctr", "runc", CNI_PLUGINS]),
                 expected
             );
         }
+    }
+
+    /// Runs install.sh's `install_dependencies` on a host without containerd, runc and CNI plugins, and returns the
+    /// last argument of each call that succeeded. The package manager first runs `script`.
+    fn install_dependencies(manager: &str, script: &str) -> Result<String> {
+        const HOST: &str = r#"
+            cd "$1"; PATH=$1:$PATH; touch nft modprobe ip
+            printf '#!/bin/sh\nfor last; do :; done\n%s\necho $last\n[ $last != containerd ] || touch runc' "$3" >"$2"
+            chmod +x "$2"
+            has() { [ -e "$1" ]; }; has_cni_plugins() { false; }; id() { echo 0; }; sleep() { :; }
+            install_dependencies"#;
+        let functions =
+            include_str!("../../deploy/package/install.sh").strip_suffix("main \"$@\"\n").unwrap();
+        let directory = tempfile::tempdir()?;
+        let arguments = ["-s", directory.path().to_str().unwrap(), manager, script];
+        run_with_input("sh", &arguments, &format!("{functions}{HOST}\n"))
+    }
+
+    #[test]
+    fn the_install_script_waits_for_a_lock_but_not_forever() {
+        for (manager, message, update) in [
+            ("apt-get", "E: Could not get lock /var/lib/apt/lists/lock. It is held by process 7", "-qq\n"),
+            ("dnf", "Transaction failed: Failed to obtain rpm transaction lock.", ""),
+        ] {
+            let locked = format!("echo {message} >&2; exit 1");
+            let calls =
+                install_dependencies(manager, &format!("rm tried 2>&- || {{ touch tried; {locked}; }}"));
+            assert_eq!(calls.unwrap(), format!("{update}containerd\n{update}{CNI_PLUGINS}\n"));
+            let error = install_dependencies(manager, &locked).unwrap_err();
+            assert!(error.to_string().contains("still busy"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_install_script_needs_a_package_of_containerd_but_none_of_the_cni_plugins() {
+        let without =
+            |package: &str| install_dependencies("dnf", &format!("[ $last != {package} ] || exit 1"));
+        assert_eq!(without(CNI_PLUGINS).unwrap(), "containerd\n");
+        let error = without("containerd").unwrap_err().to_string();
+        assert!(error.ends_with("cannot install containerd") && !error.contains("Waiting"), "{error}");
     }
 }

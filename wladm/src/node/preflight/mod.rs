@@ -173,12 +173,17 @@ fn packages(host: &Host) -> Problems {
             problems.push(format!("containerRuntimeEndpoint {endpoint}: {error}; start that runtime"));
         }
     }
-    let mut missing: Vec<_> = needed.into_iter().filter(|name| !is_in_path(name)).collect();
-    if host.cluster.config.has(BuiltIn::PodNetwork) && runtime::cni_directory().is_none() {
-        missing.push(CNI_PLUGINS);
-    }
+    let missing: Vec<_> = needed.into_iter().filter(|name| !is_in_path(name)).collect();
     if !missing.is_empty() {
         problems.push(format!("packages are missing: {}", install_command(&missing)));
+    }
+    if host.cluster.config.has(BuiltIn::PodNetwork) && runtime::cni_directory().is_none() {
+        problems.push(format!(
+            "the CNI plugins are missing: run `{}`; if there is no such package, as on RHEL 10, unpack a release of \
+             https://github.com/containernetworking/plugins into {}",
+            install_command(&[CNI_PLUGINS]),
+            runtime::cni::THIRD_PARTY_PLUGINS
+        ));
     }
     problems
 }
@@ -228,6 +233,9 @@ fn addresses(host: &Host) -> Result<Problems> {
     let mut routes = network::routes()?;
     // The kernel takes a moment to remove those of an agent that was killed.
     routes.retain(|route| !route.dev.starts_with(LINK_PREFIX));
+    // The reset of release 0.3.0, as after a rollback, leaves the proxy's Service routes.
+    let (leftovers, _) = netlink::Socket::route()?.service_routes()?;
+    routes.retain(|route| leftovers.iter().all(|own| route.destination() != Some(own.to)));
     for range in host.cluster.config.ranges() {
         // A broader route, as a VPN's, loses to the cluster's own unless this host is inside the range.
         let collides = |network: &ipnet::IpNet| {
