@@ -20,6 +20,7 @@ use tempfile::TempDir;
 use tracing::info;
 
 use super::directory::Listing;
+use super::helm_record::Record;
 use super::manifest::{ObjectId, PRUNE};
 use super::objects::{CREATED, deleted_kind, reason_to_keep};
 use super::summary;
@@ -59,13 +60,16 @@ pub(crate) struct Chart {
 }
 
 /// What a release needs.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Nothing,
     /// Creates the revision with this number.
     Upgrade(u64),
     /// The same document has failed, and is retried this many minutes after that attempt began.
     BackOff(u64),
+    /// Replaces the revision that failed for a missing dependency. A further revision would be an upgrade, which skips
+    /// the install hooks, and would push a working one out of the history.
+    Repeat,
     /// Another Helm is at work.
     Wait,
     /// Deletes the pending revision of an agent that was interrupted, which blocks all others.
@@ -156,17 +160,26 @@ impl Chart {
     }
 }
 
-/// Compares the newest revision of a release with the digest of its document.
-pub(crate) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp) -> Action {
+/// Compares the newest revision of a release with the digest of its document. While add-ons are starting, a missing
+/// dependency gets no back-off.
+pub(crate) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp, is_starting: bool) -> Action {
     let Some(newest) = newest else { return Action::Upgrade(1) };
     let source = label(newest, SOURCE).strip_prefix(&format!("{}-", revision(newest)));
     let created = newest.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
     let minutes = revision(newest).saturating_mul(BACKOFF_STEP_MINUTES).min(MAX_BACKOFF_MINUTES);
     let is_due = now.duration_since(created).unsigned_abs().as_secs() >= minutes * 60;
+    let upgrade = Action::Upgrade(revision(newest).saturating_add(1));
     match label(newest, "status") {
-        "failed" if source == Some(digest) && !is_due => Action::BackOff(minutes),
+        "failed" if source == Some(digest) && !is_due && !is_starting => Action::BackOff(minutes),
+        "failed" if source == Some(digest) => {
+            match Record::decode(newest).filter(Record::lacked_dependency) {
+                Some(record) if record.is_repeatable() => Action::Repeat,
+                None if !is_due => Action::BackOff(minutes),
+                _ => upgrade,
+            }
+        }
         "deployed" if source == Some(digest) => Action::Nothing,
-        status if !status.starts_with("pending-") => Action::Upgrade(revision(newest).saturating_add(1)),
+        status if !status.starts_with("pending-") => upgrade,
         _ if source.is_some() && now.duration_since(created) > ABANDONED_AFTER => Action::Unlock,
         _ => Action::Wait,
     }
@@ -174,14 +187,16 @@ pub(crate) fn plan(newest: Option<&Secret>, digest: &str, now: Timestamp) -> Act
 
 impl Release<'_> {
     /// Installs or upgrades the release, unless it is current.
-    pub(crate) async fn apply(&self, chart: &Chart, digest: &str) -> Result<()> {
+    pub(crate) async fn apply(&self, chart: &Chart, digest: &str, is_starting: bool) -> Result<()> {
         let newest = self.newest().await?;
-        let revision = match (plan(newest.as_ref(), digest, Timestamp::now()), &newest) {
+        let action = plan(newest.as_ref(), digest, Timestamp::now(), is_starting);
+        let revision = match (action, &newest) {
             (Action::Nothing, _) => return Ok(()),
             (Action::Upgrade(revision), _) => revision,
             (Action::BackOff(minutes), _) => {
                 bail!("helm failed, and is retried after {minutes} minutes; see `helm history`")
             }
+            (Action::Repeat, Some(failed)) => revision(failed),
             (Action::Unlock, Some(pending)) => {
                 self.client.api::<Secret>().delete(&pending.key(), pending.uid()).await?;
                 revision(pending)
@@ -214,7 +229,12 @@ impl Release<'_> {
             vec!["upgrade", "--install", "--create-namespace", "--reset-values", "--values=-"];
         let name = alias.as_ref().unwrap_or(&chart.chart);
         arguments.extend(flags.iter().map(String::as_str).chain(["--", &self.id.name, name]));
-        self.helm_in(&scratch, &arguments, &Value::from(chart.values.clone().unwrap_or_default())).await?;
+        let values = Value::from(chart.values.clone().unwrap_or_default());
+        let upgrade = self.helm_in(&scratch, &arguments, &values);
+        match newest.filter(|_| action == Action::Repeat) {
+            Some(failed) => self.replace(failed, upgrade).await?,
+            None => upgrade.await?,
+        };
         info!(release = %self.id, revision, "installed a chart");
         Ok(())
     }
@@ -238,6 +258,24 @@ impl Release<'_> {
             self.helm(&["uninstall", &self.id.name]).await?;
         }
         Ok(reason)
+    }
+
+    /// Deletes a failed revision, and runs the Helm that creates it again and adopts its objects.
+    async fn replace(
+        &self,
+        mut failed: Secret,
+        helm: impl Future<Output = Result<String>>,
+    ) -> Result<String> {
+        let secrets = self.client.api::<Secret>();
+        secrets.delete(&failed.key(), failed.uid()).await?;
+        let outcome = helm.await;
+        // A failed download leaves no revision, and without one the objects could not be pruned.
+        if outcome.is_err() && secrets.get(&failed.key()).await?.is_none() {
+            failed.metadata.resource_version = None;
+            failed.metadata.uid = None;
+            secrets.create(&failed).await?;
+        }
+        outcome
     }
 
     async fn newest(&self) -> Result<Option<Secret>> {

@@ -3,11 +3,13 @@
 
 pub(crate) mod directory;
 mod helm;
+mod helm_record;
 pub(crate) mod images;
 pub(crate) mod inventory;
 pub(crate) mod manifest;
 mod objects;
 mod reconciler;
+mod schedule;
 mod summary;
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use client::Client;
-use process::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
@@ -19,11 +18,9 @@ use super::helm::Release;
 use super::inventory::{FileStatus, Inventory, Peers};
 use super::manifest::{self, Body, Manifest, ObjectId, Parsed};
 use super::objects::Objects;
+use super::schedule::Schedule;
 use crate::node::Host;
 
-/// How often objects that were changed or deleted are restored.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RESYNC_INTERVAL);
 /// How long the directory must stay the same before anything is pruned, so that files can be replaced or moved.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
 
@@ -40,6 +37,7 @@ struct Reconciler {
     inventory: Inventory,
     /// The resourceVersion that each object got from the present files.
     applied: BTreeMap<ObjectId, String>,
+    schedule: Schedule,
 }
 
 pub(super) async fn run(client: Client, host: Host, mut changes: watch::Receiver<()>) -> Result<()> {
@@ -48,7 +46,8 @@ pub(super) async fn run(client: Client, host: Host, mut changes: watch::Receiver
         // An earlier installation under this host's name may have left its claims.
         inventory.publish(&client, &host.machine.name).await?;
     }
-    let mut reconciler = Reconciler { client, host, inventory, applied: BTreeMap::new() };
+    let schedule = Schedule::new(Instant::now());
+    let mut reconciler = Reconciler { client, host, inventory, applied: BTreeMap::new(), schedule };
     loop {
         let listing = Listing::of(&directory);
         if !manifest::has_files(&listing) && reconciler.inventory.is_empty() {
@@ -119,7 +118,9 @@ impl Reconciler {
         // The agent's one thread also carries the host's API connections.
         let own = listing.clone();
         let parsed = tokio::task::spawn_blocking(move || manifest::read_all(&own)).await?;
-        let (prune_at, mut due, mut delay) = (Instant::now() + PRUNE_DELAY, Instant::now(), None);
+        let mut due = Instant::now();
+        let prune_at = due + PRUNE_DELAY;
+        self.schedule = Schedule::new(due);
         self.applied.clear();
         while listing.is_current() {
             if Instant::now() < due {
@@ -131,8 +132,8 @@ impl Reconciler {
             if self.inventory.is_empty() {
                 break;
             }
-            delay = self.inventory.has_errors().then(|| BACKOFF.next_or_initial(delay));
-            due = Instant::now() + delay.unwrap_or(RESYNC_INTERVAL);
+            let now = Instant::now();
+            due = now + self.schedule.delay_after(&self.inventory, now);
             if !may_prune && self.inventory.undeclared().next().is_some() {
                 due = due.min(prune_at);
             }
@@ -223,7 +224,11 @@ impl Reconciler {
             bail!("{peer} declares it differently; it is not changed until the control planes agree");
         }
         match &manifest.body {
-            Body::Chart(chart) => self.release(id).apply(chart, &manifest.digest).await,
+            Body::Chart(chart) => {
+                self.release(id)
+                    .apply(chart, &manifest.digest, self.schedule.is_starting(Instant::now()))
+                    .await
+            }
             Body::Object(json) => {
                 let version = objects.apply(id, &manifest.version, json, self.applied.get(id)).await?;
                 self.applied.insert(id.clone(), version);

@@ -26,6 +26,7 @@ const FORMS: &[&str] = &[
     r#"(?:failed calling|admission) webhook "[a-z0-9.-]+"|ValidatingAdmissionPolicy '[a-z0-9.-]+'"#,
     "denied (?:the )?request|violates PodSecurity|exceeded quota|is being terminated|already (?:allocated|exists)",
     r#"no matches for kind "\w+"|Kind=\w+|\bnamespaces\b|no endpoints available"#,
+    "could not find the requested resource|unable to handle the request|conversion webhook for",
     "provided port is not in the valid range|must be less than or equal to [a-z-]+ limit",
     "may not be specified when `NAME` is not empty",
     // Templates.
@@ -48,6 +49,21 @@ const FORMS: &[&str] = &[
     "certificate (?:signed by unknown authority|has expired)|failed to verify certificate|HTTP response to HTTPS client",
     "[Uu]nauthorized|[Ff]orbidden|[Nn]ot [Ff]ound|Too Many Requests|Service Unavailable|Proxy Authentication Required",
 ];
+
+/// Whether an error, or its summary, is about something that another add-on may be about to provide: a webhook's
+/// server, a CRD, an aggregated API, a namespace, or an object that admission looks up, such as a ServiceAccount.
+pub(super) fn is_missing_dependency(error: &str) -> bool {
+    const CAUSES: [&[&str]; 7] = [
+        &["failed calling webhook"],
+        &["conversion webhook for"],
+        &["no matches for kind"],
+        &["could not find the requested resource"],
+        &["unable to handle the request"],
+        &["namespaces", "not found"],
+        &["forbidden", "not found"],
+    ];
+    CAUSES.iter().any(|parts| parts.iter().all(|part| error.contains(part)))
+}
 
 /// The error for what a failed Helm has printed about a chart with `values`.
 pub(super) fn of_helm(output: String, values: &Value) -> anyhow::Error {
@@ -149,6 +165,25 @@ mod tests {
             assert_eq!(summarize(message), format!(": {expected}"));
         }
         assert_eq!(summarize("MARK"), "");
+    }
+
+    #[test]
+    fn a_missing_dependency_shows_in_an_error_and_in_its_summary() {
+        for (message, expected) in [
+            (r#"Internal error occurred: failed calling webhook "a.test": connection refused"#, true),
+            (r#"no matches for kind "Shelf" in version "a.test/v1""#, true),
+            ("conversion webhook for a.test/v1, Kind=Shelf failed", true),
+            ("the server could not find the requested resource", true),
+            ("the server is currently unable to handle the request", true),
+            (r#"namespaces "a" not found"#, true),
+            (r#"pods "a" is forbidden: serviceaccount "b" not found"#, true),
+            (r#"admission webhook "a.test" denied the request"#, false),
+            (r#"chart "a" version "9" not found in https://a.test repository"#, false),
+            ("post-install: job a failed: BackoffLimitExceeded", false),
+        ] {
+            assert_eq!(is_missing_dependency(message), expected, "{message}");
+            assert_eq!(is_missing_dependency(&summarize(message)), expected, "{message}");
+        }
     }
 
     #[test]

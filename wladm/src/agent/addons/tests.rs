@@ -1,5 +1,7 @@
 //! What is parsed, applied and pruned, without a cluster.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -151,7 +153,35 @@ fn helm_runs_only_for_a_release_that_is_not_current() {
         let secret = json!({"metadata": {"labels": labels, "creationTimestamp": "1970-01-01T00:00:00Z"}});
         let (secret, now) =
             (serde_json::from_value(secret).unwrap(), Timestamp::from_second(second).unwrap());
-        assert_eq!(helm::plan(Some(&secret), "d", now), expected, "{status} {source}");
+        assert_eq!(helm::plan(Some(&secret), "d", now, true), expected, "{status} {source}");
+    }
+}
+
+#[test]
+fn a_revision_that_lacked_a_dependency_is_repeated() {
+    for (cause, [hook, kind], digest, second, is_starting, expected) in [
+        ("failed calling webhook", ["Job", "Pod"], "d", 0, true, Action::Repeat),
+        ("failed calling webhook", ["Job", "Pod"], "d", 0, false, Action::BackOff(10)),
+        ("failed calling webhook", ["Job", "Pod"], "d", 600, false, Action::Repeat),
+        ("failed calling webhook", ["Job", "Pod"], "other", 0, true, Action::Upgrade(2)),
+        ("job a failed", ["Job", "Pod"], "d", 0, true, Action::BackOff(10)),
+        ("failed calling webhook", ["Secret", "Pod"], "d", 0, true, Action::Upgrade(2)),
+        ("failed pre-install: failed calling webhook", ["Secret", "Pod"], "d", 0, true, Action::Repeat),
+        ("failed calling webhook", ["Job", "Secret"], "d", 0, true, Action::Upgrade(2)),
+    ] {
+        let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        let hooks = [json!({"kind": hook, "events": ["pre-install"]})];
+        let manifest = format!("---\nkind: {kind}\n");
+        let record =
+            json!({"version": 1, "info": {"description": cause}, "hooks": hooks, "manifest": manifest});
+        serde_json::to_writer(&mut gzip, &record).unwrap();
+        let release = BASE64_STANDARD.encode(BASE64_STANDARD.encode(gzip.finish().unwrap()));
+        let labels = json!({"version": "1", "status": "failed", (helm::SOURCE): "1-d"});
+        let metadata = json!({"labels": labels, "creationTimestamp": "1970-01-01T00:00:00Z"});
+        let secret =
+            serde_json::from_value(json!({"metadata": metadata, "data": {"release": release}})).unwrap();
+        let now = Timestamp::from_second(second).unwrap();
+        assert_eq!(helm::plan(Some(&secret), digest, now, is_starting), expected, "{cause} {second}");
     }
 }
 
