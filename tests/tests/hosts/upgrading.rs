@@ -117,6 +117,7 @@ mod disruptive {
         lab.kubectl("scale deployment/web --replicas=4")?;
         eventually("a new pod to be ready", || {
             expect(&lab.kubectl("get deployment/web -o jsonpath={.status.readyReplicas}")?, "4")
-        })
+        })?;
+        crate::volumes::an_image_volume_is_mounted_by_containerd_2(lab)
     }
 }

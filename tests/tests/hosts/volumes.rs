@@ -90,6 +90,19 @@ fn an_image_volume_is_mounted_or_rejected_with_an_event() -> Result<()> {
     image_volume_is_mounted(&ns)
 }
 
+/// Upgrades worker1 to the containerd in the directory `WINDLASS_TEST_CONTAINERD`, which is 2.1 or later.
+pub(crate) fn an_image_volume_is_mounted_by_containerd_2(lab: &Lab) -> Result<()> {
+    let binaries = std::env::var("WINDLASS_TEST_CONTAINERD").context("run ./deploy/test")?;
+    // A node has a mount namespace of its own, and /usr/local/sbin is first in its PATH.
+    lab.wladm(&format!("exec worker1 -- mount --bind {binaries} /usr/local/sbin"))?;
+    // The agent notices the new binary, rewrites the configuration and restarts containerd.
+    let ns = Namespace::new(lab.clone(), "image")?;
+    ns.shows("get node worker1 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}", "containerd://2.")?;
+    load_image(lab, "worker1", "docker.io/library/busybox:1")?;
+    ns.mounting("p", "", "image: {reference: 'busybox:1'}")?;
+    image_volume_is_mounted(&ns)
+}
+
 fn image_volume_is_mounted(ns: &Namespace) -> Result<()> {
     expect(&ns.shell("p", "ls /v/bin/busybox; ! touch /v/file")?, "/v/bin/busybox")
 }
@@ -297,25 +310,6 @@ mod disruptive {
         })?;
         ensure!(left.contains("example/loaded:1") && left.contains("windlass.local/pause:1"), "{left}");
         Ok(())
-    }
-
-    /// `WINDLASS_TEST_CONTAINERD` is a directory with the binaries of containerd 2.1 or later.
-    #[test]
-    fn an_image_volume_is_mounted_by_containerd_2() -> Result<()> {
-        let binaries = std::env::var("WINDLASS_TEST_CONTAINERD").context("run ./deploy/test")?;
-        let guard = Lab::create("imagevol", "--workers 1 --isolated --subnet 10.231.0.0/24")?;
-        let lab = &guard.lab;
-        // A node has a mount namespace of its own, and /usr/local/sbin is first in its PATH.
-        lab.wladm(&format!("exec worker1 -- mount --bind {binaries} /usr/local/sbin"))?;
-        // The agent notices the new binary, rewrites the configuration and restarts containerd.
-        let ns = Namespace::new(lab.clone(), "image")?;
-        ns.shows(
-            "get node worker1 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}",
-            "containerd://2.",
-        )?;
-        load_image(lab, "worker1", "docker.io/library/busybox:1")?;
-        ns.mounting("p", "", "image: {reference: 'busybox:1'}")?;
-        image_volume_is_mounted(&ns)
     }
 
     fn data_behind_a_sub_path_outlasts_its_pod(ns: &Namespace) -> Result<()> {
