@@ -1,9 +1,7 @@
 //! An encrypted backup of a worker's volume, restored onto another node. The keys are those of the reference `age`.
 
 use anyhow::Result;
-use windlass_tests::lab::{Lab, eventually, expect};
-
-use crate::{config, join_command, rejected};
+use windlass_tests::lab::{Lab, eventually, expect, rejected};
 
 const CLAIM: &str = "
 apiVersion: v1
@@ -12,16 +10,15 @@ metadata: {name: data, annotations: {volume.kubernetes.io/selected-node: worker1
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 ";
 
-#[test]
-fn a_volume_outlives_its_node() -> Result<()> {
-    let guard = Lab::empty("backup", "--workers 1 --isolated --subnet 10.230.3.0/24")?;
-    let (lab, directory) = (&guard.lab, tempfile::tempdir()?);
+/// Creates a key on cp1, and returns the fields of the cluster's configuration that encrypt backups to it.
+pub(super) fn prepare(lab: &Lab) -> Result<String> {
+    lab.wladm("exec cp1 -- age-keygen -o /run/key")?;
+    Ok(format!("backup: {{recipients: [{}]}}", lab.wladm("exec cp1 -- age-keygen -y /run/key")?))
+}
+
+/// Destroys worker1. The cluster has the fields from [`prepare`].
+pub(super) fn a_volume_outlives_its_node(lab: &Lab) -> Result<()> {
     let on = |host: &str, command: &str| lab.wladm(&format!("exec {host} -- {command}"));
-    on("cp1", "age-keygen -o /run/key")?;
-    let fields = format!("backup: {{recipients: [{}]}}", on("cp1", "age-keygen -y /run/key")?);
-    lab.wladm_on("cp1", &format!("init --config {}", config(directory.path(), &fields)?))?;
-    lab.set_kubeconfig(&lab.wladm_on("cp1", "kubeconfig admin --group system:masters")?)?;
-    lab.wladm_on("worker1", &join_command(lab, "cp1", "")?)?;
     lab.apply("default", CLAIM)?;
     let is_bound = || expect(&lab.kubectl("get pvc data -o jsonpath={.status.phase}")?, "Bound");
     eventually("the claim is bound", is_bound)?;

@@ -3,17 +3,19 @@
 use anyhow::{Result, ensure};
 use windlass_tests::lab::{Lab, eventually, expect};
 
-use crate::{join_command, rejected};
+use super::backup;
+use crate::{config, join_command, rejected};
 
 /// One test, because its steps share a lab of their own.
 #[test]
 fn a_node_whose_pods_are_cut_off_is_not_healthy() -> Result<()> {
     let guard = Lab::empty("health", "--workers 1 --isolated --subnet 10.226.0.0/24")?;
     let lab = &guard.lab;
+    let directory = tempfile::tempdir()?;
     lab.wladm_on("cp1", "preflight")?;
     rejected(lab.wladm_on("cp1", "init --snapshotter stargz"), &["no snapshotter stargz"])?;
     lab.wladm("exec cp1 -- test ! -e /etc/windlass/host.json")?;
-    lab.wladm_on("cp1", "init")?;
+    lab.wladm_on("cp1", &format!("init --config {}", config(directory.path(), &backup::prepare(lab)?)?))?;
     lab.set_kubeconfig(&lab.wladm_on("cp1", "kubeconfig admin --group system:masters")?)?;
     let join = join_command(lab, "cp1", "")?;
     // The settings that a token cannot read may define it.
@@ -23,7 +25,8 @@ fn a_node_whose_pods_are_cut_off_is_not_healthy() -> Result<()> {
     ensure!(status.matches("passed").count() == 4 && status.contains("to 1 other"), "{status}");
 
     a_forward_chain_that_drops_is_named_everywhere(lab, &join)?;
-    a_dropped_pod_range_is_noticed(lab)
+    a_dropped_pod_range_is_noticed(lab)?;
+    backup::a_volume_outlives_its_node(lab)
 }
 
 fn nft(lab: &Lab, command: &str) -> Result<()> {
