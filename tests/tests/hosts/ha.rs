@@ -6,7 +6,7 @@ use windlass_tests::lab::{Lab, eventually};
 #[test]
 fn any_control_plane_may_be_lost() -> Result<()> {
     let guard =
-        Lab::create("ha", "--control-planes 3 --workers 1 --subnet 10.213.0.0/24 --isolated --timeout 400")?;
+        Lab::create("ha", "--control-planes 3 --workers 0 --subnet 10.213.0.0/24 --isolated --timeout 400")?;
     let lab = &guard.lab;
     for lost in 1..=3 {
         lab.kubectl(&format!("create configmap before-{lost}"))?;
