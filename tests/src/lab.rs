@@ -101,7 +101,11 @@ impl Lab {
 
     /// Runs kubectl and returns its output, also on failure.
     pub fn try_kubectl(&self, arguments: &[&str], input: &str) -> Result<Output> {
-        run(Command::new("kubectl").env("KUBECONFIG", &self.kubeconfig).args(arguments), input)
+        // kubectl starts faster without collecting garbage.
+        run(
+            Command::new("kubectl").env("KUBECONFIG", &self.kubeconfig).env("GOGC", "off").args(arguments),
+            input,
+        )
     }
 
     /// Runs wlctl. Returns its stdout, or fails with its stderr.
