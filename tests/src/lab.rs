@@ -251,9 +251,7 @@ pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Resu
                 return Err(error.context(format!("timed out waiting for: {what}")));
             }
             // Most attempts start a process, so a long wait polls less often.
-            Err(_) => {
-                std::thread::sleep((started.elapsed() / 20).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))
-            }
+            Err(_) => std::thread::sleep(started.elapsed().clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)),
         }
     }
 }
