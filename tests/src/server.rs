@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::lab::binary;
 use crate::network::isolate;
+use crate::wire::RawConnection;
 
 /// Users of the recorded conversations: token, name, uid, groups. The README of the recordings names them.
 const USERS: &str = "\
@@ -263,9 +264,9 @@ impl ApiServer {
     pub fn ready(mut self) -> Result<Self> {
         let started = Instant::now();
         loop {
-            let ready = match self.curl("/readyz", &[]) {
+            let ready = match self.readyz("") {
                 // Anonymous requests are off.
-                Ok((401, _)) => self.curl("/readyz", &["--oauth2-bearer", "admin-token"]),
+                Ok((401, _)) => self.readyz("Authorization: Bearer admin-token\r\n"),
                 ready => ready,
             };
             if matches!(ready, Ok((200, _))) {
@@ -275,6 +276,13 @@ impl ApiServer {
             ensure!(!ended && started.elapsed() < Duration::from_secs(60), "not ready:\n{}", self.logs());
             std::thread::sleep(Duration::from_millis(100));
         }
+    }
+
+    /// Polling with curl would take much of the CPU from the starting server.
+    fn readyz(&self, headers: &str) -> Result<(u16, String)> {
+        let mut wire = RawConnection::open(self, "http/1.1")?;
+        wire.send(format!("GET /readyz HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n").as_bytes())?;
+        wire.response()
     }
 
     /// The last lines of both logs.
