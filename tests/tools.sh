@@ -24,6 +24,8 @@ install_test_tools() {
   command -v prometheus >/dev/null || unpack prometheus prometheus
   named -v &>/dev/null || unpack bind9 "bind9=$(dpkg-query -Wf '${Version}' bind9-libs)"
   [ -d "$WINDLASS_TEST_FIREWALLS" ] || unpack firewalls firewalld python3-firewall python3-nftables ufw
+  # The tests mount these modules read-only, so each command would compile them again.
+  /usr/bin/python3 -m compileall -q "$WINDLASS_TEST_FIREWALLS/usr/lib/python3"
   is_helm_4 || ! command -v micromamba >/dev/null || micromamba create -q -y -p "$cache/helm" -c conda-forge kubernetes-helm
 }
 
