@@ -95,6 +95,8 @@ pub(crate) fn an_image_volume_is_mounted_by_containerd_2(lab: &Lab) -> Result<()
     let binaries = std::env::var("WINDLASS_TEST_CONTAINERD").context("run ./deploy/test")?;
     // A node has a mount namespace of its own, and /usr/local/sbin is first in its PATH.
     lab.wladm(&format!("exec worker1 -- mount --bind {binaries} /usr/local/sbin"))?;
+    // inotify reports no mounts, and the agent would look again only after a minute.
+    lab.wladm("exec worker1 -- touch /etc/windlass/host.json")?;
     // The agent notices the new binary, rewrites the configuration and restarts containerd.
     let ns = Namespace::new(lab.clone(), "image")?;
     ns.shows("get node worker1 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}", "containerd://2.")?;
