@@ -57,8 +57,9 @@ fn self_signed(directory: &Path, address: IpAddr) -> anyhow::Result<(Vec<u8>, Ve
         "kubernetes.default.svc.cluster.local",
     ];
     let names: Vec<_> = names.iter().map(|&name| name.to_owned()).chain([address.to_string()]).collect();
-    let made = rcgen::generate_simple_self_signed(names)?;
-    let (text, secret) = (made.cert.pem().into_bytes(), made.signing_key.serialize_pem().into_bytes());
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let text = rcgen::CertificateParams::new(names)?.self_signed(&pair)?.pem().into_bytes();
+    let secret = pair.serialize_pem().into_bytes();
     if let Err(error) = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&certificate, &text))
     {
         tracing::warn!(%error, "cannot save the self-signed certificate in --cert-dir");

@@ -31,6 +31,8 @@ pub(crate) enum Error {
     Protocol(&'static str),
     #[error("the Secret {0} holds no ACME account; delete it to register a new one")]
     Account(client::Key),
+    #[error("cannot create the key and its certificate request")]
+    Csr(#[from] rcgen::Error),
     #[error("cannot set up TLS to the CA")]
     Tls(#[from] process::tls::TlsError),
     #[error(transparent)]

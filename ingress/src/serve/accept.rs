@@ -110,7 +110,7 @@ impl Dispatcher {
 fn new_port(address: SocketAddr, listener: Listener) -> Port {
     let is_tls = listener.tls.is_some();
     let listener = Arc::new(ArcSwap::from_pointee(listener));
-    let tls = is_tls.then(|| tls::acceptor(listener.clone()));
+    let tls = is_tls.then(|| tls::server_config(listener.clone()));
     Port { address, listener, tls, closing: CancellationToken::new() }
 }
 

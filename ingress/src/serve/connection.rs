@@ -15,10 +15,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use process::Coalescing;
+use rustls::ServerConfig;
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
-use tokio_rustls::{StartHandshake, TlsAcceptor};
+use tokio_rustls::StartHandshake;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -45,7 +46,7 @@ pub(super) struct Port {
     /// The bound address.
     pub(super) address: SocketAddr,
     pub(super) listener: Arc<ArcSwap<Listener>>,
-    pub(super) tls: Option<TlsAcceptor>,
+    pub(super) tls: Option<Arc<ServerConfig>>,
     /// Cancelled when the port closes or changes its protocol.
     pub(super) closing: CancellationToken,
 }
@@ -82,8 +83,8 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
     }
     let opened = match &port.tls {
         None => open_plain(stream, &port, &activity, &shared.options).await,
-        Some(acceptor) => {
-            let open = open_tls(stream, &port, acceptor, &activity, &shared.options);
+        Some(config) => {
+            let open = open_tls(stream, &port, config.clone(), &activity, &shared.options);
             let opened = Box::pin(timeout(shared.options.handshake_timeout, open)).await;
             let opened = opened.unwrap_or_else(|elapsed| Err(elapsed.into()));
             opened.inspect_err(|_| shared.metrics.handshake_errors.inc())
@@ -132,7 +133,7 @@ async fn open_plain(
 async fn open_tls(
     stream: TcpStream,
     port: &Port,
-    acceptor: &TlsAcceptor,
+    config: Arc<ServerConfig>,
     activity: &Arc<Activity>,
     options: &Options,
 ) -> io::Result<Opened> {
@@ -140,7 +141,7 @@ async fn open_tls(
     let may_pass_through = |listener: &Listener| {
         listener.routes.has_passthrough() || listener.tls.as_ref().is_some_and(|all| all.is_empty())
     };
-    let handshake = if may_pass_through(&port.listener.load()) {
+    let stream = if may_pass_through(&port.listener.load()) {
         let (hello, read) = tls::read_hello(&mut socket).await?;
         let name = tls::host_name(hello.client_hello().server_name().unwrap_or_default());
         if let Some(rule) = port.listener.load().routes.passthrough(&name) {
@@ -157,11 +158,10 @@ async fn open_tls(
         {
             return Err(io::Error::other("no route or certificate for the server name"));
         }
-        StartHandshake::from_parts(hello, socket).into_stream(acceptor.config().clone())
+        process::tls::finish_accept(StartHandshake::from_parts(hello, socket), config).await?
     } else {
-        acceptor.accept(socket)
+        process::tls::accept(socket, config).await?
     };
-    let stream = handshake.await?;
     activity.restart();
     let (_, session) = stream.get_ref();
     let mode = if session.alpn_protocol() == Some(b"h2") { Mode::Http2 } else { Mode::Http1 };

@@ -8,7 +8,6 @@ use rustls::ServerConfig;
 use rustls::server::{Accepted, Acceptor, ClientHello, ResolvesServerCert, ServerSessionMemoryCache};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio_rustls::TlsAcceptor;
 
 use crate::table::Listener;
 
@@ -18,7 +17,7 @@ const MAX_SESSIONS: usize = 2048;
 const MAX_HELLO_BYTES: usize = 64 << 10;
 
 /// TLS 1.2 and 1.3, with HTTP/2 and HTTP/1.1 by ALPN.
-pub(super) fn acceptor(listener: Arc<ArcSwap<Listener>>) -> TlsAcceptor {
+pub(super) fn server_config(listener: Arc<ArcSwap<Listener>>) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(process::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
@@ -26,7 +25,7 @@ pub(super) fn acceptor(listener: Arc<ArcSwap<Listener>>) -> TlsAcceptor {
         .with_cert_resolver(Arc::new(Resolver(listener)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     config.session_storage = ServerSessionMemoryCache::new(MAX_SESSIONS);
-    Arc::new(config).into()
+    Arc::new(config)
 }
 
 /// Reads whole records until the ClientHello is complete. Returns it with their bytes.

@@ -83,6 +83,7 @@ impl Config {
             let (cert, key, ca) = (cert?, key?, ca?);
             // tonic would take a file without a certificate for an empty list of CAs.
             process::tls::client_config(&ca, Some((&cert, &key)))?;
+            process::tls::install_provider();
             let tls = ClientTlsConfig::new().domain_name(host).ca_certificate(Certificate::from_pem(ca));
             endpoint = endpoint.tls_config(tls.identity(Identity::from_pem(cert, key)).timeout(timeout))?;
         }

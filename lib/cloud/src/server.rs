@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use process::Drain;
+use process::server::Server;
+use process::tls::mutual_server_config;
 use proto::cloud as infrastructure;
 use proto::cloud::infrastructure_server::{Infrastructure, InfrastructureServer};
 use proto::node_groups as groups;
 use proto::node_groups::cloud_provider_server::{CloudProvider, CloudProviderServer};
 use tokio::net::TcpListener;
-use tonic::transport::server::TcpIncoming;
-use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::node_groups::{NodeGroups, Options};
@@ -27,19 +29,16 @@ pub struct ServerTls {
 
 /// Serves until the future is dropped. Methods of an interface that the provider lacks return `Unimplemented`.
 pub async fn serve(provider: Provider, listener: TcpListener, tls: Option<ServerTls>) -> std::io::Result<()> {
-    let mut server = Server::builder();
-    if let Some(tls) = tls {
-        let config = ServerTlsConfig::new().identity(Identity::from_pem(tls.certificate, tls.key));
-        let config = config.client_ca_root(Certificate::from_pem(tls.client_ca));
-        server = server.tls_config(config).map_err(std::io::Error::other)?;
+    let mut server = Server::new(listener)?;
+    if let Some(ServerTls { certificate, key, client_ca }) = tls {
+        let config = mutual_server_config(certificate.as_bytes(), key.as_bytes(), client_ca.as_bytes());
+        server = server.with_tls(config.map_err(std::io::Error::other)?);
     }
     let service = Arc::new(Service(provider));
-    server
-        .add_service(CloudProviderServer::from_arc(service.clone()))
-        .add_service(InfrastructureServer::from_arc(service))
-        .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)))
-        .await
-        .map_err(std::io::Error::other)
+    let routes = Routes::new(CloudProviderServer::from_arc(service.clone()))
+        .add_service(InfrastructureServer::from_arc(service));
+    server.run(routes.into_axum_router(), Drain::new()).await;
+    Ok(())
 }
 
 struct Service(Provider);

@@ -9,11 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
 use rcgen::{CertificateParams, KeyPair};
+use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsConnector;
 
 /// The kubelet's port, which is open to control planes and reserved from Services and host ports.
 pub(crate) const PORT: u16 = defaults::port::KUBELET;
@@ -65,13 +66,14 @@ pub(crate) async fn serve_during(
     key: &KeyPair,
     request: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let (acceptor, mut servers) = (acceptor(key)?, JoinSet::new());
+    let config = server_config(key)?;
+    let mut servers = JoinSet::new();
     for address in addresses.map(|address| SocketAddr::new(address, PORT)) {
         match TcpListener::bind(address).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {}
             bound => {
                 let listener = bound.with_context(|| format!("cannot listen on {address}"))?;
-                servers.spawn(serve(listener, acceptor.clone()));
+                servers.spawn(serve(listener, config.clone()));
             }
         }
     }
@@ -80,18 +82,18 @@ pub(crate) async fn serve_during(
     result
 }
 
-fn acceptor(key: &KeyPair) -> Result<TlsAcceptor> {
+fn server_config(key: &KeyPair) -> Result<Arc<ServerConfig>> {
     let certificate = CertificateParams::default().self_signed(key)?.pem();
-    Ok(process::tls::server_config(certificate.as_bytes(), key.serialize_pem().as_bytes(), None)?.into())
+    Ok(process::tls::server_config(certificate.as_bytes(), key.serialize_pem().as_bytes(), None)?)
 }
 
-async fn serve(listener: TcpListener, acceptor: TlsAcceptor) {
+async fn serve(listener: TcpListener, config: Arc<ServerConfig>) {
     let mut handshakes = JoinSet::new();
     while let Ok((socket, _)) = listener.accept().await {
         if handshakes.len() == MAX_HANDSHAKES {
             handshakes.join_next().await;
         }
-        handshakes.spawn(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)));
+        handshakes.spawn(timeout(HANDSHAKE_TIMEOUT, process::tls::accept(socket, config.clone())));
     }
 }
 
@@ -104,7 +106,7 @@ mod tests {
         let (key, listener) =
             (crate::pki::new_key().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, acceptor(&key).unwrap()));
+        tokio::spawn(serve(listener, server_config(&key).unwrap()));
         let _idle = TcpStream::connect(address).await.unwrap();
         let Response::Certificate(der) = probe(address).await else { panic!("no certificate") };
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).unwrap();

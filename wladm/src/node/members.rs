@@ -29,6 +29,7 @@ pub struct Store {
 /// A channel from a control plane to the store member of `machine`. It connects with the first call.
 pub(crate) fn channel(host: &Host, machine: &Machine) -> Result<Channel> {
     let (certificate, key) = leaves::identity(host, leaves::STORE_CLIENT)?;
+    process::tls::install_provider();
     let tls = ClientTlsConfig::new()
         .domain_name(machine.address.to_string())
         .ca_certificate(Certificate::from_pem(files::read(&host.pki("store-ca.crt"))?))

@@ -13,6 +13,7 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
     RetryPolicy,
 };
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use crate::certificate::Certificate;
 use crate::challenges::Challenge;
@@ -38,7 +39,7 @@ pub(crate) async fn place<F: Future<Output = Result<(), Error>>>(
 ) -> Result<Certificate, Error> {
     let mut order = unvalidated_order(account, hosts).await?;
     present(pending_challenges(&mut order, hosts, type_of).await?).await?;
-    let issued = complete(&mut order, type_of).await;
+    let issued = complete(&mut order, hosts, type_of).await;
     // Otherwise the next certificate costs two orders of the CA's rate limit.
     let cleanup = tokio::time::timeout(CLEANUP_TIMEOUT, deactivate_valid(&mut order)).await;
     if let Err(error) = cleanup.unwrap_or(Err(Error::Timeout(CLEANUP_TIMEOUT))) {
@@ -73,10 +74,18 @@ async fn deactivate_valid(order: &mut Order) -> Result<bool, Error> {
     Ok(was_valid)
 }
 
-async fn complete(order: &mut Order, type_of: TypeOf<'_>) -> Result<Certificate, Error> {
+async fn complete(
+    order: &mut Order,
+    hosts: &BTreeSet<String>,
+    type_of: TypeOf<'_>,
+) -> Result<Certificate, Error> {
     validate(order, type_of).await?;
-    let key = order.finalize().await?;
-    Ok(Certificate { chain: order.poll_certificate(&POLLING).await?, key })
+    // `Order::finalize` would generate a P-384 key, whose signature costs more than the rest of a handshake.
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let mut request = CertificateParams::new(Vec::from_iter(hosts.iter().cloned()))?;
+    request.distinguished_name = DistinguishedName::new();
+    order.finalize_csr(request.serialize_request(&key)?.der()).await?;
+    Ok(Certificate { chain: order.poll_certificate(&POLLING).await?, key: key.serialize_pem() })
 }
 
 /// A challenge for each of `hosts`.

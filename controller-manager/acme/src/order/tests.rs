@@ -44,9 +44,9 @@ async fn challenged(account: &Account) -> Result<Vec<String>, Error> {
         presented.extend(challenges.into_iter().map(|challenge| challenge.host));
         std::future::ready(Ok(()))
     };
-    assert!(
-        place(account, &hosts, &|_| ChallengeType::Http01, present).await?.renewal_time(&hosts).is_some()
-    );
+    let issued = place(account, &hosts, &|_| ChallengeType::Http01, present).await?;
+    assert!(issued.renewal_time(&hosts).is_some());
+    assert!(rcgen::KeyPair::from_pem(&issued.key).unwrap().is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256));
     presented.sort();
     Ok(presented)
 }

@@ -213,8 +213,10 @@ pub(crate) fn build(
 /// The certificate for hosts that have none: that of the flag or, if one `is_needed`, a self-signed one.
 fn default_certificate(cluster: &Cluster, settings: &Settings, is_needed: bool) -> Option<Certificate> {
     static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| {
-        let made = rcgen::generate_simple_self_signed(["ingress.invalid".to_owned()]).ok()?;
-        Certificate::from_pem(made.cert.pem().as_bytes(), made.signing_key.serialize_pem().as_bytes()).ok()
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
+        let params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
+        Certificate::from_pem(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes())
+            .ok()
     });
     let configured = settings.default_certificate.clone().and_then(|key| {
         backends::certificate(cluster, key)

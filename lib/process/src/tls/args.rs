@@ -63,7 +63,7 @@ impl TlsArgs {
         self.validate().map_err(|why| TlsError::Refused(rustls::Error::General(why)))?;
         let mut provider = Arc::unwrap_or_clone(provider());
         provider.cipher_suites.retain(|suite| self.allows(*suite));
-        server_config_with(Arc::new(provider), cert, key, client_ca)
+        server_config_with(Arc::new(provider), cert, key, client_ca.map(super::client_verifier).transpose()?)
     }
 
     fn allows(&self, suite: SupportedCipherSuite) -> bool {

@@ -1,6 +1,7 @@
 //! TLS configurations from PEM files or bytes. One crypto provider (ring) for the whole process.
 
 mod args;
+mod key_exchange;
 mod trusted;
 mod unverified;
 
@@ -18,6 +19,7 @@ use thiserror::Error;
 use yasna::models::ObjectIdentifier;
 
 pub use args::TlsArgs;
+pub use key_exchange::{accept, finish_accept};
 pub use trusted::trusting_client_config;
 pub use unverified::unverified_client_config;
 
@@ -49,7 +51,13 @@ pub enum TlsError {
 // which upstream's components do not require either.
 #[allow(deprecated)]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let kx_groups = key_exchange::GROUPS.to_vec();
+    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
+}
+
+/// Makes [`provider`] the process's default, which tonic uses, unless it has one already.
+pub fn install_provider() {
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 /// Reads a PEM file.
@@ -128,7 +136,17 @@ pub fn server_config(
     key: &[u8],
     client_ca: Option<&[u8]>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
-    server_config_with(provider(), cert, key, client_ca)
+    server_config_with(provider(), cert, key, client_ca.map(client_verifier).transpose()?)
+}
+
+/// Like [`server_config`], but the handshake fails without a client certificate from `client_ca`.
+pub fn mutual_server_config(
+    cert: &[u8],
+    key: &[u8],
+    client_ca: &[u8],
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca)?), provider());
+    server_config_with(provider(), cert, key, Some(verifier.build().map_err(TlsError::ClientCa)?))
 }
 
 /// Serves the protocol versions that `provider` has cipher suites for.
@@ -136,17 +154,14 @@ fn server_config_with(
     provider: Arc<CryptoProvider>,
     cert: &[u8],
     key: &[u8],
-    client_ca: Option<&[u8]>,
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let mut versions = rustls::DEFAULT_VERSIONS.to_vec();
     versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
     let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)
-        .map_err(TlsError::Refused)?;
-    let builder = match client_ca {
-        None => builder.with_no_client_auth(),
-        Some(pem) => builder.with_client_cert_verifier(client_verifier(pem)?),
-    };
+        .map_err(TlsError::Refused)?
+        .with_client_cert_verifier(verifier.unwrap_or_else(WebPkiClientVerifier::no_client_auth));
     let mut config =
         builder.with_single_cert(certificates(cert)?, any_private_key(key)?).map_err(TlsError::Refused)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

@@ -1,7 +1,7 @@
 //! The connection that carries one volume between a control plane and a node's agent.
 //!
 //! The control plane listens only during a backup, restore or move, and invites the agent through an annotation of its Node.
-//! So workers open no port, and may be behind NAT. The annotation orders nothing: the request comes over mutual TLS,
+//! So workers need no open port, and may be behind NAT. The annotation orders nothing: the request comes over mutual TLS,
 //! from a server with an API server's certificate.
 
 use std::collections::BTreeMap;
@@ -25,9 +25,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream as ClientStream;
 use tokio_rustls::server::TlsStream as ServerStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::demand::Demand;
@@ -46,7 +46,7 @@ pub(super) const INVITATION: &str = "windlass.dev/volume-transfer";
 pub(crate) const MOVE_INVITATION: &str = "windlass.dev/volume-move";
 /// How long an agent waits for a silent peer.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
-const PORT: u16 = 10241;
+pub(crate) const PORT: u16 = 10241;
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 64;
@@ -150,9 +150,11 @@ impl Transfers {
     async fn accept(&self, node: &str, invitation: &str) -> Result<ServerStream<TcpStream>> {
         let (certificate, key) = leaves::identity(&self.host, "apiserver")?;
         let ca = files::read(&self.host.pki("ca.crt"))?;
-        let acceptor = TlsAcceptor::from(tls::server_config(&certificate, &key, Some(ca.as_bytes()))?);
+        let config = tls::server_config(&certificate, &key, Some(ca.as_bytes()))?;
         let handshake = async |socket: TcpStream| {
-            let (mut stream, mut echo) = (acceptor.accept(socket).await?, vec![0; invitation.len()]);
+            socket.set_nodelay(true)?;
+            let mut stream = tls::accept(socket, config.clone()).await?;
+            let mut echo = vec![0; invitation.len()];
             stream.read_exact(&mut echo).await?;
             let peer = stream.get_ref().1.peer_certificates().and_then(|chain| node_name(chain.first()?));
             ensure!(
