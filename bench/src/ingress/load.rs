@@ -40,6 +40,8 @@ pub(super) enum Protocol {
     Tls,
     /// HTTP/2 over TLS.
     H2,
+    /// HTTP/1.1 over TLS, with a new connection and a full handshake for each request.
+    NewTls,
 }
 
 impl Protocol {
@@ -48,6 +50,7 @@ impl Protocol {
             Self::Http => "HTTP",
             Self::Tls => "TLS",
             Self::H2 => "HTTP/2",
+            Self::NewTls => "new TLS connections",
         }
     }
 
@@ -76,6 +79,7 @@ pub(super) async fn backend() -> Result<AbortOnDropHandle<()>> {
 }
 
 /// Requests for all routes in turn.
+#[derive(Clone)]
 pub(super) struct Load {
     protocol: Protocol,
     tls: TlsConnector,
@@ -85,7 +89,7 @@ pub(super) struct Load {
 /// Open connections that make one request after another.
 pub(super) struct Clients {
     senders: Vec<Sender>,
-    requests: Arc<[Request<Empty<Bytes>>]>,
+    load: Load,
 }
 
 enum Sender {
@@ -97,10 +101,12 @@ impl Load {
     pub(super) fn new(protocol: Protocol, routes: u16, certificate: &str) -> Result<Self> {
         let mut tls = process::tls::client_config(certificate.as_bytes(), None)?;
         tls.alpn_protocols = vec![if protocol == Protocol::H2 { "h2" } else { "http/1.1" }.into()];
+        // Each connection is a first visit: no session, and no memory of the server's key exchange group.
+        tls.resumption = rustls::client::Resumption::disabled();
         let request = |route| {
             let request = match protocol {
                 Protocol::H2 => Request::get(format!("https://{}/shop/items?page=2", host(route))),
-                Protocol::Http | Protocol::Tls => {
+                Protocol::Http | Protocol::Tls | Protocol::NewTls => {
                     Request::get("/shop/items?page=2").header(HOST, host(route))
                 }
             };
@@ -123,7 +129,7 @@ impl Load {
                 own => senders.push(own),
             }
         }
-        Ok(Clients { senders, requests: self.requests.clone() })
+        Ok(Clients { senders, load: self.clone() })
     }
 
     /// Opens a connection. Its task ends when the last sender is dropped.
@@ -151,10 +157,15 @@ impl Clients {
         let (end, made, mut clients) =
             (Instant::now() + duration, Arc::new(AtomicUsize::new(0)), JoinSet::new());
         for mut sender in self.senders.drain(..) {
-            let (requests, made) = (self.requests.clone(), made.clone());
+            let load = self.load.clone();
+            let made = made.clone();
             clients.spawn(async move {
                 while Instant::now() < end {
-                    sender.fetch(&requests[made.fetch_add(1, Ordering::Relaxed) % requests.len()]).await?;
+                    let route = made.fetch_add(1, Ordering::Relaxed) % load.requests.len();
+                    sender.fetch(&load.requests[route]).await?;
+                    if load.protocol == Protocol::NewTls {
+                        sender = load.open().await?;
+                    }
                 }
                 Ok(sender)
             });

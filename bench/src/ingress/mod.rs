@@ -25,6 +25,12 @@ pub(crate) struct Flags {
     /// Directory of windlass-ingress, windlass-apiserver and windlass-store.
     #[arg(long, default_value = "target/production")]
     ours: PathBuf,
+    /// Directory of an earlier windlass-ingress to compare with.
+    #[arg(long)]
+    before: Option<PathBuf>,
+    /// The other proxies to run. The ratio is to the first.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "traefik,nginx")]
+    peers: Vec<Kind>,
     /// The Traefik 3 binary to compare with.
     #[arg(long, default_value = "traefik")]
     traefik: PathBuf,
@@ -36,7 +42,7 @@ pub(crate) struct Flags {
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     routes: Vec<u16>,
     /// Client protocols to measure.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "http,tls,h2")]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "http,tls,h2,new-tls")]
     protocols: Vec<Protocol>,
     /// Number of rounds; the median is reported.
     #[arg(long, default_value_t = 3)]
@@ -53,11 +59,12 @@ pub(crate) async fn run(flags: &Flags) -> Result<()> {
     isolation::run(&format!("ip address add {}/32 dev lo", load::BACKEND.ip()))?;
     let directory = tempfile::Builder::new().prefix("ingress-").tempdir()?;
     let cluster = Peer::ours(&flags.ours);
-    let proxies = [
-        (Kind::Windlass, flags.ours.join("windlass-ingress")),
-        (Kind::Traefik, flags.traefik.clone()),
-        (Kind::Nginx, flags.nginx.clone()),
-    ];
+    let mut proxies = vec![(Kind::Windlass, flags.ours.join("windlass-ingress"))];
+    for &kind in &flags.peers {
+        let binary = if matches!(kind, Kind::Nginx) { &flags.nginx } else { &flags.traefik };
+        proxies.push((kind, binary.clone()));
+    }
+    proxies.extend(flags.before.iter().map(|before| (Kind::Before, before.join("windlass-ingress"))));
     let _backend = load::backend().await?;
     let mut table = Table::default();
     for &routes in &flags.routes {
@@ -81,7 +88,7 @@ pub(crate) async fn run(flags: &Flags) -> Result<()> {
             }
         }
     }
-    table.print(&proxies.map(|(kind, _)| kind.name()));
+    table.print(&Vec::from_iter(proxies.iter().map(|(kind, _)| kind.name())));
     Ok(())
 }
 

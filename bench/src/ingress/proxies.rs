@@ -15,9 +15,12 @@ use crate::servers::spawn;
 /// How long a proxy may take to serve its routes.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum Kind {
+    #[value(skip)]
     Windlass,
+    #[value(skip)]
+    Before,
     Traefik,
     Nginx,
 }
@@ -26,6 +29,7 @@ impl Kind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Windlass => "windlass",
+            Self::Before => "before",
             Self::Traefik => "Traefik",
             Self::Nginx => "nginx",
         }
@@ -42,8 +46,9 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) fn new(directory: &Path, routes: u16, kubeconfig: &str) -> Result<Self> {
-        let generated = rcgen::generate_simple_self_signed([format!("*.{DOMAIN}")])?;
-        let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let certificate = rcgen::CertificateParams::new([format!("*.{DOMAIN}")])?.self_signed(&pair)?.pem();
+        let key = pair.serialize_pem();
         for (name, text) in [("tls.crt", certificate.as_str()), ("tls.key", &key), ("kubeconfig", kubeconfig)]
         {
             fs::write(directory.join(name), text)?;
@@ -62,7 +67,7 @@ impl Proxy {
     pub(super) fn start(kind: Kind, binary: &Path, setup: &Setup, protocol: Protocol) -> Result<Self> {
         let (mut command, directory) = (Command::new(binary), &setup.directory);
         match kind {
-            Kind::Windlass => {
+            Kind::Windlass | Kind::Before => {
                 command.arg("--kubeconfig").arg(directory.join("kubeconfig")).arg("--leader-elect=false");
                 command.arg(format!("--http-port={}", Protocol::Http.port()));
                 command.arg(format!("--https-port={}", Protocol::Tls.port()));

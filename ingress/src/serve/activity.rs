@@ -150,6 +150,10 @@ impl AsyncWrite for ClientSocket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // Usually there is one TLS record, and `send` skips the file layer that `writev` goes through.
+        if let [data] = parts {
+            return self.poll_write(context, data);
+        }
         let result = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
         self.wrote(context, result)
     }

@@ -19,7 +19,6 @@ use tracing::debug;
 use super::failure::Failure;
 use super::forwarded;
 use super::pool::{Destination, Lease, Pool};
-use super::timer::LazyTimer;
 use super::upload::{RequestBody, Upload};
 use super::workers::Worker;
 use crate::table::{Protocol, Retry, Timeouts, Upstream};
@@ -162,8 +161,8 @@ impl<'a> BackendRequest<'a> {
             let attempt_start = if attempts.count == 0 { self.started } else { Instant::now() };
             *attempts = Attempts { count: attempts.count + 1, endpoint: Some(endpoint) };
             let deadline = self.deadline(attempt_start);
-            let (mut attempt, mut timer) =
-                (pin!(self.attempt(endpoint, body, may_reuse)), LazyTimer::default());
+            let mut attempt = pin!(self.attempt(endpoint, body, may_reuse));
+            let mut timer = self.pool.take_timer();
             let outcome = poll_fn(|context| match attempt.as_mut().poll(context) {
                 Poll::Pending => match deadline.or_else(|| self.header_deadline(attempt_start)) {
                     Some(at) => {
@@ -172,8 +171,10 @@ impl<'a> BackendRequest<'a> {
                     None => Poll::Pending,
                 },
                 ready => ready,
-            });
-            match outcome.await {
+            })
+            .await;
+            self.pool.release_timer(timer);
+            match outcome {
                 Ok((response, lease)) => {
                     return Ok(BackendResponse { response, lease, deadline });
                 }

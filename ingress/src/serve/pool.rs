@@ -1,6 +1,6 @@
 //! One thread's connections to backends, and the endpoints that it failed to reach.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::options::{MAX_BUFFER, Options};
 use super::socket::{self, Stream};
+use super::timer::LazyTimer;
 use super::upload::RequestBody;
 use crate::table::Upstream;
 
@@ -25,6 +26,7 @@ use crate::table::Upstream;
 const MAX_IDLE_PER_ENDPOINT: usize = 128;
 /// The most idle HTTP/1.1 connections to all endpoints together.
 const MAX_IDLE: usize = 1024;
+const MAX_SPARE_TIMERS: usize = 128;
 /// Requests on one HTTP/2 connection before another is opened; RFC 9113 recommends that servers allow 100.
 const MAX_STREAMS: u32 = 100;
 /// The HTTP/2 flow-control window for one response body.
@@ -61,12 +63,14 @@ pub(super) struct Pool {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The idle HTTP/1.1 connections, the most recently used last.
-    idle: HashMap<PoolKey, Vec<(Instant, Http1Connection)>>,
+    /// The idle HTTP/1.1 connections, the most recently used last. Comparing keys is cheaper than hashing one.
+    idle: BTreeMap<PoolKey, Vec<(Instant, Http1Connection)>>,
     idle_count: usize,
     /// The HTTP/2 connections, each with the time it was last seen in use.
     multiplexed: HashMap<PoolKey, Vec<(Instant, Http2Connection)>>,
     avoided_until: HashMap<PoolKey, Instant>,
+    /// The timers of finished requests, which are still registered with the runtime.
+    timers: Vec<LazyTimer>,
     is_sweeping: bool,
 }
 
@@ -157,6 +161,18 @@ impl Pool {
                 state.idle_count += 1;
             }
             self.start_sweeping(state);
+        }
+    }
+
+    /// A timer for a response. Reusing one saves an allocation and two changes to the runtime's timer wheel.
+    pub(super) fn take_timer(&self) -> LazyTimer {
+        self.state.lock().timers.pop().unwrap_or_default()
+    }
+
+    pub(super) fn release_timer(&self, timer: LazyTimer) {
+        let timers = &mut self.state.lock().timers;
+        if timers.len() < MAX_SPARE_TIMERS {
+            timers.push(timer);
         }
     }
 

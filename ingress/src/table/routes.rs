@@ -24,6 +24,7 @@ pub struct Routes {
     hosts: Hosts<Paths>,
     default: Option<Handler>,
     has_passthrough: bool,
+    has_isolated: bool,
     /// A host that belongs to a namespace is served by that namespace's rules alone.
     owners: Arc<HostOwners>,
     /// The port that clients connect to, if a Service maps it to the bound one.
@@ -159,6 +160,7 @@ impl Routes {
     /// or the default, and get 421 on a TLS connection that was opened for another listener.
     pub fn isolate(&mut self, host: &Host) {
         self.hosts.entry(host).is_isolated = true;
+        self.has_isolated = true;
     }
 
     /// Sets the rule for requests that match nothing; without one they get 404.
@@ -222,7 +224,9 @@ impl Routes {
     pub(crate) fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
         let listener =
             |name| self.hosts.matching(name).find(|paths| paths.is_isolated).map(std::ptr::from_ref);
-        server_name != host && listener(host).is_some_and(|own| Some(own) != listener(server_name))
+        self.has_isolated
+            && server_name != host
+            && listener(host).is_some_and(|own| Some(own) != listener(server_name))
     }
 }
 
