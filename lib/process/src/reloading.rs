@@ -4,7 +4,7 @@
 use std::fmt::{self, Debug, Display};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -18,11 +18,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Reloading<T>(Arc<Mutex<State<T>>>);
 
+/// A file's bytes and modification time. The time alone is unreliable where symbolic links are swapped, but it lets
+/// wladm's agent make a client reconnect by touching its kubeconfig.
+type Content = (Vec<u8>, SystemTime);
+
 struct State<T> {
     value: T,
     paths: Vec<PathBuf>,
-    /// The files' contents at the last load. Modification times are unreliable where symbolic links are swapped.
-    contents: Vec<Option<Vec<u8>>>,
+    /// The files at the last load.
+    contents: Vec<Option<Content>>,
     checked_at: Instant,
     load: Box<dyn Fn() -> Result<T, String> + Send>,
 }
@@ -84,13 +88,26 @@ impl<T> State<T> {
     }
 }
 
-fn contents(paths: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
-    paths.iter().map(|path| std::fs::read(path).ok()).collect()
+fn contents(paths: &[PathBuf]) -> Vec<Option<Content>> {
+    paths.iter().map(|path| std::fs::read(path).ok().zip(path.metadata().ok()?.modified().ok())).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn touching_a_file_reloads_it_once() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let loaded_at =
+            Reloading::new([file.path().to_owned()], || std::io::Result::Ok(Instant::now())).unwrap();
+        file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let expected = Instant::now() + CHECK_INTERVAL;
+        for _ in 0..2 {
+            tokio::time::advance(CHECK_INTERVAL).await;
+            assert_eq!(loaded_at.current(), expected);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn reloads_a_file_and_keeps_the_last_valid_value() {

@@ -38,7 +38,6 @@ pub(crate) fn run(
     let (plan, mut injected) = (schedule::plan(seed, duration), 0);
     // A leader may notice that it has lost its Lease after convergence, so a fault explains restarts until the next.
     let mut last = None;
-    let mut have_leaders_moved = false;
     for &(at, fault) in &plan {
         if !run.pause(at.saturating_sub(run.now()).max(MIN_PAUSE)) || run.now() > duration {
             break;
@@ -48,16 +47,13 @@ pub(crate) fn run(
         let work = || inject(cluster, run, fault).and_then(|()| converge(cluster, run, steady, fault));
         run.during(fault, work).with_context(|| format!("{fault:?}"))?;
         injected += 1;
-        have_leaders_moved |= fault == Fault::MoveLeaders;
-        if have_leaders_moved {
-            failback::run(cluster, run).with_context(|| format!("failback after {fault:?}"))?;
-        }
     }
     run.pause(duration.saturating_sub(run.now()));
     run.print(format!("injected {injected} of {} faults", plan.len()));
     if run.now() >= duration && injected < plan.len() / 2 {
         run.fail("the cluster converged too slowly for half of the faults");
     }
+    failback::wait(cluster).unwrap_or_else(|error| run.fail(error));
     check_restarts(last)
 }
 

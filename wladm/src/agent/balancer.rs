@@ -1,9 +1,11 @@
 //! The host's local load balancer for the API servers: connections go to one server for as long as that is ready.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use client::Client;
@@ -19,8 +21,8 @@ use tracing::{debug, info, warn};
 use super::probe_schedule::{MIN_INTERVAL, ProbeSchedule};
 use crate::cluster::connect;
 use crate::files;
-use crate::machine::API_PORT;
-use crate::node::leaves;
+use crate::machine::{API_PORT, ETC};
+use crate::node::{Host, ingress, leaves};
 use crate::task::HostWatch;
 
 /// The others are asked once the server in use has not responded for so long. It may still win, as it does when all
@@ -31,8 +33,25 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// When a worker tries its first server again. Workers left it together, and must not reconnect together.
-const RETURN_DELAY: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(900);
+const WORKER_RETURN_DELAY: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(900);
+/// When a control plane tries its own server again, which saves each of its requests a trip over the network.
+const OWN_RETURN_DELAY: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(40);
+/// How long the old connections stay after a return. It exceeds the timeout of every request but a stream.
+const RETURN_GRACE: Duration = Duration::from_secs(65);
+/// How long a new client waits for another server after the chosen one has failed it.
+const FAILOVER_WAIT: Duration = Duration::from_secs(2);
+/// How long a failover waits to learn whether the old server is shutting down.
+const SHUTDOWN_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
+const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(120);
 const MAX_CONNECTIONS: usize = 4096;
+
+/// The server for new connections.
+#[derive(Clone, Copy)]
+struct Choice {
+    server: SocketAddr,
+    /// How long the connections to the previous server stay open.
+    grace: Duration,
+}
 
 /// Serves `listener` until the drain.
 pub(super) fn spawn(listener: TcpListener, current: HostWatch, probes: Arc<ProbeSchedule>, drain: &Drain) {
@@ -45,20 +64,20 @@ pub(super) fn spawn(listener: TcpListener, current: HostWatch, probes: Arc<Probe
         let any = || servers.get(rand::random_range(0..servers.len().max(1))).copied();
         own.or_else(any).unwrap_or(SocketAddr::new(host.machine.address, API_PORT))
     };
-    let (choose, chosen) = watch::channel(first);
-    drain.spawn_until_drain("choose", choose_server(current, first, choose, probes.clone()));
-    drain.spawn_until_drain("accept", accept(listener, chosen, probes, drain.clone()));
+    let (choose, chosen) = watch::channel(Choice { server: first, grace: Duration::ZERO });
+    drain.spawn_until_drain("choose", choose_server(current.clone(), first, choose, probes.clone()));
+    drain.spawn_until_drain("accept", accept(listener, current, chosen, probes, drain.clone()));
 }
 
-/// Fails over, and later moves a worker back to its `first` server, which would else stay idle after a restart.
-/// Control planes are too few to matter, and a move would cut their leaders' writes.
+/// Fails over, and later returns to the `first` server, which would else stay idle after a restart.
 async fn choose_server(
     current: HostWatch,
     first: SocketAddr,
-    choose: watch::Sender<SocketAddr>,
+    choose: watch::Sender<Choice>,
     probes: Arc<ProbeSchedule>,
 ) {
-    let is_worker = !current.borrow().machine.control_plane;
+    let is_own = current.borrow().machine.address == first.ip();
+    let delay = if is_own { OWN_RETURN_DELAY } else { WORKER_RETURN_DELAY };
     let is_ready = || async {
         let is_member = current.borrow().cluster.api_servers().contains(&first);
         is_member && first_ready(&current, &[first]).await.is_ok()
@@ -66,40 +85,53 @@ async fn choose_server(
     loop {
         tokio::select! {
             () = track_readiness(current.clone(), &choose, &probes) => {}
-            () = return_to(first, &choose, is_ready), if is_worker => {}
+            () = return_to(first, delay.clone(), &choose, is_ready) => reconnect_clients(&current.borrow()),
         }
     }
 }
 
-/// Waits until `first` was left, and chooses it again once it is ready after a [`RETURN_DELAY`].
+/// Waits until `first` was left, and chooses it again once it is ready after a `delay`.
 async fn return_to<F: Future<Output = bool>>(
     first: SocketAddr,
-    choose: &watch::Sender<SocketAddr>,
+    delay: Range<Duration>,
+    choose: &watch::Sender<Choice>,
     is_ready: impl Fn() -> F,
 ) {
     let mut chosen = choose.subscribe();
-    while chosen.wait_for(|chosen| *chosen != first).await.is_ok() {
-        sleep(rand::random_range(RETURN_DELAY)).await;
+    while chosen.wait_for(|chosen| chosen.server != first).await.is_ok() {
+        sleep(rand::random_range(delay.clone())).await;
         if is_ready().await {
-            return switch(choose, first);
+            return switch(choose, first, RETURN_GRACE);
         }
     }
 }
 
-/// Chooses `server`, which closes the connections to any other.
-fn switch(choose: &watch::Sender<SocketAddr>, server: SocketAddr) {
-    let from = *choose.borrow();
+/// Touches the daemons' kubeconfigs, so that each opens a new connection for its next request. The balancer sees only
+/// TLS, and so cannot tell when a connection is between two requests.
+fn reconnect_clients(host: &Host) {
+    let shared = leaves::kubeconfigs(host).into_iter().map(|(file, _)| host.path(ETC).join(file));
+    let of_ingress = [ingress::CONTROLLER, ingress::PROXY].map(|identity| host.path(identity.kubeconfig()));
+    for path in shared.chain(of_ingress).filter(|path| path.exists()) {
+        if let Err(error) = File::open(&path).and_then(|file| file.set_modified(SystemTime::now())) {
+            warn!(path = %path.display(), %error, "cannot touch the kubeconfig; its client may lose a request");
+        }
+    }
+}
+
+/// Chooses `server`, which closes the connections to any other after `grace`.
+fn switch(choose: &watch::Sender<Choice>, server: SocketAddr, grace: Duration) {
+    let from = choose.borrow().server;
     if from != server {
-        choose.send_replace(server);
+        choose.send_replace(Choice { server, grace });
         info!(%from, to = %server, "switched to another API server");
     }
 }
 
 /// Keeps `choose` at a ready server. While none is ready it stays, as a change would only break connections.
-async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAddr>, probes: &ProbeSchedule) {
+async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<Choice>, probes: &ProbeSchedule) {
     let mut probing = None;
     loop {
-        let chosen = *choose.borrow();
+        let chosen = choose.borrow().server;
         let servers = current.borrow_and_update().api_servers();
         if servers == [chosen] {
             // There is nothing to choose until another control plane joins. An error means that the agent is stopping.
@@ -107,7 +139,7 @@ async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<SocketAd
         } else {
             match select(&current, &servers, chosen, probing.take()).await {
                 Ok((server, client)) => {
-                    switch(choose, server);
+                    switch(choose, server, Duration::ZERO);
                     probing = Some(client);
                 }
                 Err(error) => {
@@ -159,7 +191,8 @@ async fn first_ready(current: &HostWatch, servers: &[SocketAddr]) -> Result<(Soc
 
 async fn accept(
     listener: TcpListener,
-    chosen: watch::Receiver<SocketAddr>,
+    current: HostWatch,
+    chosen: watch::Receiver<Choice>,
     probes: Arc<ProbeSchedule>,
     drain: Drain,
 ) {
@@ -168,9 +201,10 @@ async fn accept(
         match listener.accept().await {
             Ok((client, _)) => {
                 let (chosen, probes) = (chosen.clone(), probes.clone());
+                let can_fail_over = current.borrow().api_servers().len() > 1;
                 drain.spawn_until_drain("connection", async move {
                     let _permit = permit;
-                    forward(client, chosen).await;
+                    forward(client, chosen, &probes, can_fail_over).await;
                     probes.request_probe();
                 });
             }
@@ -183,13 +217,24 @@ async fn accept(
 }
 
 /// Forwards a connection, and closes it when another server is chosen: its client would wait long for a frozen one.
-async fn forward(mut client: TcpStream, mut chosen: watch::Receiver<SocketAddr>) {
-    let mut server = loop {
-        let address = *chosen.borrow_and_update();
+async fn forward(
+    mut client: TcpStream,
+    mut chosen: watch::Receiver<Choice>,
+    probes: &ProbeSchedule,
+    can_fail_over: bool,
+) {
+    let (mut server, address) = loop {
+        let address = chosen.borrow_and_update().server;
         tokio::select! {
             connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)) => match connected {
-                Ok(Ok(server)) => break server,
-                failure => return debug!(%address, ?failure, "cannot connect to the API server"),
+                Ok(Ok(server)) => break (server, address),
+                failure => {
+                    debug!(%address, ?failure, "cannot connect to the API server");
+                    probes.request_probe();
+                    if !can_fail_over || !matches!(timeout(FAILOVER_WAIT, chosen.changed()).await, Ok(Ok(()))) {
+                        return;
+                    }
+                }
             },
             Ok(()) = chosen.changed() => {}
         }
@@ -197,25 +242,105 @@ async fn forward(mut client: TcpStream, mut chosen: watch::Receiver<SocketAddr>)
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     tokio::select! {
         ended = copy_bidirectional(&mut client, &mut server) => debug!(?ended, "connection ended"),
-        _ = chosen.changed() => {}
+        () = superseded(address, chosen) => {}
+    }
+}
+
+/// Completes when a connection to `server` must close. A failover ends the grace period of a return.
+async fn superseded(server: SocketAddr, mut chosen: watch::Receiver<Choice>) {
+    while let Ok(grace) = chosen.wait_for(|chosen| chosen.server != server).await.map(|chosen| chosen.grace) {
+        let _ = timeout(grace, chosen.changed()).await;
+        let _ = timeout(MAX_SHUTDOWN_TIME, wait_while_shutting_down(server)).await;
+        if chosen.borrow().server != server {
+            return;
+        }
+    }
+}
+
+/// A server that shuts down closes its listener first, and then each connection without losing a request.
+async fn wait_while_shutting_down(server: SocketAddr) {
+    let connect = || timeout(SHUTDOWN_CHECK_TIMEOUT, TcpStream::connect(server));
+    while matches!(connect().await, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused) {
+        sleep(MIN_INTERVAL).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::Instant;
 
     use super::*;
+
+    async fn listen() -> (TcpListener, SocketAddr) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        (listener, address)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_shuts_down_keeps_its_clients_and_new_ones_wait_for_the_next() {
+        // A blocking task holds the paused clock still, so that nothing times out.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv());
+        let is_open = async |client: &TcpStream| {
+            // Each step lets the balancer handle the events that are ready.
+            for _ in 0..100 {
+                tokio::time::advance(Duration::from_millis(1)).await;
+            }
+            client.try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        };
+        let (local, address) = listen().await;
+        let (stopping, first) = listen().await;
+        let (next, other) = listen().await;
+        let choose = watch::Sender::new(Choice { server: first, grace: Duration::ZERO });
+        let connect = async || {
+            let client = TcpStream::connect(address).await.unwrap();
+            let (accepted, _) = local.accept().await.unwrap();
+            let chosen = choose.subscribe();
+            tokio::spawn(async move { forward(accepted, chosen, &ProbeSchedule::default(), true).await });
+            client
+        };
+        let old = (connect().await, stopping.accept().await.unwrap().0);
+        drop(stopping);
+        let client = connect().await;
+        assert!(is_open(&client).await, "the client was dropped");
+        switch(&choose, other, Duration::ZERO);
+        let new = (client, next.accept().await.unwrap().0);
+        for (mut client, mut server) in [new, old] {
+            assert!(is_open(&client).await, "the client was cut off");
+            client.write_u8(7).await.unwrap();
+            assert_eq!(server.read_u8().await.unwrap(), 7);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_return_lets_requests_finish_and_a_failover_does_not_wait() {
+        let (_listener, first) = listen().await;
+        let (_listener, other) = listen().await;
+        let (choose, to_other) = watch::channel(Choice { server: other, grace: Duration::ZERO });
+        return_to(first, OWN_RETURN_DELAY, &choose, || async { true }).await;
+        let returned = Instant::now();
+        superseded(other, to_other).await;
+        assert!((61..70).contains(&returned.elapsed().as_secs()), "{:?}", returned.elapsed());
+
+        let to_first = choose.subscribe();
+        let failed = Instant::now();
+        switch(&choose, other, Duration::ZERO);
+        superseded(first, to_first).await;
+        assert_eq!(failed.elapsed().as_secs(), 0);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_worker_returns_minutes_after_it_left_and_only_to_a_ready_server() {
         let [first, other] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], API_PORT)));
         for (ready_at, expected) in [(0, 1_300..=1_900), (5_000, 5_000..=5_900)] {
-            let (choose, started) = (watch::Sender::new(first), Instant::now());
+            let choose = watch::Sender::new(Choice { server: first, grace: Duration::ZERO });
+            let started = Instant::now();
             let is_ready = || async { started.elapsed().as_secs() >= ready_at };
-            let leave = sleep(Duration::from_secs(1_000)).map(|()| switch(&choose, other));
-            tokio::join!(return_to(first, &choose, is_ready), leave);
-            assert_eq!(*choose.borrow(), first);
+            let leave = sleep(Duration::from_secs(1_000)).map(|()| switch(&choose, other, Duration::ZERO));
+            tokio::join!(return_to(first, WORKER_RETURN_DELAY, &choose, is_ready), leave);
+            assert_eq!(choose.borrow().server, first);
             assert!(expected.contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         }
     }

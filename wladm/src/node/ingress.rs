@@ -195,7 +195,7 @@ impl Identity {
         format!("{}/cache", self.directory)
     }
 
-    fn kubeconfig(&self) -> String {
+    pub(crate) fn kubeconfig(&self) -> String {
         format!("{}/kubeconfig", self.directory)
     }
 
