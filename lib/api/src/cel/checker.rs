@@ -9,6 +9,7 @@ use cel::common::ast::{
 
 use super::ast::{Comprehension, Item, Kind, Node, Selection};
 use super::environment::{self, Environment};
+use super::escape::RESERVED;
 use super::functions::{self, Overload};
 use super::issue::{Issue, MAX_ISSUES};
 use super::library;
@@ -164,14 +165,20 @@ impl Checker<'_> {
         let target = self.substitutions.resolve(&from.of, false);
         let unwrapped = target.params("optional_type").map(|inner| inner[0].clone());
         let is_optional = unwrapped.is_some();
+        // A field that is named like a reserved word may be selected with or without its escape.
+        let escaped = RESERVED.contains(&field).then(|| format!("__{field}__"));
         let mut of = match unwrapped.as_ref().unwrap_or(&target) {
             Type::Of("map", inner) => inner[1].clone(),
             Type::Object(object) => match &object.fields {
                 None => Type::Dyn,
-                Some(fields) => fields.get(field).cloned().unwrap_or_else(|| {
-                    self.report(id, format!("undefined field '{field}'"));
-                    Type::Error
-                }),
+                Some(fields) => {
+                    fields.get(field).or_else(|| fields.get(escaped.as_ref()?)).cloned().unwrap_or_else(
+                        || {
+                            self.report(id, format!("undefined field '{field}'"));
+                            Type::Error
+                        },
+                    )
+                }
             },
             open @ Type::Open(_) => {
                 self.substitutions.is_assignable(&Type::Dyn, open);

@@ -108,7 +108,12 @@ impl<'a> List<'a> {
         let Self::Json { schema, .. } = self else { return String::new() };
         match (schema["x-kubernetes-list-map-keys"].as_array(), item) {
             (Some(keys), Value::Map(map)) => {
-                let value = |key: &Json| map.get(&Key::String(escape::escape(key.str())?));
+                let value = |key: &Json| match map {
+                    Map::Json { fields, schema } => {
+                        Some(Value::of(fields.get(key.str())?, &schema["properties"][key.str()]))
+                    }
+                    Map::Own(_) => map.get(&Key::String(escape::escape(key.str())?)),
+                };
                 keys.iter().map(|key| format!("{:?}/", value(key).map(|value| value.to_json()))).collect()
             }
             _ => format!("{:?}", item.to_json()),
@@ -137,7 +142,8 @@ impl<'a> Map<'a> {
                     let name = escape::unescape(name)?;
                     let value = fields.get(name.as_ref()).filter(|value| !value.is_null())?;
                     let schema = properties.get(name.as_ref());
-                    let is_common = matches!(name.as_ref(), "apiVersion" | "kind" | "metadata");
+                    let is_common =
+                        matches!(name.as_ref(), "apiVersion" | "kind" | "metadata" | "name" | "generateName");
                     Some(Value::of(value, schema.or(is_common.then_some(NO_SCHEMA))?))
                 }
                 None => Some(Value::of(fields.get(name.as_ref())?, &schema["additionalProperties"])),
@@ -162,6 +168,17 @@ impl<'a> Map<'a> {
     }
 
     pub(super) fn equals(&self, other: &Self) -> bool {
+        // Fields that an expression cannot select count too: unknown ones, and those whose names have no escape.
+        if let (Self::Json { fields, schema }, Self::Json { fields: others, .. }) = (self, other)
+            && schema["properties"].is_object()
+        {
+            return fields.len() == others.len()
+                && fields.iter().all(|(name, value)| {
+                    let schema = &schema["properties"][name];
+                    Value::of(value, schema)
+                        .equals(&Value::of(others.get(name).unwrap_or(&Json::Null), schema))
+                });
+        }
         self.len() == other.len()
             && self.iter().all(|(key, value)| other.get(&key).is_some_and(|other| value.equals(&other)))
     }

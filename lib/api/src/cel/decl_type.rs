@@ -150,7 +150,11 @@ impl Declared {
             }
             fields.insert(escaped.into_owned(), declared);
         }
-        if is_resource {
+        // A schema that declares all four keeps their bounds, and the other fields of its metadata.
+        let declares =
+            |path| schema.pointer(&format!("/properties/{path}/type")).is_some_and(|of| of == "string");
+        let common = ["apiVersion", "kind", "metadata/properties/name", "metadata/properties/generateName"];
+        if is_resource && !common.into_iter().all(declares) {
             let text = || Self::simple("string", MAX_REQUEST_BYTES - 2, 2);
             fields.insert("apiVersion".to_owned(), text());
             fields.insert("kind".to_owned(), text());

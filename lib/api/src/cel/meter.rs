@@ -20,8 +20,8 @@ const BYTES_PER_UNIT: usize = 32;
 const SCANNED_BYTES_PER_UNIT: usize = 128;
 /// The bytes per unit of a function that decodes characters.
 const DECODED_BYTES_PER_UNIT: usize = 8;
-/// The work of a time zone lookup.
-const TIME_ZONE: u64 = 32;
+/// The work of a time zone lookup, which reads and parses a file.
+const TIME_ZONE: u64 = 1024;
 /// How many times larger than a value its formatted string can be.
 const FORMAT_GROWTH: u64 = 32;
 
@@ -237,7 +237,7 @@ fn growth(name: &str, args: &[Value<'_>]) -> u64 {
         }
         ("join", [list, Value::String(separator)]) => kept(list.size(), separator.len()),
         ("lists.range", [Value::Int(end)]) => 2 * u64::from(u32::try_from(*end).unwrap_or_default()),
-        (_, [Value::Timestamp(_), Value::String(_)]) => TIME_ZONE,
+        (_, [Value::Timestamp(_), Value::String(zone)]) if !zone.contains(':') => TIME_ZONE,
         _ => 0,
     }
 }

@@ -42,7 +42,7 @@ pub(super) const FUNCTIONS: &[(&str, Function)] = &[
     timestamp_or_duration_getter!("getMinutes", |time| time.minute().into(), SignedDuration::as_mins),
     timestamp_or_duration_getter!("getSeconds", |time| time.second().into(), SignedDuration::as_secs),
     timestamp_or_duration_getter!("getMilliseconds", |time| time.millisecond().into(), |length| {
-        i64::from(length.subsec_millis())
+        length.as_secs().saturating_mul(1000).saturating_add(length.subsec_millis().into())
     }),
 ];
 
@@ -61,7 +61,7 @@ fn zoned(args: &[Value<'_>]) -> Result<Zoned, String> {
                 );
                 TimeZone::fixed(offset.map_err(|error| error.to_string())?)
             }
-            None => TimeZone::get(name).map_err(|_| format!("unknown time zone {name}"))?,
+            None => crate::schedule::zone(name)?,
         },
         _ => return Err("no such overload".to_owned()),
     };

@@ -16,10 +16,13 @@ pub struct Url {
 
 pub(super) const FUNCTIONS: &[(&str, Function)] = &[
     ("url", |args| match args {
-        [Value::String(text)] => match Url::parse(text) {
-            Ok(url) => Ok(Value::opaque(Opaque::Url(url))),
-            Err(msg) => Err(format!("URL parse error during conversion from string: {msg}")),
-        },
+        // The fragment is validated as a part of the path or query, but belongs to neither.
+        [Value::String(text)] => {
+            match Url::parse(text).and(Url::parse(text.split('#').next().unwrap_or_default())) {
+                Ok(url) => Ok(Value::opaque(Opaque::Url(url))),
+                Err(msg) => Err(format!("URL parse error during conversion from string: {msg}")),
+            }
+        }
         _ => no_overload(),
     }),
     ("isURL", |args| match args {

@@ -66,6 +66,9 @@ fn expressions_evaluate() {
         ("'%s %d %.2f %x %s'.format(['a', 3, 2.0, 255, [1, 2]])", json!("a 3 2.00 ff [1, 2]")),
         ("timestamp('2020-05-06T07:08:09Z').getFullYear() + duration('90m').getHours()", json!(2021)),
         ("timestamp('2020-05-06T07:08:09Z').getHours('+02:00')", json!(9)),
+        ("timestamp('2020-05-06T07:08:09Z').getHours('UTC')", json!(7)),
+        ("duration('2s5ms').getMilliseconds()", json!(2005)),
+        ("url('/a#b').getEscapedPath() + url('/?x=1#b').getQuery().x[0]", json!("/a1")),
         (
             "string(duration('1h30m')) + string(1.0) + string(timestamp('2020-01-01T00:00:00Z'))",
             json!("5400s12020-01-01T00:00:00Z"),
