@@ -16,6 +16,8 @@ const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
+/// The API server cuts a longer `generateName`, which would take the index out of a pod's name.
+const MAX_PREFIX_LENGTH: usize = 58;
 
 pub(super) struct Observed<'a> {
     pub(super) job: &'a Job,
@@ -125,7 +127,9 @@ impl<'a> Observed<'a> {
         }
         let Some(index) = slot.index else { return pod };
         let name = format!("{}-{index}", self.job.name());
-        pod.metadata.generate_name = Some(format!("{name}-"));
+        let suffix = format!("-{index}-");
+        let length = MAX_PREFIX_LENGTH - suffix.len();
+        pod.metadata.generate_name = Some(format!("{:.length$}{suffix}", self.job.name()));
         let annotations = pod.metadata.annotations.get_or_insert_default();
         annotations.insert(INDEX.to_owned(), index.to_string());
         if let Some((failures, ignored)) = slot.failures {

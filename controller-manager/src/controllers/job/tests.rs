@@ -123,6 +123,15 @@ fn an_indexed_pod_knows_its_index() {
 }
 
 #[test]
+fn a_long_name_is_cut_before_the_index() {
+    let mut job = job(json!({"completions": 1, "completionMode": "Indexed"}));
+    job.metadata.name = Some("j".repeat(60));
+    let observed = Observed::new(&job, Vec::new(), Timestamp::UNIX_EPOCH).unwrap();
+    let pod = observed.new_pod(plan(&observed).create[0]);
+    assert_eq!(pod.metadata.generate_name, Some("j".repeat(55) + "-0-"));
+}
+
+#[test]
 fn pods_with_a_duplicate_or_invalid_index_are_deleted() {
     let job = job(json!({"completions": 3, "parallelism": 3, "completionMode": "Indexed"}));
     let pod = |index: &&str| -> Arc<Pod> {

@@ -216,8 +216,13 @@ fn validate_template_update(spec: &FieldCursor, old: &Value, errs: &mut ErrorLis
     for field in ["nodeSelector", "tolerations", "schedulingGates"] {
         allowed[field] = new.value[field].clone();
     }
-    if !new.value["affinity"].is_null() || !allowed["affinity"].is_null() {
-        allowed["affinity"]["nodeAffinity"] = new.value["affinity"]["nodeAffinity"].clone();
+    let affinity = &mut allowed["affinity"];
+    affinity["nodeAffinity"] = new.value["affinity"]["nodeAffinity"].clone();
+    if affinity["podAffinity"].is_null()
+        && affinity["podAntiAffinity"].is_null()
+        && new.value["affinity"].is_null()
+    {
+        *affinity = Value::Null;
     }
     for list in ["containers", "initContainers"] {
         let containers = allowed[list].as_array_mut().into_iter().flatten();
