@@ -177,20 +177,18 @@ fn delete_condemned(observed: &Observed<'_>, actions: &mut Vec<Action>) -> Optio
     Some(())
 }
 
-/// One pod at a time, from the highest number down to the partition. While a pod is missing or unavailable, no
+/// One pod at a time, from the highest number down to the partition. While one of these is missing or unavailable, no
 /// available one is taken; an outdated pod that is down anyway is replaced, so that a rollback repairs it.
 fn rolling_update(observed: &Observed<'_>, actions: &mut Vec<Action>) {
     let partition_start = observed.start().saturating_add(observed.partition().unwrap_or(0));
     let active = |ordinal: i32| observed.pods.get(&ordinal).filter(|pod| pods::is_active(pod));
-    let outdated = |ordinal: i32| {
-        active(ordinal)
-            .filter(|pod| ordinal >= partition_start && identity::revision(pod) != observed.update.name())
-    };
-    let down =
-        observed.range().rev().find(|ordinal| active(*ordinal).is_none_or(|pod| !observed.is_available(pod)));
+    let outdated =
+        |ordinal: i32| active(ordinal).filter(|pod| identity::revision(pod) != observed.update.name());
+    let ordinals = || (partition_start..observed.range().end).rev();
+    let down = ordinals().find(|ordinal| active(*ordinal).is_none_or(|pod| !observed.is_available(pod)));
     let next = match down {
         Some(ordinal) => outdated(ordinal),
-        None => observed.range().rev().find_map(outdated),
+        None => ordinals().find_map(outdated),
     };
     actions.extend(next.cloned().map(Action::Delete));
 }
@@ -329,6 +327,14 @@ mod tests {
         assert_eq!(fixture.rounds("new", ""), ["-2", "+2:new"]);
         fixture.pods.remove(&0);
         assert_eq!(fixture.rounds("new", ""), ["+0:old"]);
+    }
+
+    #[test]
+    fn an_unready_pod_below_the_partition_does_not_block_a_parallel_rollout() {
+        let rolling = json!({"rollingUpdate": {"partition": 1}});
+        let mut fixture = Fixture::new(json!({"podManagementPolicy": "Parallel", "updateStrategy": rolling}));
+        fixture.rounds("old", "s-0");
+        assert_eq!(fixture.rounds("new", ""), ["-2", "+2:new", "-1", "+1:new"]);
     }
 
     #[test]
