@@ -26,6 +26,17 @@ pub(crate) struct Documents {
     pub(super) v3: Option<Bytes>,
 }
 
+impl Documents {
+    /// The ETag and OpenAPI v3 document to keep. A failure drops v2's ETag, or v3 would never be fetched again.
+    fn next_v3<'a>(&self, etag: &'a str, response: Option<(StatusCode, Bytes)>) -> (&'a str, Option<Bytes>) {
+        match response {
+            Some((StatusCode::OK, text)) => (etag, Some(text)),
+            Some((StatusCode::NOT_FOUND, _)) => (etag, None),
+            _ => ("", self.v3.clone()),
+        }
+    }
+}
+
 /// Fetches the documents. Those that cannot be fetched keep their previous content.
 pub(crate) async fn fetch_documents(egress: &Egress, delegate: &Delegate) -> Arc<Documents> {
     let known = &delegate.documents;
@@ -33,12 +44,12 @@ pub(crate) async fn fetch_documents(egress: &Egress, delegate: &Delegate) -> Arc
     let headers = [(header::IF_NONE_MATCH, known.etag.as_str()), (header::ACCEPT, "application/json")];
     let headers = if known.etag.is_empty() { &headers[1..] } else { &headers[..] };
     let (v2, etag, v3) = match get(egress, delegate, "/openapi/v2", headers).await {
-        Ok((StatusCode::OK, headers, text)) => {
+        Ok((code @ (StatusCode::OK | StatusCode::NOT_FOUND), headers, text)) => {
             let etag = headers.get(header::ETAG).and_then(|value| value.to_str().ok()).unwrap_or_default();
             let path = format!("/openapi/v3/{}", delegate.path());
             let v3 = get(egress, delegate, &path, &[(header::ACCEPT, "application/json")]).await;
-            let v3 = v3.ok().filter(|(code, ..)| code.is_success()).map(|(.., text)| text);
-            (Some(text), etag.to_owned(), v3)
+            let (etag, v3) = known.next_v3(etag, v3.ok().map(|(code, _, text)| (code, text)));
+            (code.is_success().then_some(text), etag.to_owned(), v3)
         }
         _ => (known.v2.clone(), known.etag.clone(), known.v3.clone()),
     };
@@ -134,6 +145,17 @@ pub(crate) fn merge_v3(local: Vec<u8>, delegates: &[Arc<Delegate>]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn openapi_v3_is_kept_and_fetched_again_after_a_failure() {
+        let known = Documents { v3: Some("old".into()), ..Documents::default() };
+        let after = |code: Option<StatusCode>| known.next_v3("1", code.map(|code| (code, "new".into())));
+        assert_eq!(after(Some(StatusCode::OK)), ("1", Some("new".into())));
+        assert_eq!(after(Some(StatusCode::NOT_FOUND)), ("1", None));
+        for failure in [None, Some(StatusCode::TOO_MANY_REQUESTS)] {
+            assert_eq!(after(failure), ("", Some("old".into())));
+        }
+    }
 
     #[test]
     fn an_unaggregated_list_converts_to_the_aggregated_format() {
