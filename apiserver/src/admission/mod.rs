@@ -52,6 +52,7 @@ use serde_json::Value;
 use crate::auth::Authorizer;
 use crate::egress::Egress;
 use crate::error::Error;
+use crate::registry::subresources::reset_fields;
 use crate::request::{Options, User, Warnings};
 use crate::scheme::Scheme;
 use crate::settings::AuthorizationArgs;
@@ -362,9 +363,13 @@ impl Chain {
                 }
                 webhooks.run(&self.context, attributes, object, &mut by_webhooks).boxed().await?;
             }
-            if !by_policies.has_changed && !by_webhooks.has_changed {
-                break;
+            if !is_second && !by_policies.has_changed && !by_webhooks.has_changed {
+                return Ok(());
             }
+        }
+        // A mutation can change no more than the request could, such as the status of a new object.
+        if object["kind"] == attributes.resource.kind {
+            reset_fields(attributes.resource, attributes.subresource, object, attributes.old);
         }
         Ok(())
     }
