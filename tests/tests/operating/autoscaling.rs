@@ -188,6 +188,40 @@ fn an_autoscaler_sizes_a_custom_resource_by_each_metrics_api() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn an_autoscaler_scales_to_zero_and_its_successor_scales_back() -> Result<()> {
+    let flags = "--leader-elect=false --horizontal-pod-autoscaler-sync-period=100ms \
+        --horizontal-pod-autoscaler-downscale-stabilization=0s --feature-gates=HPAScaleToZero=true";
+    let mut cluster = Cluster::start_with(flags, |_| Ok(()))?;
+    create_fleet(&cluster)?;
+    let adapter = Adapter::register(&cluster)?;
+    let fleet = format!("{FLEETS}/f");
+    let target = json!({"apiVersion": "example.com/v1", "kind": "Fleet", "name": "f"});
+    let mut autoscaler = object("h", json!({"scaleTargetRef": target, "minReplicas": 0, "maxReplicas": 9}));
+    for path in [AUTOSCALERS, AUTOSCALERS_V1] {
+        cluster.server.request("admin", &format!("POST {path}"), &autoscaler, 422)?;
+    }
+    let goal = json!({"type": "AverageValue", "averageValue": "10"});
+    let queue = json!({"name": "queue", "selector": {"matchLabels": {"name": "jobs"}}});
+    autoscaler["spec"]["metrics"] = json!([
+        {"type": "Object", "object": {"describedObject": target, "metric": {"name": "lag"}, "target": goal}},
+        {"type": "External", "external": {"metric": queue, "target": goal}},
+    ]);
+    cluster.create(AUTOSCALERS, autoscaler)?;
+    cluster.patch(&format!("{AUTOSCALERS_V1}/h"), json!({"spec": {"maxReplicas": 8}}))?;
+    let lag = format!("{CUSTOM}/fleets.example.com/f/lag?metricLabelSelector=");
+    for path in [lag.as_str(), QUEUE] {
+        adapter.serve(&lag, json!([{"value": "0"}]));
+        adapter.serve(QUEUE, json!([{"value": "0"}]));
+        cluster.wait_for(&fleet, "/spec/size", json!(0))?;
+        cluster.restart_around(|_| Ok(()))?;
+        adapter.serve(path, json!([{"value": "30"}]));
+        cluster.wait_for(&fleet, "/spec/size", json!(3))?;
+        wait_for_reason(&cluster, "ScaledToZero", "NotScaledToZero")?;
+    }
+    Ok(())
+}
+
 fn a_deployment_is_raised_to_its_minimum(cluster: &Cluster) -> Result<()> {
     let template =
         json!({"metadata": {"labels": {"app": "d"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});

@@ -48,8 +48,10 @@ impl Cluster {
 
     pub(crate) fn start_with(more: &str, prepare: impl FnOnce(&ApiServer) -> Result<()>) -> Result<Self> {
         let fixture = Fixture::new()?;
+        let users = fixture.flag("token-auth-file", USERS)?;
+        let gates = more.split(' ').filter(|flag| flag.starts_with("--feature-gates="));
         let server =
-            ApiServer::start_with(Store::Windlass, &[&fixture.flag("token-auth-file", USERS)?, SERVICES])?;
+            ApiServer::start_with(Store::Windlass, &Vec::from_iter(gates.chain([users.as_str(), SERVICES])))?;
         server.request("admin", &format!("DELETE {BINDINGS}/windlass:controllers"), NONE, 200)?;
         eventually("the binding's removal to take effect", || {
             server.request("manager", "GET /api/v1/nodes/any", NONE, 403)

@@ -17,10 +17,11 @@ pub(crate) enum Feature {
     ScaledProbes,
     IngressPolicyIdentity,
     AllNginxDefaults,
+    HpaScaleToZero,
 }
 
 /// Each feature, with the first generation that has it by default.
-const TABLE: [(Feature, u32, &str); 12] = [
+const TABLE: [(Feature, u32, &str); 13] = [
     (Feature::AllReservedPorts, 1, "more reserved ports, such as 22"),
     (Feature::KernelTunables, 2, "kernel tunables, including reboot on panic"),
     (Feature::CniDirectories, 2, "CNI plugins in /opt/cni/bin, or a private CNI directory"),
@@ -33,6 +34,7 @@ const TABLE: [(Feature, u32, &str); 12] = [
     (Feature::ScaledProbes, 3, "fewer probes of the API servers in large clusters"),
     (Feature::IngressPolicyIdentity, 4, "NetworkPolicies that select the ingress as a pod"),
     (Feature::AllNginxDefaults, 4, "all of ingress-nginx's defaults for a class that asks for them"),
+    (Feature::HpaScaleToZero, 4, "HorizontalPodAutoscalers that scale to zero"),
 ];
 
 impl super::record::Cluster {

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::services::Flags;
+use super::services::{FEATURE_GATES, Flags};
 use crate::command;
 
-/// Leaves out the flags that a binary lacks, and remembers them.
+/// Leaves out the flags and feature gates that a binary lacks, and remembers them.
 pub(super) struct FlagFilter {
     pub binary: PathBuf,
     pub dropped: Flags,
@@ -14,7 +14,10 @@ pub(super) struct FlagFilter {
 impl FlagFilter {
     pub(super) fn supported(&mut self, mut flags: Flags) -> Flags {
         if let Ok(help) = command::run(&self.binary.to_string_lossy(), &["--help"]) {
-            self.dropped.extend(flags.extract_if(.., |(name, _)| !lists(&help, &format!("--{name}"))));
+            self.dropped.extend(flags.extract_if(.., |(name, value)| match value.split_once('=') {
+                Some((gate, _)) if *name == FEATURE_GATES => !help.contains(gate),
+                _ => !lists(&help, &format!("--{name}")),
+            }));
         }
         flags
     }

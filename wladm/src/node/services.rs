@@ -20,6 +20,7 @@ use crate::text::comma_separated;
 pub(crate) const AGENT: &str = "agent";
 /// The service of a host's own container runtime.
 pub const CONTAINERD: &str = "containerd";
+pub(super) const FEATURE_GATES: &str = "feature-gates";
 const PAUSE_IMAGE: &str = "pause-image";
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 /// The host's WireGuard private key, which the agent creates and the proxy reads.
@@ -107,7 +108,9 @@ fn plan(host: &Host, component: Component) -> (Service, Flags) {
     flags.extend(profile);
     let extra = host.cluster.config.extra_flags.get(&component).map_or(&[][..], Vec::as_slice);
     let is_replaced = |name: &str| extra.iter().any(|flag| flag[2..].split('=').next() == Some(name));
-    let defaults = flags.into_iter().filter(|(name, _)| !is_replaced(name)).map(argument);
+    // Repeated `--feature-gates` add up, and the last value of a gate wins.
+    let defaults =
+        flags.into_iter().filter(|(name, _)| *name == FEATURE_GATES || !is_replaced(name)).map(argument);
     let mut arguments = defaults.chain(extra.iter().cloned()).collect();
     if component == Component::Kubelet {
         host.settings.add_to_kubelet(&mut arguments);
@@ -196,6 +199,7 @@ fn api_server(host: &Host, filter: &mut FlagFilter) -> Flags {
         flags.retain(|(name, _)| *name != "authorization-mode");
     }
     let mut newer = vec![("client-revocation-list", crate::cluster::revocations::NAME.to_owned())];
+    newer.extend(feature_gates(host));
     if config.has(BuiltIn::SecretsEncryption) {
         flags.push(("encryption-provider-config", pki(ENCRYPTION)));
         if config.extra_flag(Component::Apiserver, "encryption-provider-config").is_none() {
@@ -233,11 +237,17 @@ fn controller_manager(host: &Host, filter: &mut FlagFilter) -> Flags {
     flags.extend(config.load_balancer_range.clone().map(|range| ("load-balancer-range", range)));
     flags.extend(secure_port(host, filter, Component::ControllerManager, port::CONTROLLER_MANAGER_OPS));
     let key = ("service-account-private-key-file", pki("sa.key"));
-    let newer = [vec![key], node_load_balancer(host)].concat();
+    let newer = [vec![key], node_load_balancer(host), feature_gates(host)].concat();
     flags.extend(filter.supported(newer));
     flags.extend(super::acme::flags(config));
     flags.extend(cold_standby(host, filter));
     flags
+}
+
+/// The gates of the API server and the controller manager.
+fn feature_gates(host: &Host) -> Flags {
+    let is_on = host.cluster.defaults_to(Feature::HpaScaleToZero);
+    Vec::from_iter(is_on.then(|| (FEATURE_GATES, "HPAScaleToZero=true".to_owned())))
 }
 
 /// The flag that keeps the standbys of an upgraded cluster without caches: pods on its hosts may be using the memory.
@@ -431,6 +441,27 @@ mod tests {
         std::os::unix::fs::symlink("/bin/true", host.binaries.binary(Component::Apiserver)).unwrap();
         assert!(!component(&host, Component::Apiserver).arguments.concat().contains("--resource-metrics"));
         assert!(String::from_iter(dropped_flags(&host)).ends_with(", --resource-metrics"));
+    }
+
+    #[test]
+    fn a_new_clusters_gate_precedes_the_users_if_the_binary_knows_it() {
+        let both = ["--feature-gates=HPAScaleToZero=true", "--feature-gates=ComponentFlagz=false"];
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        host.binaries.directory = root.path().to_owned();
+        for one in [Component::Apiserver, Component::ControllerManager] {
+            host.cluster.config.extra_flags.insert(one, vec![both[1].to_owned()]);
+            let binary = host.binaries.binary(one);
+            let mut gates = |generation| {
+                host.cluster.defaults = generation;
+                let arguments = component(&host, one).arguments.into_iter();
+                Vec::from_iter(arguments.filter(|flag| flag.contains(FEATURE_GATES)))
+            };
+            assert_eq!(gates(3), both[1..]);
+            assert_eq!(gates(4), both);
+            std::os::unix::fs::symlink("/bin/true", binary).unwrap();
+            assert_eq!(gates(4), both[1..]);
+        }
     }
 
     #[test]

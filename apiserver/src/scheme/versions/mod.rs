@@ -44,7 +44,7 @@ pub(crate) fn to_stored(resource: &Resource, stored: &Resource, mut object: Valu
     object
 }
 
-/// Validates the `v2` fields that an `autoscaling/v1` object carries in annotations, if those changed.
+/// Validates the `v2` fields that an `autoscaling/v1` object carries in annotations, if those changed or `minReplicas` is 0.
 pub(crate) fn check_annotations(
     resource: &Arc<Resource>,
     object: &Value,
@@ -52,7 +52,10 @@ pub(crate) fn check_annotations(
 ) -> Vec<FieldError> {
     let is_kept =
         || object["metadata"]["annotations"] == old.unwrap_or(&Value::Null)["metadata"]["annotations"];
-    if resource.group != "autoscaling" || resource.version != "v1" || is_kept() {
+    if resource.group != "autoscaling"
+        || resource.version != "v1"
+        || (is_kept() && object["spec"]["minReplicas"] != 0)
+    {
         return Vec::new();
     }
     let stored = stored(resource);
@@ -78,6 +81,9 @@ pub(crate) fn to_served(resource: &Resource, mut object: Value) -> Value {
 /// The conversion strategy `None`: sets apiVersion, and prunes by the target's schema.
 fn convert_by_schema(to: &Resource, object: &mut Value) {
     object["apiVersion"] = to.api_version().into();
+    if let Some(source) = &to.schema.source {
+        api::defaults::drop_nulls(object, source);
+    }
     if let Err(why) = api::decode::prune(object, &to.schema) {
         tracing::warn!(error = %why, kind = to.kind, "an object cannot be pruned by the schema of another version of its CRD");
     }
@@ -98,7 +104,8 @@ fn prune_and_default(resource: &Resource, object: Arc<Object>) -> Result<Arc<Obj
 
 /// Like upstream, drops managedFields if the object does not fit the schema of some manager's version.
 pub(crate) fn drop_incompatible_managed_fields(scheme: &Scheme, resource: &Resource, object: &mut Value) {
-    if resource.schema.source.is_none() {
+    // A conversion webhook makes the object fit each version.
+    if resource.schema.source.is_none() || scheme.conversion(resource).is_some() {
         return;
     }
     let owners = object["metadata"]["managedFields"].items().iter();

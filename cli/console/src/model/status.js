@@ -45,6 +45,7 @@ export function conditions(object) {
  */
 export function conditionTone({ type, status }) {
   if (status !== 'True' && status !== 'False') return 'busy';
+  if (type === 'ScaledToZero') return 'good';
   const isNegative = /Pressure|Unavailable|Fail|Degraded|Stalled|Disruption|Error/.test(type);
   return isNegative === (status === 'True') ? 'bad' : 'good';
 }

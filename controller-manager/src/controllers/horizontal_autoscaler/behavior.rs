@@ -75,6 +75,7 @@ pub(super) struct Behavior<'a> {
     pub(super) history: &'a History,
     /// The current replicas, which are within the minimum and the maximum.
     pub(super) current: i32,
+    pub(super) min: i32,
     pub(super) now: Timestamp,
 }
 
@@ -93,7 +94,7 @@ impl Behavior<'_> {
 
     /// The replicas nearest to `wanted` that the policies, the minimum and the maximum allow.
     pub(super) fn limit(&self, wanted: i32) -> (i32, Option<Limit>) {
-        let (min, max) = (min_replicas(self.spec), self.spec.max_replicas);
+        let (min, max) = (self.min, self.spec.max_replicas);
         let (floor, ceiling) = match self.spec.behavior {
             Some(_) => (self.floor(), self.ceiling()),
             None => (0, self.current.saturating_mul(2).max(4)),
@@ -153,11 +154,6 @@ impl Behavior<'_> {
         };
         allowance.unwrap_or(0).clamp(0, i32::MAX.into()) as i32
     }
-}
-
-/// `spec.minReplicas`, and at least 1: upstream's feature gate `HPAScaleToZero` is off.
-pub(super) fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> i32 {
-    spec.min_replicas.unwrap_or(1).max(1)
 }
 
 /// The tolerances for scaling down and up (KEP-4951).

@@ -24,15 +24,16 @@ use std::time::Duration;
 use api::selector::Labels;
 use client::{Change, Client, Error, Key, Next, Object, WorkQueue, reference};
 use jiff::Timestamp;
-use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus, MetricSpec};
 use parking_lot::Mutex;
+use process::features::Feature;
 use tokio::time::Instant;
 use tracing::info;
 
 use self::behavior::History;
 use self::metrics_api::MetricsApi;
 use self::plan::{Observed, Plan, Readings};
-use self::report::Report;
+use self::report::{Report, is_scaled_to_zero};
 use self::scales::{RestMapper, Scale, group_version};
 use self::selector::{Neighbor, SelectionError};
 use crate::context::Context;
@@ -144,7 +145,9 @@ impl Controller {
         let history = self.load_history(autoscaler, scale);
         let (mut pods, mut durations) = (Vec::new(), Vec::new());
         let mut gap = None;
-        let readings = if !plan::needs_metrics(&autoscaler.spec, current) {
+        // A template is measured where its pods are, so nothing would bring it back from zero.
+        let allows_zero = Feature::HPAScaleToZero.is_enabled() && !is_template;
+        let readings = if !plan::needs_metrics(autoscaler, current, allows_zero) {
             Ok(Vec::new())
         } else if is_template {
             self.measure_members(autoscaler, scale, &mut pods, &mut gap).await
@@ -155,6 +158,7 @@ impl Controller {
             autoscaler,
             spec_replicas: current,
             status_replicas: scale.status_replicas(),
+            allows_zero,
             pods: &pods,
             readings: &readings,
             now: Timestamp::now(),
@@ -165,7 +169,9 @@ impl Controller {
                 Some(why) => {
                     Err(Error::Config(format!("not scaling down while some load is unknown: {why}")))
                 }
-                None if is_template => self.confirm(autoscaler).await,
+                None if is_template || current > autoscaler.spec.max_replicas => {
+                    self.confirm(autoscaler).await
+                }
                 None => self.live_pods(autoscaler, scale).await.map(|pods| {
                     plan = plan::plan(&Observed { pods: &pods, ..observed }, &history, &self.flags);
                 }),
@@ -178,6 +184,13 @@ impl Controller {
         }
         let mut change = 0;
         if let Some(rescale) = rescale {
+            if rescale.replicas == 0 && confirmed.is_ok() {
+                // Stored first: after a crash, zero replicas without the condition would look like a user's pause.
+                let mut intent = Report::new(autoscaler, observed.now);
+                intent.scaled_to_zero(true);
+                report.scaled_to_zero(true);
+                confirmed = self.write_status(autoscaler, intent.status).await;
+            }
             let result = match confirmed {
                 Ok(()) => scale.update(&self.ctx.client, rescale.replicas).await,
                 unconfirmed => unconfirmed,
@@ -187,7 +200,7 @@ impl Controller {
                     info!(%key, from = current, to = rescale.replicas, reason = rescale.reason, "HorizontalPodAutoscaler scaled its target");
                     change = rescale.replicas - current;
                     history.change(change, observed.now);
-                    report.rescaled(&rescale);
+                    report.rescaled(&rescale, allows_zero);
                 }
                 Err(error) => {
                     if error.is_outcome_unknown() {
@@ -266,6 +279,7 @@ impl Controller {
                 autoscaler,
                 spec_replicas,
                 status_replicas,
+                allows_zero: false,
                 pods: &pool.pods,
                 readings: &readings,
                 now,
@@ -299,11 +313,8 @@ impl Controller {
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
     ) -> Result<Vec<Arc<Pod>>, Error> {
-        let mut pods = Vec::new();
-        if plan::needs_metrics(&autoscaler.spec, scale.spec_replicas()) {
-            let options = client::ListOptions { labels: scale.selector().to_owned(), ..Default::default() };
-            pods = live::list(&self.ctx.client, autoscaler.namespace(), options, |_| true).await?;
-        }
+        let options = client::ListOptions { labels: scale.selector().to_owned(), ..Default::default() };
+        let pods = live::list(&self.ctx.client, autoscaler.namespace(), options, |_| true).await?;
         self.confirm(autoscaler).await.map(|()| pods)
     }
 
@@ -319,24 +330,33 @@ impl Controller {
         for (kind, reason, message) in report.events {
             self.ctx.recorder.event(reference(autoscaler), kind, reason, message);
         }
-        if autoscaler.status.as_ref() == Some(&report.status) {
-            return;
+        if let Err(error) = self.write_status(autoscaler, report.status).await
+            && !error.is_not_found()
+        {
+            self.ctx.warn(autoscaler, "FailedUpdateStatus", error.to_string());
+        }
+    }
+
+    async fn write_status(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        status: HorizontalPodAutoscalerStatus,
+    ) -> Result<(), Error> {
+        if autoscaler.status.as_ref() == Some(&status) {
+            return Ok(());
         }
         let api = self.ctx.api::<HorizontalPodAutoscaler>();
-        let mut updated = HorizontalPodAutoscaler { status: Some(report.status), ..autoscaler.clone() };
+        let mut updated = HorizontalPodAutoscaler { status: Some(status), ..autoscaler.clone() };
         let mut result = api.update_status(&updated).await;
-        // The next sync could not tell that this one has scaled, or when.
+        // The next sync could not tell that this one has scaled, or when. But a stale cache must not erase ScaledToZero.
         if result.as_ref().is_err_and(Error::is_conflict)
             && let Ok(Some(live)) = api.get(&autoscaler.key()).await
             && live.uid() == autoscaler.uid()
+            && (!is_scaled_to_zero(&live) || is_scaled_to_zero(autoscaler) || is_scaled_to_zero(&updated))
         {
             updated = HorizontalPodAutoscaler { status: updated.status, ..live };
             result = api.update_status(&updated).await;
         }
-        match result {
-            Ok(stored) => self.ctx.caches.horizontal_autoscalers.observe(&stored),
-            Err(error) if error.is_not_found() => {}
-            Err(error) => self.ctx.warn(autoscaler, "FailedUpdateStatus", error.to_string()),
-        }
+        result.map(|stored| self.ctx.caches.horizontal_autoscalers.observe(&stored))
     }
 }

@@ -8,10 +8,10 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricSpec, MetricStatus,
 };
 
-use super::behavior::{Behavior, History, min_replicas, tolerance};
+use super::behavior::{Behavior, History, tolerance};
 use super::metric::{Metric, MetricError, Reading};
 use super::replicas::Workload;
-use super::report::{Report, Rescale};
+use super::report::{Report, Rescale, is_scaled_to_zero};
 use super::selector::SelectionError;
 use crate::flags::HorizontalAutoscalerArgs;
 use crate::pods::Pod;
@@ -25,6 +25,8 @@ pub(super) struct Observed<'a> {
     pub(super) autoscaler: &'a HorizontalPodAutoscaler,
     pub(super) spec_replicas: i32,
     pub(super) status_replicas: i32,
+    /// Whether the target may be scaled to zero and back.
+    pub(super) allows_zero: bool,
     pub(super) pods: &'a [Arc<Pod>],
     pub(super) readings: &'a Result<Readings, SelectionError>,
     pub(super) now: Timestamp,
@@ -41,8 +43,9 @@ pub(super) struct Plan {
 }
 
 /// A target that is out of bounds is brought within them whatever its metrics say.
-pub(super) fn needs_metrics(spec: &HorizontalPodAutoscalerSpec, replicas: i32) -> bool {
-    (min_replicas(spec)..=spec.max_replicas).contains(&replicas)
+pub(super) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, replicas: i32, allows_zero: bool) -> bool {
+    let bounds = min_replicas(&autoscaler.spec, allows_zero)..=autoscaler.spec.max_replicas;
+    bounds.contains(&replicas) && !is_paused(autoscaler, replicas, allows_zero)
 }
 
 /// Rebuilds the history from the status, for an autoscaler that this process has not seen before.
@@ -59,18 +62,29 @@ pub(super) fn resume(autoscaler: &HorizontalPodAutoscaler, replicas: i32, now: T
 }
 
 pub(super) fn plan(observed: &Observed<'_>, history: &History, flags: &HorizontalAutoscalerArgs) -> Plan {
-    let Observed { autoscaler, spec_replicas: current, now, .. } = *observed;
+    let Observed { autoscaler, spec_replicas: current, allows_zero, now, .. } = *observed;
     let (spec, report) = (&autoscaler.spec, Report::new(autoscaler, now));
     let mut plan = Plan { rescale: None, report, history: history.clone(), proposals: Vec::new() };
     plan.report.got_scale(current);
-    let (replicas, reason) = if current == 0 {
+    let min = min_replicas(spec, allows_zero);
+    if spec.min_replicas == Some(0) && !allows_zero {
+        let message = "minReplicas: 0 counts as 1: the controller manager's feature gate HPAScaleToZero is off, \
+            or the target is a federation's template";
+        plan.report.warn("ScaleToZeroUnavailable", message.to_owned());
+    }
+    if !allows_zero {
+        plan.report.remove_scaled_to_zero();
+    } else if current != 0 && is_scaled_to_zero(autoscaler) {
+        plan.report.scaled_to_zero(false);
+    }
+    let (replicas, reason) = if is_paused(autoscaler, current, allows_zero) {
         let message = "scaling is disabled since the replica count of the target is zero";
         plan.report.inactive("ScalingDisabled", message);
         (0, String::new())
     } else if current > spec.max_replicas {
         (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned())
-    } else if current < min_replicas(spec) {
-        (min_replicas(spec), "Current number of replicas below Spec.MinReplicas".to_owned())
+    } else if current < min {
+        (min, "Current number of replicas below Spec.MinReplicas".to_owned())
     } else {
         let (recommended, metric) = match recommend(observed, flags, &mut plan) {
             Ok(highest) => highest,
@@ -80,7 +94,7 @@ pub(super) fn plan(observed: &Observed<'_>, history: &History, flags: &Horizonta
             }
         };
         plan.history.recommend(recommended, current, flags.downscale_stabilization, now);
-        let behavior = Behavior { spec, flags, history: &plan.history, current, now };
+        let behavior = Behavior { spec, flags, history: &plan.history, current, min, now };
         let stabilized = behavior.stabilize(recommended);
         let (replicas, limit) = behavior.limit(stabilized);
         plan.report.stabilized(recommended, stabilized);
@@ -94,6 +108,15 @@ pub(super) fn plan(observed: &Observed<'_>, history: &History, flags: &Horizonta
         plan.rescale = Some(Rescale { replicas, reason });
     }
     plan
+}
+
+/// Zero replicas pause an autoscaler, unless it chose them itself.
+fn is_paused(autoscaler: &HorizontalPodAutoscaler, replicas: i32, allows_zero: bool) -> bool {
+    replicas == 0 && !(allows_zero && is_scaled_to_zero(autoscaler))
+}
+
+fn min_replicas(spec: &HorizontalPodAutoscalerSpec, allows_zero: bool) -> i32 {
+    spec.min_replicas.unwrap_or(1).max(i32::from(!allows_zero))
 }
 
 /// A metric that gave no replica count.
@@ -111,7 +134,7 @@ fn recommend(
     flags: &HorizontalAutoscalerArgs,
     Plan { report, proposals, .. }: &mut Plan,
 ) -> Result<(i32, String), String> {
-    let Observed { autoscaler, spec_replicas, status_replicas, pods, readings, now } = *observed;
+    let Observed { autoscaler, spec_replicas, status_replicas, pods, readings, now, .. } = *observed;
     let readings = readings.as_ref().map_err(|error| report_selector(error, report))?;
     let tolerance = tolerance(&autoscaler.spec, flags.tolerance);
     let workload = Workload { pods, spec_replicas, status_replicas, tolerance, flags, now };

@@ -78,13 +78,16 @@ impl Workload<'_> {
                 Ok(self.by_average(&groups, goal))
             }
             (&Reading::Total(value), Some(TargetValue::Value(goal)), _) => {
-                let replicas = if self.tolerates(value, goal as f64) {
+                let replicas = if self.spec_replicas == 0 {
+                    scaled(1, value, goal)
+                } else if self.tolerates(value, goal as f64) {
                     self.spec_replicas
                 } else if self.pods.is_empty() {
                     return Err(MetricError::NoPods);
                 } else {
                     let is_ready = |pod: &&Arc<Pod>| pods::phase(pod) == "Running" && pods::is_ready(pod);
-                    scaled(self.pods.iter().filter(is_ready).count(), value, goal)
+                    // Unlike upstream, keeps a pod while there is load: one that starts slowly would never get ready.
+                    scaled(self.pods.iter().filter(is_ready).count(), value, goal).max(i32::from(value > 0))
                 };
                 Ok(Proposal { replicas, value, utilization: None })
             }

@@ -12,6 +12,13 @@ use super::behavior::Limit;
 const ABLE: &str = "AbleToScale";
 const ACTIVE: &str = "ScalingActive";
 const LIMITED: &str = "ScalingLimited";
+const SCALED_TO_ZERO: &str = "ScaledToZero";
+
+/// Whether the status says that the autoscaler itself removed the last replica.
+pub(super) fn is_scaled_to_zero(autoscaler: &HorizontalPodAutoscaler) -> bool {
+    let mut conditions = autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|one| one.type_ == SCALED_TO_ZERO && one.status == "True")
+}
 
 /// A change of the target's size.
 #[derive(Debug, PartialEq, Eq)]
@@ -101,7 +108,20 @@ impl Report {
         self.set(LIMITED, limit.is_some(), reason, &format!("the desired {what}"));
     }
 
-    pub(super) fn rescaled(&mut self, Rescale { replicas, reason }: &Rescale) {
+    pub(super) fn scaled_to_zero(&mut self, holds: bool) {
+        let (reason, verb) =
+            if holds { ("ScaledToZero", "scaled") } else { ("NotScaledToZero", "did not scale") };
+        self.set(SCALED_TO_ZERO, holds, reason, &format!("the HPA controller {verb} the workload to zero"));
+    }
+
+    pub(super) fn remove_scaled_to_zero(&mut self) {
+        self.status.conditions.get_or_insert_default().retain(|one| one.type_ != SCALED_TO_ZERO);
+    }
+
+    pub(super) fn rescaled(&mut self, Rescale { replicas, reason }: &Rescale, allows_zero: bool) {
+        if allows_zero {
+            self.scaled_to_zero(*replicas == 0);
+        }
         let message = format!("the HPA controller was able to update the target scale to {replicas}");
         self.set(ABLE, true, "SucceededRescale", &message);
         self.status.desired_replicas = *replicas;

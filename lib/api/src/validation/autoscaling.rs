@@ -1,5 +1,7 @@
 //! Validation of HorizontalPodAutoscalers and PodDisruptionBudgets.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde_json::Value;
 
 use super::field::{ErrorList, FieldCursor};
@@ -10,6 +12,13 @@ use super::{conditions, resources};
 
 const MAX_WINDOW_SECONDS: i64 = 3600;
 const MAX_PERIOD_SECONDS: i64 = 1800;
+
+static SCALE_TO_ZERO: AtomicBool = AtomicBool::new(false);
+
+/// Sets the feature gate `HPAScaleToZero`, which allows `minReplicas: 0`, for this process's validation.
+pub fn set_hpa_scale_to_zero(is_enabled: bool) {
+    SCALE_TO_ZERO.store(is_enabled, Ordering::Relaxed);
+}
 
 /// Validates a `HorizontalPodAutoscaler` of either version.
 pub(crate) fn validate_hpa(subresource: &str, new: &Value, old: Option<&Value>, errs: &mut ErrorList) {
@@ -24,7 +33,7 @@ pub(crate) fn validate_hpa(subresource: &str, new: &Value, old: Option<&Value>, 
     let (min, max, target) =
         (spec.field("minReplicas"), spec.field("maxReplicas"), spec.field("scaleTargetRef"));
     let before = old.map_or(&Value::Null, |old| &old["spec"]);
-    let lowest = if before["minReplicas"] == 0 { 0 } else { 1 };
+    let lowest = if SCALE_TO_ZERO.load(Ordering::Relaxed) || before["minReplicas"] == 0 { 0 } else { 1 };
     if min.is_set() && min.int() < lowest {
         min.invalid(errs, &format!("must be greater than or equal to {lowest}"));
     }
@@ -45,7 +54,7 @@ pub(crate) fn validate_hpa(subresource: &str, new: &Value, old: Option<&Value>, 
         Group::Required
     };
     validate_reference(&target, &group, errs);
-    validate_metrics(&spec, errs);
+    validate_metrics(&spec, &new["metadata"]["annotations"], errs);
     for direction in ["scaleUp", "scaleDown"] {
         let behavior = spec.field("behavior");
         let rules = behavior.field(direction);
@@ -76,12 +85,14 @@ fn validate_reference(to: &FieldCursor, group: &Group, errs: &mut ErrorList) {
     version.or_empty().invalid(errs, &msg);
 }
 
-fn validate_metrics(spec: &FieldCursor, errs: &mut ErrorList) {
+fn validate_metrics(spec: &FieldCursor, annotations: &Value, errs: &mut ErrorList) {
     let all = spec.field("metrics");
     all.items().for_each(|it| validate_metric(&it, errs));
     let outside = |kind: &str| matches!(kind, "Object" | "External");
     let reaches_zero = spec.field("minReplicas").value == &Value::from(0);
-    if reaches_zero && !all.items().any(|it| outside(it.field("type").str())) {
+    // autoscaling/v1 has such metrics in an annotation, which the API server validates after conversion.
+    let is_annotated = !all.is_set() && annotations["autoscaling.alpha.kubernetes.io/metrics"].is_string();
+    if reaches_zero && !is_annotated && !all.items().any(|it| outside(it.field("type").str())) {
         let msg = "must specify at least one Object or External metric to support scaling to zero replicas";
         all.forbidden(errs, msg);
     }

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use clap::Args;
 
 /// One bit for each [`Feature`] that is turned off in this process.
-static DISABLED: AtomicU32 = AtomicU32::new(0);
+static DISABLED: AtomicU32 = AtomicU32::new(OFF_BY_DEFAULT);
+const OFF_BY_DEFAULT: u32 = Feature::HPAScaleToZero.bit();
 
 macro_rules! features {
     ($($(#[$doc:meta])+ $name:ident,)+) => {
-        /// A feature that is on by default and can be turned off. Variants are named as upstream's gates.
+        /// A feature that can be turned on and off. Variants are named as upstream's gates.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Feature {
@@ -44,6 +45,8 @@ features! {
     PortForwardWebsockets,
     /// The kubelet rejects static pods that refer to API objects.
     PreventStaticPodAPIReferences,
+    /// An autoscaler may have `minReplicas: 0` (KEP-2021). Off by default, unlike the others.
+    HPAScaleToZero,
 }
 
 impl Feature {
@@ -52,7 +55,7 @@ impl Feature {
         DISABLED.load(Ordering::Relaxed) & self.bit() == 0
     }
 
-    fn bit(self) -> u32 {
+    const fn bit(self) -> u32 {
         1 << self as u32
     }
 }
@@ -60,7 +63,8 @@ impl Feature {
 /// Upstream's `--feature-gates`. As there, every component accepts the gates of all components.
 #[derive(Args, Clone, Debug, Default)]
 pub struct FeatureArgs {
-    /// Comma-separated feature gates. A value that Windlass does not honour is an error; see docs/reference/feature-gates.md.
+    // wladm passes a gate only to a binary whose help names it.
+    /// Comma-separated feature gates, such as HPAScaleToZero=true. A value that Windlass does not honour is an error; see docs/reference/feature-gates.md.
     #[arg(long, value_name = "NAME=BOOL")]
     feature_gates: Vec<Gates>,
 }
@@ -79,7 +83,7 @@ impl FeatureArgs {
     fn disabled(&self) -> u32 {
         let settings = self.feature_gates.iter().flat_map(|gates| &gates.0);
         settings.fold(
-            0,
+            OFF_BY_DEFAULT,
             |bits, (feature, is_on)| if *is_on { bits & !feature.bit() } else { bits | feature.bit() },
         )
     }
@@ -142,8 +146,11 @@ mod tests {
     fn the_last_setting_wins_and_flags_override_the_file() {
         let flag = " ComponentFlagz = f,SidecarContainers=true,,ComponentStatusz=0,ComponentStatusz=True,AllAlpha=false";
         let mut args = FeatureArgs { feature_gates: vec![flag.parse().unwrap()] };
-        args.add_defaults("ComponentStatusz=false,ContainerCheckpoint=false".parse().unwrap());
+        args.add_defaults(
+            "ComponentStatusz=false,ContainerCheckpoint=false,HPAScaleToZero=true".parse().unwrap(),
+        );
         assert_eq!(args.disabled(), Feature::ComponentFlagz.bit() | Feature::ContainerCheckpoint.bit());
+        assert_eq!(FeatureArgs::default().disabled(), Feature::HPAScaleToZero.bit());
     }
 
     #[test]

@@ -27,6 +27,7 @@ fn extreme_autoscalers_are_planned() {
                 autoscaler: &autoscaler,
                 spec_replicas,
                 status_replicas,
+                allows_zero: true,
                 pods: &pods,
                 readings: &readings,
                 now,

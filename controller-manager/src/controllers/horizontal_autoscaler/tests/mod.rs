@@ -5,6 +5,7 @@ mod behavior;
 mod extreme;
 mod replicas;
 mod reports;
+mod zero;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,12 +97,19 @@ struct Fixture {
     replicas: i32,
     pods: Vec<Arc<Pod>>,
     history: History,
+    allows_zero: bool,
 }
 
 impl Fixture {
     fn new(autoscaler: &Value, replicas: i32, pods: &[Value]) -> Self {
         let pods = pods.iter().map(|pod| Arc::new(parse(pod))).collect();
-        Self { autoscaler: parse(autoscaler), replicas, pods, history: History::default() }
+        Self {
+            autoscaler: parse(autoscaler),
+            replicas,
+            pods,
+            history: History::default(),
+            allows_zero: false,
+        }
     }
 
     /// Plans, and carries the plan out.
@@ -110,6 +118,7 @@ impl Fixture {
             autoscaler: &self.autoscaler,
             spec_replicas: self.replicas,
             status_replicas: self.replicas,
+            allows_zero: self.allows_zero,
             pods: &self.pods,
             readings: &readings,
             now: at(second),
@@ -120,7 +129,7 @@ impl Fixture {
         if let Some(rescale) = &plan.rescale {
             self.history.change(rescale.replicas - self.replicas, at(second));
             self.replicas = rescale.replicas;
-            plan.report.rescaled(rescale);
+            plan.report.rescaled(rescale, self.allows_zero);
         }
         self.autoscaler.status = Some(plan.report.status.clone());
         plan
