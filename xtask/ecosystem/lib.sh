@@ -2,6 +2,7 @@
 # Sourced by each scenario's `run`. xtask starts that in a scratch directory, with its packages in $PREFIX and its lab in $KUBECONFIG.
 set -Eeuo pipefail
 HERE=$(dirname "$0")
+EXAMPLE=$HERE/../../../deploy/example/data-science
 TIMEOUT_SECONDS=300
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: failed: $BASH_COMMAND" >&2' ERR
 
@@ -51,4 +52,12 @@ stand_in_image() {
   sed "s|@PREFIX@|$PREFIX|" "$HERE/../mount-packages.yaml" | kubectl apply -f -
   eventually expect "$PREFIX" kubectl run probe --image "$1" --dry-run=server \
     -o 'jsonpath={.spec.volumes[?(@.name=="packages")].hostPath.path}'
+}
+
+# run_guide PAGE: runs the sh blocks of docs/workloads/PAGE on a copy of $EXAMPLE.
+run_guide() {
+  mkdir -p deploy/example
+  cp -r "$EXAMPLE" deploy/example/
+  awk '/^```/ { inside = /sh$/; next } inside' "$HERE/../../../docs/workloads/$1" >guide.sh
+  bash -euvo pipefail guide.sh
 }

@@ -1,4 +1,4 @@
-//! Installs a scenario's pinned packages from conda-forge, PyPI and npm into one prefix, and the lab's from Debian.
+//! Installs a scenario's pinned packages from conda-forge, PyPI, npm and Hugging Face into one prefix, and the lab's from Debian.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,8 @@ pub(super) fn install_debian(root: &Path, packages: &[&str]) -> Result<()> {
         .map(drop)
 }
 
-/// Installs what `conda.txt`, `requirements.txt` and `package-lock.json` in `source` list. Only the first must exist.
+/// Installs what `conda.txt`, `requirements.txt`, `huggingface.txt` and `package-lock.json` in `source` list.
+/// Only the first must exist.
 pub(super) fn install(source: &Path, prefix: &Path) -> Result<()> {
     let conda = read(&source.join("conda.txt"))?;
     let packages = conda.lines().chain([KUBECTL]).map(str::to_owned).collect();
@@ -39,6 +40,12 @@ pub(super) fn install(source: &Path, prefix: &Path) -> Result<()> {
     install_if_changed(&requirements, &prefix.join(".installed-pypi"), || {
         let install = ["-I", "-m", "pip", "install", "--no-deps", "--no-cache-dir", "--requirement"];
         output(Command::new(prefix.join("bin/python")).args(install).arg(&requirements)).map(drop)
+    })?;
+    let model = source.join("huggingface.txt");
+    install_if_changed(&model, &prefix.join(".installed-model"), || {
+        let mut hf = Command::new(prefix.join("bin/hf"));
+        hf.arg("download").args(read(&model)?.split_whitespace());
+        output(hf.arg("--local-dir").arg(prefix.join("model"))).map(drop)
     })?;
     install_if_changed(&source.join("package-lock.json"), &prefix.join(".installed-npm"), || {
         for file in ["package.json", "package-lock.json"] {

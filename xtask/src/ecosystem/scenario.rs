@@ -30,6 +30,8 @@ pub(super) enum Scenario {
     Jupyterhub,
     /// The commands of docs/workloads/data-science.md.
     Guide,
+    /// The commands of docs/workloads/model-serving.md, with a real model.
+    Model,
     /// A Spark job in cluster mode.
     Spark,
     /// PostgreSQL takes writes while its node is drained and removed.
@@ -46,6 +48,7 @@ impl Scenario {
             Self::Dask => "dask",
             Self::Jupyterhub => "jupyterhub",
             Self::Guide => "guide",
+            Self::Model => "model",
             Self::Spark => "spark",
             Self::Postgres => "postgres",
         }
