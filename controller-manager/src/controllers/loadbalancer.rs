@@ -10,6 +10,7 @@ use client::{Error, Index, Next, Object, WorkQueue};
 use cloud::load_balancers::{LoadBalancers, addresses, external_ips, wants_address};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service};
 
+use super::load_balancer_conflicts::{BACKOFF, StatusWriter};
 use crate::context::Context;
 use crate::setup::Setup;
 
@@ -31,7 +32,8 @@ pub(super) fn register(setup: &mut Setup) {
             services.get(WANTS_ADDRESS).iter().for_each(|service| changed.add(service.key()));
         }
     });
-    let controller = Controller { ctx: setup.context("service-controller"), by_state, balancers };
+    let writer = StatusWriter::new(setup);
+    let controller = Controller { ctx: setup.context("service-controller"), by_state, balancers, writer };
     // One worker: two would give one address to two Services.
     setup.workers(NAME, 1, &queue).skip_templates().sync_objects(controller, Controller::sync);
 }
@@ -46,6 +48,7 @@ struct Controller {
     ctx: Context,
     by_state: Index<Service>,
     balancers: Arc<dyn LoadBalancers>,
+    writer: Arc<StatusWriter>,
 }
 
 impl Controller {
@@ -54,6 +57,9 @@ impl Controller {
         others.retain(|other| other.key() != service.key());
         let plan = self.balancers.plan(&service, &others);
         if let Some(addresses) = plan.addresses {
+            if self.writer.yields(&self.ctx, &service) {
+                return Ok(Next::After(BACKOFF));
+            }
             let (before, after) =
                 if addresses.is_empty() { ("Deleting", "Deleted") } else { ("Ensuring", "Ensured") };
             let record = |verb| {
@@ -79,6 +85,6 @@ impl Controller {
         });
         let ingress = (!addresses.is_empty()).then(|| ingress.collect());
         service.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
-        self.ctx.update_status(&service).await.map(drop)
+        self.writer.write(&self.ctx, &service).await
     }
 }

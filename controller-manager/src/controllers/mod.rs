@@ -18,6 +18,7 @@ mod garbage_collector;
 mod horizontal_autoscaler;
 mod job;
 mod legacy_tokens;
+mod load_balancer_conflicts;
 mod loadbalancer;
 mod namespace;
 mod namespace_defaults;

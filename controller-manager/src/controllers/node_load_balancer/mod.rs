@@ -22,6 +22,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::candidate::Candidate;
 use self::plan::{Assignment, INGRESS, Observed};
+use super::load_balancer_conflicts::{BACKOFF, StatusWriter};
 use crate::context::Context;
 use crate::flags::Flags;
 use crate::object_meta::CachedObject;
@@ -41,7 +42,7 @@ pub(super) fn register(setup: &mut Setup) {
         // The ports that an earlier run opened must close.
         let queue = super::queue_where(&mut setup.informers.services, status::has_condition);
         let release = |ctx: Arc<Context>, service: Arc<Service>| async move {
-            write(&ctx, &service, None).await.map(|_| Next::Wait)
+            write(&ctx, &StatusWriter::default(), &service, None).await.map(|_| Next::Wait)
         };
         return setup.workers(NAME, 1, &queue).sync_objects(ctx, release);
     }
@@ -81,6 +82,7 @@ pub(super) fn register(setup: &mut Setup) {
         services: setup.caches.services.index(|service| is_relevant(service).then_some(ALL)),
         pods: setup.caches.pods.index(|pod| claims::host_ports(pod).next().map(|_| ALL)),
         flags: setup.flags.clone(),
+        writer: StatusWriter::new(setup),
         ctx,
     };
     setup.workers(NAME, 1, &queue).sync_keys(|_, _| None, controller, Controller::sync);
@@ -99,6 +101,7 @@ struct Controller {
     flags: Arc<Flags>,
     services: Index<Service>,
     pods: Index<Pod>,
+    writer: Arc<StatusWriter>,
 }
 
 impl Controller {
@@ -123,7 +126,14 @@ impl Controller {
                 next = Next::After(BATCH_PERIOD);
                 continue;
             }
-            let written = write(&self.ctx, service, assignments.get(&service.key())).await;
+            let assignment = assignments.get(&service.key());
+            if assignment.is_some() && self.writer.yields(&self.ctx, service) {
+                if matches!(next, Next::Wait) {
+                    next = Next::After(BACKOFF);
+                }
+                continue;
+            }
+            let written = write(&self.ctx, &self.writer, service, assignment).await;
             *count += usize::from(!matches!(written, Ok(false)));
             // A Service that cannot be written holds up no other.
             result = result.and(written);
@@ -134,13 +144,18 @@ impl Controller {
 
 /// Writes a changed status, with events. Without an assignment, removes what this controller wrote.
 /// Returns whether the status changed.
-async fn write(ctx: &Context, service: &Service, assignment: Option<&Assignment>) -> Result<bool, Error> {
+async fn write(
+    ctx: &Context,
+    writer: &StatusWriter,
+    service: &Service,
+    assignment: Option<&Assignment>,
+) -> Result<bool, Error> {
     let updated = match assignment {
         Some(assignment) => status::assigned(service, assignment, Timestamp::now()),
         None => status::released(service),
     };
     let Some(updated) = updated else { return Ok(false) };
-    ctx.update_status(&updated).await?;
+    writer.write(ctx, &updated).await?;
     match addresses(&updated) {
         same if same == addresses(service) => {}
         none if none.is_empty() => ctx.normal(service, "DeletedLoadBalancer", "Deleted load balancer"),
