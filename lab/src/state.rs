@@ -290,7 +290,7 @@ impl Lab {
         });
         config.name.clone_from(&cluster.name);
         config.extra_sans.push(cluster.endpoint.ip().to_string());
-        if config.cloud_provider.is_none() && config.node_load_balancer != Some(true) {
+        if config.cloud_provider.is_none() && config.node_load_balancer.is_none() {
             config.load_balancer_range.get_or_insert_with(|| cluster.load_balancer_range.clone());
         }
         if let Some(autoscaling) = self.autoscaling {

@@ -72,6 +72,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_file_that_chooses_a_load_balancer_gets_no_range() {
+        let mut lab = Lab::example();
+        let running = lab.cluster_config();
+        for (node_load_balancer, has_range) in [(None, true), (Some(true), false), (Some(false), false)] {
+            let file = Config { node_load_balancer, ..Config::default() };
+            assert_eq!(change(&mut lab, &running, Some(file), None).load_balancer_range.is_some(), has_range);
+        }
+    }
+
+    #[test]
     fn a_flag_changes_only_its_own_setting_and_a_file_keeps_the_flags() {
         let mut lab = Lab::example();
         let mut running = lab.cluster_config();
