@@ -57,7 +57,11 @@ pub struct Subresource {
 impl Resource {
     /// The `apiVersion`: `apps/v1`, or `v1` in the core group.
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
+        if self.group.is_empty() {
+            self.version.clone()
+        } else {
+            [self.group.as_str(), "/", &self.version].concat()
+        }
     }
 
     /// The kind; empty for a custom resource, which may be called `Job` or `Node` without sharing their rules.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, map};
 
 use super::compare::{Atom, atom, element};
 use super::reset_fields;
@@ -81,18 +81,42 @@ impl FieldSet {
             })
     }
 
-    /// Whether a `FieldsV1` has a path of the set, or a descendant of one.
-    pub(super) fn overlaps(&self, fields: &Value) -> bool {
-        self.member
-            || fields
-                .members()
-                .any(|(element, inner)| self.children(element).is_some_and(|own| own.overlaps(inner)))
+    /// Subtracts the set from a [canonical](Self::is_canonical) `FieldsV1`. Returns whether a path is left.
+    pub(super) fn subtract_from(&self, fields: &mut Value) -> bool {
+        let Some(fields) = fields.as_object_mut() else { return false };
+        let is_member = !self.member && (fields.is_empty() || fields.contains_key("."));
+        fields.retain(|element, inner| match element.as_str() {
+            "." => is_member,
+            element => self.children(element).is_none_or(|own| own.subtract_from(inner)),
+        });
+        if is_member && fields.len() == 1 {
+            fields.clear();
+        }
+        is_member || !fields.is_empty()
+    }
+
+    /// Adds the set to a [canonical](Self::is_canonical) `FieldsV1`.
+    pub(super) fn add_to(self, fields: &mut Value) {
+        let Some(fields) = fields.as_object_mut() else { return };
+        let is_member = self.member || fields.is_empty();
+        for (element, inner) in self.children {
+            match fields.entry(element) {
+                map::Entry::Vacant(entry) => _ = entry.insert(inner.render()),
+                map::Entry::Occupied(entry) => inner.add_to(entry.into_mut()),
+            }
+        }
+        if is_member && !fields.is_empty() {
+            fields.insert(".".to_owned(), Map::new().into());
+        }
     }
 
     /// Encodes the set as `FieldsV1`.
     pub(super) fn render(self) -> Value {
         let mut fields = Map::new();
-        if self.member && !self.children.is_empty() {
+        if self.children.is_empty() {
+            return fields.into();
+        }
+        if self.member {
             fields.insert(".".to_owned(), Map::new().into());
         }
         fields.extend(self.children.into_iter().map(|(element, set)| (element, set.render())));
@@ -261,5 +285,31 @@ pub(super) fn format_element(element: &str) -> String {
             format!("[{}]", keys.join(","))
         }
         _ => element.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn editing_the_encoding_is_set_difference_and_union() {
+        let set = |bits: u32| {
+            let mut set = FieldSet::default();
+            for (at, path) in ["", "/a", "/a/b", "/a/b/c", "/a/d", "/e"].into_iter().enumerate() {
+                if bits & (1 << at) != 0 {
+                    set.add(FieldSet::at(path));
+                }
+            }
+            set
+        };
+        for (own, other) in (1..64).flat_map(|own| (0..64).map(move |other| (own, other))) {
+            let mut fields = set(own).render();
+            assert_eq!(set(other).subtract_from(&mut fields), own & !other != 0, "{own:b} - {other:b}");
+            assert_eq!(fields, set(own & !other).render(), "{own:b} - {other:b}");
+            let mut fields = set(own).render();
+            set(other).add_to(&mut fields);
+            assert_eq!(fields, set(own | other).render(), "{own:b} + {other:b}");
+        }
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct Entry {
     pub(super) api_version: String,
     subresource: String,
     pub(super) fields: FieldSet,
-    /// The `FieldsV1` that [`parse_affected`] did not decode; `fields` is empty then.
+    /// The `FieldsV1` that [`parse_for_update`] did not decode; `fields` is empty then.
     encoded: Option<Value>,
 }
 
@@ -53,8 +53,20 @@ impl Entry {
         self.fields.is_empty() && self.encoded.is_none()
     }
 
+    pub(super) fn subtract(&mut self, fields: &FieldSet) {
+        self.fields.subtract(fields);
+        self.encoded.take_if(|encoded| !fields.subtract_from(encoded));
+    }
+
+    pub(super) fn add(&mut self, fields: FieldSet) {
+        match &mut self.encoded {
+            Some(encoded) => fields.add_to(encoded),
+            None => self.fields.add(fields),
+        }
+    }
+
     fn parse(entry: &Value) -> Option<Self> {
-        let text = |name: &str| entry.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let text = |name: &str| entry[name].str();
         let operation = match entry.get("operation")?.as_str()? {
             "Apply" => Operation::Apply,
             "Update" => Operation::Update,
@@ -66,9 +78,9 @@ impl Entry {
         Some(Self {
             operation,
             time: entry.get("time").and_then(Value::as_str).map(str::to_owned),
-            manager: text("manager"),
-            api_version: text("apiVersion"),
-            subresource: text("subresource"),
+            manager: text("manager").to_owned(),
+            api_version: text("apiVersion").to_owned(),
+            subresource: text("subresource").to_owned(),
             fields: entry.get("fieldsV1").map(FieldSet::parse).unwrap_or_default(),
             encoded: None,
         })
@@ -80,7 +92,7 @@ impl Entry {
         add("apiVersion", self.api_version.into());
         add("fieldsType", "FieldsV1".into());
         add("fieldsV1", self.encoded.unwrap_or_else(|| self.fields.render()));
-        add("operation", format!("{:?}", self.operation).into());
+        add("operation", Value::from(if self.operation == Operation::Apply { "Apply" } else { "Update" }));
         for (name, text) in
             [("manager", Some(self.manager)), ("subresource", Some(self.subresource)), ("time", self.time)]
         {
@@ -154,14 +166,14 @@ pub(super) fn parse(fields: &Value) -> Vec<Entry> {
     last_of_each_manager(fields.items().iter().filter_map(Entry::parse))
 }
 
-/// Like [`parse`], but leaves the `FieldsV1` of unaffected entries encoded: a status update touches few of an object's.
-pub(super) fn parse_affected(fields: Value, is_affected: impl Fn(&Entry, &Value) -> bool) -> Vec<Entry> {
+/// Like [`parse`], but leaves each `FieldsV1` encoded if it can be edited so: an update changes few of its paths.
+pub(super) fn parse_for_update(fields: Value) -> Vec<Entry> {
     let Value::Array(items) = fields else { return Vec::new() };
     let may_be_capped = items.len() >= MAX_UPDATERS;
     last_of_each_manager(items.into_iter().filter_map(|mut item| {
         let fields = item.get_mut("fieldsV1").map(Value::take).unwrap_or_default();
         let mut entry = Entry::parse(&item)?;
-        if may_be_capped || is_affected(&entry, &fields) || !FieldSet::is_canonical(&fields) {
+        if may_be_capped || !FieldSet::is_canonical(&fields) {
             entry.fields = FieldSet::parse(&fields);
         } else {
             entry.encoded = Some(fields);
@@ -173,7 +185,12 @@ pub(super) fn parse_affected(fields: Value, is_affected: impl Fn(&Entry, &Value)
 fn last_of_each_manager(all: impl Iterator<Item = Entry>) -> Vec<Entry> {
     let (mut entries, mut positions) = (Vec::<Entry>::new(), HashMap::new());
     for entry in all {
-        let at = *positions.entry(entry.identity()).or_insert(entries.len());
+        // Nearly all objects have too few managers for an index to pay.
+        let at = match entries.iter().take(MAX_UPDATERS).position(|known| known.is_same_manager(&entry)) {
+            Some(at) => at,
+            None if entries.len() < MAX_UPDATERS => entries.len(),
+            None => *positions.entry(entry.identity()).or_insert(entries.len()),
+        };
         match entries.get_mut(at) {
             Some(known) => *known = entry,
             None => entries.push(entry),

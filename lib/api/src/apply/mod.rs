@@ -77,38 +77,38 @@ impl ApplyError {
 /// the stored object. The managedFields that the client sent in `new` are used only if they are valid.
 pub fn track_update(schema: &Schema, old: Option<&Value>, new: &mut Value, manager: &Manager<'_>) {
     let sent = managed_fields::take(new);
-    let stored = old.and_then(managed_fields::stored);
     // Clients may edit managedFields, but not through a subresource; clearing them stops the tracking.
-    let resets = sent.as_ref().is_some_and(managed_fields::is_reset) && manager.subresource.is_empty();
-    let edited =
-        sent.as_ref().filter(|sent| manager.subresource.is_empty() && managed_fields::is_valid(sent));
-    let Some(known) = edited.or(stored).filter(|_| !resets).or(old.is_none().then_some(&Value::Null)) else {
+    let may_edit = manager.subresource.is_empty();
+    let known = match sent {
+        Some(sent) if may_edit && managed_fields::is_reset(&sent) => None,
+        Some(sent) if may_edit && managed_fields::is_valid(&sent) => Some(sent),
+        sent => {
+            let stored = old.and_then(managed_fields::stored);
+            if sent.as_ref() == stored { sent } else { stored.cloned() }
+        }
+    };
+    let Some(known) = known.or(old.is_none().then_some(Value::Null)) else {
         return blank_lists(new, &schema.root);
     };
     let empty = if old.is_none() { schema.root.zero() } else { Value::Null };
     let difference = difference(old.unwrap_or(&empty), new, &schema.root)
         .without_reset_fields(schema, manager.subresource);
     blank_lists(new, &schema.root);
-    let known = if sent.as_ref() == Some(known) { sent.unwrap_or_default() } else { known.clone() };
     if difference.is_empty() || difference.has_keyless_item {
         return managed_fields::put(new, known);
     }
     let mut applied = Entry::new(manager, Operation::Update, difference.changed);
-    let mut entries = managed_fields::parse_affected(known, |entry, fields| {
-        entry.is_same_manager(&applied)
-            || applied.fields.overlaps(fields)
-            || difference.removed.overlaps(fields)
-    });
+    let mut entries = managed_fields::parse_for_update(known);
     for entry in &mut entries {
-        entry.fields.subtract(&applied.fields);
-        entry.fields.subtract(&difference.removed);
+        entry.subtract(&applied.fields);
+        entry.subtract(&difference.removed);
     }
     entries.retain(|entry| !entry.is_empty());
     applied.fields.strip();
     if !applied.is_empty() {
         match entries.iter_mut().find(|entry| entry.is_same_manager(&applied)) {
             Some(entry) => {
-                entry.fields.add(applied.fields);
+                entry.add(applied.fields);
                 entry.time = applied.time;
             }
             None => entries.push(applied),

@@ -124,6 +124,10 @@ impl State {
         if !fields.typed || !scalar::is_empty(&field.kind.shape, value) {
             return true;
         }
+        // `fill_absent` would put it back, as with the null `lastProbeTime` of each pod condition.
+        if field.always && !matches!(field.kind.shape, Shape::Struct(_)) && *value == field.zero() {
+            return true;
+        }
         // Empty managedFields are meaningful only in the object's own metadata.
         if !value.is_null() && field.optional && (field.name != "managedFields" || path.steps().len() == 3) {
             return true;
@@ -143,9 +147,7 @@ impl State {
         path: &Path<'_>,
         object: &mut Map<String, Value>,
     ) -> Result<(), E> {
-        // Custom resources have no fields without `omitempty`, and may have very many others.
-        let always = if fields.typed { &fields.fields[..] } else { &[] };
-        for (at, field) in always.iter().enumerate().filter(|(_, field)| field.always) {
+        for (at, field) in fields.always() {
             if !object.contains_key(field.name.as_ref()) {
                 // Stored objects hold empty strings and null times here; decoding them again adds nothing.
                 let is_free = seen & (1 << at) != 0 && !matches!(field.kind.shape, Shape::Struct(_));
@@ -360,7 +362,8 @@ fn read_struct<'de, A: MapAccess<'de>>(
         };
         // Built-in structs have at most 64 fields; in others, the map detects duplicates.
         let bit = if fields.typed { 1 << at } else { 0 };
-        if seen & bit != 0 || (bit == 0 && object.contains_key(field.name.as_ref())) {
+        let is_duplicate = seen & bit != 0 || (bit == 0 && object.contains_key(field.name.as_ref()));
+        if is_duplicate {
             state.report("duplicate", path, &field.name);
         }
         seen |= bit;
@@ -368,7 +371,7 @@ fn read_struct<'de, A: MapAccess<'de>>(
         let value = entries.next_value_seed(Seed { kind: &field.kind, path: &inner, state: &mut *state })?;
         if state.keeps(fields, field, &inner, &value) {
             object.insert(field.name.to_string(), value);
-        } else {
+        } else if is_duplicate {
             object.remove(field.name.as_ref());
         }
     }

@@ -125,9 +125,11 @@ impl Plan {
             if !constant.condition.as_ref().is_none_or(|(field, expected)| value[field] == *expected) {
                 continue;
             }
-            let target = constant.field.split('.').fold(&mut *value, |value, name| &mut value[name]);
-            if target.is_null() || zero.as_ref() == Some(target) {
-                *target = constant.value.clone();
+            let path = constant.field.split('.');
+            // Indexing mutably allocates a key, even one that is present.
+            let current = path.clone().fold(&*value, |value, name| &value[name]);
+            if current.is_null() || zero.as_ref() == Some(current) {
+                *path.fold(&mut *value, |value, name| &mut value[name]) = constant.value.clone();
             }
         }
     }

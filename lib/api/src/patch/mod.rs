@@ -88,12 +88,19 @@ fn merge_into(object: &mut Value, patch: &Value) {
 /// Applies a strategic merge patch with its directives (`$patch`, `$setElementOrder/..`,
 /// `$deleteFromPrimitiveList/..`, `$retainKeys`).
 pub fn strategic(object: &Value, patch: &Value, schema: &Schema) -> Result<Value, PatchError> {
-    let merger = strategic::Merger::for_patch(object, patch);
-    let (Value::Object(mut merged), Value::Object(patch)) = (object.clone(), patch.clone()) else {
-        return if patch.is_null() { Ok(object.clone()) } else { Err(PatchError::Malformed(no_map(patch))) };
-    };
-    merger.merge(&mut merged, patch, &schema.root)?;
-    Ok(merged.into())
+    strategic_owned(object, patch.clone(), schema)
+}
+
+/// Like [`strategic()`], but moves the patch's values into the result.
+pub fn strategic_owned(object: &Value, patch: Value, schema: &Schema) -> Result<Value, PatchError> {
+    let merger = strategic::Merger::for_patch(object, &patch);
+    let mut merged = object.clone();
+    match (&mut merged, patch) {
+        (Value::Object(fields), Value::Object(patch)) => merger.merge(fields, patch, &schema.root)?,
+        (_, Value::Null) => {}
+        (_, patch) => return Err(PatchError::Malformed(no_map(&patch))),
+    }
+    Ok(merged)
 }
 
 /// The strategic patch that `kubectl apply` sends: from the last applied, the new, and the live

@@ -22,30 +22,37 @@ const MAX_PASSES: usize = 32;
 type Object = Map<String, Value>;
 
 /// Merges patches. With `combines` it merges two patches into one, keeping nulls and directives.
-pub(super) struct Merger {
+pub(super) struct Merger<'a> {
     combines: bool,
     /// The steps that are left for reading lists of the object.
     steps: Cell<usize>,
+    /// The object, until its share is added to `steps`. The patch's share nearly always suffices.
+    unmeasured: Cell<Option<&'a Value>>,
 }
 
 fn malformed<T>(what: &str) -> Result<T, PatchError> {
     Err(PatchError::Malformed(format!("invalid patch format of {what}")))
 }
 
-impl Merger {
-    pub(super) fn for_patch(object: &Value, patch: &Value) -> Self {
-        let size = Size::of(object).steps() + Size::of(patch).steps();
-        Self { combines: false, steps: Cell::new(MAX_PASSES * size) }
+impl<'a> Merger<'a> {
+    pub(super) fn for_patch(object: &'a Value, patch: &Value) -> Self {
+        let steps = Cell::new(MAX_PASSES * Size::of(patch).steps());
+        Self { combines: false, steps, unmeasured: Cell::new(Some(object)) }
     }
 
     pub(super) fn combining() -> Self {
-        Self { combines: true, steps: Cell::new(usize::MAX) }
+        Self { combines: true, steps: Cell::new(usize::MAX), unmeasured: Cell::new(None) }
     }
 
     /// Counts one pass through a list of the object.
     fn charge_pass(&self, items: &[Value]) -> Result<(), PatchError> {
         let mut size = Size::default();
         items.iter().for_each(|item| size.add(item));
+        if size.steps() > self.steps.get()
+            && let Some(object) = self.unmeasured.take()
+        {
+            self.steps.set(self.steps.get() + MAX_PASSES * Size::of(object).steps());
+        }
         let left = self.steps.get().checked_sub(size.steps()).ok_or_else(|| {
             PatchError::Unprocessable(format!(
                 "the patch repeats a merge key too often, exceeding the limit of {MAX_PASSES} passes over the object"

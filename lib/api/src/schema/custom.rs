@@ -70,7 +70,15 @@ fn build_struct(schema: &Value, resource: bool) -> Type {
     }
     fields.sort_by(|a, b| a.name.cmp(&b.name));
     let open = schema[PRESERVE].as_bool().unwrap_or_default();
-    let fields = Struct { fields: fields.into(), open, typed: false, name: "", package: "" };
+    let fields = Struct {
+        fields: fields.into(),
+        open,
+        typed: false,
+        name: "",
+        package: "",
+        name_lengths: Box::default(),
+        always: Box::default(),
+    };
     Type {
         shape: Shape::Struct(StructRef::Custom(Arc::new(fields))),
         atomic: is_atomic(schema),

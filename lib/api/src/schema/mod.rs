@@ -154,6 +154,10 @@ pub struct Struct {
     pub typed: bool,
     pub(crate) name: &'static str,
     pub(crate) package: &'static str,
+    /// The length of each field's name in a built-in type. A search reads these from one cache line.
+    name_lengths: Box<[u8]>,
+    /// The indexes of the fields without `omitempty`, which only built-in types have.
+    always: Box<[usize]>,
 }
 
 /// A field of a struct.
@@ -223,7 +227,8 @@ impl Struct {
     pub fn find(&self, name: &str) -> Option<(usize, &Field)> {
         let at = match self.typed {
             // Of at most 64 names, nearly all differ in length, which is cheaper to see than their order.
-            true => self.fields.iter().position(|field| field.name == name)?,
+            true => (self.name_lengths.iter().zip(&self.fields))
+                .position(|(length, field)| usize::from(*length) == name.len() && field.name == name)?,
             false => self.fields.binary_search_by(|field| field.name.as_ref().cmp(name)).ok()?,
         };
         Some((at, &self.fields[at]))
@@ -232,6 +237,11 @@ impl Struct {
     /// Looks up a field by name.
     pub fn field(&self, name: &str) -> Option<&Field> {
         self.find(name).map(|(_, field)| field)
+    }
+
+    /// The fields without `omitempty`, and their indexes.
+    pub(crate) fn always(&self) -> impl Iterator<Item = (usize, &Field)> {
+        self.always.iter().map(|&at| (at, &self.fields[at]))
     }
 }
 
@@ -294,8 +304,7 @@ impl Type {
 
 impl Struct {
     fn zero(&self) -> Value {
-        let always = self.fields.iter().filter(|field| field.always);
-        always.map(|field| (field.name.to_string(), field.zero())).collect()
+        self.always().map(|(_, field)| (field.name.to_string(), field.zero())).collect()
     }
 }
 

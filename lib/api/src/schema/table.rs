@@ -60,7 +60,16 @@ impl Entry {
             let mut fields: Vec<_> = numbered.collect();
             fields.sort_by(|a, b| a.name.cmp(&b.name));
             assert!(fields.len() <= 64, "decoding keeps track of a struct's fields in 64 bits");
-            Struct { fields: fields.into(), open: false, typed: true, name: self.name, package: self.package }
+            let length = |field: &Field| u8::try_from(field.name.len()).expect("built-in names are short");
+            Struct {
+                name_lengths: fields.iter().map(length).collect(),
+                always: (0..fields.len()).filter(|at| fields[*at].always).collect(),
+                fields: fields.into(),
+                open: false,
+                typed: true,
+                name: self.name,
+                package: self.package,
+            }
         })
     }
 

@@ -129,7 +129,9 @@ impl<'v> FieldCursor<'v, '_> {
 
     /// The entries of a map.
     pub(super) fn entries<'s>(&'s self) -> impl Iterator<Item = (&'v str, FieldCursor<'v, 's>)> {
-        self.value.as_object().into_iter().flat_map(|map| map.keys()).map(|key| (key.as_str(), self.key(key)))
+        self.value.as_object().into_iter().flatten().map(move |(key, value)| {
+            (key.as_str(), FieldCursor { value, parent: Some(self), step: Step::Key(key) })
+        })
     }
 
     /// Keeps the path but replaces the value.

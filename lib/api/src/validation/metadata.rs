@@ -95,7 +95,24 @@ fn validate_other_fields(metadata: &FieldCursor, errs: &mut ErrorList) {
 /// Validates an update of the metadata (apimachinery's `ValidateObjectMetaUpdate`).
 pub(super) fn validate_generic_update(object: &FieldCursor, old: &Value, errs: &mut ErrorList) {
     let metadata = object.field("metadata");
-    let old = &old["metadata"];
+    validate_changes(&metadata, &old["metadata"], errs);
+    validate_common(&metadata, errs);
+    validate_managed_fields(&metadata.field("managedFields"), errs);
+}
+
+/// Validates an update's metadata before the kind's own rules (upstream's `validateCommonFields`).
+pub(super) fn validate_before_update(object: &FieldCursor, old: &Value, errs: &mut ErrorList) {
+    let metadata = object.field("metadata");
+    validate_meta(&metadata, formats::path_segment, errs);
+    // The other rules of an update only report the same errors a second time.
+    if errs.is_empty() {
+        validate_changes(&metadata, &old["metadata"], errs);
+    } else {
+        validate_generic_update(object, old, errs);
+    }
+}
+
+fn validate_changes(metadata: &FieldCursor, old: &Value, errs: &mut ErrorList) {
     if !old["deletionTimestamp"].is_null() {
         validate_no_new_finalizers(&metadata.field("finalizers"), &old["finalizers"], errs);
     }
@@ -112,8 +129,6 @@ pub(super) fn validate_generic_update(object: &FieldCursor, old: &Value, errs: &
     {
         metadata.field(name).immutable(&old[name], errs);
     }
-    validate_common(&metadata, errs);
-    validate_managed_fields(&metadata.field("managedFields"), errs);
 }
 
 /// Like [`validate_generic_update`], with the rule for unqualified finalizers.
@@ -131,7 +146,9 @@ fn validate_common(metadata: &FieldCursor, errs: &mut ErrorList) {
 /// Validates labels. Errors name the map, not the entry.
 pub(super) fn validate_labels(labels: &FieldCursor, errs: &mut ErrorList) {
     for (key, value) in labels.entries() {
-        validate_label_key(&labels.with_value(&Value::from(key)), errs);
+        for msg in qualified_name(key) {
+            labels.with_value(&Value::from(key)).invalid(errs, &msg);
+        }
         labels.with_value(value.value).may_be(label_value, errs);
     }
 }
@@ -156,7 +173,7 @@ pub(super) fn validate_annotations(annotations: &FieldCursor, errs: &mut ErrorLi
 }
 
 fn validate_owners(owners: &FieldCursor, errs: &mut ErrorList) {
-    let mut controller = String::new();
+    let mut controller: Option<&Value> = None;
     for owner in owners.value.items() {
         if is_full(errs) {
             break;
@@ -178,11 +195,12 @@ fn validate_owners(owners: &FieldCursor, errs: &mut ErrorList) {
             owner.invalid(errs, "/v1, Kind=Event is disallowed from being an owner");
         }
         if owner.field("controller").is_true() {
-            let name = format!("{}/{}", owner.field("kind").str(), owner.field("name").str());
-            if controller.is_empty() {
-                controller = name;
+            let Some(first) = controller else {
+                controller = Some(owner.value);
                 continue;
-            }
+            };
+            let [controller, name] =
+                [first, owner.value].map(|owner| format!("{}/{}", owner["kind"].str(), owner["name"].str()));
             let msg = format!(
                 "Only one reference can have Controller set to true. Found \"true\" in references for {controller} and {name}"
             );

@@ -56,6 +56,7 @@ pub(crate) mod workloads;
 use field::{ErrorList, FieldCursor};
 use serde_json::Value;
 
+pub use autoscaling::set_hpa_scale_to_zero;
 pub use formats::{
     config_key, dns_label, dns_subdomain, env_name, label_value, path_segment, qualified_name,
 };
@@ -83,8 +84,7 @@ pub fn validate(resource: &Resource, subresource: &str, new: &Value, old: Option
         return errs;
     }
     if let Some(old) = old {
-        metadata::validate_meta(&FieldCursor::root(new).field("metadata"), formats::path_segment, &mut errs);
-        metadata::validate_generic_update(&FieldCursor::root(new), old, &mut errs);
+        metadata::validate_before_update(&FieldCursor::root(new), old, &mut errs);
     }
     (resource.strategy.validate)(subresource, new, old, &mut errs);
     if old.is_none() && errs.is_empty() && resource.schema.source.is_none() {

@@ -259,6 +259,7 @@ pub(super) fn persistent_volume_claim(subresource: &str, new: &mut Value, old: O
 fn restore_field(new: &mut Value, old: &Value, part: &str, field: &str) {
     let Some(part_of_new) = new.get_mut(part).and_then(Value::as_object_mut) else { return };
     match old[part].get(field) {
+        Some(value) if part_of_new.get(field) == Some(value) => None,
         Some(value) => part_of_new.insert(field.to_owned(), value.clone()),
         None => part_of_new.remove(field),
     };
