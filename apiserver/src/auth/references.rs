@@ -34,15 +34,22 @@ pub(crate) enum Kind {
 type Uses = HashSet<(Kind, Box<str>)>;
 type Parsed = (Weak<Object>, Arc<Uses>);
 
-/// From this size on, what a pod uses is remembered. Its kubelet asks for each object, so parsing the pod each time
-/// would be quadratic.
+/// From this size on, what a pod uses is remembered until the pod changes. Its kubelet asks for each object, so parsing
+/// the pod each time would be quadratic.
 const LARGE_POD_BYTES: usize = 64 << 10;
+/// The total size of smaller pods that are remembered. A kubelet's requests for a pod come together, when it starts.
+const MAX_SMALL_POD_BYTES: usize = 2 << 20;
 
 /// Finds what pods use.
 #[derive(Default)]
-pub(super) struct References {
-    /// By the address of the pod, which the weak pointer keeps from being reused.
-    large: Mutex<HashMap<usize, Parsed>>,
+pub(super) struct References(Mutex<ParsedPods>);
+
+/// What pods use, by the address of the pod, which the weak pointer keeps from being reused.
+#[derive(Default)]
+struct ParsedPods {
+    large: HashMap<usize, Parsed>,
+    small: HashMap<usize, Parsed>,
+    small_bytes: usize,
 }
 
 impl References {
@@ -72,18 +79,37 @@ impl References {
 
     /// What a pod grants; `None` for a small one that is not worth parsing.
     fn of(&self, pod: &Arc<Object>, is_candidate: impl Fn(&Object) -> bool) -> Option<Arc<Uses>> {
-        if pod.size() < LARGE_POD_BYTES {
-            return is_candidate(pod).then(|| Arc::new(granted(pod)));
+        if pod.size() < LARGE_POD_BYTES && !is_candidate(pod) {
+            return None;
         }
-        let address = Arc::as_ptr(pod).addr();
-        if let Some((_, uses)) = self.large.lock().get(&address) {
-            return Some(uses.clone());
+        if let Some(uses) = self.0.lock().get(pod) {
+            return Some(uses);
         }
         let uses = Arc::new(granted(pod));
-        let mut large = self.large.lock();
-        large.retain(|_, (pod, _)| pod.strong_count() > 0);
-        large.insert(address, (Arc::downgrade(pod), uses.clone()));
+        self.0.lock().insert(pod, uses.clone());
         Some(uses)
+    }
+}
+
+impl ParsedPods {
+    fn get(&self, pod: &Arc<Object>) -> Option<Arc<Uses>> {
+        let pods = if pod.size() < LARGE_POD_BYTES { &self.small } else { &self.large };
+        pods.get(&Arc::as_ptr(pod).addr()).map(|(_, uses)| uses.clone())
+    }
+
+    fn insert(&mut self, pod: &Arc<Object>, uses: Arc<Uses>) {
+        let pods = if pod.size() < LARGE_POD_BYTES {
+            self.small_bytes += pod.size();
+            if self.small_bytes > MAX_SMALL_POD_BYTES {
+                self.small.clear();
+                self.small_bytes = pod.size();
+            }
+            &mut self.small
+        } else {
+            self.large.retain(|_, (pod, _)| pod.strong_count() > 0);
+            &mut self.large
+        };
+        pods.insert(Arc::as_ptr(pod).addr(), (Arc::downgrade(pod), uses));
     }
 }
 
@@ -241,6 +267,22 @@ mod tests {
         assert!(extremes::measure(|| assert!(references.is_used(&old, Kind::Secret, "a2"))).allocations < 10);
         drop(old);
         assert!(!references.is_used(&pod("b"), Kind::Secret, "a1"));
-        assert_eq!(references.large.lock().len(), 1);
+        assert_eq!(references.0.lock().large.len(), 1);
+    }
+
+    #[test]
+    fn small_pods_are_parsed_once_within_a_bound() {
+        let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"},
+            "spec": {"serviceAccountName": "web", "hostname": "x".repeat(LARGE_POD_BYTES / 2)}});
+        let pod = Object::from_value(&pod, 1).unwrap();
+        let references = References::default();
+        let capacity = MAX_SMALL_POD_BYTES / pod.size();
+        for _ in 0..=capacity {
+            let pods = [Arc::new(pod.at(1))];
+            let check = || assert!(references.is_used(&pods, Kind::Account, "web"));
+            check();
+            assert!(extremes::measure(check).allocations < 10);
+        }
+        assert!(references.0.lock().small.len() <= capacity);
     }
 }

@@ -59,6 +59,8 @@ struct Level<W> {
     max_seats: u32,
     taken: u32,
     queues: Vec<Queue<W>>,
+    /// Whether any queue has a request. It spares each request a look at hundreds of queues.
+    has_waiting: bool,
     /// The virtual time: the `served` of the last dispatched queue.
     served: u64,
 }
@@ -82,11 +84,7 @@ impl<W> Seats<W> {
         let shares =
             |config: &LevelConfig| config.limits.as_ref().map_or(0, |limits| u64::from(limits.shares));
         let sum: u64 = configs.values().map(shares).sum::<u64>().max(1);
-        self.levels.retain(|name, level| {
-            configs.contains_key(name)
-                || level.taken > 0
-                || level.queues.iter().any(|queue| !queue.waiting.is_empty())
-        });
+        self.levels.retain(|name, level| configs.contains_key(name) || level.taken > 0 || level.has_waiting);
         for (name, config) in configs {
             let nominal = (u64::from(self.total) * shares(&config)).div_ceil(sum);
             let nominal = u32::try_from(nominal).unwrap_or(u32::MAX);
@@ -101,6 +99,7 @@ impl<W> Seats<W> {
                 max_seats: 0,
                 taken: 0,
                 queues: Vec::new(),
+                has_waiting: false,
                 served: 0,
             });
             level.nominal = nominal;
@@ -139,8 +138,7 @@ impl<W> Seats<W> {
         let Some(level) = self.levels.get(name) else { return Entry::Exempt };
         let Some(limits) = level.config.limits.clone() else { return Entry::Exempt };
         let count = count.clamp(1, (level.nominal / 6).max(1));
-        let is_first = level.queues.iter().all(|queue| queue.waiting.is_empty());
-        if is_first && self.has_capacity(name, count) {
+        if !level.has_waiting && self.has_capacity(name, count) {
             self.level(name).taken += count;
             return Entry::Seated(count);
         }
@@ -165,6 +163,7 @@ impl<W> Seats<W> {
             queue.served = queue.served.max(served);
         }
         queue.waiting.push_back((count, waiter));
+        level.has_waiting = true;
         Entry::Queued
     }
 
@@ -180,10 +179,7 @@ impl<W> Seats<W> {
         }
         let mut dispatched = Vec::new();
         // The level that uses least of its nominal seats goes first, so that lent seats return.
-        let waiting = self
-            .levels
-            .iter()
-            .filter(|(_, level)| level.queues.iter().any(|queue| !queue.waiting.is_empty()));
+        let waiting = self.levels.iter().filter(|(_, level)| level.has_waiting);
         let mut names: Vec<_> = waiting.map(|(name, _)| name.clone()).collect();
         names.sort_by_cached_key(|name| {
             u64::from(self.levels[name].taken) * 1_000 / u64::from(self.levels[name].nominal.max(1))
@@ -222,7 +218,9 @@ impl<W> Seats<W> {
         }
         let waiting = level.queues.iter().enumerate();
         let first = waiting.filter_map(|(at, queue)| Some((queue.served, at, queue.waiting.front()?.0)));
-        first.min().map(|(_, at, count)| (at, count))
+        let next = first.min().map(|(_, at, count)| (at, count));
+        level.has_waiting = next.is_some();
+        next
     }
 
     /// Whether the level may take `count` more seats, from its unlendable ones or from idle ones.

@@ -42,7 +42,7 @@ impl<'a> Expected<'a> {
     }
 
     pub(super) fn api_version(&self) -> String {
-        kube_core::GroupVersion::gv(self.group, self.version).api_version()
+        if self.group.is_empty() { self.version.to_owned() } else { [self.group, "/", self.version].concat() }
     }
 
     /// Why an object's apiVersion and kind do not match, if they do not. Empty ones match.
@@ -50,13 +50,14 @@ impl<'a> Expected<'a> {
         let wanted = self.api_version();
         let api_version = if api_version.is_empty() { wanted.as_str() } else { api_version };
         let kind = if kind.is_empty() { self.kind } else { kind };
+        if kind == self.kind && api_version == wanted {
+            return None;
+        }
         let kube_core::GroupVersion { group, version } = api::group_version(api_version);
         let is_known =
             api::builtin().iter().any(|r| r.group == group && r.version == version && r.kind == kind)
                 || (api_version == "v1" && kind == "List");
-        if kind == self.kind
-            && (api_version == wanted || group == self.group && is_known || RETIRED.contains(&api_version))
-        {
+        if kind == self.kind && (group == self.group && is_known || RETIRED.contains(&api_version)) {
             None
         } else if is_known {
             let package = self.group.split('.').next().filter(|name| !name.is_empty()).unwrap_or("core");

@@ -4,7 +4,7 @@ use api::apply::ApplyError;
 use api::decode::{self, DecodeError, FieldValidation};
 use api::json::JsonExt;
 use api::patch::{self, Operations, PatchError};
-use api::{Schema, apply, defaults};
+use api::{apply, defaults};
 use serde_json::Value;
 
 use super::body::{self, Expected};
@@ -13,7 +13,7 @@ use super::scale;
 use crate::clock;
 use crate::error::Error;
 use crate::registry::meta;
-use crate::request::Request;
+use crate::request::{Request, Verb};
 use crate::storage::is_custom;
 
 /// The body of an update or a patch.
@@ -28,8 +28,28 @@ pub(super) enum Change {
     Apply(Value, Option<String>),
 }
 
-/// Decodes the body of a PATCH by its content type.
+impl Change {
+    /// Whether [`compute`] moves the tree into its result, so that a retry has to [`read`] the body again.
+    pub(super) fn is_single_use(&self) -> bool {
+        matches!(self, Self::Replace(_) | Self::Strategic(..))
+    }
+}
+
+/// Decodes the body of a PUT or a PATCH.
 pub(super) fn read(request: &Request) -> Result<Change, Error> {
+    if request.verb == Verb::Patch {
+        return read_patch(request);
+    }
+    let expected = Expected::update(request);
+    let mut object = body::read(request, expected)?;
+    defaults::apply_to(expected.schema, &mut object);
+    meta::match_namespace(&request.resource, request, &mut object)?;
+    meta::match_name(request, &object)?;
+    meta::dedup_owners(request, &mut object, false);
+    Ok(Change::Replace(object))
+}
+
+fn read_patch(request: &Request) -> Result<Change, Error> {
     let body = &request.body;
     let parse = |prefix: &str| -> Result<(Value, Vec<String>), Error> {
         let decoded =
@@ -93,7 +113,7 @@ fn check_config(request: &Request, config: &Value) -> Result<(), Error> {
 }
 
 /// The updated object, before admission and the strategy.
-pub(super) fn compute(request: &Request, change: &Change, old: Option<&Value>) -> Result<Value, Error> {
+pub(super) fn compute(request: &Request, change: &mut Change, old: Option<&Value>) -> Result<Value, Error> {
     let resource = &request.resource;
     let Some(old) = old.filter(|_| request.subresource == "scale") else {
         return compute_as(request, Expected::resource(resource), change, old);
@@ -101,7 +121,7 @@ pub(super) fn compute(request: &Request, change: &Change, old: Option<&Value>) -
     let paths = resource.schema.scale_paths();
     let before = scale::owned_view(resource, &paths, old);
     let mut scale = compute_as(request, scale::expected(), change, Some(&before))?;
-    if let (Change::Apply(config, _), true) = (change, is_custom(resource)) {
+    if let (Change::Apply(config, _), true) = (&*change, is_custom(resource)) {
         let why = "request to convert CR to an invalid group/version: autoscaling/v1";
         return Err(Error::Opaque(apply::conversion_error(config, why)));
     }
@@ -114,11 +134,11 @@ pub(super) fn compute(request: &Request, change: &Change, old: Option<&Value>) -
 fn compute_as(
     request: &Request,
     expected: Expected<'_>,
-    change: &Change,
+    change: &mut Change,
     old: Option<&Value>,
 ) -> Result<Value, Error> {
     match change {
-        Change::Replace(object) => return Ok(object.clone()),
+        Change::Replace(object) => return Ok(object.take()),
         Change::Apply(config, problem) => {
             return server_side_apply(request, expected, config, problem.as_deref(), old);
         }
@@ -130,16 +150,12 @@ fn compute_as(
     Ok(new)
 }
 
-/// Applies the patch, without pruning or defaults.
-fn patched(change: &Change, old: &Value, schema: &Schema) -> Result<Value, Error> {
+/// Applies a merge patch or a JSON patch, without pruning or defaults.
+fn patched(change: &Change, old: &Value) -> Result<Value, Error> {
     match change {
         Change::Merge(patch, _) => Ok(patch::merge(old, patch)),
         Change::Json(patch) => patch.apply(old).map_err(rejection),
-        Change::Strategic(patch, _) => patch::strategic(old, patch, schema).map_err(|error| match error {
-            PatchError::Unprocessable(why) => body::invalid_patch(&patch::printed(patch), &why),
-            error => rejection(error),
-        }),
-        Change::Replace(object) | Change::Apply(object, _) => Ok(object.clone()),
+        _ => unreachable!("other changes need a schema"),
     }
 }
 
@@ -206,21 +222,34 @@ fn missing_api_version(request: &Request, expected: Expected<'_>, object: &Value
 fn patch_and_decode(
     request: &Request,
     expected: Expected<'_>,
-    change: &Change,
+    change: &mut Change,
     old: &Value,
 ) -> Result<Value, Error> {
-    let mut object = patched(change, old, expected.schema)?;
-    let (errors, strategic) = match change {
-        Change::Strategic(patch, errors) => (errors.as_slice(), Some(patch)),
-        Change::Merge(_, errors) => (errors.as_slice(), None),
-        Change::Json(patch) => (patch.faults.as_slice(), None),
-        _ => Default::default(),
+    let sent = || decode::document(&request.body).map(|decoded| decoded.object).unwrap_or_default();
+    let mut object = match change {
+        Change::Strategic(patch, _) => {
+            patch::strategic_owned(old, patch.take(), expected.schema).map_err(|error| match error {
+                PatchError::Unprocessable(why) => body::invalid_patch(&patch::printed(&sent()), &why),
+                error => rejection(error),
+            })?
+        }
+        _ => patched(change, old)?,
+    };
+    let change = &*change;
+    let is_strategic = matches!(change, Change::Strategic(..));
+    let errors = match change {
+        Change::Strategic(_, errors) | Change::Merge(_, errors) => errors.as_slice(),
+        Change::Json(patch) => patch.faults.as_slice(),
+        _ => &[],
     };
     let reject = |why: &str| {
-        let result = || patched(change, old, expected.schema).map_or(String::new(), |new| new.to_string());
-        body::invalid_patch(&strategic.map_or_else(result, patch::printed_rest), why)
+        let shown = match is_strategic {
+            true => patch::printed_rest(&sent()),
+            false => patched(change, old).map_or(String::new(), |new| new.to_string()),
+        };
+        body::invalid_patch(&shown, why)
     };
-    if strategic.is_none() {
+    if !is_strategic {
         let text = |name: &str| object[name].str();
         match (text("apiVersion"), text("kind")) {
             ("", kind) if !kind.is_empty() || expected.schema.source.is_none() => {
@@ -235,7 +264,7 @@ fn patch_and_decode(
             }
         }
     }
-    let prune = if strategic.is_some() { decode::restore } else { decode::prune };
+    let prune = if is_strategic { decode::restore } else { decode::prune };
     let (unknown, blanks) =
         prune(&mut object, expected.schema).map_err(|error| reject(&error.to_string()))?;
     if !object.is_object() {
@@ -261,7 +290,6 @@ fn patch_and_decode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::Verb;
 
     #[test]
     fn an_apply_past_a_limit_is_a_bad_request() {

@@ -10,7 +10,7 @@ use api::{defaults, validation};
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::body::{self, Expected};
+use super::body::Expected;
 use super::change::{self, Change};
 use super::create::{attributes, store_new, track_managed_fields};
 use super::preconditions::{check_versions, version_conflict};
@@ -28,14 +28,7 @@ const MAX_ATTEMPTS: usize = 100;
 
 /// Serves a PUT.
 pub(super) async fn replace(handlers: &Handlers, request: &Request) -> Result<Reply, Error> {
-    let resource = &request.resource;
-    let expected = Expected::update(request);
-    let mut object = body::read(request, expected)?;
-    defaults::apply_to(expected.schema, &mut object);
-    meta::match_namespace(resource, request, &mut object)?;
-    meta::match_name(request, &object)?;
-    meta::dedup_owners(request, &mut object, false);
-    change(handlers, request, &Change::Replace(object)).await
+    change(handlers, request, &mut change::read(request)?).await
 }
 
 /// Serves a PATCH.
@@ -49,11 +42,11 @@ pub(super) async fn patch(handlers: &Handlers, request: &Request) -> Result<Repl
             return Err(Error::not_found(&*request.resource, &request.name));
         }
     }
-    change(handlers, request, &parsed?).await
+    change(handlers, request, &mut parsed?).await
 }
 
 /// Applies a change, retrying on conflicts. Returns the stored object.
-pub(super) async fn change(handlers: &Handlers, request: &Request, change: &Change) -> Result<Reply, Error> {
+async fn change(handlers: &Handlers, request: &Request, change: &mut Change) -> Result<Reply, Error> {
     let stored = handlers.scheme.stored(&request.resource);
     // Only a write would show that the cache is behind.
     let mut is_live = request.options.dry_run;
@@ -83,6 +76,10 @@ pub(super) async fn change(handlers: &Handlers, request: &Request, change: &Chan
                 (current, is_live) = (live.map(Arc::new), true);
             }
         }
+        if change.is_single_use() {
+            offload::charge(request.body.len()).await;
+            *change = change::read(request)?;
+        }
     }
     Err(version_conflict(&request.resource, &request.name))
 }
@@ -97,7 +94,7 @@ enum Attempt {
 async fn attempt(
     handlers: &Handlers,
     request: &Request,
-    change: &Change,
+    change: &mut Change,
     current: Option<Arc<Object>>,
 ) -> Result<Attempt, Error> {
     let resource = &request.resource;
@@ -214,7 +211,11 @@ async fn check_and_put(
 }
 
 /// Creates a missing object, for an apply or a kind that allows create on update.
-async fn create_on_update(handlers: &Handlers, request: &Request, change: &Change) -> Result<Bytes, Error> {
+async fn create_on_update(
+    handlers: &Handlers,
+    request: &Request,
+    change: &mut Change,
+) -> Result<Bytes, Error> {
     let resource = &request.resource;
     let may = matches!(change, Change::Apply(..)) || resource.strategy.creates_on_update;
     if !may || !request.subresource.is_empty() {

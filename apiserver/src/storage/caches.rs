@@ -1,6 +1,7 @@
 //! The watch caches of all resources in use, whichever store they are in.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
 
 use api::Resource;
 use process::Drain;
@@ -17,13 +18,17 @@ use crate::error::Error;
 pub(crate) struct Caches {
     store: Store,
     cachers: Vec<Arc<Cacher>>,
+    /// The caches of built-in resources, which are never dropped, by group and plural. Each write consults several.
+    builtin: HashMap<(&'static str, &'static str), OnceLock<Arc<Cache>>>,
 }
 
 impl Caches {
     /// Starts watching the stores.
     pub(crate) fn start(store: Store, drain: &Drain) -> Arc<Self> {
         let cachers = store.clients().map(|kv| Cacher::start(store.clone(), kv.clone(), drain)).collect();
-        Arc::new(Self { store, cachers })
+        let builtin =
+            api::builtin().iter().map(|one| ((&*one.group, &*one.plural), OnceLock::new())).collect();
+        Arc::new(Self { store, cachers, builtin })
     }
 
     /// The cacher of each store, the main one first.
@@ -38,7 +43,16 @@ impl Caches {
 
     /// The filled cache of a built-in resource.
     pub(crate) async fn of(&self, group: &str, plural: &str) -> Result<Arc<Cache>, Error> {
-        self.cache(builtin(group, plural)?).await
+        let slot = self.builtin.get(&(group, plural));
+        if let Some(cache) = slot.and_then(OnceLock::get).filter(|cache| *cache.ready.borrow()) {
+            return Ok(cache.clone());
+        }
+        // Boxed, so that no caller reserves space for the wait.
+        let cache = Box::pin(self.cache(builtin(group, plural)?)).await?;
+        if let Some(slot) = slot {
+            slot.get_or_init(|| cache.clone());
+        }
+        Ok(cache)
     }
 
     /// Reads a built-in object consistently; fails with 404 if it does not exist.

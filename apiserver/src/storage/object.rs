@@ -144,7 +144,9 @@ impl Object {
 
     /// The value tree, parsed on each call.
     pub(crate) fn value(&self) -> Value {
-        serde_json::from_slice(&self.json()).expect("stored objects are JSON")
+        // One check of the whole text is cheaper than `from_slice`'s check of each string.
+        serde_json::from_str(str::from_utf8(&self.json()).expect("JSON is text"))
+            .expect("stored objects are JSON")
     }
 
     /// The JSON of the metadata.

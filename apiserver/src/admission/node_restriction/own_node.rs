@@ -88,8 +88,8 @@ fn pod_ranges(node: &Value) -> BTreeSet<&str> {
 
 /// The changed labels that a kubelet may not set.
 fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
-    let keys = |labels: &Value| labels.members().map(|(key, _)| key.clone()).collect::<BTreeSet<_>>();
-    let changed = keys(new).into_iter().chain(keys(old)).filter(|key| new.get(key) != old.get(key));
+    let keys = new.members().chain(old.members()).map(|(key, _)| key);
+    let changed = keys.filter(|key| new.get(key) != old.get(key)).cloned();
     let is_below =
         |namespace: &str, root: &str| namespace == root || namespace.ends_with(&format!(".{root}"));
     let is_forbidden = |key: &String| {
