@@ -48,7 +48,9 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
 use process::server::Server;
-use process::{Drain, Health, logging};
+use process::{Connections, Drain, Health, logging};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 use crate::controllers::endpoints::{Reconciler, withdraw};
 use crate::settings::{MAX_CONNECTIONS, Settings};
@@ -63,6 +65,8 @@ static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 
 /// Open requests may take this long at the end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time over which clients are moved to other servers. The whole shutdown stays within 30 s.
+const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The stack of each thread: unoptimized walkers of the deepest accepted objects need more than the default.
 const STACK_BYTES: usize = 16 << 20;
@@ -84,6 +88,7 @@ async fn run() -> anyhow::Result<()> {
     let matches = Settings::command().get_matches();
     let settings = Settings::from_arg_matches(&matches)?;
     settings.features.apply();
+    api::validation::set_hpa_scale_to_zero(process::features::Feature::HPAScaleToZero.is_enabled());
     process::zpages::init("kube-apiserver", &["/version"], &Settings::command(), &matches);
     logging::init(&settings.log);
     settings.serving.profiling.warn();
@@ -101,28 +106,44 @@ async fn run() -> anyhow::Result<()> {
         .with_tls(tls)
         .public()
         .with_max_connections(MAX_CONNECTIONS);
-    serving.spawn("server", server.run(router, serving.clone()));
-    let (health, endpoints) = (controllers.health.clone(), controllers.endpoints.clone());
+    let shutdown = Shutdown {
+        health: controllers.health.clone(),
+        endpoints: controllers.endpoints.clone(),
+        delay: flags.shutdown_delay_duration,
+        connections: server.connections(),
+        listener: serving.spawn("server", server.run(router, serving.clone())),
+    };
     serving.spawn_until_drain("start", controllers.run(serving.clone()));
-    let delay = flags.shutdown_delay_duration;
-    drain.spawn("end", shut_down(health, endpoints, delay, drain.clone(), serving));
-    drain.until_signal(delay + DRAIN_TIMEOUT * 2).await?;
+    let limit = shutdown.delay + GRACE_PERIOD + DRAIN_TIMEOUT * 2;
+    drain.spawn("end", shutdown.run(drain.clone(), serving));
+    drain.until_signal(limit).await?;
     Ok(())
 }
 
-/// Graceful shutdown: fails readiness and leaves the endpoints, then drains open requests.
-async fn shut_down(
+struct Shutdown {
     health: Health,
     endpoints: Arc<Reconciler>,
     delay: Duration,
-    drain: Drain,
-    serving: Drain,
-) {
-    drain.draining().await;
-    let delay = tokio::time::sleep(delay);
-    health.check("shutdown").fail("the server is shutting down");
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, withdraw(&endpoints)).await;
-    delay.await;
-    serving.begin();
-    let _ = serving.until_signal(DRAIN_TIMEOUT).await;
+    connections: Connections,
+    listener: JoinHandle<()>,
+}
+
+impl Shutdown {
+    /// Fails readiness, leaves the endpoints and stops listening, then drains the connections.
+    async fn run(self, drain: Drain, serving: Drain) {
+        drain.draining().await;
+        self.health.check("shutdown").fail("the server is shutting down");
+        // Does not wait for the store: agents cut the connections to a server that is not ready but still listens.
+        let stop_listening = async {
+            sleep(self.delay).await;
+            self.listener.abort();
+            let _ = self.listener.await;
+        };
+        let ((), has_peers) = tokio::join!(stop_listening, timeout(DRAIN_TIMEOUT, withdraw(&self.endpoints)));
+        if has_peers == Ok(true) {
+            self.connections.drain_gradually(GRACE_PERIOD).await;
+        }
+        serving.begin();
+        let _ = serving.until_signal(DRAIN_TIMEOUT).await;
+    }
 }

@@ -52,12 +52,15 @@ pub(super) async fn refresh(reconciler: &Reconciler) {
 async fn publish(reconciler: &Reconciler) -> Result<(), Error> {
     reconciler.client.ensure(builtin("", "v1", "services"), &service(reconciler)).await?;
     renew_lease(reconciler).await?;
-    write_endpoints(reconciler).await
+    write_endpoints(reconciler, addresses(reconciler).await?).await
 }
 
-async fn write_endpoints(reconciler: &Reconciler) -> Result<(), Error> {
+async fn addresses(reconciler: &Reconciler) -> Result<Vec<String>, Error> {
     let prefix = format!("{}/masterleases/", reconciler.client.store.prefix);
-    let mut addresses: Vec<String> = reconciler.client.store.kv.keys(&prefix).await?;
+    Ok(reconciler.client.store.kv.keys(&prefix).await?)
+}
+
+async fn write_endpoints(reconciler: &Reconciler, mut addresses: Vec<String>) -> Result<(), Error> {
     if addresses.is_empty() {
         // The last server stays listed: it is the likeliest to come back.
         return Ok(());
@@ -83,15 +86,18 @@ async fn write_endpoints(reconciler: &Reconciler) -> Result<(), Error> {
     create_or_update(reconciler, "discovery.k8s.io", "endpointslices", "endpoints", &slice).await
 }
 
-/// Removes this server from the endpoints, so that nobody is sent to it any more.
-pub(crate) async fn withdraw(reconciler: &Reconciler) {
+/// Removes this server from the endpoints, so that nobody is sent to it any more. Returns whether the store lists
+/// other servers.
+pub(crate) async fn withdraw(reconciler: &Reconciler) -> bool {
     *reconciler.is_withdrawn.lock().await = true;
     let key = key(reconciler);
-    if let Ok(Some(record)) = reconciler.client.store.kv.get(&key).await {
-        let _ = reconciler.client.store.kv.delete(&key, record.mod_revision).await;
-        // If this fails, the other servers remove the address.
-        let _ = write_endpoints(reconciler).await;
-    }
+    let Ok(Some(record)) = reconciler.client.store.kv.get(&key).await else { return false };
+    let _ = reconciler.client.store.kv.delete(&key, record.mod_revision).await;
+    let others = addresses(reconciler).await.unwrap_or_default();
+    let has_peers = !others.is_empty();
+    // If this fails, the other servers remove the address.
+    let _ = write_endpoints(reconciler, others).await;
+    has_peers
 }
 
 fn key(reconciler: &Reconciler) -> String {

@@ -74,6 +74,8 @@ impl Controllers {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         retired_roles::start(&client, &drain).await;
+        // Every node's first requests need these caches. If the store fails meanwhile, its own check says so.
+        let _ = tokio::join!(client.caches.of("", "pods"), client.caches.of("", "nodes"));
         endpoints::refresh(&endpoints).await;
         info!("ready");
         ready.pass();

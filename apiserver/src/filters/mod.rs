@@ -4,7 +4,7 @@
 mod impersonation;
 pub(crate) mod traces;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Instant;
 
 use http::{HeaderMap, Method, Uri};
@@ -17,6 +17,7 @@ use crate::audit::{Audit, AuditContext, RequestAttributes};
 use crate::auth::{Authenticator, Authorizer};
 use crate::error::Error;
 use crate::flowcontrol::{Flow, FlowController, InFlight};
+use crate::handlers::{PerUserLimit, Permit};
 use crate::metrics;
 use crate::request::{Access, Query, User, Warnings};
 use crate::scheme::{EXTENSION_CHECKS, Scheme};
@@ -24,6 +25,8 @@ use crate::storage::Caches;
 
 const OBJECTS_PER_SEAT: usize = 100;
 const MAX_SEATS: u32 = 10;
+/// The watches that a node may be resuming without a seat. Further ones are classified as usual.
+const MAX_RESUMING_PER_NODE: usize = 8;
 
 /// The filter chain (upstream's `DefaultBuildHandlerChain`).
 pub(crate) struct Chain {
@@ -65,6 +68,8 @@ pub(crate) struct Context {
     /// The OpenTelemetry span.
     pub(crate) trace: telemetry::Span,
     started: Instant,
+    /// Held instead of a seat.
+    resuming: OnceLock<Permit>,
 }
 
 impl Context {
@@ -75,7 +80,16 @@ impl Context {
         let id = id.map_or_else(random, str::to_owned);
         let span = debug_span!("request", id, verb = &*access.verb, path = access.url(), user = field::Empty);
         let (warnings, audit, flow) = Default::default();
-        Self { id, warnings, audit, flow, span, trace: telemetry::Span::pending(), started: Instant::now() }
+        Self {
+            id,
+            warnings,
+            audit,
+            flow,
+            span,
+            trace: telemetry::Span::pending(),
+            started: Instant::now(),
+            resuming: OnceLock::new(),
+        }
     }
 
     /// Logs a failure with its sources, and passes admission's annotations to the audit log.
@@ -147,6 +161,14 @@ impl Chain {
         head: &Head<'_>,
         context: &Context,
     ) -> Result<Option<InFlight>, Error> {
+        static RESUMING: LazyLock<Arc<PerUserLimit>> = LazyLock::new(Arc::default);
+        if head.uri.is_none()
+            && resumes_node_watch(user, head.access, head.query)
+            && let Ok(permit) = RESUMING.enter(&user.name, "resuming watches", MAX_RESUMING_PER_NODE)
+        {
+            context.resuming.get_or_init(|| permit);
+            return Ok(None);
+        }
         let flow = if head.is_stream { None } else { self.flows.classify(user, head.access) };
         let Some(flow) = flow else { return Ok(None) };
         let (flow, weight) = (context.flow.get_or_init(|| flow), self.weight(head.access, head.query));
@@ -175,5 +197,39 @@ impl Chain {
             return Err(Error::too_many("the server does not know all API groups yet".to_owned()));
         }
         Ok(())
+    }
+}
+
+/// Whether a node continues a watch, which takes no seat over gRPC. Accepting it costs little more than rejecting it, and
+/// after a restart there are more than the queues hold. Our kubelets reopen only a few at a time; upstream's, all at once.
+fn resumes_node_watch(user: &User, access: &Access, query: &Query) -> bool {
+    access.verb == "watch"
+        && user.node().is_some()
+        && query.text("resourceVersion").parse::<i64>().is_ok_and(|revision| revision > 0)
+        && query.text("sendInitialEvents").is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_nodes_watch_without_initial_events_is_a_resumption() {
+        for (group, verb, query, expected) in [
+            ("system:nodes", "watch", "resourceVersion=7", true),
+            ("tenants", "watch", "resourceVersion=7", false),
+            ("system:nodes", "list", "resourceVersion=7", false),
+            ("system:nodes", "watch", "", false),
+            ("system:nodes", "watch", "resourceVersion=00", false),
+            ("system:nodes", "watch", "resourceVersion=7&sendInitialEvents=true", false),
+        ] {
+            let user = User { name: "system:node:a".into(), groups: vec![group.into()], ..User::default() };
+            let access = Access::new(verb, "", "v1", "pods");
+            assert_eq!(
+                resumes_node_watch(&user, &access, &Query::parse(query)),
+                expected,
+                "{group} {verb} {query}"
+            );
+        }
     }
 }

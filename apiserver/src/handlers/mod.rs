@@ -80,7 +80,6 @@ impl Handlers {
                 open: Arc::default(),
                 max_per_user: flags.max_watches_per_user,
                 min_timeout: flags.min_request_timeout,
-                drain: egress.drain.clone(),
             },
             request_timeout: flags.request_timeout,
             admission,

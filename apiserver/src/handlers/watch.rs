@@ -33,7 +33,6 @@ pub(super) struct Watches {
     pub(super) max_per_user: usize,
     /// `--min-request-timeout`, in seconds.
     pub(super) min_timeout: u64,
-    pub(super) drain: Drain,
 }
 
 /// GET with `watch=true`.
@@ -84,11 +83,8 @@ pub(super) async fn watch(
     let now = Instant::now();
     let end = now + Duration::from_secs(seconds.unwrap_or_else(random));
     let bookmark = bookmarks.then(|| next_bookmark(now, BOOKMARK_INTERVAL, end));
-    let (interrupts, drain) = (FuturesUnordered::new(), watches.drain.clone());
+    let interrupts = FuturesUnordered::new();
     interrupts.push(timer(bookmark.unwrap_or(end)));
-    interrupts.push(
-        Box::pin(async move { drain.draining().await }.map(|()| Interrupt::Shutdown)) as InterruptFuture
-    );
     interrupts
         .push(Box::pin(async move { redefined.changed().await }.map(|_| Interrupt::End)) as InterruptFuture);
     Ok(Reply::Watch(Box::new(Stream {
@@ -107,6 +103,20 @@ pub(super) async fn watch(
         _permit: permit,
         _running: GaugeGuard::watch(&request.resource),
     })))
+}
+
+impl Reply {
+    /// Ends a watch, after a last bookmark, when its connection drains.
+    pub(crate) fn until_drain(self, connection: Option<&Drain>) -> Self {
+        if let Self::Watch(watch) = &self
+            && let Some(drain) = connection.cloned()
+        {
+            watch
+                .interrupts
+                .push(Box::pin(async move { drain.draining().await }.map(|()| Interrupt::Shutdown)));
+        }
+        self
+    }
 }
 
 /// No watch lasts longer, in seconds: a year.
@@ -323,10 +333,11 @@ impl Stream {
     }
 }
 
-/// A time that is fixed for each user. A kubelet's bookmarks then share a packet, and those of all nodes are spread out.
+/// A time that is fixed for each user. A kubelet's bookmarks then share a packet, and those of all nodes are spread out
+/// over whole seconds, so that many share a wake-up.
 fn phase(user: &str) -> Instant {
     static ORIGIN: LazyLock<(Instant, RandomState)> = LazyLock::new(|| (Instant::now(), RandomState::new()));
-    ORIGIN.0 + Duration::from_millis(ORIGIN.1.hash_one(user) % BOOKMARK_INTERVAL.as_millis() as u64)
+    ORIGIN.0 + Duration::from_secs(ORIGIN.1.hash_one(user) % BOOKMARK_INTERVAL.as_secs())
 }
 
 fn until_phase(now: Instant, phase: Instant) -> Duration {

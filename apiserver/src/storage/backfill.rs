@@ -21,10 +21,17 @@ const BACKFILL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Gives a cache the events after `revision`, as far as the store has them and they fit. Fails if the store does not
 /// respond. Cancel safe.
 pub(super) async fn backfill(kv: &Kv, cache: &Arc<Cache>, revision: i64) -> Result<(), KvError> {
-    if !cache.can_backfill(revision) {
-        return Ok(());
-    }
-    let turn = cache.backfilling.clone().lock_owned().await;
+    // Thousands may wait. Passing the lock through them all would take each a turn in the run queue.
+    let turn = loop {
+        let backfilled = cache.backfilled.notified();
+        if !cache.can_backfill(revision) {
+            return Ok(());
+        }
+        tokio::select! {
+            turn = cache.backfilling.clone().lock_owned() => break turn,
+            () = backfilled => {}
+        }
+    };
     let Some(gap) = cache.begin_backfill(revision) else { return Ok(()) };
     let (kv, cache) = (kv.clone(), cache.clone());
     // Outlives a client that gives up, since others wait for the same events. Ends within the timeout.
@@ -47,6 +54,7 @@ pub(super) async fn backfill(kv: &Kv, cache: &Arc<Cache>, revision: i64) -> Resu
                 cache.limit_backfill(gap, gap.after.midpoint(gap.until) + 1);
             }
         }
+        cache.backfilled.notify_waiters();
         Ok(())
     });
     task.await.map_err(|error| KvError::Rejected(error.to_string()))?

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use api::Resource;
 use parking_lot::{RwLock, RwLockWriteGuard};
 use proto::kv::KeyValue;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tracing::error;
 
 use super::contents::{Contents, Objects, Undo, Unreadable};
@@ -63,6 +63,7 @@ pub(crate) struct Cache {
     pub(super) ready: watch::Sender<bool>,
     /// Held during a backfill, so that watchers that resume together share it.
     pub(super) backfilling: Arc<Mutex<()>>,
+    pub(super) backfilled: Notify,
     /// The caches' revision at the first request for the resource.
     pub(super) started_at: i64,
     /// Signals a change of the resource's CRD; true if it was deleted.
@@ -81,6 +82,7 @@ impl Cache {
             notifier: Arc::default(),
             ready: watch::Sender::new(false),
             backfilling: Arc::default(),
+            backfilled: Notify::new(),
             started_at: 0,
             redefined: watch::Sender::default(),
         }

@@ -1,12 +1,17 @@
 //! A TCP load balancer in front of several API servers, for the scheduler, the controller manager and the load generator.
 //! It stands in for that of wladm's agent.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
+
+/// How long wladm's agent takes on average to notice that its API server is down: half its shortest probe interval.
+pub(super) const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 
 /// Forwards connections until it is dropped.
 pub(super) struct Balancer {
@@ -15,7 +20,8 @@ pub(super) struct Balancer {
 }
 
 impl Balancer {
-    /// Forwards to `ports[server]`, and moves to the next port when `down` names the one in use.
+    /// Forwards to `ports[server]`, and moves to the next port when the one in use refuses a connection or `down`
+    /// names it. Only the latter cuts connections.
     pub(super) async fn start(
         ports: Vec<u16>,
         mut server: usize,
@@ -28,7 +34,9 @@ impl Balancer {
             loop {
                 tokio::select! {
                     accepted = listener.accept() => match accepted {
-                        Ok((client, _)) => drop(connections.spawn(forward(client, ports[server]))),
+                        Ok((client, _)) => if let Ok(upstream) = connect(&ports, &mut server).await {
+                            connections.spawn(forward(client, upstream));
+                        },
                         Err(error) => return eprintln!("the load balancer cannot accept connections: {error}"),
                     },
                     Ok(()) = down.changed() => if *down.borrow() == Some(server) {
@@ -43,8 +51,16 @@ impl Balancer {
     }
 }
 
-async fn forward(mut client: TcpStream, port: u16) -> std::io::Result<()> {
-    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+async fn connect(ports: &[u16], server: &mut usize) -> std::io::Result<TcpStream> {
+    if let Ok(stream) = TcpStream::connect(("127.0.0.1", ports[*server])).await {
+        return Ok(stream);
+    }
+    tokio::time::sleep(FAILOVER_DELAY).await;
+    *server = (*server + 1) % ports.len();
+    TcpStream::connect(("127.0.0.1", ports[*server])).await
+}
+
+async fn forward(mut client: TcpStream, mut server: TcpStream) -> std::io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     copy_bidirectional(&mut client, &mut server).await.map(drop)

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use nix::sys::signal::Signal::{self, SIGKILL, SIGTERM};
 use serde_json::json;
 
+use super::balancer::FAILOVER_DELAY;
 use super::load::{Kind, SMALL, Workload};
 use super::node::RACKS;
 use super::plane::Component;
@@ -16,8 +17,6 @@ use super::run::Run;
 use super::simulator::Command;
 use crate::objects::{self, Summary, WRITERS};
 
-/// How long wladm's agent takes on average to notice that its API server is down: half its shortest probe interval.
-const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 /// A server may accept a watch and then end it with 410, so watches are back only when all stay open this long.
 const WATCHES_STABLE: Duration = Duration::from_millis(500);
 
@@ -131,7 +130,8 @@ impl Run<'_> {
     async fn stop(&mut self, component: Component, index: usize, signal: Signal) -> Result<Instant> {
         self.plane.stop(component, index, signal).await?;
         let signalled_at = Instant::now();
-        if component == Component::ApiServer {
+        let drains_itself = self.flags.drain_time.is_none() && signal == SIGTERM;
+        if component == Component::ApiServer && !drains_itself {
             if self.flags.api_servers > 1 {
                 self.pause(FAILOVER_DELAY).await?;
             }
@@ -144,6 +144,9 @@ impl Run<'_> {
         }
         let problem = format!("the {} does not exit", component.name());
         self.wait(&problem, |run| Ok(run.plane.has_exited(component, index))).await?;
+        if component == Component::ApiServer && drains_itself {
+            self.set_down(Some(index))?;
+        }
         Ok(signalled_at)
     }
 

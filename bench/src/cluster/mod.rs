@@ -115,8 +115,9 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn nodes_leave_a_server_that_delays_its_shutdown() {
+    async fn nodes_leave_a_server_with_and_without_a_shutdown_delay() {
         run_small("--api-servers=2 --drain-time=500ms --phases=rolling-restart").await;
+        run_small("--api-servers=2 --phases=rolling-restart").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -119,7 +119,7 @@ impl<'a> ControlPlane<'a> {
             arguments.push(format!("{OVERRIDES_FLAG}={}", overrides.join(",")));
         }
         for index in 0..self.ports.len() {
-            let mut command = self.environment.api_server(&peer, &store_url, self.ports[index]);
+            let mut command = self.environment.api_server(&peer, &store_url, self.ports[index], index);
             command.args(&arguments);
             self.spawn(Component::ApiServer, command)?;
             self.await_ready(index).await?;

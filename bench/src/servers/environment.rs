@@ -58,15 +58,13 @@ impl Environment {
     }
 
     /// The command line of an API server that listens on `port`.
-    pub(crate) fn api_server(&self, peer: &Peer, store_url: &str, port: u16) -> Command {
+    pub(crate) fn api_server(&self, peer: &Peer, store_url: &str, port: u16, replica: usize) -> Command {
         let file = |flag: &str, name: &str| format!("--{flag}={}", self.directory().join(name).display());
         let mut command = Command::new(&peer.server);
         command.arg(format!("--etcd-servers={store_url}")).arg(format!("--secure-port={port}"));
-        command.args([
-            "--bind-address=127.0.0.1",
-            "--advertise-address=127.0.0.1",
-            "--authorization-mode=Node,RBAC",
-        ]);
+        // Servers know of each other by these addresses.
+        command.arg(format!("--advertise-address=127.0.0.{}", replica + 1));
+        command.args(["--bind-address=127.0.0.1", "--authorization-mode=Node,RBAC"]);
         command.args([
             file("client-ca-file", "ca.crt"),
             file("tls-cert-file", "tls.crt"),

@@ -60,7 +60,7 @@ impl Servers {
         let tls = Arc::new(process::tls::client_config(environment.ca.certificate.as_bytes(), None)?);
         let (store, store_url) = environment.start_store(peer, "store").await?;
         let started_at = Instant::now();
-        let mut command = environment.api_server(peer, &store_url, port);
+        let mut command = environment.api_server(peer, &store_url, port, 0);
         command.args(flags);
         let mut server = Daemon::start(command, environment.directory(), "server")?;
         await_ready(&mut server, &Client::new(&environment.admin(port))?).await?;

@@ -5,11 +5,12 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use proto::windlass as pb;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
 use crate::continuity::{OpenWatch, StoreUptime};
 use crate::request_metrics::RequestMetrics;
+use crate::resend::Resending;
 use crate::rest::{CALL_TIMEOUT, CONNECT_TIMEOUT, KEEP_ALIVE, KEEP_ALIVE_TIMEOUT};
 use crate::transport::Write;
 use crate::{
@@ -21,7 +22,7 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Grpc {
-    calls: pb::api_client::ApiClient<Channel>,
+    calls: pb::api_client::ApiClient<Resending>,
     credentials: Credentials,
     metrics: RequestMetrics,
 }
@@ -33,6 +34,7 @@ impl Grpc {
         };
         let mut endpoint = Endpoint::from_shared(config.server.clone()).map_err(invalid_config)?;
         if config.server.starts_with("https:") {
+            process::tls::install_provider();
             let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&config.ca));
             if let Some((cert, key)) = &config.credentials.certificate {
                 tls = tls.identity(Identity::from_pem(cert, key));
@@ -49,7 +51,8 @@ impl Grpc {
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(16 << 20)
             .connect_lazy();
-        let calls = pb::api_client::ApiClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let calls =
+            pb::api_client::ApiClient::new(Resending(channel)).max_decoding_message_size(MAX_MESSAGE_BYTES);
         Ok(Self {
             calls,
             credentials: config.credentials.clone(),

@@ -26,8 +26,9 @@ use crate::{
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// While calls or watches are open, a silent connection is probed this often, and given up after
-/// `KEEP_ALIVE_TIMEOUT`: else a watch would wait for ever for a server that was cut off.
-pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// `KEEP_ALIVE_TIMEOUT`: else a watch would wait for ever for a server that was cut off. It is longer than a
+/// kubelet's heartbeat interval, or each heartbeat would come with a ping.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(11);
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest line of a watch response.
 const MAX_EVENT_BYTES: usize = 64 << 20;

@@ -10,6 +10,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The most that is buffered: the payload of one TLS record.
 const MAX_BUFFERED_BYTES: usize = 16 << 10;
+/// Holds the frames of a small response without growing.
+const INITIAL_BUFFER_BYTES: usize = 4 << 10;
 
 /// A stream that defers flushes while it is corked, like `TCP_CORK`.
 ///
@@ -89,6 +91,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
         }
         if length > MAX_BUFFERED_BYTES || !state.is_corked && state.buffer.is_empty() {
             return Pin::new(&mut state.stream).poll_write_vectored(context, parts);
+        }
+        if state.buffer.is_empty() {
+            state.buffer.reserve(length.max(INITIAL_BUFFER_BYTES));
         }
         parts.iter().for_each(|part| state.buffer.extend_from_slice(part));
         Poll::Ready(Ok(length))

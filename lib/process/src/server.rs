@@ -23,14 +23,13 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt;
 use tracing::{debug, warn};
 
 use crate::coalesce::Coalescing;
 use crate::streams::Streams;
-use crate::{Drain, Reloading, contained};
+use crate::{Connections, Drain, Reloading, contained};
 
 /// The default of [`Server::with_max_connections`].
 const MAX_CONNECTIONS: usize = 20_000;
@@ -64,15 +63,21 @@ pub struct Server {
     tls: Option<Reloading<Arc<ServerConfig>>>,
     is_public: bool,
     max_connections: usize,
+    connections: Connections,
 }
 
 impl Server {
     /// Binds; port 0 picks a free one.
     pub async fn bind(address: SocketAddr) -> std::io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        Self::new(TcpListener::bind(address).await?)
+    }
+
+    /// Takes a listener that is already bound.
+    pub fn new(listener: TcpListener) -> std::io::Result<Self> {
         // tokio asks for 128, and after a restart every node connects at once.
         listen(&listener, Backlog::MAXALLOWABLE)?;
-        Ok(Self { listener, tls: None, is_public: false, max_connections: MAX_CONNECTIONS })
+        let connections = Connections::default();
+        Ok(Self { listener, tls: None, is_public: false, max_connections: MAX_CONNECTIONS, connections })
     }
 
     /// Serves TLS only. Each connection uses the configuration that is current when it is accepted.
@@ -94,12 +99,18 @@ impl Server {
         self
     }
 
+    /// The open connections. They outlive [`Server::run`], so dropping that closes only the listener.
+    pub fn connections(&self) -> Connections {
+        self.connections.clone()
+    }
+
     /// The bound address.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
     /// Accepts connections until the drain begins, then shuts them down gracefully, so that open requests finish.
+    /// Each request carries its connection's [`Drain`] as an extension, with which an endless response must end.
     pub async fn run(self, router: Router, drain: Drain) {
         let permits = Arc::new(Semaphore::new(self.max_connections));
         loop {
@@ -116,13 +127,14 @@ impl Server {
                     }
                 },
             };
-            let acceptor = self.tls.as_ref().map(|config| TlsAcceptor::from(config.current()));
-            let (router, connection) = (router.clone(), drain.clone());
+            let tls = self.tls.as_ref().map(Reloading::current);
+            let router = router.clone();
+            let connection = drain.child();
+            let registration = self.connections.register(address, connection.clone());
             drain.track(async move {
-                let _permit = permit;
+                let _held = (permit, registration);
                 let _ =
-                    contained(serve_stream(stream, address, acceptor, router, self.is_public, connection))
-                        .await;
+                    contained(serve_stream(stream, address, tls, router, self.is_public, connection)).await;
             });
         }
     }
@@ -131,7 +143,7 @@ impl Server {
 async fn serve_stream(
     stream: TcpStream,
     address: SocketAddr,
-    acceptor: Option<TlsAcceptor>,
+    tls: Option<Arc<ServerConfig>>,
     router: Router,
     is_public: bool,
     drain: Drain,
@@ -140,11 +152,11 @@ async fn serve_stream(
     if let Err(error) = keep_alive(&stream) {
         debug!(%address, %error, "cannot enable TCP keep-alive");
     }
-    let Some(acceptor) = acceptor else {
+    let Some(config) = tls else {
         let peer = Peer { address, certificates: Arc::from([]) };
         return serve_connection(stream, peer, router, is_public, drain).await;
     };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, crate::tls::accept(stream, config)).await {
         Ok(Ok(stream)) => {
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = chain.iter().map(|one| one.clone().into_owned()).collect();
@@ -156,7 +168,7 @@ async fn serve_stream(
 }
 
 /// Enables TCP keep-alive, so that the kernel closes a connection to a dead peer.
-fn keep_alive(stream: &TcpStream) -> nix::Result<()> {
+pub fn keep_alive(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::TcpKeepIdle, &KEEP_ALIVE_SECONDS)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_SECONDS)?;
     setsockopt(stream, sockopt::KeepAlive, &true)
@@ -168,9 +180,11 @@ where
 {
     let streams = Streams::default();
     let used = streams.clone();
+    let connection_drain = drain.clone();
     let service = TowerToHyperService::new(tower::service_fn(move |mut request: Request<Incoming>| {
         used.mark_used();
         request.extensions_mut().insert(peer.clone());
+        request.extensions_mut().insert(connection_drain.clone());
         let is_inline = !is_public || request.version() < Version::HTTP_2;
         let response = contained(router.clone().oneshot(request.map(Body::new)));
         // Boxed, so that the handler's state is freed once the response begins: a stream may last for hours.
@@ -199,7 +213,7 @@ where
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
     let connection = async {
         let mut connection = pin!(connection);
-        // `FuturesUnordered` polls this only when it is woken: all connections share the drain's lock.
+        // `FuturesUnordered` polls this only when it is woken, which spares each request the drain's lock.
         let mut closing = FuturesUnordered::from_iter([async {
             tokio::select! {
                 () = drain.draining() => {}

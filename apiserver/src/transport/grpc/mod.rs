@@ -131,7 +131,7 @@ impl Layers {
         context.audit.finish_call(audited_body(&result)).await;
         let code = result.as_ref().map_or_else(Error::code, |_| 200);
         self.filters.observe(&access, verb == Verb::Watch, code, &context);
-        let mut response = Response::new(result?);
+        let mut response = Response::new(result?.until_drain(extensions.get()));
         response.extensions_mut().insert(View::of(&headers, &access));
         context.warnings.set_headers(response.metadata_mut().as_mut());
         Ok(response)

@@ -134,7 +134,8 @@ async fn dispatch(
     offload::identify(&user, access).await;
     let mut request = http::Request::from_parts(parts, body);
     if super::peer_pods::is_requested(access) {
-        return Box::pin(peer_pods::respond(rest, route, user, query, &context.warnings)).await;
+        let connection = request.extensions_mut().remove();
+        return Box::pin(peer_pods::respond(rest, route, user, query, &context.warnings, connection)).await;
     }
     if let Some(delegate) = rest.scheme.delegate(access) {
         prepare_for_backend(rest, &mut request, context);
@@ -196,6 +197,7 @@ async fn dispatch(
     };
     context.audit.record_body(&work.body, &work.content_type);
     let reply = handlers::run_limited(&rest.handlers, &work, &context.warnings).await?;
+    let reply = reply.until_drain(parts.extensions.get());
     encode::encode(&rest.scheme, &work.resource, reply, &negotiated, query).await
 }
 

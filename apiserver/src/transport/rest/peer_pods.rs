@@ -8,6 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
+use process::Drain;
 use serde_json::{Value, json};
 
 use super::{Rest, encode};
@@ -24,12 +25,16 @@ pub(super) async fn respond(
     user: User,
     query: &Query,
     warnings: &Warnings,
+    connection: Option<Drain>,
 ) -> Result<Response, Error> {
     let (access, pods) = (&route.access, peer_pods::locate(&rest.scheme, &route.access)?);
     let verb = Verb::parse(&access.verb).filter(|_| !route.on_object).ok_or(Error::MethodNotAllowed)?;
     let mut request = Request::loopback(verb, &pods, &access.namespace, "", &Value::Null);
     (request.user, request.query) = (Arc::new(user), query.clone());
-    let chunks = match handlers::run_limited(&rest.handlers, &request, warnings).await? {
+    let chunks = match handlers::run_limited(&rest.handlers, &request, warnings)
+        .await?
+        .until_drain(connection.as_ref())
+    {
         Reply::List(list) => stream::iter(chunks(list)).boxed(),
         Reply::Watch(watch) => {
             let events = stream::unfold(watch, |mut watch| async move { Some((watch.next().await?, watch)) });

@@ -11,9 +11,10 @@ use client::{Client, Config, Credentials, Error, ListOptions, Page, Raw, Target,
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster::balancer::FAILOVER_DELAY;
 use crate::cluster::protobuf;
 
 /// The API servers, as the nodes of one process see them.
@@ -71,7 +72,13 @@ impl Endpoints {
     pub(crate) fn client(self: &Arc<Self>, node: usize, credentials: Credentials) -> Result<Client, Error> {
         let server = node % self.urls.len();
         let current = Mutex::new((server, self.connect(server, &credentials)?, CancellationToken::new()));
-        let connection = Arc::new(Connection { endpoints: self.clone(), node, credentials, current });
+        let connection = Arc::new_cyclic(|this| Connection {
+            this: this.clone(),
+            endpoints: self.clone(),
+            node,
+            credentials,
+            current,
+        });
         self.connections.lock().push(Arc::downgrade(&connection));
         Client::over(connection)
     }
@@ -90,16 +97,42 @@ impl Endpoints {
 
 #[derive(Debug)]
 struct Connection {
+    this: Weak<Self>,
     endpoints: Arc<Endpoints>,
     node: usize,
     credentials: Credentials,
-    /// The server in use, its client, and what cuts the requests on it.
-    current: Mutex<(usize, Client, CancellationToken)>,
+    current: Mutex<Route>,
 }
 
+/// The server in use, its client, and what cuts the requests on it.
+type Route = (usize, Client, CancellationToken);
+
 impl Connection {
+    /// Makes a call. The agent holds a connection that its server refuses, until it has chosen another server.
+    fn call<T: Send + 'static>(
+        &self,
+        send: impl FnOnce(Route) -> BoxFuture<'static, Result<T, Error>> + Clone + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Error>> {
+        let route = self.current();
+        if self.endpoints.urls.len() == 1 {
+            return send(route);
+        }
+        let this = self.this.upgrade().expect("the client holds it");
+        let server = route.0;
+        let first = send.clone()(route);
+        Box::pin(async move {
+            match first.await {
+                Err(Error::Unreachable(why)) if why.contains("Connection refused") => {}
+                result => return result,
+            }
+            sleep(FAILOVER_DELAY).await;
+            this.leave(server);
+            send(this.current()).await
+        })
+    }
+
     /// The server to use and its client, after a failover if one is due.
-    fn current(&self) -> (usize, Client, CancellationToken) {
+    fn current(&self) -> Route {
         let down = *self.endpoints.down.lock();
         if let Some(server) = down {
             self.leave(server);
@@ -121,17 +154,22 @@ impl Connection {
 
 impl Transport for Connection {
     fn get(&self, target: &Target) -> BoxFuture<'static, Result<Raw, Error>> {
-        let ((_, client, closed), target) = (self.current(), target.clone());
-        until_closed(closed, async move { client.get(&target).await }.boxed())
+        let target = target.clone();
+        self.call(move |(_, client, closed)| {
+            until_closed(closed, async move { client.get(&target).await }.boxed())
+        })
     }
 
     fn list(&self, target: &Target, options: &ListOptions) -> BoxFuture<'static, Result<Page, Error>> {
-        let ((_, client, closed), target, mut options) = (self.current(), target.clone(), options.clone());
+        let target = target.clone();
+        let mut options = options.clone();
         if self.endpoints.is_protobuf && options.continue_token.is_empty() {
             // client-go's reflector accepts any cached state, which spares kube-apiserver a read of etcd.
             options.resource_version = "0".to_owned();
         }
-        until_closed(closed, async move { client.list(&target, &options).await }.boxed())
+        self.call(move |(_, client, closed)| {
+            until_closed(closed, async move { client.list(&target, &options).await }.boxed())
+        })
     }
 
     fn watch(
@@ -139,21 +177,24 @@ impl Transport for Connection {
         target: &Target,
         options: &ListOptions,
     ) -> BoxFuture<'static, Result<EventStream, Error>> {
-        let ((server, client, closed), target, options) = (self.current(), target.clone(), options.clone());
+        let target = target.clone();
+        let options = options.clone();
         let endpoints = self.endpoints.clone();
-        Box::pin(async move {
-            let events = client.watch(&target, &options).await.map_err(|error| match error {
-                // The reflector resumes only after errors that it takes for an outage.
-                Error::Unreachable(cause) if endpoints.relists => Error::Protocol(cause),
-                error => error,
-            })?;
-            let token = endpoints.watches.lock()[server].clone();
-            let hold = move |_: &_| {
-                let _held = &token;
-            };
-            let events = events.inspect(hold).take_until(closed.clone().cancelled_owned());
-            let error = move || closed.is_cancelled().then(|| Err(closed_error()));
-            Ok(events.chain(stream::poll_fn(move |_| Poll::Ready(error())).take(1)).boxed())
+        self.call(move |(server, client, closed)| {
+            Box::pin(async move {
+                let events = client.watch(&target, &options).await.map_err(|error| match error {
+                    // The reflector resumes only after errors that it takes for an outage.
+                    Error::Unreachable(cause) if endpoints.relists => Error::Protocol(cause),
+                    error => error,
+                })?;
+                let token = endpoints.watches.lock()[server].clone();
+                let hold = move |_: &_| {
+                    let _held = &token;
+                };
+                let events = events.inspect(hold).take_until(closed.clone().cancelled_owned());
+                let error = move || closed.is_cancelled().then(|| Err(closed_error()));
+                Ok(events.chain(stream::poll_fn(move |_| Poll::Ready(error())).take(1)).boxed())
+            })
         })
     }
 
@@ -164,17 +205,17 @@ impl Transport for Connection {
         write: Write,
         _: &WriteOptions<'_>,
     ) -> BoxFuture<'static, Result<Raw, Error>> {
-        let ((_, client, closed), target, options) =
-            (self.current(), target.clone(), WriteOptions::default());
-        let call = Box::pin(async move {
+        let target = target.clone();
+        let call = move |client: Client| async move {
+            let options = WriteOptions::default();
             match write {
                 Write::Create(object) => client.create(&target, object, &options).await,
                 Write::Update(object) => client.update(&target, object, &options).await,
                 Write::Patch(kind, patch) => client.patch(&target, kind, patch, &options).await,
                 Write::Delete(request) => client.delete(&target, &request).await,
             }
-        });
-        until_closed(closed, call)
+        };
+        self.call(move |(_, client, closed)| until_closed(closed, call(client).boxed()))
     }
 
     fn document(&self, path: &str, accept: &str) -> BoxFuture<'static, Result<Raw, Error>> {

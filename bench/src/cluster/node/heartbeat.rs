@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use client::{Raw, RawKind, Target, WriteOptions};
+use client::{Raw, RawKind, Target, WriteOptions, heartbeat_delay};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1 as core;
@@ -24,6 +24,9 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(300);
 /// After a longer gap between two renewals, the Node is read from the server for [`LIVE_READ_PERIOD`].
 const MAX_RENEWAL_GAP: Duration = Duration::from_secs(30);
 const LIVE_READ_PERIOD: Duration = Duration::from_secs(120);
+
+/// The clocks of nodes differ by up to this many milliseconds, as those of hosts with NTP may.
+const CLOCK_SKEW_MILLIS: u64 = 10;
 
 /// What a node knows of its Node.
 #[derive(Clone, Copy, Default)]
@@ -49,7 +52,7 @@ impl Node {
 
     pub(super) async fn renew_lease(self: Arc<Self>, uid: String, version: String, phase: f64) {
         let (target, mut known, mut renewed_at) = (leases().named(&self.name), Some(version), Instant::now());
-        sleep(HEARTBEAT.mul_f64(phase)).await;
+        sleep(self.delay(HEARTBEAT.mul_f64(phase))).await;
         loop {
             let renewal = async {
                 let version = match known.take() {
@@ -67,8 +70,13 @@ impl Node {
             {
                 self.state.lock().node.live_reads_until = Some(renewed_at + LIVE_READ_PERIOD);
             }
-            sleep(if known.is_some() { HEARTBEAT } else { RETRY }).await;
+            sleep(if known.is_some() { self.delay(HEARTBEAT) } else { RETRY }).await;
         }
+    }
+
+    fn delay(&self, interval: Duration) -> Duration {
+        let skew = Duration::from_millis(self.index as u64 % (CLOCK_SKEW_MILLIS + 1));
+        heartbeat_delay(interval, Timestamp::now() + skew)
     }
 
     /// Writes the status when it is due, and when the Node was marked as not ready: nothing else undoes that.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Error, Key, Object};
+use client::{Client, Error, Key, Object, heartbeat_delay};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
@@ -26,7 +26,7 @@ pub(crate) async fn run_lease_controller(client: Client, node: String, source: N
             Ok(Some(lease)) => {
                 source.lease_renewed(Instant::now());
                 known = Some(lease);
-                INTERVAL
+                heartbeat_delay(INTERVAL, Timestamp::now())
             }
             Ok(None) => RETRY,
             Err(error) => {
