@@ -7,6 +7,7 @@ mod autoscaling;
 mod clients;
 mod cluster_controllers;
 mod controller_manager;
+mod conversion;
 mod crds;
 mod encryption;
 mod failover;

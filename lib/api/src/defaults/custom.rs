@@ -22,7 +22,8 @@ fn field_schema<'s>(schema: &'s Value, field: &str) -> &'s Value {
     schema["properties"].get(field).unwrap_or(&schema["additionalProperties"])
 }
 
-fn drop_nulls(value: &mut Value, schema: &Value) {
+/// Drops the nulls for which an OpenAPI schema has neither `nullable` nor a default.
+pub fn drop_nulls(value: &mut Value, schema: &Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|name, value| {

@@ -15,6 +15,8 @@ use crate::schema::Struct;
 use crate::{Resource, Schema};
 use plan::Pass;
 
+pub use custom::drop_nulls;
+
 /// Fills in the defaults of a kind, as upstream does when it decodes a request. Idempotent.
 /// An object past the size limits gets only some of them, and validation rejects it.
 pub fn apply(resource: &Resource, object: &mut Value) {
