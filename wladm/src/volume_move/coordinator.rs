@@ -2,12 +2,13 @@
 //! the stored journal, and finish or undo the move.
 
 use anyhow::{Context, Result, ensure};
+use client::Object;
 use k8s_openapi::api::core::v1::Node;
 
 use super::journal::{Journal, Phase};
 use super::rsync::Pass;
 use super::steps::Step;
-use crate::backups::volumes::volume::Volume;
+use crate::backups::volumes::volume::{MOVING_TO, Volume};
 
 /// The API and the agents. A call that fails may have taken effect, or may still do so.
 pub(super) trait Cluster {
@@ -51,22 +52,30 @@ pub(super) async fn copy(cluster: &impl Cluster, mut journal: Journal) -> Result
 
 /// Gives pods the target's copies if the move is committed, and otherwise the source's.
 pub(super) async fn publish(cluster: &impl Cluster, journal: &mut Journal) -> Result<()> {
-    let target = cluster.node(&journal.target).await?;
-    let must_abort = match journal.phase {
-        Phase::Copying => true,
-        Phase::Committed => target.is_none() && take_back(cluster, journal).await?,
-        Phase::Aborted => false,
-        Phase::Switched => return Ok(()),
+    let outcome = match journal.phase {
+        Phase::Copying => Phase::Aborted,
+        Phase::Committed => switch(cluster, journal).await?,
+        decided @ (Phase::Aborted | Phase::Switched) => decided,
     };
-    if must_abort {
-        journal.phase = Phase::Aborted;
+    if journal.phase != outcome {
+        journal.phase = outcome;
         cluster.save(journal).await?;
     }
-    if journal.phase == Phase::Aborted {
-        undo(cluster, journal).await
-    } else {
-        switch(cluster, journal, target).await
+    let node = if outcome == Phase::Aborted { &journal.source } else { &journal.target };
+    let has_node = cluster.node(node).await?.is_some();
+    let mut installed = Ok(());
+    for volume in &journal.volumes {
+        let present = cluster.volume(volume.name()).await?.filter(|present| present.node() == Some(node));
+        if has_node && installed.is_ok() {
+            let step = Step::Install { must_exist: present.is_some() };
+            installed = cluster.step(journal, node, volume, step).await;
+        }
+        // Also after a failure: the pods of a volume that was never fenced need no agent.
+        if let Some(present) = present {
+            cluster.mark(&present, None).await?;
+        }
     }
+    installed
 }
 
 /// Deletes the copies that [`publish`] did not choose, and ends the move. If the chosen node has left the cluster they
@@ -93,71 +102,52 @@ pub(super) async fn clean_up(cluster: &impl Cluster, journal: &Journal) -> Resul
     }))
 }
 
-/// Restores the source's PersistentVolumes, unless one names the target, where a pod may have written.
-async fn take_back(cluster: &impl Cluster, journal: &mut Journal) -> Result<bool> {
-    let Some(source) = cluster.node(&journal.source).await? else { return Ok(false) };
-    for old in &journal.volumes {
-        if cluster.volume(old.name()).await?.is_some_and(|present| present.node() != old.node()) {
-            return Ok(false);
-        }
-    }
-    for old in &mut journal.volumes {
-        let mut present = cluster.volume(old.name()).await?;
-        if let Some(terminating) = present.take_if(|present| present.is_terminating()) {
-            cluster.delete_volume(&terminating).await?;
-        }
-        if present.is_none() {
-            cluster.create_volume(&old.relocated(&source, old.path())).await?;
-        }
-        *old = cluster.volume(old.name()).await?.context("a volume was deleted during the move")?;
-    }
-    Ok(true)
+/// Points the PersistentVolumes at the target, or back at the source if the target was removed. Both are safe until
+/// the result is stored, because neither node has installed its copy.
+async fn switch(cluster: &impl Cluster, journal: &mut Journal) -> Result<Phase> {
+    let Some(target) = cluster.node(&journal.target).await? else {
+        let mut source = cluster.node(&journal.source).await?.unwrap_or_default();
+        source.metadata.name = Some(journal.source.clone());
+        replace_volumes(cluster, journal, &source).await?;
+        return Ok(Phase::Aborted);
+    };
+    confirm(cluster, journal).await?;
+    replace_volumes(cluster, journal, &target).await?;
+    // The target may have been lost meanwhile.
+    confirm(cluster, journal).await?;
+    Ok(Phase::Switched)
 }
 
-async fn undo(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
-    let has_source = cluster.node(&journal.source).await?.is_some();
-    let mut installed = Ok(());
+async fn confirm(cluster: &impl Cluster, journal: &Journal) -> Result<()> {
     for volume in &journal.volumes {
-        let present = cluster.volume(volume.name()).await?.filter(|present| present.uid() == volume.uid());
-        if has_source && installed.is_ok() {
-            let step = Step::Install { must_exist: present.is_some() };
-            installed = cluster.step(journal, &journal.source, volume, step).await;
-        }
-        // Also after a failure: the pods of a volume that was never fenced need no agent.
-        if present.is_some() {
-            cluster.mark(volume, None).await?;
-        }
+        cluster.step(journal, &journal.target, volume, Step::Confirm).await?;
     }
-    installed
+    Ok(())
 }
 
-/// Replaces the PersistentVolumes, whose path and node affinity are immutable.
-async fn switch(cluster: &impl Cluster, journal: &mut Journal, target: Option<Node>) -> Result<()> {
-    for volume in journal.volumes.iter().filter(|_| target.is_some()) {
-        cluster.step(journal, &journal.target, volume, Step::Install { must_exist: true }).await?;
-    }
-    let mut target = target.unwrap_or_default();
-    target.metadata.name = Some(journal.target.clone());
-    for (index, old) in journal.volumes.clone().iter().enumerate() {
-        if let Some(present) = cluster.volume(old.name()).await? {
-            if present.node() == Some(&journal.target) {
-                continue;
+/// Recreates the PersistentVolumes on `node`, since their path and node affinity are immutable. They stay marked.
+async fn replace_volumes(cluster: &impl Cluster, journal: &mut Journal, node: &Node) -> Result<()> {
+    for index in 0..journal.volumes.len() {
+        if let Some(present) = cluster.volume(journal.volumes[index].name()).await? {
+            match present.node().unwrap_or_default() {
+                name if name == node.name() && !present.is_terminating() => continue,
+                name if name == journal.source => journal.volumes[index] = present.clone(),
+                name => ensure!(
+                    name == journal.target,
+                    "the PersistentVolume {} was replaced meanwhile",
+                    present.name()
+                ),
             }
-            ensure!(
-                present.node() == old.node(),
-                "the PersistentVolume {} was replaced meanwhile",
-                old.name()
-            );
-            journal.volumes[index] = present;
+            // This fails if the outcome has been stored since, and keeps a late request from storing it.
             cluster.save(journal).await?;
-            cluster.delete_volume(&journal.volumes[index]).await?;
+            cluster.delete_volume(&present).await?;
         }
-        cluster
-            .create_volume(&journal.volumes[index].relocated(&target, &journal.path(&journal.target, old)))
-            .await?;
+        let old = &journal.volumes[index];
+        let mut new = old.relocated(node, &journal.path(node.name(), old));
+        new.0["metadata"]["annotations"][MOVING_TO] = node.name().into();
+        cluster.create_volume(&new).await?;
     }
-    journal.phase = Phase::Switched;
-    cluster.save(journal).await
+    Ok(())
 }
 
 /// The current state of the source's PersistentVolumes; `None` if one is being deleted, gone or replaced.

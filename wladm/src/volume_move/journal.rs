@@ -38,9 +38,9 @@ pub(super) enum Phase {
     Copying,
     /// The volumes stay on the source.
     Aborted,
-    /// The target's copies are verified and durable.
+    /// The target's copies are verified and durable. No pod can use them yet.
     Committed,
-    /// The PersistentVolumes name the target.
+    /// The PersistentVolumes name the target, where pods may have written.
     Switched,
 }
 

@@ -1,6 +1,6 @@
 //! What a node does to its copy of a volume. Each step is durable when it returns, and harmless if it comes late.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -9,6 +9,8 @@ pub(super) enum Step {
     Prepare,
     /// Takes the source's copy away from pods, for good unless it is installed again.
     Fence,
+    /// Fails unless the node has a copy that it can install. Changes nothing.
+    Confirm,
     /// Gives the copy to pods, and removes the work directory.
     Install { must_exist: bool },
     /// Removes the work directory with the copy in it.
@@ -51,19 +53,12 @@ pub(super) fn run(disk: &impl Disk, step: Step) -> Result<()> {
             // The kubelet records a user before it looks for the path, so one of the two sees the other.
             disk.ensure_unused()?;
         }
+        Step::Confirm => return ensure_installable(disk, true),
         Step::Install { must_exist } => {
+            ensure_installable(disk, must_exist)?;
             if disk.exists(Place::Staged)? {
-                ensure!(
-                    !disk.exists(Place::Live)?,
-                    "other data has taken the volume's place: move that away"
-                );
                 disk.rename(Place::Staged, Place::Live)?;
             }
-            ensure!(
-                !must_exist || disk.exists(Place::Live)?,
-                "the data is missing: check that its disk is mounted. If a restore has brought back an old move, \
-                 delete the ConfigMap kube-system/windlass-volume-move"
-            );
             disk.sync_names()?;
             disk.remove_work_directory()?;
         }
@@ -77,4 +72,15 @@ pub(super) async fn receive(disk: &impl Disk, transfer: impl Future<Output = Res
     ensure!(disk.has_work_directory()?, "the move has ended");
     transfer.await?;
     disk.sync_data()
+}
+
+fn ensure_installable(disk: &impl Disk, must_exist: bool) -> Result<()> {
+    match (disk.exists(Place::Staged)?, disk.exists(Place::Live)?) {
+        (true, true) => bail!("other data has taken the volume's place: move that away"),
+        (false, false) if must_exist => bail!(
+            "the data is missing: check that its disk is mounted. If a restore has brought back an old move, \
+             delete the ConfigMap kube-system/windlass-volume-move"
+        ),
+        _ => Ok(()),
+    }
 }

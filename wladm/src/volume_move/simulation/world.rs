@@ -36,7 +36,7 @@ pub(super) enum Fault {
     Coordinator,
     /// The node loses unsynced writes, and boots again. Only a call to it notices.
     Power(usize),
-    /// The target is lost before a PersistentVolume names it, and is removed from the cluster.
+    /// The target is lost and removed before all PersistentVolumes name it. Only a call to it notices.
     TargetRemoved,
 }
 
@@ -241,13 +241,9 @@ impl State {
             }
             Fault::TargetRemoved => {
                 let is_original = |one: &Volume| one.node() == Some(NODES[SOURCE]);
-                if self.claims.values().all(|claim| claim.object.as_ref().is_none_or(is_original)) {
+                if self.claims.values().any(|claim| claim.object.as_ref().is_none_or(is_original)) {
                     self.is_target_removed = true;
-                    // Also during a delayed call. A coordinator that went on would switch to the lost node, which
-                    // leaves the source's copy in its work directory on purpose.
-                    self.is_coordinator_dead = true;
                     self.claims.values_mut().for_each(|claim| claim.nodes[TARGET] = Files::default());
-                    bail!("the connection broke");
                 }
             }
         }
