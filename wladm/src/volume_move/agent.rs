@@ -1,23 +1,26 @@
 //! A node's end of a move: serves one request of a control plane. No node takes a request from another.
 
+use std::fs::File;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy, copy_buf, sink, split};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::io::{AsyncWriteExt, copy, sink, split};
+use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Notify};
 use tokio_rustls::client::TlsStream;
 use tracing::info;
 
 use super::disk::NodeDisk;
-use super::protocol::{self, Operation, Request, Usage, read_frame, write_frame};
+use super::link;
+use super::protocol::{Operation, Request, Usage, read_frame, write_frame};
 use super::rsync::{self, Pass, Role};
 use super::steps::{self, Place};
-use crate::backups::volumes::transfer;
+use crate::backups::blocking::detached;
+use crate::backups::volumes::transfer::{self, PORT};
 use crate::node::Host;
 
-const BUFFER_BYTES: usize = 256 << 10;
+const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 const SPACE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Held by the request that uses a work directory.
@@ -29,7 +32,7 @@ static SUPERSEDED: Notify = Notify::const_new();
 pub(crate) fn serve(host: &Host, invitation: &str) -> Result<()> {
     crate::block_on(async {
         let mut stream = transfer::dial_async(host, invitation).await?;
-        protocol::configure(stream.get_ref().0)?;
+        process::keep_alive(stream.get_ref().0)?;
         let request: Request = serde_json::from_slice(&read_frame(&mut stream).await?)?;
         let result = execute(host, &request, &mut stream).await;
         let result = result.map_err(|error| format!("{}: {error:#}", request.path.display()));
@@ -56,21 +59,25 @@ async fn execute(host: &Host, request: &Request, stream: &mut TlsStream<TcpStrea
             let _turn = TURN.lock().await;
             disk.step(step)?;
         }
-        Operation::Send(pass) => {
+        Operation::Transfer { role: Role::Sender, pass, compress } => {
             let path = disk.path(if pass == Pass::First { Place::Live } else { Place::Staged });
             let send = async {
-                let (socket, result) = rsync::start(Role::Sender, &path, disk.is_sized, pass)?;
-                let (pumped, result) = tokio::join!(pump(stream, socket), result);
+                let direct = link::connect(stream, PORT, pass).await?;
+                let (socket, result) = rsync::start(Role::Sender, &path, disk.is_sized, pass, compress)?;
+                let (pumped, result) = tokio::join!(link::pump(stream, direct, socket), result);
                 result.and(pumped)
             };
             in_turn(send).await?;
         }
-        Operation::Receive(pass) => {
+        Operation::Transfer { role: Role::Receiver, pass, compress } => {
             let receive = async {
-                let (socket, result) = rsync::start(Role::Receiver, &disk.work, disk.is_sized, pass)?;
+                let direct = link::accept(stream, (host.machine.address, PORT).into()).await?;
+                let (socket, result) =
+                    rsync::start(Role::Receiver, &disk.work, disk.is_sized, pass, compress)?;
                 tokio::select! {
-                    results = async { tokio::join!(pump(stream, socket), result) } => results.1.and(results.0),
+                    results = async { tokio::join!(link::pump(stream, direct, socket), result) } => results.1.and(results.0),
                     full = watch_space(&disk) => full,
+                    failed = write_back(&disk) => failed,
                 }
             };
             in_turn(steps::receive(&disk, receive)).await?;
@@ -91,29 +98,17 @@ async fn in_turn(transfer: impl Future<Output = Result<()>>) -> Result<()> {
 /// Fails once the disk has only its reserve left.
 async fn watch_space(disk: &NodeDisk<'_>) -> Result<()> {
     loop {
-        disk.ensure_space(Usage { bytes: 1, inodes: 1, largest_file: 0 })?;
+        disk.ensure_space(Usage { bytes: 1, inodes: 1, ..Usage::default() })?;
         tokio::time::sleep(SPACE_INTERVAL).await;
     }
 }
 
-/// Carries rsync's traffic until its output ends. If its socket fails, its exit status has the cause.
-async fn pump(stream: &mut TlsStream<TcpStream>, mut socket: UnixStream) -> Result<()> {
-    let (from_peer, mut to_peer) = split(stream);
-    let (mut from_rsync, mut to_rsync) = socket.split();
-    let input = async {
-        _ = copy_buf(&mut BufReader::with_capacity(BUFFER_BYTES, from_peer), &mut to_rsync).await;
-        _ = to_rsync.shutdown().await;
-        std::future::pending().await
-    };
-    let output = async {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        while let Ok(count @ 1..) = from_rsync.read(&mut buffer).await {
-            write_frame(&mut to_peer, &buffer[..count]).await.context("the connection broke")?;
-        }
-        Ok(())
-    };
-    tokio::select! {
-        never = input => never,
-        result = output => result,
+/// Lets the disk work during the transfer, so that little is left for the sync after it.
+async fn write_back(disk: &NodeDisk<'_>) -> Result<()> {
+    loop {
+        tokio::time::sleep(WRITEBACK_INTERVAL).await;
+        // A write error is reported once for each open file, and that later sync must see it.
+        let directory = File::open(&disk.work)?;
+        detached(move || Ok(nix::unistd::syncfs(directory)?)).await?;
     }
 }

@@ -72,7 +72,11 @@ impl<'a> NodeDisk<'a> {
         rsync::ensure_installed()?;
         self.ensure_whole()?;
         if self.is_sized {
-            return Ok(Usage { bytes: self.path(Place::Live).metadata()?.len(), inodes: 1, largest_file: 0 });
+            return Ok(Usage {
+                bytes: self.path(Place::Live).metadata()?.len(),
+                inodes: 1,
+                ..Usage::default()
+            });
         }
         self.measure()
     }
@@ -149,7 +153,7 @@ impl<'a> NodeDisk<'a> {
     fn measure(&self) -> Result<Usage> {
         let mut find = Command::new("find");
         find.arg(&self.layout.path)
-            .args(["-printf", "%b %n %y\n"])
+            .args(["-printf", "%b %s %n %y\n"])
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut find = find.spawn().map_err(|error| command::spawn_error("find", error))?;
@@ -157,8 +161,10 @@ impl<'a> NodeDisk<'a> {
         for line in BufReader::new(find.stdout.take().expect("it is piped")).lines().map_while(Result::ok) {
             let mut numbers = line.split(' ').map_while(|field| field.parse::<u64>().ok());
             let bytes = numbers.next().unwrap_or(0) * SECTOR_BYTES;
+            let length = numbers.next().unwrap_or(0);
             let links = numbers.next().filter(|_| !line.ends_with('d')).unwrap_or(1);
             usage.bytes += bytes / links.max(1);
+            usage.apparent_bytes = usage.apparent_bytes.saturating_add(length / links.max(1));
             usage.inodes += 1;
             usage.largest_file = usage.largest_file.max(bytes);
         }

@@ -14,7 +14,7 @@ use super::fit;
 use super::inventory::{Inventory, pods_on};
 use super::journal::Journal;
 use super::protocol::{self, Operation, Request};
-use super::rsync::Pass;
+use super::rsync::{Pass, Role};
 use super::steps::Step;
 use crate::backups::space;
 use crate::backups::volumes::volume::{MOVING_TO, Volume};
@@ -30,6 +30,8 @@ pub(super) struct Live {
     pub progress: Mutex<Progress>,
     /// When the first pod was evicted.
     pub stopped: Cell<Option<Instant>>,
+    /// Whether the files of the current move are mostly holes.
+    pub is_sparse: Cell<bool>,
 }
 
 impl Live {
@@ -98,8 +100,11 @@ impl Cluster for Live {
     }
 
     async fn transfer(&self, journal: &Journal, volume: &Volume, pass: Pass) -> Result<()> {
-        let ends = [(&*journal.source, Operation::Send(pass)), (&*journal.target, Operation::Receive(pass))];
-        let ends = ends.map(|(node, operation)| (node, request(journal, node, volume, operation)));
+        let compress = volume.is_sized() || self.is_sparse.get();
+        let ends =
+            [(&*journal.source, Role::Sender), (&*journal.target, Role::Receiver)].map(|(node, role)| {
+                (node, request(journal, node, volume, Operation::Transfer { role, pass, compress }))
+            });
         let verb = if pass == Pass::First { "Copying" } else { "Comparing" };
         let bytes = Cell::new(0);
         let report = async {

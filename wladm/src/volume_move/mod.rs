@@ -1,6 +1,6 @@
 //! Moves the built-in provisioner's local volumes between nodes. Upstream has no counterpart.
 //!
-//! A control plane coordinates, and relays rsync's traffic between the two agents. The order of operations, on which
+//! A control plane coordinates, and the two agents run rsync over a [`link`]. The order of operations, on which
 //! the data's safety rests, is in [`coordinator`] and [`steps`]. Both do their I/O through traits, and so also run in
 //! the simulation.
 
@@ -14,6 +14,7 @@ mod coordinator;
 mod disk;
 mod fit;
 mod journal;
+mod link;
 mod live;
 mod rsync;
 #[cfg(test)]

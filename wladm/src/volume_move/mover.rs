@@ -66,7 +66,13 @@ impl Mover {
         let transfers = Transfers::listen(host, client.clone(), IDLE_TIMEOUT).await?;
         let progress = Progress::new(timeout).into();
         let mover = Self {
-            live: Live { client: client.clone(), transfers, progress, stopped: None.into() },
+            live: Live {
+                client: client.clone(),
+                transfers,
+                progress,
+                stopped: None.into(),
+                is_sparse: false.into(),
+            },
             _lock: lock,
         };
         if let Some(mut journal) = Journal::load(client).await? {
@@ -144,9 +150,11 @@ impl Mover {
             );
             let usage: Usage = call(transfers, &source, Request::new(volume, Operation::CheckSource)).await?;
             total.bytes = total.bytes.saturating_add(usage.bytes);
+            total.apparent_bytes = total.apparent_bytes.saturating_add(usage.apparent_bytes);
             total.inodes = total.inodes.saturating_add(usage.inodes);
             total.largest_file = total.largest_file.max(if has_pods { usage.largest_file } else { 0 });
         }
+        self.live.is_sparse.set(total.apparent_bytes / 2 > total.bytes);
         let directory = transfers.host.volume_directory();
         let mut reasons = Vec::new();
         for node in candidates {

@@ -10,23 +10,24 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use client::Key;
 use k8s_openapi::api::core::v1::Node;
-use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::rsync::Pass;
+use super::rsync::{Pass, Role};
 use super::steps::Step;
 use crate::backups::volumes::transfer::{MOVE_INVITATION, Transfers};
 use crate::backups::volumes::volume::Volume;
 use crate::cluster;
 use crate::health::backups::printable;
 
+pub(super) const HEADER_BYTES: usize = size_of::<u32>();
+/// Set in the length of a frame that only reports progress, since its data has bypassed the coordinator.
+pub(super) const SENT_DIRECTLY: u32 = 1 << 31;
 const MAX_FRAME_BYTES: usize = 4 << 20;
 const READY_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_SECONDS: u32 = 10;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Request {
@@ -46,14 +47,19 @@ pub(super) enum Operation {
     CheckSource,
     CheckTarget(Usage),
     Step(Step),
-    Send(Pass),
-    Receive(Pass),
+    Transfer {
+        role: Role,
+        pass: Pass,
+        compress: bool,
+    },
 }
 
 /// What volumes need of a disk.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Usage {
     pub bytes: u64,
+    /// With the holes of sparse files.
+    pub apparent_bytes: u64,
     pub inodes: u64,
     /// The final pass writes a changed file beside its first copy.
     pub largest_file: u64,
@@ -100,21 +106,33 @@ pub(super) async fn connect(
     }
 }
 
-/// rsync may be silent for hours while it reads a large file, so only the kernel can tell that a peer is gone.
-pub(super) fn configure(socket: &TcpStream) -> Result<()> {
-    setsockopt(socket, sockopt::KeepAlive, &true)?;
-    setsockopt(socket, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
-    setsockopt(socket, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
-    Ok(socket.set_nodelay(true)?)
-}
-
 pub(super) async fn write_frame(out: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> Result<()> {
     out.write_all(&[&u32::try_from(data.len())?.to_be_bytes(), data].concat()).await?;
     Ok(out.flush().await?)
 }
 
 pub(super) async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
-    let length = input.read_u32().await? as usize;
+    let length = input.read_u32().await?;
+    read_data(input, length as usize).await
+}
+
+/// Passes on the data of frames up to an empty one, and counts it.
+pub(super) async fn forward(
+    input: &mut (impl AsyncRead + Unpin),
+    mut out: impl AsyncWrite + Unpin,
+    bytes: &Cell<u64>,
+) -> Result<()> {
+    while let length @ 1.. = input.read_u32().await? {
+        bytes.set(bytes.get() + u64::from(length & !SENT_DIRECTLY));
+        if length & SENT_DIRECTLY == 0 {
+            let data = read_data(input, length as usize).await?;
+            out.write_all(&data).await.and(out.flush().await).context("cannot write to the other node")?;
+        }
+    }
+    Ok(out.shutdown().await?)
+}
+
+async fn read_data(input: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Vec<u8>> {
     ensure!(length <= MAX_FRAME_BYTES, "a frame exceeds {MAX_FRAME_BYTES} bytes");
     let mut data = vec![0; length];
     input.read_exact(&mut data).await?;
@@ -123,7 +141,8 @@ pub(super) async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> Result<V
 
 async fn open(transfers: &Transfers, node: &str, request: &Request) -> Result<TlsStream<TcpStream>> {
     let mut stream = transfers.invite(node, MOVE_INVITATION).await?;
-    configure(stream.get_ref().0)?;
+    // rsync may be silent for hours while it reads a large file, so only the kernel can tell that a peer is gone.
+    process::keep_alive(stream.get_ref().0)?;
     write_frame(&mut stream, &serde_json::to_vec(request)?).await?;
     Ok(stream)
 }
@@ -133,21 +152,12 @@ async fn relay<T: DeserializeOwned>(
     transfers: &Transfers,
     node: &str,
     mut input: impl AsyncRead + Unpin,
-    mut out: impl AsyncWrite + Unpin,
+    out: impl AsyncWrite + Unpin,
     bytes: &Cell<u64>,
 ) -> Result<Result<T>> {
-    let lost = || format!("the connection to the agent of {node} broke");
+    let lost = || format!("the exchange with the agent of {node} failed");
     let exchange = async {
-        loop {
-            let frame = read_frame(&mut input).await.with_context(lost)?;
-            if frame.is_empty() {
-                break;
-            }
-            bytes.set(bytes.get() + frame.len() as u64);
-            let written = out.write_all(&frame).await.and(out.flush().await);
-            written.with_context(|| format!("cannot pass on the data of {node}"))?;
-        }
-        out.shutdown().await?;
+        forward(&mut input, out, bytes).await.with_context(lost)?;
         let result: Result<T, String> =
             serde_json::from_slice(&read_frame(&mut input).await.with_context(lost)?)?;
         Ok(result.map_err(|why| anyhow!("{node}: {}", printable(&why))))

@@ -19,8 +19,9 @@ const NAMESPACES: &str = "--mount --propagation=slave --net --pid --fork --kill-
 /// Never `--inplace`, which with `--sparse` corrupts an existing file before rsync 3.3.
 const TREE: &str = "--archive --hard-links --acls -XX --filter=-x_security.selinux --filter=-x_system.* --atimes \
                     --sparse --numeric-ids --modify-window=-1 --delete";
-/// Compression keeps an image's unused space off the network.
-const IMAGE: &str = "--perms --inplace --ignore-times --compress --compress-level=1";
+const IMAGE: &str = "--perms --inplace --ignore-times";
+/// rsync sends a hole as zeros, and compression keeps those off the network.
+const COMPRESS: [&str; 2] = ["--compress", "--compress-level=1"];
 /// Connects the client to the socket, which `jail.sh` leaves on descriptor 3.
 const REMOTE_SHELL: &str = "--rsh=sh -c 'exec 4<&0; cat <&4 >&3 & exec cat <&3'";
 /// What a client of 3.2 would put on the server's command line. The target takes no arguments from the source.
@@ -37,7 +38,7 @@ pub(super) enum Pass {
     Final,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Role {
     /// Reads the directory or image at the path.
     Sender,
@@ -57,6 +58,7 @@ pub(super) fn start(
     path: &Path,
     is_image: bool,
     pass: Pass,
+    compress: bool,
 ) -> Result<(UnixStream, impl Future<Output = Result<()>> + use<>)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     let mut rsync = Command::new("unshare");
@@ -68,6 +70,7 @@ pub(super) fn start(
         (Pass::Final, false) => Some("--checksum"),
         _ => None,
     });
+    let options = options.chain(COMPRESS.into_iter().filter(|_| compress));
     let data = format!("/volume/{DATA}");
     match role {
         Role::Sender => {
@@ -113,8 +116,10 @@ mod tests {
     use super::*;
 
     async fn copy(root: &Path, is_image: bool, pass: Pass) {
-        let (mut one, sent) = start(Role::Sender, &root.join("from"), is_image, pass).unwrap();
-        let (mut other, received) = start(Role::Receiver, &root.join("to"), is_image, pass).unwrap();
+        let compress = is_image || pass == Pass::First;
+        let (mut one, sent) = start(Role::Sender, &root.join("from"), is_image, pass, compress).unwrap();
+        let (mut other, received) =
+            start(Role::Receiver, &root.join("to"), is_image, pass, compress).unwrap();
         let relay = async move { tokio::io::copy_bidirectional(&mut one, &mut other).await };
         let (sent, received, _) = tokio::join!(sent, received, relay);
         assert!(sent.is_ok() && received.is_ok(), "{sent:?} {received:?}");
