@@ -14,7 +14,7 @@ use super::step::Step;
 use crate::commands::model::file::{ClusterFile, State};
 use crate::commands::model::first_run::{self, FirstRun};
 use crate::commands::model::observed::Observed;
-use crate::commands::model::{Difference, Repair, bullets, compare, kubeconfig, spec};
+use crate::commands::model::{Change, Difference, Repair, bullets, compare, kubeconfig, spec};
 use crate::commands::prompt;
 use crate::commands::upgrade::Options;
 
@@ -60,6 +60,9 @@ pub(super) async fn run(
             println!("Plan for the cluster {}:", file.config.name);
             for (step, number) in plan.steps.iter().zip(1..) {
                 println!("{number:>3}. {step}");
+                if move_volumes && step.change == Change::Remove {
+                    println!("     Moves its volumes to other nodes first.");
+                }
                 step.interruptions(file, &observed)
                     .iter()
                     .for_each(|what| println!("     Interrupts {what}."));
