@@ -183,9 +183,13 @@ impl<'r, 'a> Interpreter<'r, 'a> {
                 None => return Ok(Value::Optional(None)),
             };
         }
-        let Value::Map(map) = &value else { return no_overload() };
         self.work.bytes(field.len())?;
-        let found = map.get(&Key::String(field.into()));
+        let found = match &value {
+            Value::Map(map) => map.get(&Key::String(field.into())),
+            Value::List(_) => return no_overload(),
+            // Policies test for fields of a null `params` or `oldObject`.
+            _ => None,
+        };
         if let Some(found) = found.as_ref().filter(|_| how == Selection::Test) {
             self.work.copied(found)?;
         }

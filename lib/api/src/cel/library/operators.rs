@@ -48,12 +48,9 @@ pub(super) const FUNCTIONS: &[(&str, Function)] = &[
         _ => no_overload(),
     }),
     ("_[_]", index),
-    ("_[?_]", |args| {
-        if let Value::Optional(value) = &args[0] {
-            let Some(value) = value else { return Ok(Value::Optional(None)) };
-            args[0] = (**value).clone();
-        }
-        Ok(index(args).map_or(Value::Optional(None), Value::some))
+    ("_[?_]", |args| match args[0] {
+        Value::Optional(_) => index(args),
+        _ => Ok(index(args).map_or(Value::Optional(None), Value::some)),
     }),
     ("@in", |args| match args {
         [item, Value::List(list)] => Ok(Value::Bool(list.iter().any(|it| it.equals(item)))),
@@ -133,7 +130,9 @@ fn index<'a>(args: &mut [Value<'a>]) -> EvalResult<'a> {
             found.ok_or_else(|| format!("no such key: {}", super::convert::to_string(key)))
         }
         [Value::Optional(value), at] => match value {
-            Some(value) => index(&mut [(**value).clone(), at.clone()]).map(Value::some),
+            Some(value) => {
+                Ok(index(&mut [(**value).clone(), at.clone()]).map_or(Value::Optional(None), Value::some))
+            }
             None => Ok(Value::Optional(None)),
         },
         _ => no_overload(),

@@ -43,6 +43,8 @@ fn expressions_evaluate() {
         ("self.a.sum() + self.a.max()", json!(9)),
         ("self.t.split('-').join('+')", json!("x+y+z")),
         ("has(self.m.k) && !has(self.m.z) && !has(self.z)", json!(true)),
+        ("has(dyn(null).a) || has(dyn('text').a) || dyn(null).?a.hasValue()", json!(false)),
+        ("self.?m['z'].hasValue() || optional.of([1])[1].hasValue()", json!(false)),
         ("self.?z.orValue('none') + self.?m.?k.value()", json!("nonev")),
         ("self.?n.optMap(x, x + 1).orValue(0)", json!(6)),
         ("false && self.nope == 1 || true", json!(true)),
