@@ -29,7 +29,8 @@ pub(crate) fn build(
 ) -> anyhow::Result<(Router, Controllers)> {
     let (health, store) = (Health::new(), store(settings)?);
     store.encryption.start(&health, drain);
-    let caches = Caches::start(store.clone(), drain);
+    // The caches run until the process exits: requests that finish during the drain still read them.
+    let caches = Caches::start(store.clone(), &Drain::new());
     let egress = Arc::new(Egress::new(&settings.kubelet, caches.clone(), drain.clone())?);
     let enabled =
         runtime_config::enabled(&settings.serving.runtime_config).context("invalid --runtime-config")?;
