@@ -164,10 +164,9 @@ async fn connect(
     let (sender, connection) = http1::handshake(dial(&host, port, &address.host, ca, proxy).await?)
         .await
         .map_err(CallError::other)?;
-    // A connection error surfaces in the sender.
-    egress.drain.spawn_until_drain("webhook", async move {
-        let _ = connection.await;
-    });
+    // Ends with the sender, which also gets its errors. It outlives the drain: a call that was cut would fail its request,
+    // or skip a webhook with `failurePolicy: Ignore`.
+    tokio::spawn(connection);
     Ok(sender)
 }
 

@@ -1,9 +1,14 @@
 //! Several API servers on one store, of which some come and go.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use axum::{Json, Router};
+use process::Drain;
+use process::server::Server;
 use serde_json::{Value, json};
+use tokio::runtime::Runtime;
 use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
 
@@ -70,4 +75,47 @@ fn a_terminating_server_leaves_the_endpoints_and_serves_through_its_shutdown_del
         "kube-apiserver"
     );
     Ok(())
+}
+
+#[test]
+fn a_terminating_server_waits_for_a_webhook_whose_failure_it_would_ignore() -> Result<()> {
+    let server = Arc::new(ApiServer::start(Store::Windlass)?);
+    let caller = server.clone();
+    let deny = move |Json(mut review): Json<Value>| async move {
+        let request = review["request"].take();
+        if request["dryRun"] != true {
+            // The watch ends, or is refused, when the server stops.
+            let stop = move || {
+                caller
+                    .terminate()
+                    .map(|()| drop(caller.request("admin", &format!("GET {MAPS}?watch=1"), NONE, 200)))
+            };
+            tokio::task::spawn_blocking(stop).await.unwrap().unwrap();
+        }
+        review["response"] = json!({"uid": request["uid"], "allowed": false, "status": {"code": 403}});
+        Json(review)
+    };
+    let runtime = Runtime::new()?;
+    let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let certificate = identity.cert.pem().into_bytes();
+    let tls =
+        process::tls::server_config(&certificate, identity.signing_key.serialize_pem().as_bytes(), None)?;
+    let webhook = runtime.block_on(Server::bind(([127, 0, 0, 1], 0).into()))?.with_tls(tls);
+    let config = json!({"metadata": {"name": "a"}, "webhooks": [{
+        "name": "a.example.com", "failurePolicy": "Ignore", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]}],
+        "clientConfig": {"url": format!("https://{}/", webhook.address()?), "caBundle": k8s_openapi::ByteString(certificate)},
+    }]});
+    runtime.spawn(webhook.run(Router::new().fallback(deny), Drain::new()));
+    server.request(
+        "admin",
+        "POST /apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+        &config,
+        201,
+    )?;
+    let create = |query| {
+        server.request("admin", &format!("POST /api/v1/namespaces/default/secrets{query}"), &named("a"), 403)
+    };
+    eventually("the webhook", || create("?dryRun=All"))?;
+    create("").map(drop)
 }
