@@ -1,17 +1,21 @@
 //! The union authorizer: the authorizers of `--authorization-mode` or `--authorization-config`, in order.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use process::Reloading;
 
 use super::authorization_config::{self, Mode};
-use super::node::NodeAuthorizer;
+use super::node::{NodeAuthorizer, UNRELATED};
 use super::rbac::Rbac;
 use crate::error::{Error, aggregate};
 use crate::request::{Access, User};
 use crate::settings::AuthorizationArgs;
 use crate::storage::Caches;
+
+/// How long the rejection of a node's request waits for the caches.
+const MAX_CACHE_WAIT: Duration = Duration::from_secs(3);
 
 /// An authorizer's decision. Neither allowed nor denied means no opinion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,6 +83,7 @@ impl Authorizer {
             return Ok(Decision::allow(""));
         }
         let (mut reasons, mut errors) = (Vec::new(), Vec::new());
+        let mut is_unrelated = false;
         for mode in self.modes.current().iter() {
             let decision = match mode {
                 Mode::Node => self.nodes.authorize(&self.caches, user, access).await?,
@@ -92,8 +97,17 @@ impl Authorizer {
             if decision.allowed || decision.denied {
                 return Ok(decision);
             }
+            is_unrelated |= matches!(mode, Mode::Node) && decision.reason.starts_with(UNRELATED);
             reasons.push(decision.reason);
             errors.extend(decision.error);
+        }
+        if is_unrelated {
+            // The node may have seen its pod through another API server.
+            let pods = self.caches.of("", "pods").await?;
+            let _ = Box::pin(tokio::time::timeout(MAX_CACHE_WAIT, self.caches.fresh(&pods.resource))).await;
+            if self.nodes.authorize(&self.caches, user, access).await?.allowed {
+                return Ok(Decision::allow(""));
+            }
         }
         reasons.retain(|reason| !reason.is_empty());
         Ok(Decision { error: aggregate(errors), ..Decision::no_opinion(reasons.join("\n")) })

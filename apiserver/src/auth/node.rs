@@ -14,6 +14,9 @@ use crate::error::Error;
 use crate::request::{Access, User};
 use crate::storage::Caches;
 
+/// The start of the one reason that a lagging cache can cause.
+pub(super) const UNRELATED: &str = "no relationship found";
+
 /// The Node authorizer.
 pub(crate) struct NodeAuthorizer {
     /// The static rules, for resources that are not scoped to a node.
@@ -144,11 +147,7 @@ impl NodeAuthorizer {
                 }
                 _ => direct(),
             };
-        Ok(if related {
-            Ok(())
-        } else {
-            Err(format!("no relationship found between node '{node}' and this object"))
-        })
+        Ok(if related { Ok(()) } else { Err(format!("{UNRELATED} between node '{node}' and this object")) })
     }
 
     /// Whether the volume is a local one of the node, or a pod of the node claims it.

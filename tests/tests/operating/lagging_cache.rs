@@ -17,8 +17,15 @@ use crate::resuming::{replay, version};
 /// An API server behind an HTTP/2 relay to its store.
 struct Lagging {
     server: ApiServer,
-    is_held: Arc<AtomicBool>,
+    gate: Arc<Gate>,
     _store: ApiServer,
+}
+
+#[derive(Default)]
+struct Gate {
+    is_held: AtomicBool,
+    /// Whether a progress request ends the hold. The server sends one while it waits for its caches.
+    opens_on_demand: AtomicBool,
 }
 
 impl Lagging {
@@ -27,16 +34,16 @@ impl Lagging {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let url = format!("http://{}", listener.local_addr()?);
         let address = store.store.replace("http://", "");
-        let is_held = Arc::new(AtomicBool::new(false));
-        let shared = is_held.clone();
+        let gate = Arc::<Gate>::default();
+        let shared = gate.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Ok(store) = TcpStream::connect(&address) else { continue };
-                let is_held = shared.clone();
-                thread::spawn(move || relay(&client, &store, &is_held));
+                let gate = shared.clone();
+                thread::spawn(move || relay(&client, &store, &gate));
             }
         });
-        Ok(Self { server: ApiServer::on(&url)?.ready()?, is_held, _store: store })
+        Ok(Self { server: ApiServer::on(&url)?.ready()?, gate, _store: store })
     }
 
     /// Fills the caches of these collections, and freezes all caches.
@@ -50,7 +57,7 @@ impl Lagging {
         eventually("the caches", || {
             self.send("GET", &format!("{marker}/marker?resourceVersion=0"), NONE, 200)
         })?;
-        self.is_held.store(true, SeqCst);
+        self.gate.is_held.store(true, SeqCst);
         Ok(())
     }
 
@@ -69,7 +76,7 @@ fn read_frame(mut from: &TcpStream) -> io::Result<(Vec<u8>, Option<u32>)> {
     Ok((frame, stream))
 }
 
-fn relay(mut client: &TcpStream, mut store: &TcpStream, is_held: &AtomicBool) -> io::Result<()> {
+fn relay(mut client: &TcpStream, mut store: &TcpStream, gate: &Gate) -> io::Result<()> {
     const PREFACE_BYTES: u64 = 24;
     /// Only the watch of all objects has this range end.
     const RANGE_END: &[u8] = b"/registry0";
@@ -83,6 +90,8 @@ fn relay(mut client: &TcpStream, mut store: &TcpStream, is_held: &AtomicBool) ->
                 let (frame, stream) = read_frame(client)?;
                 if frame.windows(RANGE_END.len()).any(|bytes| bytes == RANGE_END) {
                     watch.store(stream.unwrap_or(0), SeqCst);
+                } else if stream == Some(watch.load(SeqCst)) && gate.opens_on_demand.load(SeqCst) {
+                    gate.is_held.store(false, SeqCst);
                 }
                 store.write_all(&frame)?;
             }
@@ -95,7 +104,7 @@ fn relay(mut client: &TcpStream, mut store: &TcpStream, is_held: &AtomicBool) ->
             } else {
                 client.write_all(&frame)?;
             }
-            if !is_held.load(SeqCst) {
+            if !gate.is_held.load(SeqCst) {
                 client.write_all(&std::mem::take(&mut held))?;
             }
         }
@@ -175,7 +184,7 @@ fn every_resource_version_has_its_meaning() -> Result<()> {
     ]);
     lagging.send("GET", "/readyz", NONE, 200)?;
 
-    lagging.is_held.store(false, SeqCst);
+    lagging.gate.is_held.store(false, SeqCst);
     eventually("the held events", || {
         expect(&replay(&lagging.server, MAPS, "", newest)?.concat(), &format!("ADDED e@{last}"))
     })?;
@@ -243,6 +252,21 @@ fn writes_and_subresources_see_the_store() -> Result<()> {
         201,
     )?;
     lagging.server.request("node", &format!("POST {PODS}/a/eviction"), &named("a"), 429).map(drop)
+}
+
+#[test]
+fn the_node_authorizer_waits_for_a_pod_that_its_cache_lacks() -> Result<()> {
+    let lagging = Lagging::start()?;
+    lagging.send("POST", "/api/v1/namespaces/default/serviceaccounts", &named("default"), 201)?;
+    lagging.hold(&[PODS])?;
+    for node in ["n1", "n2"] {
+        let mut bound = pod(node);
+        bound["spec"]["nodeName"] = node.into();
+        lagging.send("POST", PODS, &bound, 201)?;
+    }
+    lagging.gate.opens_on_demand.store(true, SeqCst);
+    lagging.server.request("node", &format!("GET {PODS}/n1"), NONE, 200)?;
+    lagging.server.request("node", &format!("GET {PODS}/n2"), NONE, 403).map(drop)
 }
 
 #[test]
