@@ -65,8 +65,9 @@ static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 
 /// Open requests may take this long at the end.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest time over which clients are moved to other servers. The whole shutdown stays within 30 s.
-const GRACE_PERIOD: Duration = Duration::from_secs(15);
+/// The time from the signal within which clients are moved to other servers, so that the shutdown
+/// stays within systemd's 90 s.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The stack of each thread: unoptimized walkers of the deepest accepted objects need more than the default.
 const STACK_BYTES: usize = 16 << 20;
@@ -106,12 +107,14 @@ async fn run() -> anyhow::Result<()> {
         .with_tls(tls)
         .public()
         .with_max_connections(MAX_CONNECTIONS);
+    let listening = serving.child();
     let shutdown = Shutdown {
         health: controllers.health.clone(),
         endpoints: controllers.endpoints.clone(),
         delay: flags.shutdown_delay_duration,
         connections: server.connections(),
-        listener: serving.spawn("server", server.run(router, serving.clone())),
+        listener: serving.spawn("server", server.run_until(listening.clone(), router, serving.clone())),
+        listening,
     };
     serving.spawn_until_drain("start", controllers.run(serving.clone()));
     let limit = shutdown.delay + GRACE_PERIOD + DRAIN_TIMEOUT * 2;
@@ -126,6 +129,7 @@ struct Shutdown {
     delay: Duration,
     connections: Connections,
     listener: JoinHandle<()>,
+    listening: Drain,
 }
 
 impl Shutdown {
@@ -133,15 +137,15 @@ impl Shutdown {
     async fn run(self, drain: Drain, serving: Drain) {
         drain.draining().await;
         self.health.check("shutdown").fail("the server is shutting down");
-        // Does not wait for the store: agents cut the connections to a server that is not ready but still listens.
+        // Does not wait for the store, so that new clients go elsewhere at once.
         let stop_listening = async {
             sleep(self.delay).await;
-            self.listener.abort();
+            self.listening.begin();
             let _ = self.listener.await;
         };
         let ((), has_peers) = tokio::join!(stop_listening, timeout(DRAIN_TIMEOUT, withdraw(&self.endpoints)));
         if has_peers == Ok(true) {
-            self.connections.drain_gradually(GRACE_PERIOD).await;
+            self.connections.drain_gradually(GRACE_PERIOD.saturating_sub(self.delay)).await;
         }
         serving.begin();
         let _ = serving.until_signal(DRAIN_TIMEOUT).await;

@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Drain;
 
-/// Upstream ends at least 200 watches a second, so that a small cluster does not wait for the grace period.
-const MAX_SPACING: Duration = Duration::from_millis(5);
+/// Upstream ends at least 200 watches a second, so that a small cluster does not wait for the grace period. A node's
+/// connection has five or more, and moving it costs the servers about 4 ms of CPU.
+const MAX_SPACING: Duration = Duration::from_millis(25);
 
 /// The drain of each connection, by its client's address. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -53,8 +54,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn open_connections_drain_evenly_and_at_least_200_a_second() {
-        for (grace_millis, expected) in [(0, 100), (400, 26), (60_000, 21)] {
+    async fn open_connections_drain_evenly_and_at_least_40_a_second() {
+        for (grace_millis, expected) in [(0, 100), (400, 26), (60_000, 5)] {
             let connections = Connections::default();
             let drains = [(); 150].map(|()| Drain::new());
             let register = |(port, drain)| connections.register(([127, 0, 0, 1], port).into(), drain);

@@ -22,7 +22,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt;
 use tracing::{debug, warn};
@@ -34,6 +34,8 @@ use crate::{Connections, Drain, Reloading, contained};
 /// The default of [`Server::with_max_connections`].
 const MAX_CONNECTIONS: usize = 20_000;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a drain waits for a new connection's first request. hyper would close it without a response.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait for the headers of a connection's next request, as upstream's idle timeout. It also bounds clients that
 /// send headers slowly, which cost no more than idle ones.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -99,7 +101,7 @@ impl Server {
         self
     }
 
-    /// The open connections. They outlive [`Server::run`], so dropping that closes only the listener.
+    /// The open connections. They outlive the listener.
     pub fn connections(&self) -> Connections {
         self.connections.clone()
     }
@@ -112,30 +114,47 @@ impl Server {
     /// Accepts connections until the drain begins, then shuts them down gracefully, so that open requests finish.
     /// Each request carries its connection's [`Drain`] as an extension, with which an endless response must end.
     pub async fn run(self, router: Router, drain: Drain) {
-        let permits = Arc::new(Semaphore::new(self.max_connections));
-        loop {
-            let Ok(permit) = permits.clone().acquire_owned().await else { return };
-            let (stream, address) = tokio::select! {
-                () = drain.draining() => return,
-                accepted = self.listener.accept() => match accepted {
-                    Ok(accepted) => accepted,
+        self.run_until(drain.clone(), router, drain).await;
+    }
+
+    /// Serves as [`Server::run`] does, but closes the listener when `listening` drains, which may be earlier.
+    pub async fn run_until(self, listening: Drain, router: Router, drain: Drain) {
+        let Self { listener, tls, is_public, max_connections, connections } = self;
+        let permits = Arc::new(Semaphore::new(max_connections));
+        let serve = |stream: TcpStream, address: SocketAddr, permit: OwnedSemaphorePermit| {
+            let tls = tls.as_ref().map(Reloading::current);
+            let router = router.clone();
+            let connection = drain.child();
+            let registration = connections.register(address, connection.clone());
+            drain.track(async move {
+                let _held = (permit, registration);
+                let _ = contained(serve_stream(stream, address, tls, router, is_public, connection)).await;
+            });
+        };
+        let accept = async {
+            while let Ok(permit) = permits.clone().acquire_owned().await {
+                match listener.accept().await {
+                    Ok((stream, address)) => serve(stream, address, permit),
                     Err(error) => {
                         // Out of file descriptors, most likely: others must close first.
                         warn!(%error, "cannot accept a connection");
                         tokio::time::sleep(Duration::from_millis(100)).await;
-                        continue;
                     }
-                },
-            };
-            let tls = self.tls.as_ref().map(Reloading::current);
-            let router = router.clone();
-            let connection = drain.child();
-            let registration = self.connections.register(address, connection.clone());
-            drain.track(async move {
-                let _held = (permit, registration);
-                let _ =
-                    contained(serve_stream(stream, address, tls, router, self.is_public, connection)).await;
-            });
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = listening.draining() => {}
+            () = accept => {}
+        }
+        // Closing the listener resets its backlog, and those clients would not try another server.
+        let Ok(listener) = listener.into_std() else { return };
+        while let Ok(permit) = permits.clone().try_acquire_owned()
+            && let Ok((stream, address)) = listener.accept()
+            && let Ok(stream) = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream))
+        {
+            serve(stream, address, permit);
         }
     }
 }
@@ -181,8 +200,11 @@ where
     let streams = Streams::default();
     let used = streams.clone();
     let connection_drain = drain.clone();
+    let requested = Arc::new(Notify::new());
+    let on_request = requested.clone();
     let service = TowerToHyperService::new(tower::service_fn(move |mut request: Request<Incoming>| {
         used.mark_used();
+        on_request.notify_one();
         request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(connection_drain.clone());
         let is_inline = !is_public || request.version() < Version::HTTP_2;
@@ -216,7 +238,9 @@ where
         // `FuturesUnordered` polls this only when it is woken, which spares each request the drain's lock.
         let mut closing = FuturesUnordered::from_iter([async {
             tokio::select! {
-                () = drain.draining() => {}
+                () = drain.draining() => {
+                    let _ = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requested.notified()).await;
+                }
                 () = streams.idle(IDLE_TIMEOUT), if is_public => {}
             }
         }]);
@@ -339,6 +363,22 @@ mod tests {
             assert_eq!(get_from(&mut client, "/").await.0, StatusCode::OK);
         }
         tokio::time::timeout(IDLE_TIMEOUT * 3, serving).await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_in_the_backlog_of_a_draining_server_gets_its_response() {
+        // A blocking task holds the paused clock still, so that nothing times out.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv());
+        let server = Server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let mut stream = TcpStream::connect(server.address().unwrap()).await.unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+        let drain = Drain::new();
+        drain.begin();
+        server.run(Router::new().route("/", get(|| async { "here" })), drain).await;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("here"), "{response}");
     }
 
     #[tokio::test]
