@@ -4,9 +4,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::task::Poll;
 
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use process::Reloading;
 use process::https::Proxy;
 use tokio::sync::Mutex;
@@ -17,10 +19,10 @@ use crate::grpc::Grpc;
 use crate::rest::{Http, Pools, Rest};
 use crate::retry::{Effect, retry};
 use crate::standby::Standby;
-use crate::transport::{Transport, Write};
+use crate::transport::{EventStream, Transport, Write};
 use crate::{
-    Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Protocol, Raw, RawEvent, Target,
-    View, WriteOptions,
+    Config, Credentials, DeleteRequest, Error, ListOptions, Page, PatchKind, Protocol, Raw, RawEvent,
+    RawKind, Target, View, WriteOptions,
 };
 
 /// A connection to the API server. Cheap to clone; reconnects by itself.
@@ -209,8 +211,8 @@ impl Client {
         }))
     }
 
-    /// Watches a collection from `options.resource_version`, with bookmarks. The stream ends when the server ends it;
-    /// an error is its last item.
+    /// Watches a collection from `options.resource_version`, with bookmarks. The stream ends when the server ends it,
+    /// or soon after the kubeconfig changes. An error is its last item.
     pub async fn watch(
         &self,
         target: &Target,
@@ -238,18 +240,43 @@ impl Client {
         seconds: u32,
     ) -> BoxFuture<'a, Result<OpenWatch, Error>> {
         Box::pin(async move {
-            match self.route(target) {
-                Route::Grpc(transport) => transport.watch(target, options, view, seconds).await,
-                Route::Rest => Ok(OpenWatch {
-                    events: self.rest.watch(target, options, view, seconds).await?,
-                    store: None,
-                }),
-                Route::Transport(transport) => Ok(OpenWatch {
+            let until_reload = self.until_reload();
+            let watch = match self.route(target) {
+                Route::Grpc(transport) => transport.watch(target, options, view, seconds).await?,
+                Route::Rest => {
+                    OpenWatch { events: self.rest.watch(target, options, view, seconds).await?, store: None }
+                }
+                Route::Transport(transport) => OpenWatch {
                     events: transport.watch(target, options).await?,
                     store: Some(StoreUptime::SIMULATED),
-                }),
-            }
+                },
+            };
+            Ok(watch.map(until_reload))
         })
+    }
+
+    /// Ends a watch at its first bookmark after the present connections were replaced, so that they can close.
+    fn until_reload(&self) -> impl FnOnce(EventStream) -> EventStream + use<> {
+        fn detect_reload<T: Send + Sync + 'static>(value: Reloading<Arc<T>>) -> impl Fn() -> bool {
+            let first = value.current();
+            move || !Arc::ptr_eq(&first, &value.current())
+        }
+        let is_rest_reloaded = detect_reload(self.rest.0.clone());
+        let is_grpc_reloaded = self.grpc.clone().map(detect_reload);
+        // Both are asked, because only that makes each drop its old connections.
+        let is_reloaded = move || is_rest_reloaded() | is_grpc_reloaded.as_ref().is_some_and(|check| check());
+        move |mut events: EventStream| {
+            let mut is_at_bookmark = false;
+            Box::pin(stream::poll_fn(move |context| {
+                if is_at_bookmark && is_reloaded() {
+                    return Poll::Ready(None);
+                }
+                let next = events.poll_next_unpin(context);
+                is_at_bookmark =
+                    matches!(&next, Poll::Ready(Some(Ok(event))) if event.kind == RawKind::Bookmark);
+                next
+            })) as EventStream
+        }
     }
 
     /// Creates an object, or posts to a subresource as `binding`.
@@ -286,5 +313,29 @@ impl Client {
     /// Deletes an object. Returns the object if it is still terminating, else a `Status`.
     pub async fn delete(&self, target: &Target, request: &DeleteRequest) -> Result<Raw, Error> {
         self.write(target, Write::Delete(request.clone()), &WriteOptions::default()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_ends_at_the_first_bookmark_after_a_reload() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let config = || Ok(Config { protocol: Protocol::Rest, ..Config::default() });
+        let client = Client::reloading(vec![file.path().to_owned()], config).unwrap();
+        let watch = || {
+            let kinds = [RawKind::Added, RawKind::Bookmark, RawKind::Deleted];
+            client.until_reload()(
+                stream::iter(kinds.map(|kind| Ok(RawEvent { kind, object: Raw::new() }))).boxed(),
+            )
+        };
+        let old = watch();
+        std::fs::write(&file, "changed").unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!([old.count().await, watch().count().await], [2, 3]);
     }
 }

@@ -1,9 +1,10 @@
-//! Sends a gRPC call again if it met a connection that was shutting down, as Go's HTTP/2 transport does. tonic learns
-//! of a GOAWAY only by failing the next call.
+//! Sends a request again if it met a connection that was shutting down, as Go's HTTP/2 transport does. hyper learns
+//! of a GOAWAY only by failing the next request.
 
 use std::error::Error;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -12,7 +13,7 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
-/// One for the stream that the GOAWAY rejects, one that makes tonic notice, and one on a new connection.
+/// One for the stream that the GOAWAY rejects, one that makes hyper notice, and one on a new connection.
 const MAX_ATTEMPTS: usize = 3;
 
 /// A channel for calls whose request is a single message.
@@ -36,12 +37,22 @@ impl Service<Request<Body>> for Resending {
 async fn send(channel: Channel, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let message = Full::new(body.collect().await?.to_bytes());
+    let request = || Request::from_parts(head.clone(), Body::new(message.clone()));
+    resend(|| channel.clone().oneshot(request()).boxed())
+        .await
+        .map_err(|error| Status::from_error(Box::new(error)))
+}
+
+/// Repeats `attempt` while the server cannot have processed it.
+pub(crate) async fn resend<T, E: Error + 'static, F>(attempt: impl Fn() -> F) -> Result<T, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
     let mut attempts = 1;
     loop {
-        let request = Request::from_parts(head.clone(), Body::new(message.clone()));
-        match channel.clone().oneshot(request).await {
+        match attempt().await {
             Err(error) if attempts < MAX_ATTEMPTS && is_unprocessed(&error) => attempts += 1,
-            result => return result.map_err(|error| Status::from_error(Box::new(error))),
+            result => return result,
         }
     }
 }
@@ -59,16 +70,30 @@ fn is_unprocessed(error: &(dyn Error + 'static)) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
+    use std::fmt::Debug;
+
+    use hyper_util::client::legacy::Client;
+    use hyper_util::rt::TokioExecutor;
     use tokio::net::TcpListener;
+    use tokio::task::JoinHandle;
 
     use super::*;
 
     #[tokio::test]
     async fn a_call_is_resent_after_a_goaway_but_not_once_the_server_has_it() {
+        let (url, server) = serve().await;
+        let channel = Channel::from_shared(url).unwrap().connect_lazy();
+        check(server, |path| send(channel.clone(), Request::post(path).body(Body::empty()).unwrap())).await;
+
+        let (url, server) = serve().await;
+        let pool = &Client::builder(TokioExecutor::new()).http2_only(true).build_http::<String>();
+        let request = &|path: &str| Request::post(format!("{url}{path}")).body(String::new()).unwrap();
+        check(server, |path| resend(move || pool.request(request(path)))).await;
+    }
+
+    async fn serve() -> (String, JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let channel = Channel::from_shared(url).unwrap().connect_lazy();
         let server = tokio::spawn(async move {
             let mut paths = Vec::new();
             for responds in [true, false, true] {
@@ -87,7 +112,13 @@ mod tests {
             }
             paths
         });
-        let call = |path| send(channel.clone(), Request::post(path).body(Body::empty()).unwrap());
+        (url, server)
+    }
+
+    async fn check<T: Debug, E: Debug, F>(server: JoinHandle<Vec<String>>, call: impl Fn(&'static str) -> F)
+    where
+        F: Future<Output = Result<T, E>>,
+    {
         let _watch = call("/watch").await.unwrap();
         call("/lost").await.unwrap_err();
         call("/next").await.unwrap();

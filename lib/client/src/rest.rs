@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::request_metrics::RequestMetrics;
+use crate::resend::resend;
 use crate::retry::{Effect, retry};
 pub use crate::target::escape;
 use crate::transport::Write;
@@ -108,7 +109,8 @@ impl Pools {
             return custom.send(request).await;
         }
         let (method, started) = (request.method().clone(), Instant::now());
-        let response = pool.request(self.prepare(request)?).await;
+        let request = self.prepare(request)?;
+        let response = resend(|| pool.request(request.clone())).await;
         let code = response.as_ref().ok().map(|response| response.status().as_u16());
         self.metrics.observe(method.as_str(), started, code);
         response.map_err(unreachable)
