@@ -14,7 +14,7 @@ use futures_util::future::select_ok;
 use process::Drain;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
@@ -36,8 +36,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WORKER_RETURN_DELAY: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(900);
 /// When a control plane tries its own server again, which saves each of its requests a trip over the network.
 const OWN_RETURN_DELAY: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(40);
-/// How long the old connections stay after a return. It exceeds the timeout of every request but a stream.
-const RETURN_GRACE: Duration = Duration::from_secs(65);
+/// The interval between probes of a server that was left but still has connections.
+const OLD_SERVER_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a new client waits for another server after the chosen one has failed it.
 const FAILOVER_WAIT: Duration = Duration::from_secs(2);
 /// How long a failover waits to learn whether the old server is shutting down.
@@ -46,11 +46,19 @@ const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(120);
 const MAX_CONNECTIONS: usize = 4096;
 
 /// The server for new connections.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Choice {
     server: SocketAddr,
-    /// How long the connections to the previous server stay open.
+    /// How long the previous server has to show that it still serves.
     grace: Duration,
+    /// Set when `server` fails after it was left. Its connections share one probe through this.
+    failed: Arc<OnceCell<()>>,
+}
+
+impl Choice {
+    fn new(server: SocketAddr) -> Self {
+        Self { server, grace: Duration::ZERO, failed: Arc::default() }
+    }
 }
 
 /// Serves `listener` until the drain.
@@ -64,7 +72,7 @@ pub(super) fn spawn(listener: TcpListener, current: HostWatch, probes: Arc<Probe
         let any = || servers.get(rand::random_range(0..servers.len().max(1))).copied();
         own.or_else(any).unwrap_or(SocketAddr::new(host.machine.address, API_PORT))
     };
-    let (choose, chosen) = watch::channel(Choice { server: first, grace: Duration::ZERO });
+    let (choose, chosen) = watch::channel(Choice::new(first));
     drain.spawn_until_drain("choose", choose_server(current.clone(), first, choose, probes.clone()));
     drain.spawn_until_drain("accept", accept(listener, current, chosen, probes, drain.clone()));
 }
@@ -101,12 +109,12 @@ async fn return_to<F: Future<Output = bool>>(
     while chosen.wait_for(|chosen| chosen.server != first).await.is_ok() {
         sleep(rand::random_range(delay.clone())).await;
         if is_ready().await {
-            return switch(choose, first, RETURN_GRACE);
+            return switch(choose, first, PROBE_TIMEOUT);
         }
     }
 }
 
-/// Touches the daemons' kubeconfigs, so that each opens a new connection for its next request. The balancer sees only
+/// Touches the daemons' kubeconfigs, so that each moves its requests and watches to a new connection. The balancer sees only
 /// TLS, and so cannot tell when a connection is between two requests.
 fn reconnect_clients(host: &Host) {
     let shared = leaves::kubeconfigs(host).into_iter().map(|(file, _)| host.path(ETC).join(file));
@@ -118,11 +126,11 @@ fn reconnect_clients(host: &Host) {
     }
 }
 
-/// Chooses `server`, which closes the connections to any other after `grace`.
+/// Chooses `server` for new connections.
 fn switch(choose: &watch::Sender<Choice>, server: SocketAddr, grace: Duration) {
     let from = choose.borrow().server;
     if from != server {
-        choose.send_replace(Choice { server, grace });
+        choose.send_replace(Choice { grace, ..Choice::new(server) });
         info!(%from, to = %server, "switched to another API server");
     }
 }
@@ -139,7 +147,7 @@ async fn track_readiness(mut current: HostWatch, choose: &watch::Sender<Choice>,
         } else {
             match select(&current, &servers, chosen, probing.take()).await {
                 Ok((server, client)) => {
-                    switch(choose, server, Duration::ZERO);
+                    switch(choose, server, SHUTDOWN_CHECK_TIMEOUT);
                     probing = Some(client);
                 }
                 Err(error) => {
@@ -202,9 +210,12 @@ async fn accept(
             Ok((client, _)) => {
                 let (chosen, probes) = (chosen.clone(), probes.clone());
                 let can_fail_over = current.borrow().api_servers().len() > 1;
+                let current = current.clone();
                 drain.spawn_until_drain("connection", async move {
                     let _permit = permit;
-                    forward(client, chosen, &probes, can_fail_over).await;
+                    let serving =
+                        |server, grace| wait_while_serving(&current, server, grace).map(drop).boxed();
+                    forward(client, chosen, &probes, can_fail_over, serving).await;
                     probes.request_probe();
                 });
             }
@@ -216,18 +227,20 @@ async fn accept(
     }
 }
 
-/// Forwards a connection, and closes it when another server is chosen: its client would wait long for a frozen one.
-async fn forward(
+/// Forwards a connection. Closes it if its server was left and `serving` ends: its client would wait long for a frozen one.
+async fn forward<F: Future<Output = ()>>(
     mut client: TcpStream,
     mut chosen: watch::Receiver<Choice>,
     probes: &ProbeSchedule,
     can_fail_over: bool,
+    serving: impl Fn(SocketAddr, Duration) -> F,
 ) {
-    let (mut server, address) = loop {
-        let address = chosen.borrow_and_update().server;
+    let (mut server, choice) = loop {
+        let choice = chosen.borrow_and_update().clone();
+        let address = choice.server;
         tokio::select! {
             connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)) => match connected {
-                Ok(Ok(server)) => break (server, address),
+                Ok(Ok(server)) => break (server, choice),
                 failure => {
                     debug!(%address, ?failure, "cannot connect to the API server");
                     probes.request_probe();
@@ -242,19 +255,40 @@ async fn forward(
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     tokio::select! {
         ended = copy_bidirectional(&mut client, &mut server) => debug!(?ended, "connection ended"),
-        () = superseded(address, chosen) => {}
+        () = superseded(choice, chosen, serving) => {}
     }
 }
 
-/// Completes when a connection to `server` must close. A failover ends the grace period of a return.
-async fn superseded(server: SocketAddr, mut chosen: watch::Receiver<Choice>) {
+/// Completes when the server of a connection is no longer chosen, and has failed.
+async fn superseded<F: Future<Output = ()>>(
+    Choice { server, failed, .. }: Choice,
+    mut chosen: watch::Receiver<Choice>,
+    serving: impl Fn(SocketAddr, Duration) -> F,
+) {
     while let Ok(grace) = chosen.wait_for(|chosen| chosen.server != server).await.map(|chosen| chosen.grace) {
-        let _ = timeout(grace, chosen.changed()).await;
-        let _ = timeout(MAX_SHUTDOWN_TIME, wait_while_shutting_down(server)).await;
-        if chosen.borrow().server != server {
-            return;
+        let failure = async {
+            serving(server, grace).await;
+            let _ = timeout(MAX_SHUTDOWN_TIME, wait_while_shutting_down(server)).await;
+        };
+        tokio::select! {
+            _ = failed.get_or_init(|| failure) => return,
+            true = chosen.wait_for(|chosen| chosen.server == server).map(|returned| returned.is_ok()) => {}
         }
     }
+}
+
+/// Probes `server` while it belongs to the cluster and is ready, or in its shutdown delay. `limit` is the first timeout.
+async fn wait_while_serving(current: &HostWatch, server: SocketAddr, mut limit: Duration) -> Result<()> {
+    let client = {
+        let host = current.borrow();
+        connect::client(&server.to_string(), &files::read(&host.pki("ca.crt"))?, leaves::credentials(&host)?)?
+    };
+    while current.borrow().api_servers().contains(&server) {
+        timeout(limit, client.document("/readyz?exclude=shutdown", "*/*")).await??;
+        limit = PROBE_TIMEOUT;
+        sleep(OLD_SERVER_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// A server that shuts down closes its listener first, and then each connection without losing a request.
@@ -293,12 +327,14 @@ mod tests {
         let (local, address) = listen().await;
         let (stopping, first) = listen().await;
         let (next, other) = listen().await;
-        let choose = watch::Sender::new(Choice { server: first, grace: Duration::ZERO });
+        let choose = watch::Sender::new(Choice::new(first));
         let connect = async || {
             let client = TcpStream::connect(address).await.unwrap();
             let (accepted, _) = local.accept().await.unwrap();
             let chosen = choose.subscribe();
-            tokio::spawn(async move { forward(accepted, chosen, &ProbeSchedule::default(), true).await });
+            tokio::spawn(async move {
+                forward(accepted, chosen, &ProbeSchedule::default(), true, |_, _| async {}).await
+            });
             client
         };
         let old = (connect().await, stopping.accept().await.unwrap().0);
@@ -315,27 +351,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_return_lets_requests_finish_and_a_failover_does_not_wait() {
+    async fn connections_to_a_server_that_was_left_share_a_probe_and_stay_until_it_fails() {
+        const DAY: Duration = Duration::from_secs(86_400);
         let (_listener, first) = listen().await;
         let (_listener, other) = listen().await;
-        let (choose, to_other) = watch::channel(Choice { server: other, grace: Duration::ZERO });
+        let old = Choice::new(other);
+        let choose = watch::Sender::new(old.clone());
+        let closed = || superseded(old.clone(), choose.subscribe(), |_, _| sleep(DAY));
         return_to(first, OWN_RETURN_DELAY, &choose, || async { true }).await;
-        let returned = Instant::now();
-        superseded(other, to_other).await;
-        assert!((61..70).contains(&returned.elapsed().as_secs()), "{:?}", returned.elapsed());
+        let choose_again = sleep(DAY / 2).map(|()| switch(&choose, other, Duration::ZERO));
+        tokio::join!(timeout(DAY * 2, closed()), choose_again).0.unwrap_err();
 
-        let to_first = choose.subscribe();
-        let failed = Instant::now();
-        switch(&choose, other, Duration::ZERO);
-        superseded(first, to_first).await;
-        assert_eq!(failed.elapsed().as_secs(), 0);
+        switch(&choose, first, Duration::ZERO);
+        let left = Instant::now();
+        tokio::join!(closed(), sleep(DAY / 2).then(|()| closed()));
+        assert_eq!(left.elapsed().as_secs(), DAY.as_secs());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_worker_returns_minutes_after_it_left_and_only_to_a_ready_server() {
         let [first, other] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], API_PORT)));
         for (ready_at, expected) in [(0, 1_300..=1_900), (5_000, 5_000..=5_900)] {
-            let choose = watch::Sender::new(Choice { server: first, grace: Duration::ZERO });
+            let choose = watch::Sender::new(Choice::new(first));
             let started = Instant::now();
             let is_ready = || async { started.elapsed().as_secs() >= ready_at };
             let leave = sleep(Duration::from_secs(1_000)).map(|()| switch(&choose, other, Duration::ZERO));

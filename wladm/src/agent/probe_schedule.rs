@@ -1,5 +1,5 @@
 //! When the load balancer probes its API server. Workers of a large cluster do so less often, which keeps the probes
-//! from outnumbering all other requests, and spreads their failover from a server with a shutdown delay.
+//! from outnumbering all other requests.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
