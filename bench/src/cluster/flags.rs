@@ -43,8 +43,8 @@ pub(crate) struct Flags {
     /// Number of API servers. Nodes spread over them, and leave one that is down.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=9))]
     pub(super) api_servers: u8,
-    /// Keep an API server serving after SIGTERM while its nodes leave evenly over this time, as workers do that probe it
-    /// at this mean interval.
+    /// Keep an API server serving after SIGTERM while its nodes leave evenly over this time, as workers of release
+    /// 0.3 do that probe it at this mean interval.
     #[arg(long, value_name = "DURATION", value_parser = process::flags::duration)]
     pub(super) drain_time: Option<Duration>,
     /// Keep Leases and Events in a store each.
@@ -80,7 +80,8 @@ pub(crate) struct Flags {
     /// End after the steady phase: no restarts, and no nodes are lost.
     #[arg(long, conflicts_with = "phases")]
     no_faults: bool,
-    /// Skip the steps that depend on timing: detection of lost nodes, and removal of their terminating pods.
+    /// Skip the steps that depend on timing: detection of lost nodes, and removal of their terminating pods. The steady
+    /// load waits for a cluster that falls behind.
     #[arg(long, conflicts_with = "no_faults")]
     pub(super) untimed: bool,
     /// How long any one wait may take before the run fails.

@@ -139,7 +139,14 @@ impl Run<'_> {
         ensure!(minimum <= capacity, "--rate and --seconds make more pods than the nodes have capacity for");
         let prefix = format!("timed-{}", self.desired.workloads.len());
         let interval = Duration::from_secs(SMALL as u64) / u32::from(self.flags.rate);
-        Ok(SteadyLoad::start(&self.client, self.writes.clone(), prefix, interval, minimum..=capacity))
+        Ok(SteadyLoad::start(
+            &self.client,
+            self.writes.clone(),
+            prefix,
+            interval,
+            minimum..=capacity,
+            self.flags.untimed,
+        ))
     }
 
     /// Lets the load last at least `--seconds`, waits for its pods, and ends the phase.

@@ -19,6 +19,8 @@ use crate::objects::Summary;
 
 /// Every nth workload is a Job.
 const JOB_EVERY: usize = 10;
+/// The workloads that an untimed load lets wait for their pods.
+const MAX_UNTIMED_PENDING: usize = 2;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A running load, which ends when it is dropped.
@@ -41,18 +43,20 @@ struct State {
 }
 
 impl SteadyLoad {
-    /// Creates at least and at most `counts` workloads, whose names begin with `prefix`.
+    /// Creates at least and at most `counts` workloads, whose names begin with `prefix`. An untimed load waits
+    /// while the cluster is behind: a slow machine would never catch up.
     pub(super) fn start(
         client: &Client,
         writes: Arc<Writes>,
         prefix: String,
         interval: Duration,
         counts: RangeInclusive<usize>,
+        is_untimed: bool,
     ) -> Self {
         let state = Arc::new(Mutex::new(State { count: *counts.end(), ..State::default() }));
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_starts(client.clone(), state.clone()));
-        tasks.spawn(generate(client.clone(), state.clone(), writes, prefix, interval));
+        tasks.spawn(generate(client.clone(), state.clone(), writes, prefix, interval, is_untimed));
         Self { state, counts, _tasks: tasks }
     }
 
@@ -91,10 +95,15 @@ async fn generate(
     writes: Arc<Writes>,
     prefix: String,
     interval: Duration,
+    is_untimed: bool,
 ) {
     let (mut due, mut creations) = (Instant::now(), JoinSet::new());
     for index in 0.. {
         sleep_until(due.into()).await;
+        while is_untimed && state.lock().starts.len() / SMALL + MAX_UNTIMED_PENDING <= index {
+            sleep(interval).await;
+            due = Instant::now();
+        }
         let mut state = state.lock();
         if index >= state.count {
             break;
