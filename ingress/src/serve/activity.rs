@@ -176,14 +176,15 @@ impl AsyncWrite for ClientSocket {
             return Poll::Ready(Ok(()));
         }
         let mut discarded = [0; 4096];
-        while self.stall.poll(context, LINGER).is_pending() {
+        loop {
             let mut buffer = ReadBuf::new(&mut discarded);
-            if ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer)).is_err()
-                || buffer.filled().is_empty()
-            {
-                break;
+            let read = Pin::new(&mut self.stream).poll_read(context, &mut buffer);
+            // A client that has closed already needs no timer, and setting one may take a system call.
+            let is_closed = read.is_ready() && buffer.filled().is_empty();
+            if is_closed || self.stall.poll(context, LINGER).is_ready() {
+                return Poll::Ready(Ok(()));
             }
+            ready!(read)?;
         }
-        Poll::Ready(Ok(()))
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use arc_swap::ArcSwap;
+use futures_util::FutureExt;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -84,8 +85,9 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
     let opened = match &port.tls {
         None => open_plain(stream, &port, &activity, &shared.options).await,
         Some(config) => {
-            let open = open_tls(stream, &port, config.clone(), &activity, &shared.options);
-            let opened = Box::pin(timeout(shared.options.handshake_timeout, open)).await;
+            // A trait object is not inlined, so later polls do not pay for the handshake's large stack frame.
+            let open = open_tls(stream, &port, config.clone(), &activity, &shared.options).boxed();
+            let opened = timeout(shared.options.handshake_timeout, open).await;
             let opened = opened.unwrap_or_else(|elapsed| Err(elapsed.into()));
             opened.inspect_err(|_| shared.metrics.handshake_errors.inc())
         }
@@ -100,10 +102,10 @@ pub(super) async fn serve(mut stream: TcpStream, mut peer: SocketAddr, port: Arc
     let client = Arc::new(Client { worker, listener, origin, server_name, activity, tunnel });
     let served = match mode {
         Mode::Passthrough(rule, read) => {
-            Box::pin(tunnel::pass_through(stream, &rule, read, &client, &closing)).await
+            tunnel::pass_through(stream, &rule, read, &client, &closing).boxed().await
         }
-        Mode::Http2 => Box::pin(serve_http2(stream, &client, &closing)).await,
-        Mode::Http1 => Box::pin(serve_http1(stream, &client, &closing)).await,
+        Mode::Http2 => serve_http2(stream, &client, &closing).boxed().await,
+        Mode::Http1 => serve_http1(stream, &client, &closing).boxed().await,
     };
     if let Err(error) = served {
         debug!(%peer, ?error, "client connection failed");
