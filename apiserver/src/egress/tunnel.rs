@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode, Uri, header};
 use hyper::client::conn::http1;
@@ -16,6 +17,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 use tokio_rustls::TlsConnector;
 
 use super::CallError;
@@ -24,6 +26,8 @@ use crate::error::{Error, Source};
 use crate::revocation::Subscription;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a proxied request may continue at shutdown. Some, such as a followed log, never end.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
 /// The backend of a proxied request.
 #[derive(Clone, Debug)]
@@ -143,8 +147,12 @@ where
 {
     let (mut sender, connection) =
         http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await?;
-    drain.spawn_until_drain("proxied", async move {
-        let _ = connection.with_upgrades().await;
+    let shutdown = drain.clone();
+    drain.spawn("proxied", async move {
+        tokio::select! {
+            _ = connection.with_upgrades() => {}
+            () = shutdown.draining().then(|()| sleep(SHUTDOWN_GRACE)) => {}
+        }
     });
     let (mut parts, body) = request.into_parts();
     parts.uri = target.path.parse().unwrap_or_else(|_| Uri::from_static("/"));
@@ -157,4 +165,28 @@ where
     }
     parts.extensions.clear();
     sender.send_request(Request::from_parts(parts, body)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shutdown_waits_for_a_short_request_but_not_for_a_long_one() {
+        let target =
+            Target { host: "a".into(), port: 1, path: "/".into(), tls: None, name: None, client_host: None };
+        for (seconds, is_served) in [(1, true), (4, false)] {
+            let drain = Drain::new();
+            let (stream, mut backend) = tokio::io::duplex(1024);
+            let respond = async {
+                drain.begin();
+                sleep(Duration::from_secs(seconds)).await;
+                backend.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await
+            };
+            let (response, _) = tokio::join!(send(&drain, stream, Request::default(), &target), respond);
+            assert_eq!(response.is_ok(), is_served);
+        }
+    }
 }
