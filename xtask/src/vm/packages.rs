@@ -47,9 +47,14 @@ pub(super) fn build_previous(root: &Path, cache: &Path) -> Result<PathBuf> {
     output(Command::new("git").args(["checkout", "--quiet", PREVIOUS_RELEASE]).current_dir(&source))
         .context("the history lacks the previous release: pass --previous-deb")?;
     eprintln!("Building {PREVIOUS_RELEASE} in {}", source.display());
-    let mut build =
-        crate::cargo_command(&source, "run --profile quick --package xtask -- dist --profile quick");
-    let artifacts = output(build.env_remove("CARGO_TARGET_DIR").stderr(Stdio::inherit()))?;
+    let cargo = |arguments: &str| {
+        output(
+            crate::cargo_command(&source, arguments).env_remove("CARGO_TARGET_DIR").stderr(Stdio::inherit()),
+        )
+    };
+    // By itself, `dist` would build for arm64 too.
+    cargo(&format!("build --locked --profile quick -p {}", dist::BINARIES.join(" -p ")))?;
+    let artifacts = cargo("run --profile quick -p xtask -- dist --binaries target/quick --xz-level 0")?;
     fs::rename(artifacts.lines().find(|path| path.ends_with(".deb")).context("it built no .deb")?, &deb)?;
     image::remove(&source)?;
     Ok(deb)
