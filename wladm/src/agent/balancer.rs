@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use client::Client;
-use futures_util::FutureExt;
 use futures_util::future::select_ok;
+use futures_util::{FutureExt, TryFutureExt};
 use process::Drain;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -213,8 +213,13 @@ async fn accept(
                 let current = current.clone();
                 drain.spawn_until_drain("connection", async move {
                     let _permit = permit;
-                    let serving =
-                        |server, grace| wait_while_serving(&current, server, grace).map(drop).boxed();
+                    let serving = |server: SocketAddr, grace| {
+                        wait_while_serving(&current, server, grace)
+                            .unwrap_or_else(
+                                move |error| info!(%server, "the previous API server failed: {error:#}"),
+                            )
+                            .boxed()
+                    };
                     forward(client, chosen, &probes, can_fail_over, serving).await;
                     probes.request_probe();
                 });
