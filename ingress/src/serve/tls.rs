@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
-use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom};
 use rustls::server::{Accepted, Acceptor, ClientHello, ResolvesServerCert, ServerSessionMemoryCache};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -19,9 +18,7 @@ const MAX_HELLO_BYTES: usize = 64 << 10;
 
 /// TLS 1.2 and 1.3, with HTTP/2 and HTTP/1.1 by ALPN.
 pub(super) fn server_config(listener: Arc<ArcSwap<Listener>>) -> Arc<ServerConfig> {
-    let provider =
-        CryptoProvider { secure_random: &ThreadRandom, ..Arc::unwrap_or_clone(process::tls::provider()) };
-    let mut config = ServerConfig::builder_with_provider(provider.into())
+    let mut config = ServerConfig::builder_with_provider(process::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
         .with_no_client_auth()
@@ -56,18 +53,6 @@ pub(super) async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Res
 /// An SNI name as the table has it.
 pub(super) fn host_name(server_name: &str) -> String {
     server_name.trim_end_matches('.').to_ascii_lowercase()
-}
-
-/// The thread's CSPRNG, which saves seven system calls in a handshake. It supplies nonces and session IDs; ring still
-/// takes keys from the kernel.
-#[derive(Debug)]
-struct ThreadRandom;
-
-impl SecureRandom for ThreadRandom {
-    fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
-        rand::fill(bytes);
-        Ok(())
-    }
 }
 
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -52,7 +52,23 @@ pub enum TlsError {
 #[allow(deprecated)]
 pub fn provider() -> Arc<CryptoProvider> {
     let kx_groups = key_exchange::GROUPS.to_vec();
-    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
+    Arc::new(CryptoProvider {
+        kx_groups,
+        secure_random: &ThreadRandom,
+        ..rustls::crypto::ring::default_provider()
+    })
+}
+
+/// The thread's CSPRNG, which saves seven system calls in a handshake. It supplies nonces and session IDs; ring still
+/// takes keys from the kernel.
+#[derive(Debug)]
+struct ThreadRandom;
+
+impl SecureRandom for ThreadRandom {
+    fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
+        rand::fill(bytes);
+        Ok(())
+    }
 }
 
 /// Makes [`provider`] the process's default, which tonic uses, unless it has one already.
