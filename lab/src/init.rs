@@ -30,8 +30,8 @@ use super::mounts;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// A service that ran for so long restarts with the initial back-off.
 const BACKOFF_RESET: Duration = Duration::from_secs(30);
-/// Time from SIGTERM to SIGKILL.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time from SIGTERM to SIGKILL, as systemd's default.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Poll interval while a service waits for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between checks of the log files' sizes.
