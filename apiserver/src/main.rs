@@ -63,8 +63,10 @@ static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: extremes::Allocator = extremes::Allocator;
 
-/// Open requests may take this long at the end.
+/// The timeout of each step of the shutdown. It is short, because the API is down until the only server has restarted.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of open requests while other servers serve, which covers a webhook's default of 10 s.
+const DRAIN_TIMEOUT_WITH_PEERS: Duration = Duration::from_secs(15);
 /// The time from the signal within which clients are moved to other servers, so that the shutdown
 /// stays within systemd's 90 s.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
@@ -98,7 +100,8 @@ async fn run() -> anyhow::Result<()> {
     let address = SocketAddr::new(ip, flags.secure_port);
     let _tracing =
         settings.tracing_config_file.as_ref().map(|path| filters::traces::init(path, address)).transpose()?;
-    let (router, controllers) = server::build(&settings, address, &serving)?;
+    let auditing = Drain::new();
+    let (router, controllers) = server::build(&settings, address, &serving, &auditing)?;
     let bind = SocketAddr::new(flags.bind_address, flags.secure_port);
     let tls = transport::serving::server(&settings, ip)?;
     let server = Server::bind(bind)
@@ -115,9 +118,10 @@ async fn run() -> anyhow::Result<()> {
         connections: server.connections(),
         listener: serving.spawn("server", server.run_until(listening.clone(), router, serving.clone())),
         listening,
+        auditing,
     };
     serving.spawn_until_drain("start", controllers.run(serving.clone()));
-    let limit = shutdown.delay + GRACE_PERIOD + DRAIN_TIMEOUT * 2;
+    let limit = shutdown.delay + GRACE_PERIOD + DRAIN_TIMEOUT_WITH_PEERS + DRAIN_TIMEOUT * 2;
     drain.spawn("end", shutdown.run(drain.clone(), serving));
     drain.until_signal(limit).await?;
     Ok(())
@@ -130,6 +134,7 @@ struct Shutdown {
     connections: Connections,
     listener: JoinHandle<()>,
     listening: Drain,
+    auditing: Drain,
 }
 
 impl Shutdown {
@@ -144,10 +149,16 @@ impl Shutdown {
             let _ = self.listener.await;
         };
         let ((), has_peers) = tokio::join!(stop_listening, timeout(DRAIN_TIMEOUT, withdraw(&self.endpoints)));
-        if has_peers == Ok(true) {
+        let limit = if has_peers == Ok(true) {
             self.connections.drain_gradually(GRACE_PERIOD.saturating_sub(self.delay)).await;
-        }
+            DRAIN_TIMEOUT_WITH_PEERS
+        } else {
+            DRAIN_TIMEOUT
+        };
         serving.begin();
-        let _ = serving.until_signal(DRAIN_TIMEOUT).await;
+        let _ = serving.until_signal(limit).await;
+        // The audit backends stop last, so that they record the requests that finished during the drain.
+        self.auditing.begin();
+        let _ = self.auditing.until_signal(DRAIN_TIMEOUT).await;
     }
 }

@@ -26,6 +26,7 @@ pub(crate) fn build(
     settings: &Settings,
     address: SocketAddr,
     drain: &Drain,
+    auditing: &Drain,
 ) -> anyhow::Result<(Router, Controllers)> {
     let (health, store) = (Health::new(), store(settings)?);
     store.encryption.start(&health, drain);
@@ -64,7 +65,7 @@ pub(crate) fn build(
     ));
     let filters = Arc::new(filters::Chain {
         authenticator: authenticator.clone(),
-        audit: Audit::start(&settings.audit, drain)?,
+        audit: Audit::start(&settings.audit, auditing)?,
         impersonation: Default::default(),
         flows: flows.clone(),
         authorizer,

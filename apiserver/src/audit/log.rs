@@ -20,8 +20,6 @@ use crate::settings::AuditArgs;
 
 /// Events written at once.
 const BATCH: usize = 1_000;
-/// At shutdown, how long to wait for further events.
-pub(super) const LINGER: Duration = Duration::from_millis(500);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The log file and its rotation settings.
@@ -65,12 +63,11 @@ impl Log {
     pub(super) async fn run(mut self, mut events: mpsc::Receiver<Bytes>, drain: Drain) {
         let mut batch = Vec::new();
         loop {
-            let count = if drain.is_draining() {
-                tokio::time::timeout(LINGER, events.recv_many(&mut batch, BATCH)).await.unwrap_or_default()
-            } else {
-                tokio::select! {
-                    count = events.recv_many(&mut batch, BATCH) => count,
-                    () = drain.draining() => continue,
+            let count = tokio::select! {
+                count = events.recv_many(&mut batch, BATCH) => count,
+                () = drain.draining() => {
+                    events.close();
+                    events.recv_many(&mut batch, BATCH).await
                 }
             };
             if count == 0 {

@@ -6,11 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use process::{Backoff, Drain, error_chain};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use super::count_dropped;
-use super::log::LINGER;
 use crate::egress::kubeconfig::{self, Remote};
 use crate::settings::AuditArgs;
 
@@ -42,7 +41,7 @@ impl Webhook {
         loop {
             let first = tokio::select! {
                 event = events.recv() => event,
-                () = drain.draining() => timeout(LINGER, events.recv()).await.ok().flatten(),
+                () = drain.draining() => events.try_recv().ok(),
             };
             let Some(first) = first else { return };
             let (mut bytes, mut batch) = (first.len(), vec![first]);

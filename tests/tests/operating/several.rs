@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use windlass_tests::lab::eventually;
 use windlass_tests::server::{ApiServer, Store};
 
-use crate::fixture::{MAPS, NONE, named};
+use crate::fixture::{Fixture, MAPS, NONE, named};
 use crate::separate_stores::record;
 
 #[test]
@@ -78,8 +78,13 @@ fn a_terminating_server_leaves_the_endpoints_and_serves_through_its_shutdown_del
 }
 
 #[test]
-fn a_terminating_server_waits_for_a_webhook_whose_failure_it_would_ignore() -> Result<()> {
-    let server = Arc::new(ApiServer::start(Store::Windlass)?);
+fn a_terminating_server_waits_for_an_optional_webhook_and_audits_the_request() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"],
+        "rules": [{"level": "Metadata"}]});
+    let policy = fixture.flag("audit-policy-file", policy)?;
+    let log = fixture.flag("audit-log-path", "")?;
+    let server = Arc::new(ApiServer::start_with(Store::Windlass, &[&policy, &log])?);
     let caller = server.clone();
     let deny = move |Json(mut review): Json<Value>| async move {
         let request = review["request"].take();
@@ -117,5 +122,9 @@ fn a_terminating_server_waits_for_a_webhook_whose_failure_it_would_ignore() -> R
         server.request("admin", &format!("POST /api/v1/namespaces/default/secrets{query}"), &named("a"), 403)
     };
     eventually("the webhook", || create("?dryRun=All"))?;
-    create("").map(drop)
+    create("?fieldManager=last")?;
+    eventually("the audit event", || {
+        ensure!(std::fs::read_to_string(fixture.path("audit-log-path"))?.contains("fieldManager=last"));
+        Ok(())
+    })
 }
