@@ -13,7 +13,7 @@ jobs:
 
   packages:
     runs-on: ubuntu-24.04
-    container: rust:1-bookworm
+    container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 120
     # The script installs packages of Debian 12. Labs need the host's cgroups and modules, and no overlayfs below them.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95-bookworm
       options: --privileged --init --cgroupns=host
       volumes:
         - /lib/modules:/lib/modules:ro
@@ -27,5 +27,9 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
-      - run: rustup component add clippy rustfmt
       - run: ./deploy/test
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failed-labs
+          path: /var/tmp/windlass-test.*

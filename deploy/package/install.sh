@@ -77,14 +77,18 @@ when_unlocked() {
     [ -z "$output" ] || printf '%s\n' "$output"
 }
 
+apt_install() {
+    when_unlocked apt-get update -qq || echo "The package lists cannot be updated; using the old ones." >&2
+    # dpkg asks about existing configuration files whatever the frontend, and needrestart would restart other services.
+    when_unlocked env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y -qq --no-remove \
+        -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
+}
+
 install_packages() {
     [ "$(id -u)" = 0 ] || fail "installing $* needs root"
     echo "Installing $*" >&2
     if has apt-get; then
-        when_unlocked apt-get update -qq || echo "install.sh: cannot update the package lists; using the old ones" >&2
-        # dpkg asks about existing configuration files whatever the frontend, and needrestart would restart other services.
-        when_unlocked env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y -qq --no-remove \
-            -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
+        apt_install "$@"
     elif has dnf; then
         when_unlocked dnf install -y -q --refresh "$@"
     else
