@@ -1,6 +1,7 @@
 //! Deserializes stored objects into Rust types, including values that the API allows and `k8s-openapi` rejects.
 //!
-//! A time past the end of `Timestamp` is clamped, and a null where the type has no `Option` is Go's zero value.
+//! A time past the end of `Timestamp` is clamped, and a null where the type has no `Option` is Go's zero value. Of
+//! duplicate fields, the last one counts. Request bodies are not read here, but against their schema.
 //!
 //! Each struct's visitor is compiled once for every deserializer that it meets. So there is one, whose generic methods
 //! are a few calls each. It walks maps and lists itself, and leaves numbers, escapes and skipping to `serde_json`.
@@ -26,10 +27,12 @@ const MAX_DEPTH: usize = 127;
 // Not inlined, so that other crates link this crate's instances instead of compiling their own.
 #[inline(never)]
 pub fn from_slice<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
-    let mut decoder = Decoder::new(json)?;
-    match T::deserialize(&mut decoder) {
-        Ok(value) if decoder.peek().is_none() => Ok(value),
-        result => Err(decoder.locate(json, result.err())),
+    match deserialize(json, Times::Verbatim) {
+        Ok(value) => Ok(value),
+        Err(error) => match normalize(json) {
+            Some(json) => deserialize(&json, Times::Repaired).or(Err(error)),
+            None => Err(error),
+        },
     }
 }
 
@@ -38,16 +41,47 @@ pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
     from_slice(&super::to_vec(value))
 }
 
+/// How times are read. They are recognized by their types' names, which a program's own types may have too, so they
+/// are repaired only in an object that cannot be read otherwise.
+#[derive(Clone, Copy, PartialEq)]
+enum Times {
+    Verbatim,
+    Repaired,
+}
+
+fn deserialize<T: DeserializeOwned>(json: &[u8], times: Times) -> Result<T, Error> {
+    let mut decoder = Decoder::new(json, times)?;
+    match T::deserialize(&mut decoder) {
+        Ok(value) if decoder.peek().is_none() => Ok(value),
+        result => Err(decoder.locate(json, result.err())),
+    }
+}
+
+/// Rewrites JSON without duplicate fields and whitespace, or else without invalid UTF-8. `None` if it is no JSON.
+fn normalize(json: &[u8]) -> Option<Vec<u8>> {
+    if let Ok(value) = serde_json::from_slice::<Value>(json) {
+        return Some(super::to_vec(&value));
+    }
+    serde_json::from_slice::<IgnoredAny>(json).ok()?;
+
+    // Like invalid UTF-8, an unpaired surrogate is an error only in a string that is not skipped.
+    let parts = json
+        .utf8_chunks()
+        .flat_map(|chunk| [chunk.valid(), if chunk.invalid().is_empty() { "" } else { r"\ud800?" }]);
+    Some(parts.collect::<String>().into_bytes())
+}
+
 struct Decoder<'de> {
     rest: &'de str,
+    times: Times,
     depth: usize,
     /// Whether the next value is a key, in which numbers and booleans are quoted.
     is_key: bool,
 }
 
 impl<'de> Decoder<'de> {
-    fn new(json: &'de [u8]) -> Result<Self, Error> {
-        Ok(Self { rest: std::str::from_utf8(json).map_err(Error::custom)?, depth: 0, is_key: false })
+    fn new(json: &'de [u8], times: Times) -> Result<Self, Error> {
+        Ok(Self { rest: std::str::from_utf8(json).map_err(Error::custom)?, times, depth: 0, is_key: false })
     }
 
     /// Returns `serde_json`'s error if the text is no JSON, else `error` with the current position.
@@ -56,7 +90,7 @@ impl<'de> Decoder<'de> {
             let error = error.unwrap_or_else(malformed);
             let message = error.to_string();
             let within_value = format!(" at line {} column {}", error.line(), error.column());
-            let lines = json[..json.len() - self.rest.len()].split(|byte| *byte == b'\n');
+            let lines = json[..json.len().saturating_sub(self.rest.len())].split(|byte| *byte == b'\n');
             let (line, column) = lines.fold((0, 0), |(line, _), text| (line + 1, text.len()));
             Error::custom(format!(
                 "{} at line {line} column {column}",
@@ -177,11 +211,24 @@ impl<'de> Decoder<'de> {
         expected: &dyn Expected,
     ) -> Result<Items<'_, 'de>, Error> {
         let missing = match name {
-            "Condition" if fields.contains(&"lastTransitionTime") => Some(r#""lastTransitionTime":null"#),
-            "EventSeries" if fields.contains(&"lastObservedTime") => Some(r#""lastObservedTime":null"#),
+            _ if self.times == Times::Verbatim => None,
+            "Condition" if fields.contains(&"lastTransitionTime") => {
+                Some(r#""lastTransitionTime":"0001-01-01T00:00:00Z""#)
+            }
+            "EventSeries" if fields.contains(&"lastObservedTime") => {
+                Some(r#""lastObservedTime":"0001-01-01T00:00:00Z""#)
+            }
             _ => None,
         };
         Ok(Items { missing, ..self.open(*b"{}", expected)? })
+    }
+
+    fn visit_seq<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        let depth = self.depth;
+        let items = self.open(*b"[]", &visitor)?;
+        let value = visitor.visit_seq(items)?;
+        self.close(depth, b']')?;
+        Ok(value)
     }
 
     /// Ends a map or list that began at `depth`, if its visitor has not read on to the end, as a tuple's does not.
@@ -200,7 +247,7 @@ struct Items<'a, 'de> {
     closing: u8,
     is_first: bool,
     is_closed: bool,
-    /// The entry to add unless its key occurs: a time that `k8s-openapi` requires, and the API does not.
+    /// The entry to add unless its key has a value: a time that `k8s-openapi` requires, and the API does not.
     missing: Option<&'static str>,
     /// The input, while that entry is read.
     resume: Option<&'de str>,
@@ -229,7 +276,18 @@ impl<'de> Items<'_, 'de> {
         if self.decoder.peek() != Some(b'"') {
             return Err(malformed());
         }
-        self.missing.take_if(|entry| self.decoder.rest.starts_with(entry.trim_end_matches(":null")));
+
+        if let Some(entry) = self.missing
+            && let Some((key, _)) = entry.split_once(':')
+            && let Some(value) = self.decoder.rest.strip_prefix(key)
+        {
+            self.missing = None;
+            if let Some(input) = value.strip_prefix(":null") {
+                self.resume = Some(input);
+                self.decoder.rest = entry;
+            }
+        }
+
         self.decoder.is_key = true;
         Ok(true)
     }
@@ -260,11 +318,16 @@ impl<'de> MapAccess<'de> for Items<'_, 'de> {
     }
 }
 
-/// Methods that `serde_json` serves from the text of one value.
+/// Methods that `serde_json` serves from the text of a key, or of a value that begins with `$first`. Any other value
+/// is left to the visitor, which may accept more than it has asked for.
 macro_rules! delegate {
-    ($($method:ident)*) => {$(
+    ($first:pat => $($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            self.scalar()?.$method(visitor)
+            if self.is_key || matches!(self.peek(), Some($first)) {
+                self.scalar()?.$method(visitor)
+            } else {
+                self.deserialize_any(visitor)
+            }
         }
     )*};
 }
@@ -293,7 +356,9 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match name {
-            "Time" | "MicroTime" if matches!(self.peek(), Some(b'"' | b'n')) => {
+            "Time" | "MicroTime"
+                if self.times == Times::Repaired && matches!(self.peek(), Some(b'"' | b'n')) =>
+            {
                 visitor.visit_newtype_struct(self.time()?.into_deserializer())
             }
             // The name by which `RawValue` asks for the text.
@@ -303,6 +368,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if !matches!(self.peek(), Some(b'"' | b'n')) {
+            return self.deserialize_any(visitor);
+        }
+
         match self.string()? {
             Cow::Borrowed(text) => visitor.visit_borrowed_str(text),
             Cow::Owned(text) => visitor.visit_str(&text),
@@ -318,15 +387,17 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let depth = self.depth;
-        let items = self.open(*b"[]", &visitor)?;
-        let value = visitor.visit_seq(items)?;
-        self.close(depth, b']')?;
-        Ok(value)
+        match self.peek() {
+            Some(b'[' | b'n') => self.visit_seq(visitor),
+            _ => self.deserialize_any(visitor),
+        }
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.deserialize_struct("", &[], visitor)
+        match self.peek() {
+            Some(b'{' | b'n') => self.deserialize_struct("", &[], visitor),
+            _ => self.deserialize_any(visitor),
+        }
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -335,6 +406,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if self.peek() == Some(b'[') {
+            return self.visit_seq(visitor);
+        }
+
         let depth = self.depth;
         let items = self.open_struct(name, fields, &visitor)?;
         let value = visitor.visit_map(items)?;
@@ -356,8 +431,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor.visit_unit()
     }
 
+    delegate! { b't' | b'f' => deserialize_bool }
+    delegate! { b'"' => deserialize_bytes deserialize_byte_buf }
     delegate! {
-        deserialize_bool deserialize_f32 deserialize_f64 deserialize_bytes deserialize_byte_buf
+        b'-' | b'0'..=b'9' => deserialize_f32 deserialize_f64
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
     }
@@ -402,6 +479,59 @@ mod tests {
             (&request["spec"]["extra"], &request["spec"]["groups"]),
             (&json!({"a": []}), &json!([""]))
         );
+    }
+
+    #[test]
+    fn own_types_accept_what_earlier_releases_accepted() {
+        #[derive(Debug, Deserialize, PartialEq)]
+        struct Port {
+            name: String,
+            number: u16,
+        }
+        for json in [
+            &br#"["a", 80]"#[..],
+            br#"{"name": "a", "number": 1, "number": 80}"#,
+            br#"{"name": [], "number": 80, "name": "a"}"#,
+            b"{\"name\": \"a\", \"number\": 80, \"skipped\": \"\xff\"}",
+        ] {
+            assert_eq!(from_slice::<Port>(json).unwrap(), Port { name: "a".into(), number: 80 });
+        }
+        for json in [&br#"["a"]"#[..], br#"["a", 80, 1]"#, b"[\"\xff\", 80]", b"[\"\\\xff\", 80]"] {
+            assert!(from_slice::<Port>(json).is_err());
+        }
+    }
+
+    #[test]
+    fn own_types_may_have_the_names_of_upstream_types() {
+        #[derive(Deserialize)]
+        struct Time(Option<String>);
+        assert_eq!(from_slice::<Time>(br#""noon""#).unwrap().0.as_deref(), Some("noon"));
+        assert_eq!(from_slice::<Time>(b"null").unwrap().0, None);
+
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Condition {
+            #[serde(default)]
+            last_transition_time: jiff::Timestamp,
+        }
+        for (json, time) in [("{}", "1970-01-01T00:00:00Z"), (r#"{"lastTransitionTime": null}"#, ZERO_TIME)] {
+            assert_eq!(
+                from_slice::<Condition>(json.as_bytes()).unwrap().last_transition_time.to_string(),
+                time
+            );
+        }
+    }
+
+    #[test]
+    fn a_visitor_may_accept_more_than_it_asks_for() {
+        for json in ["1", "true", r#""a""#, "[1]", r#"{"a": 1}"#] {
+            let decoder = || Decoder::new(json.as_bytes(), Times::Verbatim).unwrap();
+            decoder().deserialize_bool(IgnoredAny).unwrap();
+            decoder().deserialize_u64(IgnoredAny).unwrap();
+            decoder().deserialize_string(IgnoredAny).unwrap();
+            decoder().deserialize_seq(IgnoredAny).unwrap();
+            decoder().deserialize_map(IgnoredAny).unwrap();
+        }
     }
 
     #[test]
