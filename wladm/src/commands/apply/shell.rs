@@ -6,12 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::sync::Mutex;
+use tokio::time::error::Elapsed;
 
 use crate::commands::model::file::HostSpec;
 use crate::commands::prompt;
@@ -28,7 +30,11 @@ const CLOSE: &str =
     r#"read -r _; for s in "$0"/*; do ssh -F /dev/null -S "$s" -O exit host; rm -f "$s"; done; rmdir "$0""#;
 /// Prints `password` if sudo needs one.
 const TRY_SUDO: &str = r#"sh -c 'echo; [ "$(id -u)" = 0 ] || [ -z "$(command -v sudo)" ] || sudo -kn sh -c : 2>/dev/null || echo password'"#;
-/// An empty line follows the password, so that the script gets neither even if sudo has not asked.
+/// The line by which a script announces that sudo has started it.
+const STARTED: &str = "wladm-script-started";
+/// Timeout for [`STARTED`]. A sudo that rejects the password waits for another.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// An empty line precedes the script's input, so that the script can skip a password that sudo has not asked for.
 const SKIP_PASSWORD: &str = r#"if read -r line && [ -n "$line" ]; then read -r line || :; fi; unset line"#;
 /// The exit code of ssh for its own errors.
 const SSH_FAILED: i32 = 255;
@@ -58,6 +64,15 @@ pub(super) struct Shell<'a> {
 #[derive(Debug)]
 pub(super) struct Unreachable(String);
 
+/// The standard input of a remote command.
+#[derive(Default)]
+struct Input<'a> {
+    /// The password for sudo. The rest then waits for [`STARTED`], since sudo-rs 0.2.5 reads beyond the password.
+    password: Option<&'a str>,
+    text: &'a str,
+    files: &'a [PathBuf],
+}
+
 impl<'a> Ssh<'a> {
     pub(super) fn new(config: Option<&'a Path>, password: Option<String>) -> Result<Self> {
         // TMPDIR may be too long for a socket's path.
@@ -75,7 +90,7 @@ impl<'a> Ssh<'a> {
     /// Connects to `host`, and asks for a password if its sudo needs one.
     pub(super) async fn log_in(&'a self, host: &'a HostSpec) -> Result<Shell<'a>> {
         let mut shell = Shell { ssh: self, host, password: None, session: Mutex::new(()) };
-        if shell.exchange(TRY_SUDO, "", &[]).await? != "password" {
+        if shell.exchange(TRY_SUDO, Input::default()).await? != "password" {
             return Ok(shell);
         }
         let mut known = self.password.lock().await;
@@ -106,13 +121,14 @@ impl Drop for Ssh<'_> {
 impl Shell<'_> {
     /// Runs `script` with `text` and then `files` as its input, and returns the last line of its output.
     pub(super) async fn run(&self, script: &str, text: &str, files: &[PathBuf]) -> Result<String> {
-        let password = self.password.as_ref().map(|password| format!("{password}\n\n")).unwrap_or_default();
-        self.exchange(&as_root(script, self.password.is_some()), &(password + text), files).await
+        let password = self.password.as_deref();
+        self.exchange(&as_root(script, password.is_some()), Input { password, text, files }).await
     }
 
     /// Sends nothing but the password, since sudo would take further lines for further attempts.
     async fn try_password(&mut self, password: String) -> Result<bool> {
-        let result = self.exchange(&as_root("", true), &format!("{password}\n"), &[]).await;
+        let text = &format!("{password}\n");
+        let result = self.exchange(&as_root("", true), Input { text, ..Input::default() }).await;
         self.password = Some(password);
         match result {
             Err(error) if error.is::<Unreachable>() => Err(error),
@@ -120,7 +136,7 @@ impl Shell<'_> {
         }
     }
 
-    async fn exchange(&self, line: &str, text: &str, files: &[PathBuf]) -> Result<String> {
+    async fn exchange(&self, line: &str, input: Input<'_>) -> Result<String> {
         let _session = self.session.lock().await;
         let destination = self.host.destination();
         let mut command = Command::new("ssh");
@@ -133,27 +149,21 @@ impl Shell<'_> {
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = child.context("cannot run ssh: install OpenSSH's client")?;
         let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
-        let ((mut stdin, stdout), stderr) = pipes.expect("all streams are piped");
-        let send = async move {
-            stdin.write_all(text.as_bytes()).await?;
-            for path in files {
-                let mut file = BufReader::with_capacity(BUFFER_BYTES, tokio::fs::File::open(path).await?);
-                tokio::io::copy_buf(&mut file, &mut stdin).await?;
-            }
-            anyhow::Ok(())
-        };
-        let receive = async move {
-            let mut output = Vec::new();
-            stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await.map(|_| output)
-        };
+        let ((stdin, stdout), stderr) = pipes.expect("all streams are piped");
+
         let prefix = format!("  {}: ", self.host.name);
-        let (sent, output, error) =
-            tokio::join!(send, receive, action::relay(stderr.take(MAX_OUTPUT_BYTES), &prefix));
+        let (output, error) = tokio::join!(
+            input.transfer(stdin, stdout),
+            action::relay(stderr.take(MAX_OUTPUT_BYTES), &prefix)
+        );
         match (child.wait().await?, error) {
-            (status, _) if status.success() => sent?,
+            (status, _) if status.success() => {}
             (_, Some(error)) => bail!(error),
             (status, None) if status.code() == Some(SSH_FAILED) => {
                 bail!(Unreachable(destination))
+            }
+            (_, None) if output.as_ref().is_err_and(anyhow::Error::is::<Elapsed>) => {
+                bail!("sudo has not started the command: it may no longer accept the password")
             }
             (status, None) => {
                 bail!("the remote command failed ({status}); it needs root or sudo")
@@ -163,11 +173,54 @@ impl Shell<'_> {
     }
 }
 
+impl Input<'_> {
+    /// Writes the input to a command, and returns the command's output. Closes both streams, also on failure.
+    async fn transfer(
+        self,
+        mut stdin: impl AsyncWrite + Unpin,
+        stdout: impl AsyncRead + Unpin,
+    ) -> Result<Vec<u8>> {
+        let mut stdout = BufReader::new(stdout.take(MAX_OUTPUT_BYTES));
+        if let Some(password) = self.password {
+            stdin.write_all(format!("{password}\n").as_bytes()).await?;
+            let started = async {
+                // The login shell may print lines of its own.
+                let mut lines = (&mut stdout).split(b'\n');
+                while !lines
+                    .next_segment()
+                    .await?
+                    .context("the script did not start")?
+                    .ends_with(STARTED.as_bytes())
+                {}
+                anyhow::Ok(())
+            };
+            tokio::time::timeout(START_TIMEOUT, started).await??;
+            stdin.write_all(b"\n").await?;
+        }
+
+        let send = async move {
+            stdin.write_all(self.text.as_bytes()).await?;
+            for path in self.files {
+                let mut file = BufReader::with_capacity(BUFFER_BYTES, tokio::fs::File::open(path).await?);
+                tokio::io::copy_buf(&mut file, &mut stdin).await?;
+            }
+            Ok(())
+        };
+        let receive = async move {
+            let mut output = Vec::new();
+            stdout.read_to_end(&mut output).await.map(|_| output)
+        };
+        let (sent, output) = tokio::join!(send, receive);
+        Ok(sent.and(output)?)
+    }
+}
+
 /// The command line for the login shell. The script is encoded because csh and fish quote differently from sh.
 fn as_root(script: &str, has_password: bool) -> String {
-    let (flags, skip) = if has_password { (r#"-kSH -p """#, SKIP_PASSWORD) } else { ("-nH", "") };
+    let flags = if has_password { r#"-kSH -p """# } else { "-nH" };
+    let start = if has_password { format!("echo {STARTED}; {SKIP_PASSWORD}") } else { String::new() };
     let script =
-        BASE64_STANDARD.encode(format!("set -eu; umask 022; export PATH={SERVICE_PATH}\n{skip}\n{script}"));
+        BASE64_STANDARD.encode(format!("set -eu; umask 022; export PATH={SERVICE_PATH}\n{start}\n{script}"));
     format!(
         r#"sh -c '[ "$(id -u)" = 0 ] || set -- sudo {flags}; exec "$@" sh -c "$(echo {script} | base64 -d)"'"#
     )
@@ -183,11 +236,55 @@ impl std::fmt::Display for Unreachable {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_script_gets_no_password_whether_or_not_sudo_has_read_it() {
-        for input in ["\nrequest\n", "pass word\\\n\nrequest\n"] {
-            let script = format!("set -eu; {SKIP_PASSWORD}; cat");
-            assert_eq!(crate::command::run_with_input("sh", &["-c", &script], input).unwrap(), "request\n");
+    const PASSWORD: &str = r"pass word\";
+
+    /// Runs `cat` through a sudo that first runs the shell commands `authenticate`.
+    async fn cat_through_sudo(authenticate: &str, password: Option<&str>) -> Result<Vec<u8>> {
+        let directory = tempfile::tempdir()?;
+        let sudo = format!("{authenticate}\nuntil [ \"$1\" = sh ]; do shift; done; exec \"$@\"");
+        let install =
+            r#"printf '#!/bin/sh\n%s\n' "$1" >sudo; printf '#!/bin/sh\necho 1000\n' >id; chmod +x sudo id"#;
+        let line = format!("{install}; PATH=$PWD:$PATH; {}", as_root("cat", password.is_some()));
+        let files = [directory.path().join("file")];
+        std::fs::write(&files[0], "file")?;
+
+        let mut command = Command::new("sh");
+        command.args(["-c", &line, "sh", &sudo]).current_dir(&directory).kill_on_drop(true);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let input = Input { password, text: "request\n", files: &files };
+        input.transfer(child.stdin.take().unwrap(), child.stdout.take().unwrap()).await
+    }
+
+    #[tokio::test]
+    async fn a_script_gets_all_its_input_and_no_password_however_much_sudo_reads() {
+        for (authenticate, password) in [
+            ("read -r password", Some(PASSWORD)),
+            ("dd bs=8192 count=1 of=/dev/null status=none", Some(PASSWORD)),
+            (r"printf 'a banner\nwithout an end \377'; read -r password", Some(PASSWORD)),
+            ("", Some(PASSWORD)),
+            ("", None),
+        ] {
+            assert_eq!(
+                cat_through_sudo(authenticate, password).await.unwrap(),
+                b"request\nfile",
+                "{authenticate}"
+            );
         }
+    }
+
+    #[tokio::test]
+    async fn a_sudo_that_exits_ends_the_wait() {
+        let error = cat_through_sudo("read -r password; exit 1", Some("wrong")).await.unwrap_err();
+        assert_eq!(error.to_string(), "the script did not start");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sudo_that_asks_again_gets_nothing_after_the_password() {
+        let (stdout, _sudo) = tokio::io::duplex(1);
+        let mut sent = Vec::new();
+        let input = Input { password: Some("wrong"), text: "request\n", files: &[] };
+
+        assert!(input.transfer(&mut sent, stdout).await.unwrap_err().is::<Elapsed>());
+        assert_eq!(sent, b"wrong\n");
     }
 }
