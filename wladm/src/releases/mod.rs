@@ -26,7 +26,7 @@ pub(crate) fn ensure_can_roll_back(host: &Host) -> Result<()> {
             || !crate::node::help_lacks(&earlier.wladm, &["join", "--help"], "--witness"),
         "the previous release has no witnesses: first remove them with `wladm node remove`"
     );
-    // 0.3.0 would leave a volume in the work directory for good.
+    // The first 0.3.0 would leave a volume in the work directory for good.
     for entry in host.volume_directory().read_dir().into_iter().flatten() {
         let is_moving = entry?.file_name().to_string_lossy().starts_with(".move-");
         anyhow::ensure!(

@@ -54,7 +54,7 @@ pub(crate) struct FileStatus {
     pub objects: usize,
     pub applied: usize,
     pub errors: Vec<String>,
-    /// Unset by release 0.3.0, whose errors quote Secrets and chart values.
+    /// Unset by the first 0.3.0, whose errors quote Secrets and chart values.
     #[serde(default, rename = "omitsValues")]
     pub omits_values: bool,
 }

@@ -1,4 +1,4 @@
-//! The responses to `Inspect` and `InspectCluster` as release 0.3.0 has them. With `apply --from`, either the
+//! The responses to `Inspect` and `InspectCluster` as the first 0.3.0 has them. With `apply --from`, either the
 //! workstation or the helper may be of that release.
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ pub(super) fn matches(response: &Value) -> bool {
     response.get("is_stale").is_some() || response.get("nodes").is_some() && response.get("record").is_none()
 }
 
-/// Release 0.3.0 ignores the fields that it does not know.
+/// The first 0.3.0 ignores the fields that it does not know.
 pub(super) fn encode_member(mut member: Member) -> Value {
     if member.release == ReleaseState::Changing {
         member.release = ReleaseState::Other;

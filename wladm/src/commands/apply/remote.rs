@@ -42,7 +42,7 @@ const INSTALL_SCRIPT: &str = include_str!("../../../../deploy/package/install.sh
 pub(super) struct Envelope {
     pub timeout: u64,
     pub request: Request,
-    /// False from release 0.3.0, which expects the [`released`] responses and never ends a first run.
+    /// False from the first 0.3.0, which expects the [`released`] responses and never ends a first run.
     #[serde(default)]
     pub has_model: bool,
 }

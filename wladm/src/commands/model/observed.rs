@@ -64,7 +64,7 @@ pub(crate) struct Member {
     /// Whether a change of its data directory or snapshotter has begun and not ended.
     pub is_changing_storage: bool,
     pub first_run: FirstRun,
-    /// Whether the wladm of 0.3.0 observed it, which sees and changes less.
+    /// Whether the wladm of the first 0.3.0 observed it, which sees and changes less.
     pub is_limited: bool,
     pub release: ReleaseState,
     pub services: Vec<ServiceView>,
@@ -158,7 +158,7 @@ pub(crate) struct NodeView {
     pub has_volumes: bool,
     /// Whether no control plane has reached it at its address, as behind NAT.
     pub is_unproved: bool,
-    /// `None` for an agent of release 0.3.0 or earlier.
+    /// `None` for an agent of the first 0.3.0 or earlier.
     pub report: Option<HostReport>,
     pub present: NodeMetadata,
     pub applied: NodeMetadata,

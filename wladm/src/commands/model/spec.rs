@@ -42,7 +42,7 @@ pub(crate) fn leader<'a>(file: &'a ClusterFile, observed: &Observed) -> Option<&
     best.map(|(host, _)| host).or_else(|| first_run::founder(file, observed))
 }
 
-/// The file's configuration. Release 0.3.0 rejects `publicAddresses`, so an implied address is added only where the
+/// The file's configuration. The first 0.3.0 rejects `publicAddresses`, so an implied address is added only where the
 /// cluster has that field, and a node's own address is not added at all.
 pub(crate) fn config(file: &ClusterFile, observed: &Observed) -> Config {
     let mut config = file.config.clone();

@@ -2,7 +2,7 @@
 
 use crate::progress::Timeout;
 
-/// The subcommands of `wladm node` in 0.3.0.
+/// The subcommands of `wladm node` in the first 0.3.0.
 #[derive(Debug, clap::Subcommand)]
 pub enum NodeCommand {
     /// Drain a node and remove it.

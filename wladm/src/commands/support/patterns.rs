@@ -23,7 +23,7 @@ const NAMES: [&str; 15] = [
     "authorization",
 ];
 
-/// What precedes and follows quoted input in the messages of containerd and of release 0.3.0.
+/// What precedes and follows quoted input in the messages of containerd and of the first 0.3.0.
 const QUOTING: [(&str, &str); 14] = [
     ("Start cri plugin with config ", ""),
     ("starting cri plugin\" config=", ""),
