@@ -14,7 +14,8 @@ use crate::{config, join_command, rejected};
 const TOKEN: [&str; 2] = ["--as=system:bootstrap:abcdef", "--as-group=system:bootstrappers:windlass"];
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const SERVING: &str = "kubernetes.io/kubelet-serving";
-const HARDENED: &str = "profile: hardened\nregistries: {registry.invalid: {username: u, password: hunter2}}";
+const HARDENED: &str = "profile: hardened\nregistries: {registry.invalid: {username: u, password: hunter2}}
+extraFlags: {apiserver: ['--enable-admission-plugins=NodeRestriction,LimitPodHardAntiAffinityTopology']}";
 
 /// Submits a CSR for `node` as `user`, and returns the agent's decision as `TYPE:MESSAGE`.
 fn decision(lab: &Lab, user: [&str; 2], node: &str, key: &KeyPair, names: &[&str]) -> Result<String> {
@@ -151,6 +152,8 @@ fn ensure_hardened(lab: &Lab) -> Result<()> {
     };
     rejected(privileged("default"), &["violates PodSecurity \"baseline"])?;
     privileged("kube-system")?;
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: external}, spec: {ports: [{port: 81}], externalIPs: [192.0.2.1]}}";
+    rejected(lab.apply("default", service), &["external IPs"])?;
     let log = "/var/log/windlass/audit/audit.log";
     eventually("the audit log", || lab.wladm(&format!("exec cp1 -- grep -q cluster-admin {log}")))?;
     eventually("a controller's own identity", || {

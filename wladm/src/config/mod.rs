@@ -4,6 +4,7 @@ mod acme;
 mod backup;
 pub mod containerd;
 pub(crate) mod document;
+pub(crate) mod hardened;
 mod ingress;
 mod proxy;
 mod registry;
@@ -157,9 +158,14 @@ pub enum BuiltIn {
 
 impl Config {
     /// Reads and validates a file. A relative `caFile` or `schedulerConfigFile` is relative to its directory.
+    ///
+    /// Warns on standard error of extra flags that weaken the hardened profile.
     pub fn load(path: &Path) -> Result<Self> {
         let directory = path.parent().unwrap_or(Path::new(""));
-        Self::parse(&read_text(path)?, directory).with_context(|| format!("cannot use {}", path.display()))
+        let config = Self::parse(&read_text(path)?, directory)
+            .with_context(|| format!("cannot use {}", path.display()))?;
+        config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));
+        Ok(config)
     }
 
     fn parse(text: &str, directory: &Path) -> Result<Self> {
@@ -216,6 +222,12 @@ impl Config {
     pub(crate) fn has_exclusive_hosts(&self) -> bool {
         self.extra_flag(Component::Ingress, "exclusive-hosts")
             .map_or(self.is_hardened(), |value| value != "false")
+    }
+
+    /// The ingress's HTTP and HTTPS ports, separated by a comma.
+    pub(crate) fn ingress_ports(&self) -> String {
+        let port = |(flag, default)| self.extra_flag(Component::Ingress, flag).unwrap_or(default);
+        [("http-port", "80"), ("https-port", "443")].map(port).join(",")
     }
 
     /// The group of the administrators' certificates.

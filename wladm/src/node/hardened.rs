@@ -7,63 +7,18 @@ use anyhow::{Context, Result};
 
 use super::services::Flags;
 use super::{Host, store_user};
-use crate::config::Component;
+use crate::config::{Component, hardened};
 use crate::files;
 
-const AUDIT_DIRECTORY: &str = "/var/log/windlass/audit";
 const AUDIT_POLICY: (&str, &str) =
-    ("/etc/windlass/audit-policy.yaml", include_str!("../../../deploy/manifests/hardened/audit-policy.yaml"));
+    (hardened::AUDIT_POLICY_FILE, include_str!("../../../deploy/manifests/hardened/audit-policy.yaml"));
 const ADMISSION: (&str, &str) =
-    ("/etc/windlass/admission.yaml", include_str!("../../../deploy/manifests/hardened/admission.yaml"));
-/// For TLS 1.2. The benchmark allows these, in this spelling, for both the API server and the kubelet.
-const CIPHER_SUITES: &str = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,\
-    TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,\
-    TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
+    (hardened::ADMISSION_FILE, include_str!("../../../deploy/manifests/hardened/admission.yaml"));
 
 /// The profile's flags for `component`, which replace wladm's usual ones of the same name. None is left out for an
 /// older binary: the preflight rejects that.
 pub(super) fn flags(host: &Host, component: Component) -> Flags {
-    let audit_log = format!("{AUDIT_DIRECTORY}/audit.log");
-    let flags: &[(&'static str, &str)] = match component {
-        _ if !host.cluster.config.is_hardened() => &[],
-        Component::Store => {
-            &[("client-cert-auth", "true"), ("peer-client-cert-auth", "true"), ("tls-min-version", "TLS1.2")]
-        }
-        Component::Apiserver => &[
-            ("profiling", "false"),
-            ("enable-admission-plugins", "NodeRestriction,DenyServiceExternalIPs"),
-            ("admission-control-config-file", ADMISSION.0),
-            ("audit-policy-file", AUDIT_POLICY.0),
-            ("audit-log-path", &audit_log),
-            ("audit-log-maxage", "30"),
-            ("audit-log-maxbackup", "10"),
-            ("audit-log-maxsize", "100"),
-            ("service-account-extend-token-expiration", "false"),
-            ("tls-min-version", "VersionTLS12"),
-            ("tls-cipher-suites", CIPHER_SUITES),
-        ],
-        Component::Scheduler => &[("profiling", "false")],
-        Component::ControllerManager => &[
-            ("profiling", "false"),
-            ("use-service-account-credentials", "true"),
-            ("terminated-pod-gc-threshold", "12500"),
-        ],
-        Component::Kubelet => &[
-            ("anonymous-auth", "false"),
-            ("authorization-mode", "Webhook"),
-            ("read-only-port", "0"),
-            ("seccomp-default", "true"),
-            ("pod-max-pids", "4096"),
-            ("tls-min-version", "VersionTLS12"),
-            ("tls-cipher-suites", CIPHER_SUITES),
-        ],
-        Component::Proxy => &[],
-        Component::Ingress => &[
-            ("exclusive-hosts", "true"),
-            ("cross-namespace-backends", "false"),
-            ("external-networks", "none"),
-        ],
-    };
+    let flags = if host.cluster.config.is_hardened() { hardened::flags(component) } else { &[] };
     let user = (component == Component::Store && store_user::is_wanted(host))
         .then(|| ("run-as-user", store_user::USER.to_string()));
     flags.iter().map(|(name, value)| (*name, (*value).to_owned())).chain(user).collect()
@@ -78,7 +33,8 @@ pub(crate) fn write_files(host: &Host) -> Result<()> {
     for (path, text) in [AUDIT_POLICY, ADMISSION] {
         files::write_secret(&host.path(path), text)?;
     }
-    let directory = host.path(AUDIT_DIRECTORY);
+    let mut directory = host.path(hardened::AUDIT_LOG);
+    directory.pop();
     let parent = directory.parent().map_or(Ok(()), std::fs::create_dir_all);
     let created = parent.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&directory));
     created.with_context(|| format!("cannot create {}", directory.display()))
@@ -115,6 +71,23 @@ mod tests {
     }
 
     #[test]
+    fn extra_admission_plugins_add_to_those_of_the_profile() {
+        let mut host = Host::example("/".as_ref());
+        let extra = "NodeRestriction,AlwaysPullImages";
+        host.cluster
+            .config
+            .extra_flags
+            .insert(Component::Apiserver, vec![format!("--enable-admission-plugins={extra}")]);
+        assert_eq!(values(&host, Component::Apiserver, "enable-admission-plugins"), [extra]);
+
+        host.cluster.config.profile = Profile::Hardened;
+        assert_eq!(
+            values(&host, Component::Apiserver, "enable-admission-plugins"),
+            ["NodeRestriction,DenyServiceExternalIPs", extra]
+        );
+    }
+
+    #[test]
     fn the_files_are_private_and_only_wladm_is_in_system_masters() {
         let root = tempfile::tempdir().unwrap();
         let mut host = Host::example(root.path());
@@ -139,6 +112,6 @@ mod tests {
             assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
             api::yaml::documents(&files::read(&path).unwrap()).unwrap();
         }
-        assert_eq!(host.path(AUDIT_DIRECTORY).metadata().unwrap().mode() & 0o777, 0o700);
+        assert_eq!(host.path("/var/log/windlass/audit").metadata().unwrap().mode() & 0o777, 0o700);
     }
 }

@@ -108,9 +108,12 @@ fn plan(host: &Host, component: Component) -> (Service, Flags) {
     flags.extend(profile);
     let extra = host.cluster.config.extra_flags.get(&component).map_or(&[][..], Vec::as_slice);
     let is_replaced = |name: &str| extra.iter().any(|flag| flag[2..].split('=').next() == Some(name));
-    // Repeated `--feature-gates` add up, and the last value of a gate wins.
-    let defaults =
-        flags.into_iter().filter(|(name, _)| *name == FEATURE_GATES || !is_replaced(name)).map(argument);
+    // Repeated `--feature-gates` add up, and the last value of a gate wins. Admission plugins add up too, and
+    // only the hardened profile has one that a valid extra flag can lack.
+    let adds_up = |name: &str| {
+        name == FEATURE_GATES || name == "enable-admission-plugins" && host.cluster.config.is_hardened()
+    };
+    let defaults = flags.into_iter().filter(|(name, _)| adds_up(name) || !is_replaced(name)).map(argument);
     let mut arguments = defaults.chain(extra.iter().cloned()).collect();
     if component == Component::Kubelet {
         host.settings.add_to_kubelet(&mut arguments);
@@ -392,9 +395,7 @@ fn reserved_ports(host: &Host) -> Flags {
     let config = &host.cluster.config;
     let (node, control_plane) = if host.cluster.defaults_to(Feature::AllReservedPorts) || config.is_hardened()
     {
-        let port = |(flag, default)| config.extra_flag(Component::Ingress, flag).unwrap_or(default);
-        let ingress = [("http-port", "80"), ("https-port", "443")].map(port);
-        (all_reserved_ports(config), config.has(BuiltIn::Ingress).then(|| ingress.join(",")))
+        (all_reserved_ports(config), config.has(BuiltIn::Ingress).then(|| config.ingress_ports()))
     } else if host.machine.control_plane {
         (format!("{NODES},{CONTROL_PLANES}"), None)
     } else {

@@ -66,6 +66,7 @@ pub struct ApplyArgs {
 pub async fn run(args: ApplyArgs) -> Result<()> {
     let file = ClusterFile::load(&args.filename)?;
     file.redundancy_warning().inspect(|warning| eprintln!("Warning: {warning}"));
+    file.config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));
     let sources = Source::read_all(&args.from)?;
     let password =
         args.sudo_password_stdin.then(|| super::prompt::password("sudo password: ")).transpose()?;

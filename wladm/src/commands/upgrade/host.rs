@@ -180,7 +180,7 @@ impl Upgrade {
         let mut rollout = Rollout::new(&self.host, &supervised, self.options, &mut self.progress);
         rollout.roll_back(&from.services).await?;
         let health = rollout.confirm(&from.services).await;
-        // Release 0.3.0 would leave this release's report in place. Without an API server, `finish` fails below.
+        // The first 0.3.0 would leave this release's report in place. Without an API server, `finish` fails below.
         let _ = HostReport::withdraw(&self.host).await;
         self.journal.pending = None;
         self.journal.save(&self.host)?;
@@ -223,6 +223,7 @@ impl Upgrade {
     fn select(&mut self, release: &Release) -> Result<()> {
         self.host =
             Host { binaries: release.binaries.clone(), wladm: release.wladm.clone(), ..Host::open()? };
+        self.host.cluster.config.hardening_warnings().iter().for_each(|warning| self.progress.note(warning));
         services::dropped_flags(&self.host).for_each(|warning| self.progress.note(&warning));
         self.host.save()
     }
