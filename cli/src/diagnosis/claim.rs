@@ -21,7 +21,7 @@ pub(super) fn examine(facts: &Facts, claim: &Value) -> Finding {
         )
         .remedy(match claim.annotation("volume.kubernetes.io/storage-provisioner") {
             "windlass.dev/local" => {
-                "Do not delete the claim: a move may be replacing the volume. See `wladm volume list`."
+                "Do not delete the claim: a move may be replacing the volume. Run `wladm volume list` as root on a control plane."
             }
             _ => "Restore the PersistentVolume, or delete the claim and create it again.",
         }),

@@ -4,6 +4,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::lookup::Lookup;
+use crate::terminal::quote;
 
 /// The state of one object and its causes. Strings are as the cluster has them, unescaped.
 #[derive(Clone, Debug, Serialize)]
@@ -205,13 +206,6 @@ pub(super) fn quote_event(event: &Value) -> String {
     } else {
         format!("event {}: {}", event.text("reason"), event.text("message"))
     }
-}
-
-/// Quotes a word for a shell: commands get pasted, and names and finalizers come from the cluster.
-fn quote(word: &str) -> String {
-    let is_plain =
-        word.chars().all(|character| character.is_ascii_alphanumeric() || "-_./=:,@".contains(character));
-    if is_plain && !word.is_empty() { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn is_transient<S: Serializer>(severity: &Severity, serializer: S) -> Result<S::Ok, S::Error> {

@@ -51,7 +51,16 @@ pub(crate) async fn diagnose(
     client: Option<&Value>,
 ) -> Result<Diagnosis> {
     let object = gather::get(session, kind, namespace, name).await?;
-    Ok(Box::pin(gather::run(session, depth, &|facts| evaluate(facts, &object, client))).await)
+    let mut diagnosis =
+        Box::pin(gather::run(session, depth, &|facts| evaluate(facts, &object, client))).await;
+
+    // A plain `wlctl` might change another cluster.
+    for command in diagnosis.causes.iter_mut().filter_map(|cause| cause.command.as_mut()) {
+        if let Some(arguments) = command.strip_prefix("wlctl ") {
+            *command = format!("{} {arguments}", session.invocation);
+        }
+    }
+    Ok(diagnosis)
 }
 
 fn evaluate(facts: &Facts, object: &Value, client: Option<&Value>) -> Diagnosis {

@@ -18,7 +18,7 @@ const PROBLEMS: [(&str, &str, &str); 5] = [
     (
         "SandboxCreationFailing",
         "cannot start pods",
-        "Run `wladm status` there, and read the container runtime's log.",
+        "Run `wladm status` there as root, and read the container runtime's log.",
     ),
 ];
 

@@ -136,7 +136,7 @@ pub(super) fn causes(facts: &Facts, pod: &Value) -> Vec<Cause> {
     let message = message.trim_end_matches(" no new claims to deallocate,");
     if message.contains("is moving to node") {
         let cause = Cause::waiting(pod, "its volume is moving to another node").evidence(message);
-        return vec![cause.remedy("If this lasts, run `wladm volume list` on a control plane.")];
+        return vec![cause.remedy("If this lasts, run `wladm volume list` as root on a control plane.")];
     }
     // The claims were just read; the scheduler's message may be older.
     let blames_claims = message.contains("unbound immediate") || message.contains("persistentvolumeclaim \"");

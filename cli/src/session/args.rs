@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::kuberc::PluginPolicy;
+use crate::terminal::quote;
 use crate::time::duration;
 
 /// Flags that choose or override parts of the kubeconfig.
@@ -92,4 +93,43 @@ pub(crate) struct ConnectionArgs {
     /// Accepted for compatibility: wlctl has no cache.
     #[arg(long, global = true, hide = true, value_name = "DIRECTORY")]
     cache_dir: Option<PathBuf>,
+}
+
+impl ConnectionArgs {
+    /// The start of a command that reaches the same cluster. It repeats no password or token.
+    pub(super) fn invocation(&self, has_sudo: bool) -> String {
+        let kubeconfig = self.kubeconfig.as_ref().map(|path| path.display().to_string());
+        let server = self.server.clone().filter(|url| !url.contains('@'));
+        let flags = [
+            ("kubeconfig", &kubeconfig),
+            ("context", &self.context),
+            ("cluster", &self.cluster),
+            ("user", &self.user),
+            ("server", &server),
+        ];
+
+        let mut command = if has_sudo { "sudo wlctl" } else { "wlctl" }.to_owned();
+        command.extend(
+            flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(value.as_ref()?)))),
+        );
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suggested_command_reaches_the_same_cluster_and_shows_no_token() {
+        assert_eq!(ConnectionArgs::default().invocation(false), "wlctl");
+
+        let args = ConnectionArgs {
+            kubeconfig: Some("my file".into()),
+            context: Some("staging".into()),
+            token: Some("secret".into()),
+            ..ConnectionArgs::default()
+        };
+        assert_eq!(args.invocation(true), "sudo wlctl --kubeconfig 'my file' --context staging");
+    }
 }

@@ -40,6 +40,8 @@ pub(crate) struct Session {
     pub(crate) server: String,
     /// The name of the kubeconfig's context; may be empty.
     pub(crate) context: String,
+    /// `wlctl` with the flags that chose this cluster, for the commands that are suggested.
+    pub(crate) invocation: String,
     pub(crate) namespace: String,
     /// Whether the namespace comes from `--namespace` rather than the kubeconfig.
     pub(crate) is_namespace_given: bool,
@@ -62,11 +64,15 @@ impl Session {
         let (server, context) = (settings.server.clone(), settings.context.clone());
         let namespace = given.clone().unwrap_or_else(|| settings.resolved.namespace.clone());
         let timeout = Some(args.request_timeout).filter(|timeout| !timeout.is_zero());
+        // The shell of `sudo -i` has this variable too, but there another sudo would drop KUBECONFIG.
+        let has_sudo = std::env::var("SUDO_COMMAND")
+            .is_ok_and(|line| line.split(' ').next().is_some_and(|binary| binary.ends_with("wlctl")));
         let transport = Arc::new(Transport::new(settings, timeout, args.v));
         Ok(Self {
             client: Client::with_http(transport.clone())?,
             server,
             context,
+            invocation: args.invocation(has_sudo),
             namespace,
             is_namespace_given: given.is_some(),
             timeout,

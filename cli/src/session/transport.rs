@@ -73,7 +73,8 @@ impl Transport {
         let settings = &self.settings;
         ensure!(
             !settings.server.is_empty(),
-            "no server is configured: pass --kubeconfig, set KUBECONFIG, or choose a context with `wlctl config use-context`"
+            "no server is configured: pass --kubeconfig, set KUBECONFIG, or choose a context with `wlctl config use-context`{}",
+            node_hint()
         );
         let server: Uri = settings
             .server
@@ -208,4 +209,16 @@ pub(super) fn cause(error: hyper_util::client::legacy::Error) -> String {
     let error = anyhow::Error::new(error);
     let causes: Vec<_> = error.chain().skip(1).map(ToString::to_string).collect();
     if causes.is_empty() { error.to_string() } else { causes.join(": ") }
+}
+
+/// Says where a kubeconfig is, if this machine is a node that wladm set up.
+fn node_hint() -> &'static str {
+    let has = |file| std::path::Path::new("/etc/windlass").join(file).exists();
+    if has("admin.conf") {
+        "\nOn this control plane, use `wlctl --kubeconfig /etc/windlass/admin.conf` as root or with sudo."
+    } else if has("host.json") {
+        "\nThis host has no administrator's kubeconfig: run wlctl on a control plane."
+    } else {
+        ""
+    }
 }

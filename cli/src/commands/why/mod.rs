@@ -79,7 +79,7 @@ impl WhyArgs {
             diagnoses.push(diagnosis);
         }
         if is_survey && matches!(self.output, Format::Text) {
-            show_raw(survey::render(&diagnoses, self.selection.all_namespaces))?;
+            show_raw(survey::render(session, &diagnoses, self.selection.all_namespaces))?;
         }
         failures.into_result()?;
         let codes = [(Verdict::Broken, 2), (Verdict::Unknown, 4), (Verdict::Progressing, 3)];

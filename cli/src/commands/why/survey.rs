@@ -63,7 +63,7 @@ pub(super) async fn find(session: &Session, args: &SelectionArgs) -> Result<Vec<
 }
 
 /// A line for each object with a problem, and what the list leaves out.
-pub(super) fn render(diagnoses: &[Diagnosis], all_namespaces: bool) -> String {
+pub(super) fn render(session: &Session, diagnoses: &[Diagnosis], all_namespaces: bool) -> String {
     let mut rows = vec![["NAMESPACE", "NAME", "VERDICT", "CAUSE"].map(str::to_owned)];
     for Diagnosis { object, verdict, causes, .. } in
         diagnoses.iter().filter(|one| one.verdict != Verdict::Healthy)
@@ -74,12 +74,16 @@ pub(super) fn render(diagnoses: &[Diagnosis], all_namespaces: bool) -> String {
         );
     }
     let rows: Vec<_> = rows.iter().map(|row| row[usize::from(!all_namespaces)..].to_vec()).collect();
+    let namespace = if all_namespaces { "NAMESPACE" } else { &session.namespace };
+    let scope =
+        if all_namespaces || session.is_namespace_given { format!(" -n {namespace}") } else { String::new() };
     let total = diagnoses.len();
     let mut text = match rows.len() - 1 {
         0 => format!("No known problem in {total} objects.\n"),
         count => format!(
-            "{}\n{count} of {total} objects need attention. For evidence and a remedy, run `wlctl why NAME`.\n",
-            Columns::with_gap(3).render(&rows)
+            "{}\n{count} of {total} objects need attention. For evidence and a remedy, run `{} why NAME{scope}`.\n",
+            Columns::with_gap(3).render(&rows),
+            session.invocation
         ),
     };
     let others = if all_namespaces { "" } else { "other namespaces (-A), " };
