@@ -32,7 +32,14 @@ const MANAGERS: [(&str, &[(&str, &str)]); 4] = [
 
 /// The command that installs `binaries` with this host's package manager.
 pub fn install_command(binaries: &[&str]) -> String {
-    install_with(is_in_path, binaries)
+    let command = install_with(is_in_path, binaries);
+    let needs_sudo = crate::sudo::user().is_some() || !nix::unistd::geteuid().is_root();
+    // Without a known package manager, the text is no command.
+    if needs_sudo && !command.starts_with("install ") {
+        format!("sudo {}", command.replace("&& ", "&& sudo "))
+    } else {
+        command
+    }
 }
 
 fn install_with(is_installed: impl Fn(&str) -> bool, binaries: &[&str]) -> String {

@@ -33,6 +33,8 @@ pub mod pki;
 pub mod progress;
 mod releases;
 pub mod store;
+mod sudo;
+pub mod suggestion;
 mod task;
 pub mod text;
 pub mod toml;

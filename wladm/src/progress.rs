@@ -56,6 +56,7 @@ impl Progress {
 
     /// Prints a line that stays.
     pub(crate) fn note(&self, text: &str) {
+        let text = crate::suggestion::adapt(text);
         let _ = writeln!(stderr(), "{}{text}", if self.is_terminal { "\r\x1b[K" } else { "" });
     }
 

@@ -202,7 +202,7 @@ Write the pause image, to import it into another runtime
 wladm image pause --output pause.tar
 Write the example application into ./demo
 wladm example demo
-Install completion for bash
+Install completion for bash, in a shell of root
 wladm completion bash > /etc/bash_completion.d/wladm
 Run the agent in the foreground, with debug logs
 wladm agent --v=4

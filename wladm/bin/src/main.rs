@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use deploy::commands::{self, addons, address, apply, backup, certs, federation, fleet, support, upgrade};
-use deploy::{agent, block_on};
+use deploy::{agent, block_on, suggestion};
 use process::logging::{self, LogArgs};
 
 /// Creates and maintains Windlass clusters on real hosts, and labs of several nodes on one machine.
@@ -100,10 +100,17 @@ enum Command {
 fn main() -> ExitCode {
     end_quietly_on_closed_output();
     let matches = examples::attach(Arguments::command()).get_matches();
-    match run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command) {
+    let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
+    let is_about_other_cluster = matches!(command, Command::Lab(_) | Command::Federation(_));
+
+    match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("wladm: {error:#}");
+            let message = format!("{error:#}");
+            eprintln!(
+                "wladm: {}",
+                if is_about_other_cluster { message } else { suggestion::adapt(&message) }
+            );
             ExitCode::FAILURE
         }
     }

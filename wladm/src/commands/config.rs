@@ -14,6 +14,7 @@ use crate::commands::fleet::{self, FleetArgs};
 use crate::config::{BuiltIn, Component, Config};
 use crate::node::{self, Host, crash_loop, leaves, preflight, services};
 use crate::progress::{Progress, Timeout};
+use crate::suggestion::suggest;
 
 /// Services must run for so long without a restart.
 const STEADY: Duration = Duration::from_secs(3);
@@ -56,7 +57,7 @@ pub async fn run(command: ConfigCommand) -> Result<()> {
             apply(&mut host, config.as_ref(), &mut Progress::new(timeout)).await?;
             println!("{} runs with the cluster's configuration.", host.machine.name);
             if config.is_some() {
-                println!(
+                suggest!(
                     "Run `wladm config apply --all` here, or `wladm config apply` on each other host in turn."
                 );
             }

@@ -17,6 +17,7 @@ use crate::machine::PKI;
 use crate::node::{self, Host, StoreStart, leaves, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
+use crate::suggestion::suggest;
 
 /// Flags of `wladm init`.
 #[derive(Args, Debug)]
@@ -64,15 +65,16 @@ pub async fn run(args: InitArgs) -> Result<()> {
     // `wladm apply` may have begun what this run has completed.
     crate::files::remove(Path::new(super::model::observe::INSTALLING))?;
     drop(progress);
-    println!("The cluster runs. Try: {}\n", setup::link_kubeconfig(&host)?);
+    super::kubeconfig::install_defaults(&host);
+    suggest!("The cluster runs. Try: wlctl get nodes\n");
     if args.no_tokens {
         return Ok(());
     }
     let (client, keys) = (host.connect().await?, host.keys()?);
     let worker = Token::create(&client, &keys, &TokenKind::Workers, WORKER_TTL).await?;
     let control_plane = Token::create(&client, &keys, &TokenKind::ControlPlanes, CONTROL_PLANE_TTL).await?;
-    println!("To add a worker, run there within 24 hours:\n  {}\n", join_command(&host, &worker));
-    println!("To add a control plane, within 2 hours:\n  {}", join_command(&host, &control_plane));
+    suggest!("To add a worker, run there within 24 hours:\n  {}\n", join_command(&host, &worker));
+    suggest!("To add a control plane, within 2 hours:\n  {}", join_command(&host, &control_plane));
     Ok(())
 }
 

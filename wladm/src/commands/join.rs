@@ -23,6 +23,7 @@ use crate::node::preflight::{self, Findings, Problems};
 use crate::node::{self, Host, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
+use crate::suggestion::suggest;
 use crate::{files, network};
 
 /// Flags of `wladm join`.
@@ -92,7 +93,8 @@ pub async fn run(mut args: JoinArgs) -> Result<()> {
     drop(progress);
     println!("{} has joined the cluster as {}.", host.machine.name, host.role());
     if args.control_plane && !host.settings.witness {
-        println!("Try: {}", setup::link_kubeconfig(&host)?);
+        super::kubeconfig::install_defaults(&host);
+        suggest!("Try: wlctl get nodes");
     }
     if args.control_plane && host.cluster.store_members().count() == 2 {
         println!("Two control planes stop when either is lost: add a third, or a small host with --witness.");
@@ -305,7 +307,7 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
     host.supervisor.retain(|name| has_scheduler || name != services::AGENT)
 }
 
-/// Release 0.3.0, whose agents publish no report, would drop a witness from the record.
+/// The first 0.3.0, whose agents publish no report, would drop a witness from the record.
 async fn ensure_witnesses_are_known(host: &Host) -> Result<()> {
     let nodes = host.connect().await?.api::<Node>();
     for machine in &host.cluster.control_planes {

@@ -10,6 +10,7 @@ use super::{init, join};
 use crate::config::Config;
 use crate::node::{self, Host};
 use crate::progress::Progress;
+use crate::suggestion::suggest;
 
 /// Flags of `wladm preflight`.
 #[derive(Args, Debug)]
@@ -53,6 +54,6 @@ pub async fn run(args: PreflightArgs) -> Result<()> {
         }
     };
     drop(progress);
-    println!("{} ({}) is ready for `wladm {command}`.", host.machine.name, host.machine.address);
+    suggest!("{} ({}) is ready for `wladm {command}`.", host.machine.name, host.machine.address);
     Ok(())
 }

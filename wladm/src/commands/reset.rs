@@ -20,6 +20,7 @@ use crate::node::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use crate::node::supervisor::Supervisor;
 use crate::node::{self, Host, leaves, services};
 use crate::progress::{Progress, Timeout};
+use crate::suggestion::suggest;
 use crate::{cluster, command, files};
 
 /// Flags of `wladm reset`.
@@ -93,12 +94,17 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     if supervisor == Supervisor::Systemd {
         crate::orders::staging::unlink_commands()?;
     }
+    for error in crate::sudo::HomeKubeconfig::all().filter_map(|kubeconfig| kubeconfig.remove().err()) {
+        progress.note(&format!("Warning: {error:#}"));
+    }
     node::selinux::uninstall(supervisor)?;
     files::remove(&Path::new(ETC).join("host.json"))?;
     remove(Path::new(ETC))?;
-    let link = setup::user_kubeconfig().filter(|path| path.read_link().is_ok_and(|to| to.starts_with(ETC)));
-    if let Some(link) = link.filter(|_| supervisor == Supervisor::Systemd) {
-        files::remove(&link)?;
+    // Earlier releases made the link in the home directory that `sudo -E` had kept.
+    for link in [setup::user_kubeconfig(), crate::suggestion::root_kubeconfig()].into_iter().flatten() {
+        if supervisor == Supervisor::Systemd && link.read_link().is_ok_and(|target| target.starts_with(ETC)) {
+            files::remove(&link)?;
+        }
     }
     drop(progress);
     for warning in warnings {
@@ -106,7 +112,10 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     }
     println!("This host is reset. Backups and the data of persistent volumes were kept.");
     if let Some(host) = found.filter(|host| args.force && host.joined || !host.machine.control_plane) {
-        println!("If the cluster still lists it: wladm node remove {} --force", host.machine.name);
+        suggest!(
+            "If the cluster still lists it, run on a control plane: wladm node remove {} --force",
+            host.machine.name
+        );
     }
     Ok(())
 }
@@ -146,7 +155,10 @@ fn confirm(host: Option<&Host>, args: &ResetArgs) -> Result<()> {
         );
         if !args.yes {
             eprintln!(
-                "A changed address, a full disk or an exceeded quota needs no reset: see `wladm status`."
+                "{}",
+                crate::suggestion::adapt(
+                    "A changed address, a full disk or an exceeded quota needs no reset: see `wladm status`."
+                )
             );
         }
     }

@@ -11,7 +11,7 @@ use client::Client;
 
 use crate::cluster::record::Cluster;
 use crate::config::Component;
-use crate::machine::{ETC, Machine, STORE_DATA};
+use crate::machine::{Machine, STORE_DATA};
 use crate::network;
 use crate::node::journal::JournalFile;
 use crate::node::members::Store;
@@ -245,23 +245,6 @@ pub(crate) fn with_diagnosis(host: &Host, error: &anyhow::Error) -> anyhow::Erro
         host.supervisor.diagnosis(),
         super::reset::loss(Some(host), false)
     )
-}
-
-/// Links `~/.kube/config` to the administrator's kubeconfig if there is none. Returns how to use kubectl.
-pub(crate) fn link_kubeconfig(host: &Host) -> Result<String> {
-    let admin = Path::new(ETC).join("admin.conf");
-    // A lab's nodes share the machine's home directories.
-    if let Some(path) = user_kubeconfig().filter(|_| host.supervisor == Supervisor::Systemd) {
-        if path.symlink_metadata().is_err() {
-            std::fs::create_dir_all(path.parent().context("a file is in a directory")?)?;
-            std::os::unix::fs::symlink(&admin, &path)
-                .with_context(|| format!("cannot create {}", path.display()))?;
-        }
-        if path.read_link().is_ok_and(|target| target == admin) {
-            return Ok("wlctl get nodes".to_owned());
-        }
-    }
-    Ok(format!("export KUBECONFIG={}; wlctl get nodes", admin.display()))
 }
 
 /// The default kubeconfig of kubectl and wlctl.

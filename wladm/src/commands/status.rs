@@ -10,6 +10,7 @@ use crate::cluster::previous_release;
 use crate::health::Outcome;
 use crate::machine::Machine;
 use crate::node::{Host, ingress, services};
+use crate::suggestion::{adapt, suggest};
 
 /// Flags of `wladm status`.
 #[derive(Args, Debug)]
@@ -53,12 +54,13 @@ impl StatusArgs {
                 }
                 if member.control_plane && faults.is_empty() {
                     let reminder = previous_release::reminder(&host.connect().await?).await?;
-                    print!("{}", reminder.map(|text| format!("\n{text}\n")).unwrap_or_default());
+                    print!("{}", reminder.map(|text| format!("\n{}\n", adapt(&text))).unwrap_or_default());
                 }
-                drift.iter().for_each(|one| eprintln!("Warning: {one}"));
-                notes(&view).for_each(|note| eprintln!("Note: {note}"));
+                drift.iter().for_each(|difference| eprintln!("Warning: {}", adapt(&difference.to_string())));
+                notes(&view).for_each(|note| eprintln!("Note: {}", adapt(note)));
             }
         }
+        host.cluster.config.hardening_warnings().iter().for_each(|warning| eprintln!("{warning}"));
         ensure!(faults.is_empty(), "unhealthy:{}{}", bullets(&faults), host.supervisor.diagnosis());
         Ok(())
     }
@@ -140,7 +142,7 @@ fn show_cluster(member: &Member, view: &ClusterView) {
 
 fn show_checks(member: &Member) {
     if member.checks.is_empty() {
-        println!("\nThe agent ran no checks. If it is of an earlier release, see `wladm upgrade`.");
+        suggest!("\nThe agent ran no checks. If it is of an earlier release, see `wladm upgrade`.");
     } else {
         println!("\n{:<24}{:<18}DETAIL", "CHECK", "RESULT");
     }

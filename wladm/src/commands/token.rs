@@ -1,5 +1,6 @@
 //! `wladm token`: the tokens by which hosts join.
 
+use std::io::{IsTerminal, stdout};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -53,7 +54,9 @@ pub async fn run(command: TokenCommand) -> Result<()> {
             };
             let token = Token::create(&client, &host.keys()?, &admits, ttl).await?;
             let name = node.map(|name| format!(" --name {name}")).unwrap_or_default();
-            println!("{}{name}", join_command(&host, &token));
+            let command = join_command(&host, &token) + &name;
+            // Scripts parse this line.
+            println!("{}", if stdout().is_terminal() { crate::suggestion::adapt(&command) } else { command });
             if let Some(public) = host.cluster.public_address(&host.machine).filter(|_| !control_plane) {
                 eprintln!("On a worker outside this network, replace the address with {public}.");
             }

@@ -13,6 +13,7 @@ use crate::cluster::claims::{self, Claim, NodeIdentity};
 use crate::cluster::record::Cluster;
 use crate::cluster::reserved;
 use crate::node::Host;
+use crate::suggestion::suggest;
 use crate::text::comma_separated;
 
 /// Flags of `wladm address allow`.
@@ -54,7 +55,7 @@ pub(super) async fn run(AllowArgs { node: name, address, force }: &AllowArgs) ->
     claim.save(&client, node.as_ref()).await?;
     let addresses = comma_separated(wanted);
     println!("{name} may move to {addresses}. If its old address is gone, it does so within a minute.");
-    println!("Otherwise run there: wladm address change --address {addresses}");
+    suggest!("Otherwise run there: wladm address change --address {addresses}");
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use crate::node::address::{Journal, RECONNECT_HINT, readdress};
 use crate::node::journal::JournalFile;
 use crate::node::{self, Host, leaves, services};
 use crate::progress::{Progress, Timeout};
+use crate::suggestion::suggest;
 use crate::text::comma_separated;
 
 /// Flags of `wladm address change`.
@@ -148,7 +149,7 @@ async fn shared_address(host: &Host) -> Option<String> {
 fn print_next_steps(host: &Host) {
     let address = host.machine.address;
     println!("\nOn each worker that reaches no control plane at a known address, run:");
-    println!("  wladm address reconnect {address}");
+    suggest!("  wladm address reconnect {address}");
     let server = SocketAddr::new(address, API_PORT);
     println!(
         "In kubeconfigs on other machines that name the old address, set the server to https://{server}"

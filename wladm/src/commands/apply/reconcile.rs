@@ -17,6 +17,7 @@ use crate::commands::model::observed::Observed;
 use crate::commands::model::{Change, Difference, Repair, bullets, compare, kubeconfig, spec};
 use crate::commands::prompt;
 use crate::commands::upgrade::Options;
+use crate::suggestion::suggest;
 
 /// How long a part of the cluster may be down before that fails the run: its host may have just booted.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,7 +68,7 @@ pub(super) async fn run(
                     .iter()
                     .for_each(|what| println!("     Interrupts {what}."));
             }
-            plan.held.iter().for_each(|why| println!("The rest must wait. {why}"));
+            plan.held.iter().for_each(|why| suggest!("The rest must wait. {why}"));
         }
         if mode == Mode::DryRun {
             break plan;
@@ -155,7 +156,7 @@ async fn repair_kubeconfig(
 fn report(left: &[Difference], held: Option<String>) -> Result<()> {
     let (warnings, errors): (Vec<_>, Vec<_>) =
         left.iter().partition(|one| matches!(one.repair, Repair::Manual | Repair::Kubeconfig(_)));
-    warnings.iter().for_each(|one| println!("Warning: {one}"));
+    warnings.iter().for_each(|one| suggest!("Warning: {one}"));
     ensure!(errors.is_empty(), "the cluster differs from its file:{}{}", bullets(held), bullets(&errors));
     Ok(())
 }

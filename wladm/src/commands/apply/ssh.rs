@@ -151,7 +151,7 @@ impl Hosts for SshHosts<'_> {
         let path = self.kubeconfig.expect("only an observed kubeconfig differs");
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         crate::files::write_secret(&path, text)?;
-        println!("Wrote the kubeconfig. Try: export KUBECONFIG={}; wlctl get nodes", path.display());
+        println!("Wrote the kubeconfig. Try: {} get nodes", crate::suggestion::wlctl_with(&path));
         Ok(())
     }
 }
@@ -170,7 +170,7 @@ impl<'a> Connection<'a> {
         Ok(Some(Self { shell, source, helper }))
     }
 
-    /// The host's copy of the record, of which a helper of 0.3.0 sends too little.
+    /// The host's copy of the record, of which a helper of the first 0.3.0 sends too little.
     async fn record(&self) -> Result<Cluster> {
         let json = self.shell.run(r"echo; tr -d '\n' </etc/windlass/cluster.json", "", &[]).await?;
         record::FORMAT.decode(json.as_bytes(), "the host's cluster.json")

@@ -11,6 +11,7 @@ use crate::backups::reserve::Reserve;
 use crate::backups::s3::{self, Bucket};
 use crate::config::{S3Config, S3Url, read_text};
 use crate::node::Host;
+use crate::suggestion::quote;
 use crate::text::Text;
 
 /// Where downloads go unless TMPDIR is set. /tmp is often in memory.
@@ -50,6 +51,18 @@ pub(super) fn as_s3_url(location: &Path) -> Option<&str> {
 }
 
 impl SourceArgs {
+    /// The arguments by which another command opens `location` in the same way, quoted for a shell.
+    pub(super) fn arguments_for(&self, location: &Path) -> String {
+        let S3Args { s3_endpoint, s3_region, s3_ca_file, s3_virtual_hosted } = &self.s3;
+        let mut words = vec![quote(location)];
+        words.extend(self.identity.iter().map(|file| format!("--identity {}", quote(file))));
+        words.extend(s3_endpoint.iter().map(|url| format!("--s3-endpoint {}", quote(url))));
+        words.extend(s3_region.iter().map(|region| format!("--s3-region {}", quote(region))));
+        words.extend(s3_ca_file.iter().map(|file| format!("--s3-ca-file {}", quote(file))));
+        words.extend(s3_virtual_hosted.then(|| "--s3-virtual-hosted".to_owned()));
+        words.join(" ")
+    }
+
     /// Opens and verifies an archive. A download stays encrypted, in a file without a name.
     pub(super) async fn open(&self, location: &Path) -> Result<Archive> {
         let identities = Identities::read(&self.identity)?;

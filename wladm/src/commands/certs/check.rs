@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use crate::commands::model::certificates::{self, HostCertificate};
 use crate::node::Host;
 use crate::pki::rotation::{Phase, Rotation};
+use crate::suggestion::suggest;
 
 /// The rows of the table, and the problems that make the command fail.
 #[derive(Default)]
@@ -29,8 +30,8 @@ pub(super) fn run() -> Result<()> {
             let command = rotation.command();
             match rotation.phase(&keys)? {
                 Phase::Idle => {}
-                Phase::Staged => println!("\nA rotation is under way; `wladm certs {command}` resumes it."),
-                Phase::Switched => println!("\nA rotation waits for `wladm certs {command} --finish`."),
+                Phase::Staged => suggest!("\nA rotation is under way; `wladm certs {command}` resumes it."),
+                Phase::Switched => suggest!("\nA rotation waits for `wladm certs {command} --finish`."),
             }
         }
     }

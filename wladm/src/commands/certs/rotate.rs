@@ -21,6 +21,7 @@ use crate::pki::keys::Keys;
 use crate::pki::rotation::Phase;
 use crate::pki::shared_key::SharedKey;
 use crate::progress::{Progress, Timeout};
+use crate::suggestion::suggest;
 use crate::text::comma_separated;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -103,7 +104,7 @@ pub(super) async fn run(rotation: SharedKey, args: &RotateArgs) -> Result<()> {
         progress.step("Updating the CAs of aggregated API servers", withdraw_old_cas(&last)).await?;
     }
     drop(progress);
-    println!("{}", summary(rotation, args.finish, initial_phase));
+    suggest!("{}", summary(rotation, args.finish, initial_phase));
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use crate::node::Host;
 use crate::orders::action::Action;
 use crate::orders::order::{self, Order, State};
 use crate::progress::{Progress, Timeout};
+use crate::suggestion::{adapt, suggest};
 
 const LOCK: &str = "/run/windlass/coordinator.lock";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -113,8 +114,10 @@ impl Coordinator {
         drop(self.progress);
         let withdrawn =
             async { order::publish(&self.host.connect().await?, &self.host.machine.name, None).await }.await;
-        differences(observe::cluster(&self.host).await).iter().for_each(|one| eprintln!("Warning: {one}"));
-        println!("{}", summary.message(done)?);
+        differences(observe::cluster(&self.host).await)
+            .iter()
+            .for_each(|difference| eprintln!("Warning: {}", adapt(&difference.to_string())));
+        suggest!("{}", summary.message(done)?);
         withdrawn
             .context("cannot withdraw the last order, which blocks other control planes until it expires")
     }

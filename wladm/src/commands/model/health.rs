@@ -146,7 +146,7 @@ fn untested(member: &Member) -> Option<Difference> {
         .checks
         .values()
         .find_map(|one| if let Outcome::Pending(why) = one { Some(why) } else { None })?;
-    let remedy = format!("if this lasts, see `wlctl why node/{}`", member.name);
+    let remedy = format!("if this lasts, run `wlctl why node/{}` on a control plane", member.name);
     Some(
         Difference::fault("NotTested", format!("the network was not tested: {why}"), remedy).on(&member.name),
     )
@@ -226,7 +226,7 @@ fn of_node(name: &str, node: &NodeView, member: Option<&Member>, view: &ClusterV
         Vec::from_iter(node.backups.iter().map(|cause| Difference::fault("BackupFailed", cause, remedy)));
     if !node.is_ready {
         let remedy = format!(
-            "start the host, or run `wladm status` there. `wlctl why node/{name}` shows what the cluster knows"
+            "start the host, or run `wladm status` there. On a control plane, `wlctl why node/{name}` shows what the cluster knows"
         );
         let repair = if view.record.config.has_pod_network() { Repair::Wait } else { Repair::Manual };
         found.push(Difference::fault("NodeNotReady", format!("{name} is not Ready"), remedy).with(repair));

@@ -16,6 +16,7 @@ use crate::machine::Machine;
 use crate::node::Host;
 use crate::node::members::Store;
 use crate::progress::{Progress, Timeout};
+use crate::suggestion::suggest;
 use crate::volume_move::inventory::unfinished_move;
 
 /// The subcommands of `wladm node`.
@@ -67,7 +68,7 @@ async fn drain_node(name: &str, timeout: Timeout) -> Result<()> {
     }
     let is_control_plane = host.cluster.control_planes.iter().any(|one| one.name == name);
     let condition = if is_control_plane { " if a majority of the control planes stays up" } else { "" };
-    println!("{name} is drained, and can be switched off{condition}. To use it again: wlctl uncordon {name}");
+    suggest!("{name} is drained, and can be switched off{condition}. To use it again: wlctl uncordon {name}");
     Ok(())
 }
 
@@ -128,7 +129,7 @@ async fn remove(name: String, force: bool, move_volumes: bool, timeout: Timeout)
         claim.delete(&client).await?;
     }
     drop(progress);
-    println!("{name} is removed. If that host still exists, run `wladm reset` on it.");
+    suggest!("{name} is removed. If that host still exists, run `wladm reset` on it.");
     Ok(())
 }
 

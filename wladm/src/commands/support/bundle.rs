@@ -26,6 +26,10 @@ impl Bundle {
         let directory =
             path.parent().filter(|parent| parent.is_dir()).context("its directory does not exist")?;
         let file = NamedTempFile::with_prefix_in(".wladm-support-", directory)?;
+        if let Some(user) = crate::sudo::user() {
+            // That user is to read and share it. Some filesystems, such as vfat, have no owners.
+            let _ = std::os::unix::fs::fchown(&file, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
+        }
         // Level 1 expands incompressible data.
         let archive = tar::Builder::new(GzEncoder::new(file, Compression::new(2)));
         Ok(Self { redactor, archive, name, missing: Vec::new() })

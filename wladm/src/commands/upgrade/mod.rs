@@ -23,6 +23,7 @@ use crate::commands::fleet::{self, FleetArgs};
 use crate::node::{self, Host, release};
 use crate::progress::Timeout;
 use crate::releases::ensure_can_roll_back;
+use crate::suggestion::suggest;
 
 const PACKAGED_WLADM: &str = "/usr/bin/wladm";
 
@@ -102,7 +103,7 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     let mut upgrade = Upgrade::open(args.options)?;
     let outcome = if args.rollback { upgrade.roll_back().await } else { upgrade.move_to(&source).await };
     drop(upgrade);
-    println!("{}", outcome?);
+    suggest!("{}", outcome?);
     Ok(())
 }
 

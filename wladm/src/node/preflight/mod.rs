@@ -58,7 +58,10 @@ impl FromIterator<Self> for Findings {
 
 /// Fails unless this process runs as root.
 pub(crate) fn ensure_root() -> Result<()> {
-    ensure!(nix::unistd::geteuid().is_root(), "this command manages the host's services: run it as root");
+    ensure!(
+        nix::unistd::geteuid().is_root(),
+        "this command manages the host's services: run it as root, or with sudo"
+    );
     Ok(())
 }
 
@@ -256,7 +259,7 @@ fn addresses(host: &Host) -> Result<Problems> {
     let mut routes = network::routes()?;
     // The kernel takes a moment to remove those of an agent that was killed.
     routes.retain(|route| !route.dev.starts_with(LINK_PREFIX));
-    // The reset of release 0.3.0, as after a rollback, leaves the proxy's Service routes.
+    // The reset of the first 0.3.0, as after a rollback, leaves the proxy's Service routes.
     let (leftovers, _) = netlink::Socket::route()?.service_routes()?;
     routes.retain(|route| leftovers.iter().all(|own| route.destination() != Some(own.to)));
     for range in host.cluster.config.ranges() {

@@ -22,13 +22,14 @@ use crate::backups::store_binary::{self, StoreBinary};
 use crate::backups::volumes::{self, Transfers, VolumeArgs};
 use crate::commands::address::reconnect;
 use crate::commands::prompt;
-use crate::commands::setup::{self, HostArgs};
+use crate::commands::setup::HostArgs;
 use crate::config::Component;
 use crate::machine::{Machine, STORE_PORT};
 use crate::node::data_directory::DataDirectory;
 use crate::node::journal::JournalFile;
 use crate::node::{self, Host, StoreStart, preflight, services};
 use crate::progress::Progress;
+use crate::suggestion::suggest;
 use crate::text::comma_separated;
 use journal::{Journal, Stage};
 use steps::RestorePlan;
@@ -93,7 +94,8 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
         // It is not encrypted.
         crate::files::remove(&plan.archive.path)?;
     }
-    report(&plan)
+    report(&plan, &args.reader);
+    Ok(())
 }
 
 async fn restore_volumes(file: &Path, args: &RestoreArgs, mut progress: Progress) -> Result<()> {
@@ -174,7 +176,10 @@ async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<
             (Archive::open(&journal.archive, Identities::default())?, journal)
         }
         Some(Journal { archive, stage: Stage::Started | Stage::Emptied, .. }) => {
-            anyhow::bail!("a restore was interrupted: complete it with `wladm restore {}`", archive.display())
+            anyhow::bail!(
+                "a restore was interrupted: complete it with `wladm restore {}`",
+                crate::suggestion::quote(archive)
+            )
         }
         _ => {
             let data = DataDirectory::of(&host);
@@ -264,16 +269,17 @@ fn confirm(effect: &str, yes: bool) -> Result<()> {
     prompt::confirm(&format!("\nWarning: {effect}. "), &format!("{effect}: add --yes to go ahead"))
 }
 
-fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan) -> Result<()> {
+fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan, source: &SourceArgs) {
     let own = &host.machine;
     println!("{} is the only control plane, with the state of {:.0}.", own.name, archive.manifest.created);
-    println!("Try: {}", setup::link_kubeconfig(host)?);
+    crate::commands::kubeconfig::install_defaults(host);
+    suggest!("Try: wlctl get nodes");
     let aside = DataDirectory::of(host).path.join(&journal.aside);
     if aside.exists() {
         println!("The earlier data is in {}; delete it when you no longer need it.", aside.display());
     }
     if journal.former.iter().all(|one| one.address != own.address) {
-        println!(
+        suggest!(
             "\nNo earlier control plane had this address. Run on each worker:\n  wladm address reconnect {}",
             own.address
         );
@@ -284,14 +290,11 @@ fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan) -> Result<()
     lost.dedup();
     if !lost.is_empty() {
         println!("\nNo longer in the cluster: {}.", comma_separated(lost));
-        println!("If such a host comes back, run `wladm reset --force` on it at once.");
-        println!("To add control planes: wladm token create --control-plane");
+        suggest!("If such a host comes back, run `wladm reset --force` on it at once.");
+        suggest!("To add control planes: wladm token create --control-plane");
     }
     if !archive.volumes.is_empty() {
-        println!(
-            "\nThe volumes are not restored yet. Once their nodes have joined, run, with --identity if needed:"
-        );
-        println!("  wladm restore --volumes {}", archive.path.display());
+        println!("\nThe volumes are not restored yet. Once their nodes have joined, run:");
+        suggest!("  wladm restore --volumes {}", source.arguments_for(&archive.path));
     }
-    Ok(())
 }
