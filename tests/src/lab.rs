@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,12 +13,15 @@ use serde_json::Value;
 /// The environment variable with the lab's kubeconfig, set by `deploy/test`.
 const KUBECONFIG: &str = "WINDLASS_TEST_KUBECONFIG";
 const NAME: &str = "WLADM_LAB";
+const SAVE_LAB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/save-lab");
 
 /// The lab of this test run.
 #[derive(Clone, Debug)]
 pub struct Lab {
     kubeconfig: PathBuf,
     name: String,
+    /// Whether the lab outlives the test.
+    pub(crate) is_shared: bool,
 }
 
 impl Lab {
@@ -30,26 +34,20 @@ impl Lab {
         Ok(Self {
             kubeconfig: kubeconfig.into(),
             name: std::env::var(NAME).unwrap_or_else(|_| "lab".to_owned()),
+            is_shared: true,
         })
     }
 
     /// Creates another lab, which is removed when the result is dropped. `arguments` are those of `lab up`.
     pub fn create(name: &str, arguments: &str) -> Result<LabGuard> {
-        let directory = tempfile::tempdir()?;
-        let kubeconfig = directory.path().join("kubeconfig");
-        let guard = LabGuard {
-            lab: Self { kubeconfig: kubeconfig.clone(), name: name.to_owned() },
-            _directory: directory,
-        };
-        guard.lab.wladm(&format!("up --kubeconfig {} {arguments}", kubeconfig.display()))?;
+        let guard = LabGuard::new(name)?;
+        guard.lab.wladm(&format!("up --kubeconfig {} {arguments}", guard.lab.kubeconfig.display()))?;
         Ok(guard)
     }
 
     /// Creates a lab of hosts without a cluster. kubectl works after [`Lab::set_kubeconfig`].
     pub fn empty(name: &str, arguments: &str) -> Result<LabGuard> {
-        let directory = tempfile::tempdir()?;
-        let lab = Self { kubeconfig: directory.path().join("kubeconfig"), name: name.to_owned() };
-        let guard = LabGuard { lab, _directory: directory };
+        let guard = LabGuard::new(name)?;
         guard.lab.wladm(&format!("up --empty {arguments}"))?;
         Ok(guard)
     }
@@ -166,16 +164,44 @@ impl Lab {
     }
 }
 
-/// A test's own lab, taken down on drop.
+/// A test's own lab, taken down on drop. Unless [`LabGuard::finish`] has seen the test pass, `tests/save-lab` first
+/// saves its state.
 #[derive(Debug)]
 pub struct LabGuard {
     /// The lab.
     pub lab: Lab,
+    has_passed: AtomicBool,
     _directory: tempfile::TempDir,
+}
+
+impl LabGuard {
+    /// Records and returns the result of the test's last step. A drop cannot tell an early `Err` from success.
+    pub fn finish(&self, result: Result<()>) -> Result<()> {
+        self.has_passed.store(result.is_ok(), Ordering::Relaxed);
+        result
+    }
+
+    fn new(name: &str) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let lab =
+            Lab { kubeconfig: directory.path().join("kubeconfig"), name: name.to_owned(), is_shared: false };
+        Ok(Self { lab, has_passed: AtomicBool::new(false), _directory: directory })
+    }
 }
 
 impl Drop for LabGuard {
     fn drop(&mut self) {
+        if !*self.has_passed.get_mut() || std::thread::panicking() {
+            let name = &self.lab.name;
+            let output = run(Command::new(SAVE_LAB).arg(name).env("WLADM", binary("wladm")), "");
+            match output.and_then(|output| succeed(output, &[SAVE_LAB, name])) {
+                Ok(directory) => {
+                    eprintln!("The logs, objects, addresses and rules of the lab {name} are in {directory}")
+                }
+                Err(error) => eprintln!("The lab {name} was not saved: {error:#}"),
+            }
+        }
+
         if let Err(error) = self.lab.wladm("down") {
             eprintln!("{} is left behind: {error:#}", self.lab.name);
         }
@@ -210,6 +236,8 @@ fn run(command: &mut Command, input: &str) -> Result<Output> {
     use std::io::Write;
     use std::process::Stdio;
     let mut child = command
+        // wladm would adapt its messages and files to whoever started the tests.
+        .env_remove("SUDO_UID")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

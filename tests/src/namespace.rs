@@ -102,6 +102,9 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        let _ = self.kubectl(&format!("delete namespace {} --wait=false", self.name));
+        // A test's own lab is saved after this drop, and needs its objects for that.
+        if self.lab.is_shared {
+            let _ = self.kubectl(&format!("delete namespace {} --wait=false", self.name));
+        }
     }
 }

@@ -169,7 +169,7 @@ mod disruptive {
         ns.shell("writer", "true")?;
         memory_pressure_evicts_the_pod_above_its_request(&ns)?;
         disk_pressure_evicts_no_more_than_it_must(&ns)?;
-        lasting_pressure_taints_the_node_and_spares_a_critical_pod(&ns)
+        guard.finish(lasting_pressure_taints_the_node_and_spares_a_critical_pod(&ns))
     }
 
     /// The machine's total memory, in KiB.

@@ -29,5 +29,5 @@ fn any_control_plane_may_be_lost() -> Result<()> {
     for made in 1..=3 {
         lab.kubectl(&format!("get configmap before-{made} without-{made}"))?;
     }
-    Ok(())
+    guard.finish(Ok(()))
 }

@@ -14,6 +14,7 @@ mod volumes;
 mod writer;
 
 mod disruptive {
+    mod artifacts;
     mod backup;
     mod federation;
     mod firewall;

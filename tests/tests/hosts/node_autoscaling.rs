@@ -70,6 +70,6 @@ mod disruptive {
             ensure!(!lab.wladm("status")?.contains("auto1"), "the lab still lists auto1");
             Ok(())
         })?;
-        crate::existing_lab::keeps_its_data_through_changes_and_a_stop(lab)
+        guard.finish(crate::existing_lab::keeps_its_data_through_changes_and_a_stop(lab))
     }
 }

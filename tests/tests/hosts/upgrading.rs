@@ -118,6 +118,6 @@ mod disruptive {
         eventually("a new pod to be ready", || {
             expect(&lab.kubectl("get deployment/web -o jsonpath={.status.readyReplicas}")?, "4")
         })?;
-        crate::volumes::an_image_volume_is_mounted_by_containerd_2(lab)
+        guard.finish(crate::volumes::an_image_volume_is_mounted_by_containerd_2(lab))
     }
 }

@@ -293,8 +293,7 @@ mod disruptive {
         ns.shows("get node worker1 -o jsonpath={.status.conditions}", "KubeletHasDiskPressure")?;
         ns.shows("get events -A", "there is no signal \"imagefs.free\"")?;
         a_loaded_image_survives_disk_pressure(&guard.lab)?;
-        drop(ns);
-        lab_down_stops_at_a_mount(&guard.lab)
+        guard.finish(lab_down_stops_at_a_mount(&guard.lab))
     }
 
     /// wladm pins the image that it loads, and ctr does not.

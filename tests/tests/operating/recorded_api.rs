@@ -75,7 +75,11 @@ fn play_share(store: Store, files: &[PathBuf], documented: &BTreeSet<String>) ->
         fs::write(copies.path().join(name), text)?;
     }
     let mut command = Command::new("python3");
-    command.arg(root.join("replay.py")).args(["--server", &server.url, "--tokens"]).arg(server.tokens()?);
+    command
+        .arg("-B")
+        .arg(root.join("replay.py"))
+        .args(["--server", &server.url, "--tokens"])
+        .arg(server.tokens()?);
     let output = command.arg(copies.path()).output().context("cannot start python3")?;
     let report = String::from_utf8([output.stderr, output.stdout].concat())?;
     ensure!(report.lines().last() == Some(&format!("{} passed, 0 failed", files.len())), "{report}");

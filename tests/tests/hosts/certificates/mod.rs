@@ -148,6 +148,6 @@ mod disruptive {
             assert!(table.contains(" ca-20") && !table.contains("trusted CA"), "{table}");
         }
         assert_eq!(processes(lab)?, before);
-        Ok(())
+        guard.finish(Ok(()))
     }
 }

@@ -1,6 +1,6 @@
 //! The guide of docs/federation/federation.md: a hub and two members, one of which is lost and returns.
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use windlass_tests::lab::{Lab, LabGuard, call, eventually, expect};
 
 use crate::{ROOT, example_image};
@@ -38,8 +38,8 @@ fn an_application_survives_the_loss_of_a_cluster() -> Result<()> {
             .map(|(name, subnet)| scope.spawn(move || create_lab(name, subnet)))
             .map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("creating a lab panicked"))))
     });
-    let guard = [hub?, east?, west?];
-    let [hub, east, west] = guard.each_ref().map(|guard| &guard.lab);
+    let guards = [hub?, east?, west?];
+    let [hub, east, west] = guards.each_ref().map(|guard| &guard.lab);
     let kubeconfig = format!("--kubeconfig={}", hub.kubeconfig().display());
     for (name, member) in [("east", east), ("west", west)] {
         member.wlctl("taint node cp1 node-role.kubernetes.io/control-plane-")?;
@@ -64,7 +64,8 @@ fn an_application_survives_the_loss_of_a_cluster() -> Result<()> {
     };
     until_placed(&[(east, 3), (west, 3)])?;
     assert_eq!(hub.wlctl("-n shop get pods,endpointslices -o name")?, "");
-    until_response(east, west)?;
+    until_response(east, west).context("east to west, before the cut")?;
+    until_response(west, east).context("west to east, before the cut")?;
 
     west.wladm("node cut cp1")?;
     until_placed(&[(east, 6)])?;
@@ -72,7 +73,8 @@ fn an_application_survives_the_loss_of_a_cluster() -> Result<()> {
 
     west.wladm("node heal cp1")?;
     until_placed(&[(east, 3), (west, 3)])?;
-    until_response(east, west)?;
-    until_response(west, east)?;
-    eventually("a healthy federation", || call("wladm", &["federation", "status", &kubeconfig], "")).map(drop)
+    until_response(east, west).context("east to west, after the heal")?;
+    until_response(west, east).context("west to east, after the heal")?;
+    eventually("a healthy federation", || call("wladm", &["federation", "status", &kubeconfig], ""))?;
+    guards.iter().try_for_each(|guard| guard.finish(Ok(())))
 }

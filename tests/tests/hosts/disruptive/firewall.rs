@@ -30,5 +30,5 @@ fn a_cluster_works_beside_ufw_and_dnsmasq_once_its_ports_are_open() -> Result<()
     lab.wladm_on("worker1", &join)?;
     let status = lab.wladm_on("worker1", "status")?;
     ensure!(status.matches("passed").count() == 4 && status.contains("to 1 other"), "{status}");
-    Ok(())
+    guard.finish(Ok(()))
 }

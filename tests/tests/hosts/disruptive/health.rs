@@ -26,7 +26,7 @@ fn a_node_whose_pods_are_cut_off_is_not_healthy() -> Result<()> {
 
     a_forward_chain_that_drops_is_named_everywhere(lab, &join)?;
     a_dropped_pod_range_is_noticed(lab)?;
-    backup::a_volume_outlives_its_node(lab)
+    guard.finish(backup::a_volume_outlives_its_node(lab))
 }
 
 fn nft(lab: &Lab, command: &str) -> Result<()> {

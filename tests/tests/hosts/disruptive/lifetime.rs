@@ -47,7 +47,7 @@ fn a_cluster_grows_and_outlives_its_control_planes() -> Result<()> {
     restore_from_nothing(lab, writer, directory.path())?;
     expect(&self::containers(lab)?, &containers)?;
     // The workers follow the restored cluster: they start what it asks for.
-    runs_example(lab, 5)
+    guard.finish(runs_example(lab, 5))
 }
 
 /// Gets credentials for the virtual IP.

@@ -26,7 +26,7 @@ fn control_planes_recover_from_lost_data_a_full_disk_and_new_addresses() -> Resu
     a_member_that_lost_its_data_is_rebuilt(lab)?;
     all_move_at_once(lab)?;
     connect(lab, "cp3")?;
-    lab.kubectl("delete configmap kept while-full").map(drop)
+    guard.finish(lab.kubectl("delete configmap kept while-full").map(drop))
 }
 
 fn a_full_disk_is_reported_until_it_has_space(lab: &Lab) -> Result<()> {

@@ -25,7 +25,7 @@ fn a_cluster_recovers_from_new_addresses_and_an_exceeded_quota() -> Result<()> {
     // The flag parses, but the API server exits.
     let failing = quota(directory.path(), 80_000_000, ", apiserver: [--token-auth-file=/nonexistent]")?;
     let result = lab.wladm_on("cp1", &format!("config apply {failing}"));
-    rejected(result, &["the apiserver keeps exiting", "in force again"])
+    guard.finish(rejected(result, &["the apiserver keeps exiting", "in force again"]))
 }
 
 fn a_worker_moves_once_that_is_allowed(lab: &Lab) -> Result<()> {

@@ -87,5 +87,8 @@ fn containerd_follows_its_host() -> Result<()> {
     runs("after", "example/web:1", "runtimeClassName: crun")?;
     let config = shell("cat /etc/windlass/containerd.toml")?;
     ensure!(config.contains("version = 3") && config.contains("level = \"warn\""), "{config}");
-    expect(&lab.kubectl("get pod before -o jsonpath={.status.containerStatuses[0].restartCount}")?, "0")
+    guard.finish(expect(
+        &lab.kubectl("get pod before -o jsonpath={.status.containerStatuses[0].restartCount}")?,
+        "0",
+    ))
 }

@@ -48,7 +48,7 @@ fn hosts_become_a_cluster_and_empty_again() -> Result<()> {
     guards::a_new_cluster_is_hardened(lab, directory.path(), &site::prepare(lab, directory.path())?)?;
     site::it_gets_an_address_and_a_certificate(lab, directory.path(), &image)?;
     a_store_without_its_data_founds_no_second_cluster(lab)?;
-    site::a_worker_serves_it_without_the_api(lab)
+    guard.finish(site::a_worker_serves_it_without_the_api(lab))
 }
 
 fn a_store_without_its_data_founds_no_second_cluster(lab: &Lab) -> Result<()> {

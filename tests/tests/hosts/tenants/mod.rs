@@ -79,7 +79,7 @@ mod disruptive {
                 bail!("a panic was contained, but there should be none: {:.2000}", &logs[at..]);
             }
         }
-        Ok(())
+        guard.finish(Ok(()))
     }
 
     fn load_image(lab: &Lab) -> Result<()> {
