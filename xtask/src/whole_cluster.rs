@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use crate::command::{missing_packages, output};
 
 /// Unpacked, since installing them would start a service on this machine.
-const UNPACKED: [&str; 3] = ["openssh-server", "libwrap0", "sudo"];
+const UNPACKED: [&str; 4] = ["openssh-server", "libapparmor1", "libwrap0", "sudo"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WholeClusterArgs {
@@ -28,17 +28,20 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
     ensure!(missing.is_empty(), "install these first: apt-get install {}", missing.join(" "));
     let (archives, unpacked) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let download = ["download", "-qq", "-o", "APT::Sandbox::User=root"];
-    output(Command::new("apt-get").args(download).args(UNPACKED).current_dir(&archives))?;
+    // Debian 13's sshd records logins in a database.
+    let has_wtmpdb =
+        output(Command::new("apt-cache").args(["depends", "openssh-server"]))?.contains("libwtmpdb0");
+    let libraries = if has_wtmpdb { &["libwtmpdb0", "libsqlite3-0"][..] } else { &[] };
+    output(Command::new("apt-get").args(download).args(UNPACKED).args(libraries).current_dir(&archives))?;
     for archive in std::fs::read_dir(&archives)? {
         output(Command::new("dpkg-deb").arg("-x").arg(archive?.path()).arg(unpacked.path()))?;
     }
     let weed = match &args.weed {
         Some(path) => path.canonicalize().context("--weed")?,
         // These tests use no S3.
-        None if args
-            .filter
-            .as_ref()
-            .is_some_and(|filter| filter.starts_with("failures") || filter.starts_with("edits")) =>
+        None if args.filter.as_ref().is_some_and(|filter| {
+            ["failures", "edits", "two_hosts"].iter().any(|name| filter.starts_with(name))
+        }) =>
         {
             PathBuf::new()
         }

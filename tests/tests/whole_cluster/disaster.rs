@@ -1,4 +1,4 @@
-//! An encrypted backup to SeaweedFS, the loss of all hosts, and the restore of docs/operate/restore.md.
+//! An encrypted backup to a file or SeaweedFS, the loss of all hosts, and the restore of docs/operate/restore.md.
 
 use std::fs;
 
@@ -14,36 +14,46 @@ const WEED: &str = "WINDLASS_TEST_WEED";
 const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=windlass AWS_SECRET_ACCESS_KEY=an-example-not-a-secret";
 const URL: &str = "s3://backups/site";
 
+/// Creates a key on the workstation, and configures backups to be encrypted for it.
+pub(crate) fn encrypt_backups(site: &mut Site) -> Result<()> {
+    let key = site.path("backup.key");
+    let recipient = site.shell("cp1", &format!("age-keygen -o {key}; age-keygen -y {key}"))?;
+    site.file["config"]["backup"]["recipients"] = json!([recipient]);
+    Ok(())
+}
+
 /// Takes the last host out of the file, runs SeaweedFS there, and configures backups to it.
 pub(crate) fn start_s3(site: &mut Site) -> Result<()> {
     let weed = std::env::var(WEED).context("run this as `cargo xtask whole-cluster`")?;
     let host = site.hosts().pop().context("the file has no host")?;
     site.file["hosts"].as_array_mut().map(Vec::pop);
-    let (address, key) = (site.address(&host)?, site.path("backup.key"));
+    let address = site.address(&host)?;
     // SeaweedFS has sockets in /tmp, which the hosts otherwise share with this machine.
     let script = format!(
-        "age-keygen -o {key}; age-keygen -y {key}
-         ip route delete default
+        "ip route delete default
          touch /run/weed; mount --bind {weed} /run/weed
          mount -t tmpfs tmpfs /tmp; cd /tmp
          {CREDENTIALS} setsid /run/weed server -s3 -dir=/tmp -ip={address} -master.telemetry=false \
              -master.volumeSizeLimitMB=64 -volume.max=32 </dev/null >/var/log/weed.log 2>&1 &"
     );
-    let (recipient, endpoint) = (site.shell(&host, &script)?, format!("http://{address}:8333"));
+    site.shell(&host, &script)?;
     let create = format!("curl -fsS --noproxy '*' -X POST http://{address}:8888/buckets/backups/");
     eventually("the bucket", || site.shell(&host, &create))?;
-    site.file["config"]["backup"] =
-        json!({ "recipients": [recipient], "s3": { "url": URL, "endpoint": endpoint } });
-    Ok(())
+    site.file["config"]["backup"]["s3"] = json!({ "url": URL, "endpoint": format!("http://{address}:8333") });
+    encrypt_backups(site)
 }
 
 /// Backs up while Redis takes writes, destroys all hosts, and expects every write from before the backup on new ones.
 pub(crate) fn survive(site: &mut Site) -> Result<()> {
     let literals = CREDENTIALS.replace("AWS_", "--from-literal=AWS_");
     site.lab().kubectl(&format!("-n kube-system create secret generic windlass-backup-s3 {literals}"))?;
+    let has_s3 = site.file["config"]["backup"]["s3"].is_object();
+    let output = if has_s3 { String::new() } else { format!("--output {}", site.path("")) };
+
     let before = redis::writes(site)?;
-    let archive = redis::write_during(site, || site.lab().wladm_on("cp1", "backup --volumes"))?;
-    ensure!(archive.starts_with(URL) && archive.ends_with(".backup.age"), "{archive}");
+    let archive =
+        redis::write_during(site, || site.lab().wladm_on("cp1", &format!("backup --volumes {output}")))?;
+    ensure!(archive.starts_with(URL) == has_s3 && archive.ends_with(".backup.age"), "{archive}");
     let after = redis::writes(site)?;
 
     destroy_hosts(site)?;
@@ -68,12 +78,14 @@ fn destroy_hosts(site: &mut Site) -> Result<()> {
 }
 
 fn restore(site: &mut Site, archive: &str) -> Result<()> {
-    let source = format!("{archive} --identity {}", site.path("backup.key"));
-    let (wladm, endpoint) = (binary("wladm"), &site.file["config"]["backup"]["s3"]["endpoint"]);
-    site.shell(
-        "cp1",
-        &format!("{CREDENTIALS} {} restore {source} --s3-endpoint {endpoint}", wladm.display()),
-    )?;
+    let mut source = format!("{archive} --identity {}", site.path("backup.key"));
+    source.extend(
+        site.file["config"]["backup"]["s3"]["endpoint"].as_str().map(|url| format!(" --s3-endpoint {url}")),
+    );
+    let wladm = format!("{CREDENTIALS} {}", binary("wladm").display());
+    let printed = site.shell("cp1", &format!("{wladm} restore {source}"))?;
+    let (_, restore_volumes) = printed.rsplit_once("  wladm ").context("no command restores the volumes")?;
+
     for worker in site.hosts().iter().filter(|name| name.starts_with("worker")) {
         let printed = site.lab().wladm_on("cp1", &format!("token create --node {worker}"))?;
         let mut join = printed.strip_prefix("wladm ").context("no join command")?.to_owned();
@@ -85,7 +97,7 @@ fn restore(site: &mut Site, archive: &str) -> Result<()> {
         site.lab().wladm_on(worker, &join)?;
     }
     redis::load_image(site, nat::HOST)?;
-    println!("{}", site.lab().wladm_on("cp1", &format!("restore --volumes {source}"))?);
+    println!("{}", site.shell("cp1", &format!("{wladm} {restore_volumes}"))?);
     println!("{}", site.apply("--yes")?);
     site.ensure_ready()
 }

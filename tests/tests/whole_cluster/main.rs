@@ -1,5 +1,5 @@
-//! A cluster's life as seen from a workstation, on empty hosts with a real sshd. Too long for CI: `cargo xtask
-//! whole-cluster` runs it.
+//! A cluster's life as seen from a workstation, on empty hosts with a real sshd. `cargo xtask whole-cluster` runs
+//! all tests, and `./deploy/test` the one in `two_hosts`.
 //!
 //! Each test is a list of stages that share a [`site::Site`].
 
@@ -10,4 +10,5 @@ mod lifetime;
 mod nat;
 mod redis;
 mod site;
+mod sudo;
 mod two_hosts;

@@ -25,6 +25,8 @@ pub(crate) struct Site {
     directory: tempfile::TempDir,
     /// The cluster file, which [`Site::apply`] writes.
     pub file: Value,
+    /// The password that [`Site::apply`] offers to sudo.
+    pub sudo_password: Option<&'static str>,
 }
 
 impl Site {
@@ -33,8 +35,12 @@ impl Site {
         let flags = format!(
             "--isolated --subnet 10.230.2.0/24 --control-planes {control_planes} --workers {workers}"
         );
-        let mut site =
-            Self { guard: Lab::empty(LAB, &flags)?, directory: tempfile::tempdir()?, file: Value::Null };
+        let mut site = Self {
+            guard: Lab::empty(LAB, &flags)?,
+            directory: tempfile::tempdir()?,
+            file: Value::Null,
+            sudo_password: None,
+        };
         let [key, host_key, known_hosts] = ["key", "host-key", "known_hosts"].map(|name| site.path(name));
         for key in [&key, &host_key] {
             ensure!(
@@ -61,12 +67,20 @@ impl Site {
 
     /// Starts sshd on a host that has just booted. The mount and the users exist only in that host.
     pub(crate) fn start_sshd(&self, host: &str) -> Result<()> {
-        let packages = std::env::var(PACKAGES).context("run this as `cargo xtask whole-cluster`")?;
+        let packages = std::env::var(PACKAGES).context("run ./deploy/test or `cargo xtask whole-cluster`")?;
         let (key, host_key) = (self.path("key.pub"), self.path("host-key"));
+        // An ordinary user may have unpacked the packages. OpenSSH 10 needs its helpers in /usr/lib/openssh, and
+        // sshd rejects a root account that this machine has locked.
         let script = format!(
-            "mount -t overlay overlay -o lowerdir={packages}/usr:/usr /usr
-             for user in sshd deployer; do id $user || useradd --system --home-dir / --password '*' $user; done
-             cp {packages}/etc/pam.d/sudo /etc/pam.d
+            "umask 022
+             cp -R '{packages}/usr' /run/packages; chmod -R a+rX /run/packages; chmod u+s /run/packages/bin/sudo
+             mount -t overlay overlay -o lowerdir=/run/packages:/usr /usr
+             for user in sshd deployer; do id $user || useradd --system --user-group $user; done
+             install -d -m 700 -o deployer /var/lib/deployer
+             usermod --home /var/lib/deployer --password '*' deployer
+             usermod --password '*' root
+             rm -f /etc/hosts.deny
+             cp '{packages}/etc/pam.d/sudo' /etc/pam.d
              echo 'deployer ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers
              install -D -m 644 {key} /run/sshd/keys
              /usr/sbin/sshd -f /dev/null -h {host_key} -E /var/log/sshd.log -o AuthorizedKeysFile=/run/sshd/keys \
@@ -114,7 +128,9 @@ impl Site {
 
     /// Runs `wladm apply`, and returns its standard output.
     pub(crate) fn apply(&self, flags: &str) -> Result<String> {
-        call("wladm", &Vec::from_iter(self.apply_arguments(flags)?.split_whitespace()), "")
+        let line = self.apply_arguments(flags)?;
+        let arguments = line.split_whitespace().chain(self.sudo_password.map(|_| "--sudo-password-stdin"));
+        call("wladm", &Vec::from_iter(arguments), self.sudo_password.unwrap_or_default())
     }
 
     /// Runs `wladm apply`, and kills it and its ssh processes when it prints `step`.
@@ -170,7 +186,7 @@ impl Site {
             stage(&mut self).context(*name)?;
             println!("{name}: {:.0?}", started.elapsed());
         }
-        Ok(())
+        self.guard.finish(Ok(()))
     }
 
     fn apply_arguments(&self, flags: &str) -> Result<String> {
