@@ -17,16 +17,19 @@ const REMOVE: &str = r#"[ ! -d "$3/labs/$2" ] || "$1" lab --name "$2" --state-di
 pub(crate) struct Lab {
     name: &'static str,
     binaries: PathBuf,
+    /// The directory of the static busybox, from which images are built.
+    busybox: PathBuf,
     directory: PathBuf,
     cleanup: Cleanup,
 }
 
 impl Lab {
     /// Creates the working directory. [`Lab::up`] starts the nodes.
-    pub(crate) fn new(name: &'static str, binaries: &Path) -> Result<Self> {
+    pub(crate) fn new(root: &Path, name: &'static str, binaries: &Path) -> Result<Self> {
+        let busybox = crate::debian::static_busybox(root)?;
         let (wladm, directory) = (binaries.join("wladm"), tempfile::tempdir()?.keep());
         let cleanup = Cleanup::defer(REMOVE, &[wladm.as_ref(), name.as_ref(), directory.as_ref()])?;
-        Ok(Self { name, binaries: binaries.to_owned(), directory, cleanup })
+        Ok(Self { name, binaries: binaries.to_owned(), busybox, directory, cleanup })
     }
 
     /// Starts the lab with further `flags` of `wladm lab up`, and waits for its nodes.
@@ -67,7 +70,13 @@ impl Lab {
 
     /// A command that finds this lab and the binaries in `prefix`, and none of the user's settings or credentials.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>, prefix: &Path) -> Result<Command> {
-        let path = [prefix.join("bin"), self.binaries.clone(), "/usr/sbin".into(), "/usr/bin".into()];
+        let path = [
+            prefix.join("bin"),
+            self.binaries.clone(),
+            self.busybox.clone(),
+            "/usr/sbin".into(),
+            "/usr/bin".into(),
+        ];
         let mut command = Command::new(program);
         command.current_dir(&self.directory).stdin(Stdio::null()).env_clear();
         command.env("PATH", std::env::join_paths(path)?).env("PREFIX", prefix).env("LANG", "C.UTF-8");

@@ -3,23 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Result;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-use crate::command::output;
-
 const MANUAL: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
 
-/// Returns the violations in the files that git knows.
+/// Returns the violations in the project's files.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
-    let listed = output(Command::new("git").args(["ls-files", "-z"]).current_dir(root))?;
     let mut files = BTreeMap::new();
-    for path in listed.split('\0').filter(|path| root.join(path).is_file()) {
+    for path in crate::project_files::list(root)? {
         // A binary file is only a target.
-        files.insert(path.into(), String::from_utf8(fs::read(root.join(path))?).unwrap_or_default());
+        files.insert(path.clone(), String::from_utf8(fs::read(root.join(path))?).unwrap_or_default());
     }
     Ok(violations(&files))
 }

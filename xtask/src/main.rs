@@ -1,11 +1,14 @@
 //! Tasks for developers: `cargo xtask --help`.
 
+mod api_check;
 mod binaries;
 mod book;
+mod changelog;
 mod cleanup;
 mod command;
 mod conda;
 mod cycles;
+mod debian;
 mod descriptions;
 mod dist;
 mod ecosystem;
@@ -13,6 +16,7 @@ mod extremes;
 mod fuzz;
 mod lab;
 mod links;
+mod project_files;
 #[cfg(feature = "proto")]
 mod proto;
 mod reference;
@@ -36,8 +40,10 @@ use clap::Parser;
 enum Task {
     /// Run the pre-commit checks that need no lab: format, clippy, tidy and unit tests.
     Ci,
-    /// Check module docs, the import graph, the features of `deps` and the manual's links.
+    /// Check module docs, the import graph, the features of `deps`, the changelog, and the manual's links and formats.
     Tidy,
+    /// Compare the public API of every library crate with the last release. Builds cargo-semver-checks once.
+    ApiCheck(api_check::ApiCheckArgs),
     /// Render the manual as HTML, with a sidebar and search. Needs micromamba.
     Book,
     /// Generate docs/reference from the binaries' --help.
@@ -92,11 +98,12 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::Ci => {
             cargo(root, "fmt --all --check")?;
-            cargo(root, "clippy --workspace --all-targets -- -D warnings")?;
+            cargo(root, clippy_arguments(&rustc_version(root)?, env!("CARGO_PKG_RUST_VERSION")))?;
             tidy::check(root)?;
             cargo(root, "nextest run --workspace --exclude windlass-tests")
         }
         Task::Tidy => tidy::check(root),
+        Task::ApiCheck(args) => api_check::run(root, &args),
         Task::Book => book::run(root),
         Task::Reference(args) => reference::run(root, &args),
         Task::Types(args) => types::run(root, &args),
@@ -120,6 +127,21 @@ fn main() -> Result<()> {
         #[cfg(not(feature = "proto"))]
         Task::Proto => cargo(root, "run --quiet --package xtask --features proto -- proto"),
     }
+}
+
+/// Warnings fail only on the recorded `rust-version`, since a newer Rust finds new ones in an unchanged tree.
+fn clippy_arguments(installed: &str, recorded: &str) -> &'static str {
+    if installed.split('.').take(2).eq(recorded.split('.').take(2)) {
+        "clippy --workspace --all-targets -- -D warnings"
+    } else {
+        "clippy --workspace --all-targets"
+    }
+}
+
+/// The installed Rust's version, such as `1.95.0`.
+fn rustc_version(root: &Path) -> Result<String> {
+    let text = command::output(Command::new("rustc").arg("--version").current_dir(root))?;
+    Ok(text.split_whitespace().nth(1).context("rustc printed no version")?.to_owned())
 }
 
 fn simulate_store(root: &Path, seeds: NonZeroU32) -> Result<()> {
@@ -155,4 +177,20 @@ fn cargo_command(root: &Path, arguments: &str) -> Command {
         }
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn warnings_are_denied_only_on_the_recorded_rust() {
+        for (installed, is_denied) in
+            [("1.95.0", true), ("1.95.2", true), ("1.99.0", false), ("1.950.0", false)]
+        {
+            assert_eq!(
+                super::clippy_arguments(installed, "1.95").ends_with("-D warnings"),
+                is_denied,
+                "{installed}"
+            );
+        }
+    }
 }

@@ -52,7 +52,7 @@ pub(crate) fn run(root: &Path, args: &SoakArgs) -> Result<()> {
     lock.try_lock().context("another soak is running")?;
     println!("Seed {seed}; results go to {}", results.display());
 
-    let lab = Lab::new("soak", &binaries)?;
+    let lab = Lab::new(root, "soak", &binaries)?;
     let mut command = lab.command(&driver, &binaries)?;
     command
         .env("WINDLASS_TEST_BINARIES", &binaries)

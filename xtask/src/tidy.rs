@@ -1,4 +1,5 @@
-//! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles, features, links.
+//! Checks the project rules that the compiler does not: module docs, dependencies between crates, import cycles, features, links,
+//! the changelog and the table of formats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,6 +9,8 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::cycles::{self, Source};
+
+const FORMATS: &str = "docs/reference/formats.md";
 
 /// The workspace crates that each crate may depend on; see docs/develop/architecture.md. `deps` and `defaults` have no code.
 const IMPORTS: &[(&str, &[&str])] = &[
@@ -106,10 +109,13 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     let mut violations = imports(root)?;
     violations.extend(feature_mismatches(root)?);
     violations.extend(crate::links::check(root)?);
+    violations.extend(crate::changelog::violations(&read(root, "CHANGELOG.md")?, env!("CARGO_PKG_VERSION")));
+
+    let formats = read(root, FORMATS)?;
     let mut texts = Vec::new();
     for path in sources(root)? {
-        let text = std::fs::read_to_string(root.join(&path))
-            .with_context(|| format!("cannot read {}", path.display()))?;
+        let text = read(root, &path)?;
+        violations.extend(unlisted_formats(&text, &formats));
         if !text.starts_with("//!") {
             violations
                 .push(format!("{}:1: missing `//!` comment that says what the file is for", path.display()));
@@ -117,6 +123,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
         texts.push((path, text));
     }
     violations.extend(import_cycles(&texts));
+
     for violation in &violations {
         println!("{violation}");
     }
@@ -153,16 +160,26 @@ fn feature_mismatches(root: &Path) -> Result<Vec<String>> {
     Ok(deps.difference(&workspace).map(violation).collect())
 }
 
-/// The Rust files git knows, without generated ones.
+/// Finds the `Format` constants of a source file that have no row in the manual's table.
+fn unlisted_formats(source: &str, page: &str) -> Vec<String> {
+    let constants = source.lines().filter(|line| line.contains("const "));
+    let names = constants.filter_map(|line| line.split_once("= Format { name: \"")?.1.split('"').next());
+    let unlisted = names.filter(|name| !page.contains(&format!("| {} |", name.trim_end_matches(" format"))));
+    unlisted.map(|name| format!("{FORMATS}: the format `{name}` is not listed")).collect()
+}
+
+fn read(root: &Path, path: impl AsRef<Path>) -> Result<String> {
+    let path = root.join(path);
+    std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// The project's Rust files, without generated ones.
 fn sources(root: &Path) -> Result<Vec<PathBuf>> {
-    let listed = Command::new("git")
-        .args(["ls-files", "*.rs"])
-        .current_dir(root)
-        .output()
-        .context("cannot run git")?;
-    let listed = String::from_utf8(listed.stdout).context("a file name is not UTF-8")?;
-    let files = listed.lines().filter(|path| !path.contains("/generated/") && root.join(path).exists());
-    Ok(files.map(PathBuf::from).collect())
+    let mut files = crate::project_files::list(root)?;
+    files.retain(|path| {
+        path.to_str().is_some_and(|path| path.ends_with(".rs") && !path.contains("/generated/"))
+    });
+    Ok(files)
 }
 
 fn imports(root: &Path) -> Result<Vec<String>> {
@@ -188,4 +205,14 @@ fn imports(root: &Path) -> Result<Vec<String>> {
         }
     }
     Ok(violations)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_format_needs_a_row_of_its_own() {
+        let source = "const FORMAT: Format = Format { name: \"journal\", version: 1 };";
+        assert!(super::unlisted_formats(source, "| journal | 1 |").is_empty());
+        assert_eq!(super::unlisted_formats(source, "| restore journal | 1 |").len(), 1);
+    }
 }

@@ -14,7 +14,8 @@ use clap::{Args, ValueEnum};
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd};
 
 use crate::binaries::BinariesArgs;
-use crate::command::{missing_packages, output};
+use crate::command::output;
+use crate::debian;
 use crate::lab::Lab;
 
 const TUTORIALS: [&str; 2] = ["docs/start/tutorial.md", "docs/start/scaling.md"];
@@ -26,9 +27,8 @@ const HOST_PAGES: [&str; 5] = [
     "docs/operate/backup.md",
     "docs/operate/restore.md",
 ];
-const PACKAGES: [&str; 8] = [
+const PACKAGES: [&str; 7] = [
     "buildah",
-    "busybox-static",
     "containerd",
     "containernetworking-plugins",
     "curl",
@@ -96,7 +96,7 @@ pub(crate) fn run(root: &Path, args: &TutorialArgs) -> Result<()> {
 }
 
 fn run_on_hosts(root: &Path, args: &TutorialArgs) -> Result<()> {
-    let lab = Lab::new("manual", &args.binaries.resolve(root)?)?;
+    let lab = Lab::new(root, "manual", &args.binaries.resolve(root)?)?;
     lab.up(&format!("{}.0/24", args.subnet), &["--empty", "--control-planes=4"])?;
     for page in HOST_PAGES {
         let script = host_script(&read(root, page)?).context(page)?;
@@ -110,8 +110,7 @@ fn run_on_hosts(root: &Path, args: &TutorialArgs) -> Result<()> {
 }
 
 fn run_tutorial(root: &Path, page: &str, args: &TutorialArgs) -> Result<()> {
-    let missing = missing_packages(&PACKAGES);
-    ensure!(missing.is_empty(), "packages are missing: apt-get install {}", missing.join(" "));
+    debian::install(root, &PACKAGES)?;
     let path: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     for (tool, remedy) in TOOLS {
         ensure!(
@@ -126,7 +125,10 @@ fn run_tutorial(root: &Path, page: &str, args: &TutorialArgs) -> Result<()> {
     let labs = tempfile::tempdir()?.keep();
     let mut shell = Command::new("bash");
     shell.args(["-c", &script]).current_dir(root).stdin(Stdio::null());
-    shell.env("PATH", std::env::join_paths([binaries].into_iter().chain(path))?);
+    shell.env(
+        "PATH",
+        std::env::join_paths([binaries, debian::static_busybox(root)?].into_iter().chain(path))?,
+    );
     shell.env("WLADM_STATE_DIR", &labs).env("NET", &args.subnet);
     // The developer's kubeconfig and images stay as they are.
     let home = tempfile::tempdir()?;

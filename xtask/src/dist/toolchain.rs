@@ -12,10 +12,10 @@ use super::{Architecture, BINARIES};
 use crate::command::output;
 use crate::conda::Environment;
 
-const GCC_VERSION: &str = "14";
-/// The oldest Rust that compiles the binaries. It is below `rust-version` because a
+const GCC_VERSION: &str = "14.3.0";
+/// The Rust for a target that the installed one lacks. It is below `rust-version` because a
 /// mirror of conda-forge can lack the newest standard library of another architecture.
-const MIN_CONDA_RUST: &str = "1.94";
+const CONDA_RUST: &str = "1.94.0";
 
 pub(super) struct Toolchain {
     pub architecture: Architecture,
@@ -72,10 +72,7 @@ impl Toolchain {
             eprintln!("Using conda-forge's Rust for {target}. To use your own: rustup target add {target}");
             let environment = Environment {
                 prefix: directory(root).join(format!("rust-{}", self.architecture)),
-                packages: vec![
-                    format!("rust>={MIN_CONDA_RUST}"),
-                    format!("rust-std-{target}>={MIN_CONDA_RUST}"),
-                ],
+                packages: vec![format!("rust={CONDA_RUST}"), format!("rust-std-{target}={CONDA_RUST}")],
             };
             environment.install()?;
             self.rustc = Some(environment.prefix.join("bin/rustc"));

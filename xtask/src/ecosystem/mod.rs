@@ -44,7 +44,7 @@ pub(crate) fn run(root: &Path, args: &EcosystemArgs) -> Result<()> {
     let lock = File::create(cache.join("lock"))?;
     lock.try_lock().with_context(|| format!("another run is using {}", cache.display()))?;
 
-    packages::install_debian(root, &packages::DEBIAN)?;
+    crate::debian::install(root, &packages::DEBIAN)?;
     let prefixes: Vec<_> =
         scenarios.iter().map(|scenario| scenario.install(root, &cache)).collect::<Result<_>>()?;
     if args.install_only {
@@ -56,7 +56,7 @@ pub(crate) fn run(root: &Path, args: &EcosystemArgs) -> Result<()> {
     for (scenario, prefix) in scenarios.iter().zip(&prefixes) {
         let (name, started) = (scenario.name(), Instant::now());
         eprintln!("\n== {name}");
-        let lab = Lab::new("ecosystem", &binaries)?;
+        let lab = Lab::new(root, "ecosystem", &binaries)?;
         lab.up(&args.subnet, &[])?;
         let result = scenario.run(root, &lab, prefix);
         let verdict = if result.is_ok() { "passed" } else { "FAILED" };

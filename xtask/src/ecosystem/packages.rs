@@ -1,8 +1,8 @@
-//! Installs a scenario's pinned packages from conda-forge, PyPI, npm and Hugging Face into one prefix, and the lab's from Debian.
+//! Installs a scenario's pinned packages from conda-forge, PyPI, npm and Hugging Face into one prefix.
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
@@ -10,36 +10,25 @@ use crate::command::output;
 use crate::conda::Environment;
 
 /// What every lab needs.
-pub(super) const DEBIAN: [&str; 9] = [
-    "busybox-static",
-    "containerd",
-    "containernetworking-plugins",
-    "curl",
-    "git",
-    "iproute2",
-    "kmod",
-    "nftables",
-    "runc",
-];
+pub(super) const DEBIAN: [&str; 8] =
+    ["containerd", "containernetworking-plugins", "curl", "git", "iproute2", "kmod", "nftables", "runc"];
 const KUBECTL: &str = "kubernetes-client=1.34.3";
-
-/// Installs the missing Debian packages on this machine.
-pub(super) fn install_debian(root: &Path, packages: &[&str]) -> Result<()> {
-    output(Command::new(root.join("deploy/install-packages")).args(packages).stderr(Stdio::inherit()))
-        .map(drop)
-}
+const PYTHON_INSTALLERS: [&str; 2] = ["pip=26.2.1", "setuptools=84.0.0"];
 
 /// Installs what `conda.txt`, `requirements.txt`, `huggingface.txt` and `package-lock.json` in `source` list.
 /// Only the first must exist.
 pub(super) fn install(source: &Path, prefix: &Path) -> Result<()> {
     let conda = read(&source.join("conda.txt"))?;
-    let packages = conda.lines().chain([KUBECTL]).map(str::to_owned).collect();
+    let requirements = source.join("requirements.txt");
+    let installers = PYTHON_INSTALLERS.into_iter().filter(|_| requirements.exists());
+    let packages = conda.lines().chain([KUBECTL]).chain(installers).map(str::to_owned).collect();
     Environment { prefix: prefix.to_owned(), packages }.install()?;
 
-    let requirements = source.join("requirements.txt");
     install_if_changed(&requirements, &prefix.join(".installed-pypi"), || {
-        let install = ["-I", "-m", "pip", "install", "--no-deps", "--no-cache-dir", "--requirement"];
-        output(Command::new(prefix.join("bin/python")).args(install).arg(&requirements)).map(drop)
+        let mut pip = Command::new(prefix.join("bin/python"));
+        pip.args(["-I", "-m", "pip", "install", "--no-deps", "--no-cache-dir", "--require-hashes"]);
+        // An isolated build of a source package would download the newest setuptools.
+        output(pip.args(["--no-build-isolation", "--requirement"]).arg(&requirements)).map(drop)
     })?;
     let model = source.join("huggingface.txt");
     install_if_changed(&model, &prefix.join(".installed-model"), || {

@@ -57,7 +57,7 @@ impl Scenario {
     /// Installs the scenario's packages below `cache`, and returns their prefix.
     pub(super) fn install(self, root: &Path, cache: &Path) -> Result<PathBuf> {
         if self == Self::Postgres {
-            packages::install_debian(root, &["e2fsprogs", "postgresql-15", "python3", "rsync"])?;
+            crate::debian::install(root, &["e2fsprogs", "postgresql-15", "python3", "rsync"])?;
         }
         // JupyterHub's packages include all that the guide needs.
         let owner = if self == Self::Guide { Self::Jupyterhub } else { self };
@@ -105,6 +105,10 @@ mod tests {
             let start = format!("| `{}` |", scenario.name());
             let row = page.lines().find(|line| line.starts_with(&start)).expect(&start);
             let read = |file| fs::read_to_string(scenario.directory(&root).join(file)).unwrap_or_default();
+            assert!(
+                read("conda.txt").lines().all(|pin| pin.contains('=')),
+                "{start} has an unpinned package"
+            );
             let pins = read("conda.txt") + &read("requirements.in");
             let pinned = pins.lines().filter_map(|pin| Some(pin.rsplit_once('=')?.1));
             let npm: serde_json::Value = serde_json::from_str(&read("package.json")).unwrap_or_default();

@@ -1,0 +1,24 @@
+//! Gets the Debian packages that labs need, without removing or replacing an installed one.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+
+use crate::command::output;
+
+/// Installs the packages that nothing on this machine provides yet.
+pub(crate) fn install(root: &Path, packages: &[&str]) -> Result<()> {
+    output(Command::new(root.join("deploy/install-packages")).args(packages).stderr(Stdio::inherit()))
+        .map(drop)
+}
+
+/// Returns a directory for `PATH` with a static busybox. Its package is only unpacked, since it would replace `busybox`.
+pub(crate) fn static_busybox(root: &Path) -> Result<PathBuf> {
+    let directory = crate::target_directory(root).join("debian/busybox");
+    output(Command::new(root.join("deploy/unpack-packages")).arg(&directory).arg("busybox-static"))?;
+
+    // Debian 13 has moved the binary below /usr.
+    let mut candidates = ["bin", "usr/bin"].into_iter().map(|path| directory.join(path));
+    candidates.find(|path| path.join("busybox").is_file()).context("busybox-static contains no busybox")
+}
