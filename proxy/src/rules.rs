@@ -6,9 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use client::{Key, Object};
 use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Pod;
 
 use crate::bisect::{Culprit, Suspects};
-use crate::cluster::{self, Cluster, Pending};
+use crate::cluster::{self, Batch, Cluster, Pending, ServiceSnapshot};
 use crate::firewall::Accepted;
 use crate::nft::{Family, Table, Transaction};
 use crate::pods::attachments::Attachment;
@@ -41,8 +42,6 @@ pub struct Rules {
     local_node: LocalNode,
     reserved: Reserved,
     claims: Claims,
-    /// Services that the last update changed because of other objects.
-    affected: BTreeSet<Key>,
     pub(crate) problems: Problems,
 }
 
@@ -70,7 +69,6 @@ impl Rules {
             local_node: LocalNode::default(),
             reserved: Reserved::default(),
             claims: Claims::default(),
-            affected: BTreeSet::new(),
             problems: Problems::default(),
         }
     }
@@ -116,6 +114,17 @@ impl Rules {
 
     /// Renders the pending changes. Returns whether that was a full sync of all Services.
     pub fn update(&mut self, cluster: &Cluster, pending: &Pending, nodes: &Nodes) -> bool {
+        self.render(cluster, pending, nodes, &mut Batch::default())
+    }
+
+    /// Renders the pending changes as [`Self::update`] does, and leaves each rendered Service and pod in `batch`.
+    pub(crate) fn render(
+        &mut self,
+        cluster: &Cluster,
+        pending: &Pending,
+        nodes: &Nodes,
+        batch: &mut Batch,
+    ) -> bool {
         let (ranges, addresses) = (internal_owner("(pod ranges)"), internal_owner("(nodes)"));
         let local_node = nodes.local_node();
         let is_full_sync = local_node != self.local_node;
@@ -140,23 +149,24 @@ impl Rules {
         }
         let is_reserved_changed = (pending.nodes || pending.services.contains(&cluster::api_service()))
             && self.update_reserved(cluster, nodes);
+
         let mut services = pending.services.clone();
         if is_full_sync {
             self.local_node = local_node;
             services.extend(cluster.services.list().iter().map(|service| service.key()));
         }
-        services.iter().for_each(|key| self.claims.update(key, cluster.services.get(key).as_deref()));
-        self.affected.extend(self.claims.decide(&self.reserved, !self.services_only));
-        services.extend(self.affected.iter().cloned());
-        services.iter().for_each(|key| self.update_service(cluster, key));
+        self.update_claims(cluster, services, batch);
+        batch.services.iter().for_each(|(key, snapshot)| self.update_service(key, snapshot));
         if self.services_only {
             return is_full_sync;
         }
+
         let mut pods = pending.pods.clone();
         if is_reserved_changed {
             pods.extend(cluster.pods.list().iter().map(|pod| pod.key()));
         }
-        pods.iter().for_each(|key| self.update_pod(cluster, key));
+        pods.iter().for_each(|key| self.update_pod(key, batch.read_pod(cluster, key)));
+
         let mut has_ingress_moved = false;
         if pending.nodes || pending.services.contains(&ingress::service()) {
             let replicas = ingress::Replicas::of(&cluster.slices_of(&ingress::service()), nodes);
@@ -198,9 +208,20 @@ impl Rules {
         is_changed
     }
 
-    /// The Services that the last update changed because of other objects.
-    pub(crate) fn take_affected(&mut self) -> BTreeSet<Key> {
-        std::mem::take(&mut self.affected)
+    /// Reads Services into `batch` and decides their claims, and then those of the Services whose share this changes.
+    /// It ends because no Service is read twice.
+    fn update_claims(&mut self, cluster: &Cluster, mut services: BTreeSet<Key>, batch: &mut Batch) {
+        loop {
+            for key in &services {
+                self.claims.update(key, batch.read_service(cluster, key).service());
+            }
+
+            services = self.claims.decide(&self.reserved, !self.services_only);
+            services.retain(|key| !batch.services.contains_key(key));
+            if services.is_empty() {
+                return;
+            }
+        }
     }
 
     /// The load-balancer and external addresses at which a Service is served.
@@ -213,16 +234,16 @@ impl Rules {
         self.claims.is_balanced(address) && !self.reserved.hosts.contains(&address)
     }
 
-    fn update_pod(&mut self, cluster: &Cluster, key: &Key) {
-        let (pod, mut found) = (cluster.pods.get(key), BTreeSet::new());
+    fn update_pod(&mut self, key: &Key, pod: Option<&Pod>) {
+        let mut found = BTreeSet::new();
         let render = |pod| Family::ALL.map(|family| pods::permitted_host_ports(pod, family, &self.reserved));
-        let rendered = pod.as_deref().and_then(|pod| self.problems.contain(Kind::Pod, key, || render(pod)));
+        let rendered = pod.and_then(|pod| self.problems.contain(Kind::Pod, key, || render(pod)));
         found.extend(rendered.is_none().then(Problem::panicked));
         for (table, (elements, problem)) in self.pods.iter_mut().zip(rendered.unwrap_or_default()) {
             table.set(key, elements);
             found.extend(problem);
         }
-        self.problems.set(Kind::Pod, key, pod.as_deref(), found);
+        self.problems.set(Kind::Pod, key, pod, found);
     }
 
     fn update_policies(&mut self, cluster: &Cluster, owner: &Key) {
@@ -256,15 +277,15 @@ impl Rules {
         self.pods_known = !self.services_only;
     }
 
-    fn update_service(&mut self, cluster: &Cluster, key: &Key) {
-        let (service, slices) = cluster.service_with_slices(key);
+    fn update_service(&mut self, key: &Key, snapshot: &ServiceSnapshot) {
+        let service = snapshot.service();
+        let slices = snapshot.slices();
         let exposure = self.claims.exposure(key);
         let render = |service| {
             self.services.each_ref().map(|table| table.render(service, &exposure, &slices, &self.local_node))
         };
         let cause = self.problems.quarantine_cause(Kind::Service, key);
         let rendered = service
-            .as_deref()
             .filter(|_| cause.is_none())
             .and_then(|service| self.problems.contain(Kind::Service, key, || render(service)));
         let mut found = exposure.problems;
@@ -272,7 +293,7 @@ impl Rules {
         for (services, rendered) in self.services.iter_mut().zip(rendered.unwrap_or_default()) {
             found.extend(services.install(key, rendered));
         }
-        self.problems.set(Kind::Service, key, service.as_deref(), found);
+        self.problems.set(Kind::Service, key, service, found);
     }
 
     /// A snapshot of the Services and NetworkPolicies that the tables are rendered from.
@@ -305,14 +326,21 @@ impl Rules {
     }
 
     /// Renders all tables again without the culprits. The next transaction replaces the kernel's tables.
-    pub(crate) fn quarantine(&mut self, culprits: Vec<Culprit>, cluster: &Cluster, nodes: &Nodes) {
+    pub(crate) fn quarantine(
+        &mut self,
+        culprits: Vec<Culprit>,
+        cluster: &Cluster,
+        nodes: &Nodes,
+        batch: &mut Batch,
+    ) {
         for (kind, key, error) in culprits {
             self.problems.quarantine(kind, key, &error);
         }
         // A table never drops a chain, and the rejected rule may be in one that only a culprit needs.
         self.services = self.services.each_ref().map(Services::emptied);
         let services = cluster.services.list().iter().map(|service| service.key()).collect();
-        self.update(cluster, &Pending { services, nodes: true, policies: true, ..Pending::default() }, nodes);
+        let everything = Pending { services, nodes: true, policies: true, ..Pending::default() };
+        self.render(cluster, &everything, nodes, batch);
         self.invalidate();
     }
 

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
+mod convergence;
 mod daemon;
 mod dns;
 mod host;

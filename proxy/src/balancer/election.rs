@@ -45,6 +45,11 @@ impl Balancers {
         true
     }
 
+    /// The addresses of all Services. A shared one is repeated.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.0.values().flat_map(|service| &service.addresses).copied()
+    }
+
     /// The addresses that `node` must hold.
     pub fn held_by(&self, node: &str, nodes: &Nodes) -> BTreeSet<IpAddr> {
         let ready = nodes.balancers();

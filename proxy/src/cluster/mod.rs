@@ -1,6 +1,7 @@
 //! The informer caches of Services, EndpointSlices, Nodes, Pods and NetworkPolicies, and the changes since the last
 //! sync. The counterpart of kube-proxy's ServiceChangeTracker and EndpointsChangeTracker.
 
+mod batch;
 mod index;
 mod slice;
 mod trim;
@@ -10,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use client::{Cache, Change, Client, Informer, Key, ListOptions, Object, Target};
+use client::{Cache, Cached, Change, Client, Informer, Key, ListOptions, Object, Target};
 use futures_util::FutureExt;
 use ipnet::IpNet;
 use jiff::Timestamp;
@@ -24,12 +25,13 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+pub(crate) use self::batch::{Batch, ServiceSnapshot};
 use self::index::Index;
 pub(crate) use self::slice::{CachedEndpoint, CachedSlice};
 pub use self::trim::Detail;
 pub(crate) use self::trim::IMPORT_NAME;
 use crate::policy::{Observed, PeerPod};
-use crate::services::{cluster_addresses, is_proxied};
+use crate::services::cluster_addresses;
 
 /// The message of a health check that waits for the first lists.
 pub const NOT_SYNCED: &str =
@@ -252,7 +254,7 @@ impl Cluster {
 
     /// Whether the cache of this node's pods has synced.
     pub fn pods_known(&self) -> bool {
-        self.pods.synced().now_or_never().is_some()
+        is_synced(&self.pods)
     }
 
     pub(crate) fn recheck_policies(&self) {
@@ -269,8 +271,7 @@ impl Cluster {
 
     /// The inputs of the policy table; `None` until their caches have synced.
     pub fn policies(&self) -> Option<Observed> {
-        self.policies.synced().now_or_never()?;
-        let policies = self.policies.list();
+        let policies = synced_list(&self.policies)?;
         if policies.is_empty() {
             return Some(Observed::default());
         }
@@ -278,9 +279,7 @@ impl Cluster {
             Some((client, drain)) => self.peers.get_or_init(|| self.watch_peers(client, drain)),
             None => self.peers.get()?,
         };
-        pods.synced().now_or_never()?;
-        namespaces.synced().now_or_never()?;
-        Some(Observed { policies, pods: pods.list(), namespaces: namespaces.list() })
+        Some(Observed { policies, namespaces: synced_list(namespaces)?, pods: synced_list(pods)? })
     }
 
     fn watch_peers(&self, client: &Client, drain: &Drain) -> Peers {
@@ -340,14 +339,6 @@ impl Cluster {
         self.slices_by_service.get(&service.to_string())
     }
 
-    /// A Service, with its EndpointSlices if the proxy translates anything for it.
-    pub(crate) fn service_with_slices(&self, key: &Key) -> (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>) {
-        let service = self.services.get(key);
-        let slices =
-            if service.as_deref().is_some_and(is_proxied) { self.slices_of(key) } else { Vec::new() };
-        (service, slices)
-    }
-
     /// A number that grows with each change of a Service or an EndpointSlice.
     pub(crate) fn generation(&self) -> u64 {
         self.shared.index.read().generation
@@ -401,6 +392,15 @@ pub(crate) fn api_service() -> Key {
 fn peer_pods() -> Target {
     let (group, version, resource) = ("networking.windlass.dev".into(), "v1".into(), "peerpods".into());
     Target { group, version, resource, ..Target::default() }
+}
+
+fn is_synced<K: Cached>(cache: &Cache<K>) -> bool {
+    // A task that has used up its cooperative budget would find a synced cache pending, and drop the change it took.
+    tokio::task::unconstrained(cache.synced()).now_or_never().is_some()
+}
+
+fn synced_list<K: Cached>(cache: &Cache<K>) -> Option<Vec<Arc<K>>> {
+    is_synced(cache).then(|| cache.list())
 }
 
 fn by_service(slices: &Cache<CachedSlice>) -> client::Index<CachedSlice> {
@@ -537,6 +537,14 @@ mod tests {
                 is_whole
             );
             assert!(cluster.pods.list().iter().all(|pod| pod.metadata.managed_fields.is_some() == is_whole));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_task_that_never_yields_still_finds_the_caches_synced() {
+        let cluster = Cluster::of(vec![], vec![], vec![], vec![]).with_policies(objects(), vec![], vec![]);
+        for read in 0..1000 {
+            assert!(cluster.pods_known() && cluster.policies().is_some(), "read {read}");
         }
     }
 

@@ -11,13 +11,15 @@ use tracing::warn;
 
 use super::{Host, TableReconciler, VERIFY_INTERVAL, publish};
 use crate::balancer::{self, Adoption, Balancers, Failover, HeldAddresses, Snapshot};
-use crate::cluster::Cluster;
+use crate::cluster::{Batch, Cluster};
 use crate::pods::topology::{Topology, gateway};
 use crate::rules::Rules;
 
 #[derive(Debug, Default)]
 pub(super) struct AddressReconciler {
-    pub balancers: Balancers,
+    balancers: Balancers,
+    /// The addresses of `balancers` that no node may hold.
+    denied: BTreeSet<IpAddr>,
     failover: Failover,
     held: watch::Sender<HeldAddresses>,
     saved_ranks: Option<Snapshot>,
@@ -64,14 +66,29 @@ impl AddressReconciler {
         }
     }
 
+    /// Records all inputs of the election but the Nodes, and returns whether they changed.
+    pub(super) fn update(&mut self, batch: &Batch, rules: &Rules) -> bool {
+        let mut is_changed = false;
+        for (key, snapshot) in &batch.services {
+            is_changed |= self.balancers.update(key, snapshot.service(), &snapshot.slices());
+        }
+
+        // Derived afresh, because other objects than an address's own Service can deny it.
+        let denied: BTreeSet<_> =
+            self.balancers.addresses().filter(|address| !rules.may_hold(*address)).collect();
+        is_changed |= self.denied != denied;
+        self.denied = denied;
+        is_changed
+    }
+
     /// Decides which load-balancer addresses this node holds.
-    pub(super) fn elect(&mut self, host: &Host, rules: &Rules) {
+    pub(super) fn elect(&mut self, host: &Host) {
         let Some(own) = host.nodes.local_node().address else { return };
         let mut desired = self.balancers.held_by(&host.config.node, &host.nodes);
-        desired.retain(|address| host.config.holds_addresses && rules.may_hold(*address));
+        desired.retain(|address| host.config.holds_addresses && !self.denied.contains(address));
         self.held.send_replace(HeldAddresses { node: Some(own), addresses: desired });
         let mut ranks = self.balancers.ranks(&host.config.node, &host.nodes);
-        ranks.retain(|address, _| host.config.holds_addresses && rules.may_hold(*address));
+        ranks.retain(|address, _| host.config.holds_addresses && !self.denied.contains(address));
         publish(&self.failover.ranks, ranks.clone());
         self.failover.end_adoption();
         self.save_ranks(host, Snapshot { node: Some(own), ranks });

@@ -23,7 +23,7 @@ use self::addresses::AddressReconciler;
 use self::routes::RouteReconciler;
 use self::stale_entries::FlowReconciler;
 use self::tables::TableReconciler;
-use crate::cluster::{Cluster, Pending};
+use crate::cluster::{Batch, Cluster};
 use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Kernel, NftError};
@@ -170,6 +170,7 @@ impl NodeNetwork {
             self.tables.rules.configure(draw, self.host.config.translates_dns);
             self.routes.adopt(&mut self.host);
         }
+
         // Checked first: if the pod list arrived after the changes were taken, the table would lack its host ports.
         let first_sync = *self.first_sync.get_or_insert(started);
         self.tables.has_pods_table |= cluster.pods_known() || first_sync.elapsed() > POD_LIST_TIMEOUT;
@@ -189,30 +190,37 @@ impl NodeNetwork {
             self.tables.rules.problems.replace(Kind::Node, problems);
             self.routes.plan(&mut self.host, cluster, &mut self.tables.rules);
         }
-        let is_full_sync = self.tables.rules.update(cluster, &pending, &self.host.nodes);
+
+        let mut batch = Batch::default();
+        let is_full_sync = self.tables.rules.render(cluster, &pending, &self.host.nodes, &mut batch);
         if pending.nodes || pending.services.contains(&crate::cluster::api_service()) {
             publish(&self.accepted, self.tables.rules.accepted());
         }
         if self.tables.has_pods_table {
             self.tables.rules.enable_pods_table();
         }
-        let affected = self.tables.rules.take_affected();
-        // The set of load-balancer addresses that may be held can change with the affected Services.
-        pending.nodes |= !affected.is_empty();
-        pending.services.extend(affected);
+
         let mut applied = self.tables.apply(&self.host).await;
-        if applied.is_err() && self.tables.quarantine_culprits(&self.host, cluster).await {
+        if applied.is_err() && self.tables.quarantine_culprits(&self.host, cluster, &mut batch).await {
             metrics.failures.inc();
             applied = self.tables.apply(&self.host).await;
         }
         self.tables.report(&self.host, metrics);
         pending.nodes |= applied.is_ok() && self.become_ready(cluster).await;
+
         // Routes and addresses do not depend on nftables.
-        self.update_network(cluster, &pending);
+        let needs_election = self.addresses.update(&batch, &self.tables.rules);
+        if needs_election || pending.nodes {
+            self.update_network(pending.nodes);
+        }
         if let Err(error) = applied {
+            // The stale flows of every rendered object have yet to be deleted.
+            pending.services.extend(batch.services.into_keys());
+            pending.pods.extend(batch.pods.into_keys());
             cluster.requeue(pending);
             return Err(error);
         }
+
         self.tables.rules.problems.forget_released();
         metrics.synced(started.elapsed(), is_full_sync);
         metrics.service_changes.inc_by(pending.service_changes);
@@ -222,9 +230,10 @@ impl NodeNetwork {
             metrics.programming.observe(since.as_secs_f64().max(0.0));
         }
         let waited = pending.since.map(|since| since.elapsed());
-        debug!(services = pending.services.len(), took = ?started.elapsed(), since_change = ?waited, "synced the nftables rules");
-        self.flows.sync_services(&self.host, &self.tables, cluster, &pending, metrics).await;
-        self.flows.sync_host_ports(cluster, &pending, metrics).await;
+        debug!(services = batch.services.len(), took = ?started.elapsed(), since_change = ?waited, "synced the nftables rules");
+
+        self.flows.sync_services(&self.host, &self.tables, &batch, metrics).await;
+        self.flows.sync_host_ports(&batch, metrics).await;
         Ok(())
     }
 
@@ -241,8 +250,7 @@ impl NodeNetwork {
         let intact = self.tables.verify().await;
         // No Node changes when an interface gets another MTU or prefix.
         if self.routes.plan(&mut self.host, cluster, &mut self.tables.rules) || self.needs_retry {
-            let nodes = Pending { nodes: true, ..Pending::default() };
-            self.update_network(cluster, &nodes);
+            self.update_network(true);
         } else if let Err(error) =
             self.routes.apply(&mut self.host).and(self.addresses.apply(&mut self.host, &self.routes.topology))
         {
@@ -276,20 +284,12 @@ impl NodeNetwork {
         true
     }
 
-    /// Applies routes, addresses and the CNI configuration, if the Nodes or the load balancers changed.
-    fn update_network(&mut self, cluster: &Cluster, pending: &Pending) {
-        let mut is_changed = pending.nodes;
-        for key in &pending.services {
-            let (service, slices) = cluster.service_with_slices(key);
-            is_changed |= self.addresses.balancers.update(key, service.as_deref(), &slices);
-        }
-        if !is_changed {
-            return;
-        }
-        match self.set_network(pending.nodes) {
+    /// Elects and applies the addresses. If `nodes` changed, it also applies routes and the CNI configuration.
+    fn update_network(&mut self, nodes: bool) {
+        match self.set_network(nodes) {
             Err(error) => self.record_failure(&error),
             // A failure of the routes is cleared only by an attempt that includes them.
-            Ok(()) if self.needs_retry && !pending.nodes => {}
+            Ok(()) if self.needs_retry && !nodes => {}
             Ok(()) => {
                 self.needs_retry = false;
                 self.host.config.routes_check.iter().for_each(Check::pass);
@@ -306,7 +306,7 @@ impl NodeNetwork {
             outcome =
                 cni::publish(&config.cni_directory, self.host.nodes.own_ranges(), &config.cni_state, link);
         }
-        self.addresses.elect(&self.host, &self.tables.rules);
+        self.addresses.elect(&self.host);
         if nodes {
             outcome = outcome.and(self.routes.apply(&mut self.host));
         }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::{Host, TableReconciler, blocking};
-use crate::cluster::{Cluster, Pending};
+use crate::cluster::Batch;
 use crate::metrics::Metrics;
 use crate::netlink::Socket;
 use crate::nft::{Family, Kernel};
@@ -21,9 +21,9 @@ pub(super) struct FlowReconciler {
 }
 
 impl FlowReconciler {
-    pub(super) async fn sync_host_ports(&mut self, cluster: &Cluster, pending: &Pending, metrics: &Metrics) {
-        let update = |key| self.host_ports.update(key, cluster.pods.get(key).as_deref());
-        let changed: Vec<_> = pending.pods.iter().flat_map(update).collect();
+    pub(super) async fn sync_host_ports(&mut self, batch: &Batch, metrics: &Metrics) {
+        let changed: Vec<_> =
+            batch.pods.iter().flat_map(|(key, pod)| self.host_ports.update(key, pod.as_deref())).collect();
         if changed.is_empty() {
             return;
         }
@@ -39,15 +39,14 @@ impl FlowReconciler {
         &mut self,
         host: &Host,
         tables: &TableReconciler,
-        cluster: &Cluster,
-        pending: &Pending,
+        batch: &Batch,
         metrics: &Metrics,
     ) {
         let (local_node, mut changed) = (host.nodes.local_node(), Frontends::default());
-        for key in &pending.services {
-            let (service, slices) = cluster.service_with_slices(key);
+        for (key, snapshot) in &batch.services {
+            let service = snapshot.service();
+            let slices = snapshot.slices();
             let exposure = tables.rules.exposure(key);
-            let service = service.as_deref();
             let exposed = service.map(|service| (service, &exposure));
             // Each replaces one entry of its own, so a panic leaves them consistent.
             let _ = process::contain_object(&("frontends", key), || {

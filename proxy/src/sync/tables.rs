@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::{Config, Host, blocking};
-use crate::cluster::{Cluster, Pending};
+use crate::cluster::{Batch, Cluster, Pending};
 use crate::metrics::Metrics;
 use crate::netlink::{Flow, Socket};
 use crate::nft::{Kernel, NftError};
@@ -102,7 +102,12 @@ impl TableReconciler {
     }
 
     /// After a rejected transaction, leaves out the objects that caused it. Returns whether it found any.
-    pub(super) async fn quarantine_culprits(&mut self, host: &Host, cluster: &Cluster) -> bool {
+    pub(super) async fn quarantine_culprits(
+        &mut self,
+        host: &Host,
+        cluster: &Cluster,
+        batch: &mut Batch,
+    ) -> bool {
         let (suspects, kernel) = (self.rules.suspects(cluster), self.kernel.clone());
         let search =
             tokio::task::spawn_blocking(move || suspects.culprits(|commands| kernel.lock().check(commands)));
@@ -110,7 +115,7 @@ impl TableReconciler {
         if culprits.is_empty() {
             return false;
         }
-        self.rules.quarantine(culprits, cluster, &host.nodes);
+        self.rules.quarantine(culprits, cluster, &host.nodes, batch);
         true
     }
 

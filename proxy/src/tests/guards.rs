@@ -259,7 +259,7 @@ fn objects_whose_rules_nftables_rejects_are_left_out_and_retried() {
     assert!(check(&update(&mut rules, &state).0).is_err());
 
     let culprits = rules.suspects(&state).culprits(check);
-    rules.quarantine(culprits, &state, &Nodes::of(&state.nodes.list(), "here"));
+    rules.quarantine(culprits, &state, &Nodes::of(&state.nodes.list(), "here"), &mut Default::default());
     let (text, events) = update(&mut rules, &cluster(&objects));
     assert_eq!(events, ["sticky RulesRejected", "bad RulesRejected"]);
     assert!(check(&text).is_ok() && serves(&text, "10.97.0.2", 80), "{text}");
