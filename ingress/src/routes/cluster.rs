@@ -152,8 +152,15 @@ impl Cluster {
         let is_changed = match kind {
             Kind::EndpointSlice => return self.apply_slices(event),
             Kind::IngressClass => self.ingress_classes.apply(event),
-            Kind::Ingress => self.ingresses.apply(event),
-            Kind::Service => self.services.apply(event),
+            Kind::Ingress => self.ingresses.apply_comparing(event, |old, new| {
+                // An Ingress without an IngressClass has a warning until some controller gives it an address.
+                let class =
+                    old.body.class_name().and_then(|name| self.ingress_classes.get(&Key::new("", name)));
+                class.is_none() && old.status.addresses.is_empty() != new.addresses.is_empty()
+            }),
+            Kind::Service => {
+                self.services.apply_comparing(event, |old, new| old.status.gateway() != new.gateway())
+            }
             Kind::Secret => self.secrets.apply(event),
             Kind::SecretCopy => self.copies.apply(event),
             Kind::Node => self.nodes.apply(event) && matches!(event, ReflectorEvent::Replaced(..)),

@@ -57,17 +57,45 @@ struct Watch {
 impl State {
     /// Fills the kinds that are not listed yet from their journals. Returns whether there was any.
     pub(super) fn restore(&mut self) -> bool {
-        let mut is_changed = false;
+        let mut restored = Vec::new();
         for (kind, watch) in
             self.watches.iter_mut().filter(|(_, watch)| watch.pending.is_some() && !watch.is_restored)
         {
             if let Some(Ok(objects)) = watch.journal.as_ref().map(Journal::read) {
                 tracing::info!(?kind, "no list from the API server yet; using the cached objects");
-                self.cluster.apply(*kind, &ReflectorEvent::Replaced(objects, String::new()));
-                (watch.is_restored, is_changed) = (true, true);
+                watch.is_restored = true;
+                restored.push((*kind, ReflectorEvent::Replaced(objects, String::new())));
             }
         }
-        is_changed
+
+        for (kind, list) in &restored {
+            self.apply(*kind, list);
+        }
+        !restored.is_empty()
+    }
+
+    /// Applies an event of a watch or a journal to the cluster, and to what is derived from it between two builds.
+    fn apply(&mut self, kind: Kind, event: &ReflectorEvent) -> Invalidated {
+        let Self { cluster, cache, watches, report, .. } = self;
+        let choice = (kind == Kind::NodeList).then(|| cluster.node_choice().cloned());
+        let invalidated = cluster.apply(kind, event);
+
+        if choice.is_some_and(|old| old.as_ref() != cluster.node_choice())
+            && let Some(nodes) = watches.remove(&Kind::Node)
+        {
+            // Nothing is published until the Nodes are listed again.
+            nodes.drain.begin();
+            *report = None;
+        }
+
+        match &invalidated {
+            Invalidated::Table if kind == Kind::EndpointSlice => cache.upstreams.refresh_all(cluster),
+            Invalidated::Endpoints(services) => {
+                services.iter().for_each(|service| cache.upstreams.refresh(cluster, service));
+            }
+            Invalidated::Table | Invalidated::Nothing => {}
+        }
+        invalidated
     }
 
     /// Whether some objects are from before the restart.
@@ -118,13 +146,14 @@ impl Shared {
         })
     }
 
-    fn apply(&self, kind: Kind, event: &ReflectorEvent) {
+    /// Applies an event of a watch, and wakes the tasks that it concerns.
+    pub(super) fn apply(&self, kind: Kind, event: &ReflectorEvent) {
         let mut guard = self.state.lock();
         if kind == Kind::Node && is_about_other_node(event, &guard.cluster) {
             return;
         }
-        let State { cluster, cache, watches, report, .. } = &mut *guard;
-        let Some(watch) = watches.get_mut(&kind) else { return };
+
+        let Some(watch) = guard.watches.get_mut(&kind) else { return };
         (watch.pending, watch.is_restored) = (None, false);
         // Nodes are many, and no route depends on them.
         let empty = ReflectorEvent::Replaced(Vec::new(), String::new());
@@ -132,25 +161,11 @@ impl Shared {
             .journal
             .iter_mut()
             .for_each(|journal| journal.record(if kind == Kind::Node { &empty } else { event }));
-        let choice = (kind == Kind::NodeList).then(|| cluster.node_choice().cloned());
-        let invalidated = cluster.apply(kind, event);
-        if choice.is_some_and(|old| old.as_ref() != cluster.node_choice())
-            && let Some(nodes) = watches.remove(&Kind::Node)
-        {
-            // Nothing is published until the Nodes are listed again.
-            nodes.drain.begin();
-            *report = None;
-        }
-        match invalidated {
+
+        match guard.apply(kind, event) {
             Invalidated::Nothing => {}
-            Invalidated::Table => {
-                if kind == Kind::EndpointSlice {
-                    cache.upstreams.refresh_all(cluster);
-                }
-                self.stale.notify_one();
-            }
+            Invalidated::Table => self.stale.notify_one(),
             Invalidated::Endpoints(services) => {
-                services.iter().for_each(|service| cache.upstreams.refresh(cluster, service));
                 if services.iter().all(|service| service.namespace != super::publish::exposure::NAME) {
                     return;
                 }

@@ -32,6 +32,13 @@ pub(crate) struct Ingress {
     pub spec: IngressSpec,
 }
 
+impl Ingress {
+    /// The class in the legacy annotation or, without that, in the spec.
+    pub(crate) fn class_name(&self) -> Option<&str> {
+        self.metadata.get(annotations::class::LEGACY_NAME).or(self.spec.ingress_class_name.as_deref())
+    }
+}
+
 #[derive(Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct IngressSpec {

@@ -25,7 +25,7 @@ pub(crate) struct Object<B, S = NoStatus> {
     pub created: Text,
     /// The fields that routing depends on.
     pub body: B,
-    /// The fields that only the status writer reads.
+    /// The fields whose change builds no new table, unless [`Store::apply_comparing`] says so.
     pub status: S,
 }
 
@@ -101,6 +101,16 @@ impl<B, S> Store<B, S> {
 impl<B: DeserializeOwned + PartialEq, S: DeserializeOwned> Store<B, S> {
     /// Applies a reflector event. Returns whether more than a status may have changed.
     pub(crate) fn apply(&mut self, event: &ReflectorEvent) -> bool {
+        self.apply_comparing(event, |_, _| false)
+    }
+
+    /// Applies a reflector event for a kind whose status the table's build reads. Returns whether more than a status
+    /// may have changed, or the new status `differs` from the old object's in what is read.
+    pub(crate) fn apply_comparing(
+        &mut self,
+        event: &ReflectorEvent,
+        differs: impl Fn(&Object<B, S>, &S) -> bool,
+    ) -> bool {
         let mut is_same = false;
         self.0.apply(event, |metadata, json, old| {
             let PartialMetadata { key, uid, resource_version, generation, creation_timestamp, .. } = metadata;
@@ -111,7 +121,7 @@ impl<B: DeserializeOwned + PartialEq, S: DeserializeOwned> Store<B, S> {
             let (body, status) = parsed.map_err(|error| error.column()).inspect_err(log).ok()?;
             // The old body is kept, with what was derived from it.
             let same = old.filter(|old| *old.uid == *uid && old.generation == generation && old.body == body);
-            is_same = same.is_some();
+            is_same = same.as_ref().is_some_and(|old| !differs(old, &status));
             let body = same.map_or(body, |old| old.body);
             let (version, created) = (resource_version.into(), creation_timestamp.into());
             Some(Box::new(Object { uid: uid.into(), version, generation, created, body, status }))

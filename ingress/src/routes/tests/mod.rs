@@ -1,5 +1,6 @@
 //! Objects in; routes, warnings and writes out.
 
+mod convergence;
 mod copies;
 mod dedicated;
 mod exclusive;

@@ -28,7 +28,7 @@ impl<'a> Classes<'a> {
 
     /// The class of `ingress`, if this controller serves it.
     pub(crate) fn select(&self, ingress: &Ingress) -> Option<&'a Class> {
-        match class_name(ingress) {
+        match ingress.class_name() {
             Some(name) => self.own_classes.iter().find(|(own, _)| *own == name).map(|(_, class)| *class),
             None => self.default,
         }
@@ -46,7 +46,7 @@ pub(super) fn ignored_setting(class: &Class) -> Option<String> {
 
 /// Why no controller is responsible for an Ingress that this one does not serve, if that is so.
 pub(super) fn unserved(cluster: &Cluster, ingress: &Ingress) -> Option<String> {
-    match class_name(ingress) {
+    match ingress.class_name() {
         Some(name) => cluster.ingress_classes.get(&Key::new("", name)).is_none().then(|| {
             format!("IngressClass {name:?} does not exist; create it with the controller {CONTROLLER} to use the built-in ingress")
         }),
@@ -54,8 +54,4 @@ pub(super) fn unserved(cluster: &Cluster, ingress: &Ingress) -> Option<String> {
         None => (cluster.ingress_classes.iter().all(|(_, class)| &*class.body.spec.controller == CONTROLLER))
             .then(|| "no IngressClass is the default; set spec.ingressClassName".to_owned()),
     }
-}
-
-fn class_name(ingress: &Ingress) -> Option<&str> {
-    ingress.metadata.get(class::LEGACY_NAME).or(ingress.spec.ingress_class_name.as_deref())
 }
