@@ -158,6 +158,14 @@ impl PodWorkers {
         }
     }
 
+    /// Removes what is left of an unknown pod, unless the pod has got a worker since the caller looked.
+    fn remove_orphan(&self, uid: &str) {
+        self.workers
+            .lock()
+            .entry(uid.to_owned())
+            .or_insert_with(|| self.spawn(uid, DesiredState::Remove(None)));
+    }
+
     fn spawn(&self, uid: &str, desired: DesiredState) -> Handle {
         let desired = watch::Sender::new(desired);
         let wake = Arc::new(Notify::new());

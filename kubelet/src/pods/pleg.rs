@@ -17,7 +17,6 @@ use crate::cri::message::{
 };
 use crate::cri::{CriResult, Runtime};
 use crate::metrics;
-use crate::spec::DesiredState;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Orphaned files are swept on the first relist, and then once in this many.
@@ -62,13 +61,13 @@ pub(crate) async fn run(pods: PodWorkers, bound: Cache<Pod>, drain: Drain) {
                 // The pod may have been deleted while the kubelet was down.
                 for uid in running.iter().filter(|uid| is_synced && !is_desired(uid)) {
                     info!(uid, "removing an orphaned pod");
-                    pods.update_pod(uid, DesiredState::Remove(None));
+                    pods.remove_orphan(uid);
                 }
                 if is_synced && round.is_multiple_of(ORPHAN_SWEEP_ROUNDS) {
                     let removed = orphans::find(&pods.shared);
                     for uid in &removed {
                         if !running.contains(uid) && !is_desired(uid) {
-                            pods.update_pod(uid, DesiredState::Remove(None));
+                            pods.remove_orphan(uid);
                         }
                     }
                 }

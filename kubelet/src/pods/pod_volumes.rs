@@ -95,13 +95,15 @@ impl PodVolumes {
         if volumes::has_external(pod) {
             shared.volumes.waiting.add(&self.unblocked);
         }
+        self.watch(shared, pod);
+
         match mount(shared, pod, downward).await {
             Ok(mounted) => {
                 self.external = None;
                 self.schedule_external_refresh(pod, Some(&mounted));
                 self.mounted = Some(mounted);
                 self.retry = None;
-                self.watch(shared, pod);
+                self.projected_pod = Some(pod.clone());
                 Ok(())
             }
             Err(failures) => {
@@ -192,21 +194,23 @@ impl PodVolumes {
         let expires =
             shared.volumes.renew_at(client::Object::uid(&**pod)).is_some_and(|at| at <= Timestamp::now());
         if self.listener.take() || relabelled || expires {
+            // Until the refresh succeeds, the files count as outdated: it may fail or be cancelled.
+            self.projected_pod = None;
             self.watch(shared, pod);
             if let Err(failures) = shared.volumes.refresh(pod, downward).await {
                 // The old files stay: a running pod outlives the objects it was started with.
                 report(shared, pod, failures);
-                self.projected_pod = None;
                 return Some(soon);
             }
+            self.projected_pod = Some(pod.clone());
         }
         // A failed token renewal is retried, but not at once.
         shared.volumes.renew_at(client::Object::uid(&**pod)).map(|at| at.max(soon))
     }
 
-    /// Watches the ConfigMaps and Secrets that the volumes project.
-    fn watch(&mut self, shared: &Shared, pod: &Arc<Pod>) {
-        self.projected_pod = Some(pod.clone());
+    /// Watches the ConfigMaps and Secrets that the volumes project. Call it before they are read: a watch that
+    /// another pod has started does not repeat a change that came in between.
+    fn watch(&mut self, shared: &Shared, pod: &Pod) {
         if self.watches.is_empty() {
             let sources: BTreeSet<_> = volumes::sources(pod).collect();
             let watch = |(source, name): (_, String)| {

@@ -113,13 +113,23 @@ impl ObjectWatches {
 
 fn start<K: Object>(client: &Client, key: &Key, watch: &ObjectWatch) {
     let listeners = watch.listeners.clone();
+    let notify = move || {
+        listeners.lock().retain(|listener| listener.upgrade().map(|listener| listener.notify()).is_some());
+    };
+
+    let on_change = notify.clone();
     let informer = Informer::<K>::new(client)
         .in_namespace(&key.namespace)
         .fields(&format!("metadata.name={}", key.name));
-    let informer = informer.on_change(move |_: &Change<K>| {
-        listeners.lock().retain(|listener| listener.upgrade().map(|listener| listener.notify()).is_some());
+    let cache = informer.on_change(move |_: &Change<K>| on_change()).start(&watch.drain);
+
+    // An empty first list causes no event, yet a pod may have read the object just before its deletion.
+    watch.drain.spawn_until_drain("first list", async move {
+        cache.synced().await;
+        if cache.list().is_empty() {
+            notify();
+        }
     });
-    informer.start(&watch.drain);
 }
 
 #[cfg(test)]

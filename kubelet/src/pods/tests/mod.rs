@@ -2,6 +2,7 @@
 
 pub(crate) mod plan;
 
+mod convergence;
 mod eviction;
 mod extreme;
 mod fixture;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use client::{Cache, Error, Key, Raw, Target};
+use client::{Cache, Client, Error, Key, Raw, Target};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestStatus};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -47,6 +48,8 @@ pub(crate) struct Server {
     stored: Mutex<Option<fixture::Stored>>,
     /// Served under every name.
     config_map: Mutex<Option<ConfigMap>>,
+    /// How long a GET takes after it has read the object.
+    read_delay: Mutex<Option<Duration>>,
     /// Whether every status is rejected as too large.
     rejects_statuses: Mutex<bool>,
 }
@@ -56,9 +59,13 @@ impl Cluster for Server {
         let found = self.config_map.lock().clone().filter(|_| target.resource == "configmaps");
         let not_found =
             || Error::Api(serde_json::from_value(json!({"code": 404, "reason": "NotFound"})).unwrap());
-        Box::pin(std::future::ready(
-            found.map(|map| serde_json::to_vec(&map).unwrap().into()).ok_or_else(not_found),
-        ))
+        let delay = *self.read_delay.lock();
+        Box::pin(async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
+            found.map(|map| serde_json::to_vec(&map).unwrap().into()).ok_or_else(not_found)
+        })
     }
 
     fn token<'a>(&'a self, _: &'a Key, _: TokenRequest) -> ApiFuture<'a, TokenRequestStatus> {
@@ -98,6 +105,8 @@ struct Node {
     directory: tempfile::TempDir,
     /// Added to the flags of each kubelet.
     flags: &'static [&'static str],
+    /// For the watches of ConfigMaps and Secrets.
+    client: Option<Client>,
 }
 
 impl Node {
@@ -108,6 +117,7 @@ impl Node {
             events: Arc::default(),
             directory: tempfile::tempdir().unwrap(),
             flags: &[],
+            client: None,
         }
     }
 
@@ -134,7 +144,7 @@ impl Node {
             }),
             images: ImageManager::new(self.runtime.clone(), cluster.clone()),
             volumes: Arc::new(VolumeManager::new(cluster, self.directory.path())),
-            watches: ObjectWatches::new(None, &Drain::new()),
+            watches: ObjectWatches::new(self.client.clone(), &Drain::new()),
             cgroups: CgroupManager::in_directory(&self.directory.path().join("cgroups")),
             services,
             node: NodeState { allocatable, ..NodeState::healthy("n1", "10.0.0.9") },
@@ -246,9 +256,17 @@ async fn an_orphaned_pod_is_removed() {
     let node = Node::new();
     let (first, _) = node.serving().await;
     first.stop();
-    node.kubelet().update_pod("u", DesiredState::Remove(None));
+    node.kubelet().remove_orphan("u");
     node.until("the removal", |node| node.called("remove sandbox") == 1).await;
     assert_eq!(node.called("stop web within 10 s"), 1);
+}
+
+#[tokio::test]
+async fn a_pod_that_returns_after_it_was_found_orphaned_stays() {
+    let node = Node::new();
+    let (pods, _) = node.serving().await;
+    pods.remove_orphan("u");
+    assert_eq!(pods.list().len(), 1);
 }
 
 #[tokio::test]
