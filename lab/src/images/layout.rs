@@ -264,6 +264,23 @@ mod tests {
     }
 
     #[test]
+    fn the_archives_of_each_engine_are_read_with_full_names() -> Result<()> {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../wladm/testdata/images");
+        for (file, expected) in [
+            ("docker-containerd.tar", "docker.io/library/web:1"),
+            ("docker-classic.tar", "docker.io/library/web:1"),
+            ("podman-docker.tar", "localhost/web:1"),
+            ("podman-oci.tar", "localhost/web:1"),
+            ("buildah-docker.tar", "docker.io/library/web:1"),
+            ("buildah-oci.tar", "docker.io/library/web:1"),
+        ] {
+            let layout = Layout::read(&Blob::open(&directory.join(file))?)?;
+            assert_eq!(layout.names().unwrap()[0], expected, "{file}");
+        }
+        Ok(())
+    }
+
+    #[test]
     fn an_unusable_archive_is_rejected_with_its_cause() {
         let unnamed = docker_archive(Value::Null);
         for (bytes, cause) in [

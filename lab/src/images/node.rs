@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::Result;
 use deploy::node::Host;
 use deploy::node::runtime::Containerd;
+use deploy::node::runtime::images::with_platform_fallback;
 
 use super::layout::{Layout, blob_path};
 use crate::machine;
@@ -48,11 +49,21 @@ impl<'a> Node<'a> {
 
     /// Imports what the node lacks of a layout, adds the bytes to `copied` as they go, and returns the images' names.
     pub(super) fn import(&self, layout: &Layout, copied: &AtomicU64) -> Result<Vec<String>> {
-        let mut child = if self.content_store.is_some() {
-            spawn(self.lab, self.name, &[&std::env::current_exe()?.to_string_lossy(), "image", "load", "-"])?
-        } else {
-            spawn(self.lab, self.name, &["ctr", "--namespace=k8s.io", "images", "import", "-"])?
-        };
+        if self.content_store.is_some() {
+            return self.pipe(
+                layout,
+                copied,
+                &[&std::env::current_exe()?.to_string_lossy(), "image", "load", "-"],
+            );
+        }
+        with_platform_fallback(|platform| {
+            let import = ["ctr", "--namespace=k8s.io", "images", "import"];
+            self.pipe(layout, copied, &[&import, platform.as_slice(), &["-"]].concat())
+        })
+    }
+
+    fn pipe(&self, layout: &Layout, copied: &AtomicU64, command: &[&str]) -> Result<Vec<String>> {
+        let mut child = spawn(self.lab, self.name, command)?;
         let pipe = CountingPipe(child.stdin.take().expect("it is piped"), copied);
         let written = layout.without(&self.digests).write(BufWriter::with_capacity(BUFFER_BYTES, pipe));
         // The node's error explains a broken pipe.

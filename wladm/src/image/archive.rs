@@ -126,19 +126,23 @@ pub fn write(path: &Path, name: &str, layer: Layer, settings: ImageConfig) -> Re
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
+/// This machine's architecture, as OCI images name it.
+pub(crate) fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
 fn config(layer: &Blob, settings: ImageConfig) -> Value {
     let mut environment = settings.environment;
     if !environment.iter().any(|one| one.starts_with("PATH=")) {
         environment.insert(0, "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
     }
     let ports: BTreeMap<String, Value> = settings.ports.into_iter().map(|port| (port, json!({}))).collect();
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
     json!({
-        "architecture": architecture,
+        "architecture": architecture(),
         "os": "linux",
         "config": {
             "Entrypoint": settings.entrypoint,

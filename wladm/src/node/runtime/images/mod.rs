@@ -1,9 +1,10 @@
 //! The images in a host's containerd: loading pins them, as nothing could pull them again after garbage collection.
 
+mod importer;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use proto::cri::image_service_client::ImageServiceClient;
@@ -12,15 +13,15 @@ use proto::cri::{
     ImageSpec, ImageStatusRequest, ListContainersRequest, ListImagesRequest, RemoveImageRequest,
 };
 
-use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, connect, installed, snapshotters};
+use self::importer::Importer;
+pub use self::importer::with_platform_fallback;
+use super::{Containerd, PAUSE_ARCHIVE, PAUSE_IMAGE, connect, snapshotters};
 use crate::node::Host;
 use crate::{command, files};
 
 /// The names of the loaded images, one in each line. The kubelet reads it, as containerd before 1.6.22 reports no pins.
 pub(crate) const PINNED: &str = "/var/lib/windlass/images/pinned";
 const PIN_LABEL: &str = "io.cri-containerd.pinned=pinned";
-/// The binary for each extension of a compressed archive, which not every ctr reads.
-const DECOMPRESSORS: [(&str, &str); 3] = [("gz", "gzip"), ("tgz", "gzip"), ("zst", "zstd")];
 
 /// Imports an archive, or standard input for `-`, and pins its images.
 pub fn load(host: &Host, archive: &Path) -> Result<()> {
@@ -30,72 +31,33 @@ pub fn load(host: &Host, archive: &Path) -> Result<()> {
 
 /// The names of all images in containerd.
 pub(crate) fn names(host: &Host) -> Result<BTreeSet<String>> {
-    Ok(command::run("ctr", &ctr(own(host)?, &["list", "--quiet"]))?.lines().map(str::to_owned).collect())
+    Ok(command::run("ctr", &ctr(own(host)?.socket, &["list", "--quiet"]))?
+        .lines()
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Imports an archive, which may be compressed, pins its images and returns their names.
 pub(crate) fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
     let containerd = own(host)?;
-    let mut input = if archive == Path::new("-") {
-        Stdio::inherit()
-    } else {
-        File::open(archive).with_context(|| format!("cannot read {}", archive.display()))?.into()
-    };
-    let mut import = Command::new("ctr");
-    import.args(import_arguments(containerd, snapshotters::chosen(host).as_deref())?);
-    let mut decompressor = None;
-    if let Some((_, binary)) =
-        DECOMPRESSORS.iter().find(|(suffix, _)| archive.extension() == Some(suffix.as_ref()))
-    {
-        let child = Command::new(binary)
-            .arg("-dcf")
-            .stdin(input)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
-        let child = decompressor.insert(child.map_err(|error| command::spawn_error(binary, error))?);
-        input = child.stdout.take().expect("it is piped").into();
-    }
-    let output = import.arg("-").stdin(input).output();
-    // Closes the pipe, which ends a decompressor whose output ctr has not read.
-    drop(import);
-    let decompressed = decompressor.map(Child::wait_with_output).transpose()?;
-    let mut output = output.map_err(|error| command::spawn_error("ctr", error))?;
-    output.stderr.extend(decompressed.into_iter().flat_map(|output| output.stderr));
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "containerd did not import {}: {}", archive.display(), stderr.trim());
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let names =
-        Vec::from_iter(stdout.lines().filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next()));
-    ensure!(
-        !names.is_empty(),
-        "{} has no image with a name: save the image by its tag, not its ID",
-        archive.display()
-    );
-    change_pins(host, |pins| pins.extend(names.iter().map(|name| (*name).to_owned())))?;
+    let snapshotter = snapshotters::chosen(host);
+    let importer = Importer::new("ctr", containerd.socket, snapshotter.as_deref())?;
+    let names = importer.import(archive, &host.path(containerd.root))?;
+
+    change_pins(host, |pins| pins.extend(names.iter().cloned()))?;
     for name in &names {
-        command::run("ctr", &ctr(containerd, &["label", name, PIN_LABEL]))?;
+        command::run("ctr", &ctr(containerd.socket, &["label", name, PIN_LABEL]))?;
     }
     sync_snapshots(host, containerd)?;
-    Ok(names.into_iter().map(str::to_owned).collect())
+    Ok(names)
 }
 
 /// Unpacks the pause image for a snapshotter, unless that has it, and syncs it to disk.
 pub(crate) fn unpack_pause(host: &Host, snapshotter: &str) -> Result<()> {
     let containerd = own(host)?;
-    let mut arguments = import_arguments(containerd, Some(snapshotter))?;
-    arguments.push(PAUSE_ARCHIVE.to_owned());
-    command::run("ctr", &arguments)?;
+    let importer = Importer::new("ctr", containerd.socket, Some(snapshotter))?;
+    importer.import(Path::new(PAUSE_ARCHIVE), &host.path(containerd.root))?;
     sync_snapshots(host, containerd)
-}
-
-/// The arguments of the installed `ctr` that precede the archive to import.
-fn import_arguments(containerd: Containerd, snapshotter: Option<&str>) -> Result<Vec<String>> {
-    let mut arguments = ctr(containerd, &["import"]);
-    // The transfer service of containerd 2 does not print the names in full.
-    arguments.extend((installed::version(Path::new("ctr"))? >= (2, 0)).then(|| "--local".to_owned()));
-    arguments.extend(snapshotter.map(|name| format!("--snapshotter={name}")));
-    Ok(arguments)
 }
 
 /// containerd syncs its record of a snapshot but not the files, which a power cut would leave empty for good.
@@ -144,7 +106,7 @@ pub async fn remove(host: &Host, names: &[String]) -> Result<()> {
         let removed = tag.map_or(&image.repo_tags[..], std::slice::from_ref);
         ensure!(!removed.iter().any(|tag| tag == PAUSE_IMAGE), "every pod needs {PAUSE_IMAGE}");
         if let Some(tag) = tag.filter(|_| image.repo_tags.len() > 1) {
-            command::run("ctr", &ctr(containerd, &["remove", tag]))?;
+            command::run("ctr", &ctr(containerd.socket, &["remove", tag]))?;
         } else {
             let containers =
                 runtime.list_containers(ListContainersRequest::default()).await?.into_inner().containers;
@@ -174,7 +136,7 @@ pub async fn remove(host: &Host, names: &[String]) -> Result<()> {
 pub(crate) fn import_pause(host: &Host, containerd: Containerd) -> Vec<String> {
     // The flags for a snapshotter differ by version, so the agent unpacks the image for it.
     let unpack = snapshotters::chosen(host).map(|_| "--no-unpack");
-    ctr(containerd, &Vec::from_iter(["import"].into_iter().chain(unpack).chain([PAUSE_ARCHIVE])))
+    ctr(containerd.socket, &Vec::from_iter(["import"].into_iter().chain(unpack).chain([PAUSE_ARCHIVE])))
 }
 
 /// A name as the runtime stores it, with registry and tag.
@@ -191,8 +153,8 @@ fn own(host: &Host) -> Result<Containerd> {
 }
 
 /// The arguments of a `ctr images` command in the kubelet's namespace.
-fn ctr(containerd: Containerd, command: &[&str]) -> Vec<String> {
-    let common = ["--address", containerd.socket, "--namespace", "k8s.io", "images"];
+fn ctr(socket: &str, command: &[&str]) -> Vec<String> {
+    let common = ["--address", socket, "--namespace", "k8s.io", "images"];
     common.iter().chain(command).map(|word| (*word).to_owned()).collect()
 }
 
