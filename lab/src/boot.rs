@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result};
 use deploy::command::run_line;
@@ -17,7 +17,7 @@ use super::init::InitConfig;
 use super::machine::{GATEWAY, NAMESPACES, is_pseudo};
 use super::mounts::{self, RootLayout};
 use super::state::Lab;
-use super::{gateway, network, provider};
+use super::{gateway, network, provider, sudo};
 
 /// Runs in the process that [`super::machine::start`] spawns: enters new namespaces, starts an init there and prints its PID.
 pub(crate) fn run(lab: &Lab, name: &str) -> Result<()> {
@@ -61,7 +61,7 @@ pub(crate) fn run(lab: &Lab, name: &str) -> Result<()> {
     };
     fs::create_dir_all(&config.logs)?;
     let log = OpenOptions::new().create(true).append(true).open(config.logs.join("init.log"))?;
-    let mut init = Command::new("/proc/self/exe")
+    let mut init = sudo::root_command("/proc/self/exe")
         .arg0("wladm")
         .args(["lab", "init"])
         .stdin(Stdio::piped())

@@ -73,7 +73,7 @@ pub(crate) fn run(directory: &Path) -> Result<()> {
     if let Err(error) = process::remove_tree(directory) {
         // Without its state, the next `down` would not find what is left.
         lab.save().with_context(|| error.to_string())?;
-        bail!("{error}. The lab is stopped: run `wladm lab down` again to remove the rest");
+        bail!("{error}. The lab is stopped: run `{}` again to remove the rest", lab.suggest("down"));
     }
     // The state directory is removed with the last lab.
     let _ = directory.parent().map(fs::remove_dir);

@@ -9,13 +9,19 @@ use deploy::node::Service;
 
 use crate::machine::{self, GATEWAY};
 use crate::state::Lab;
-use crate::{balancer, registry};
+use crate::{balancer, firewall, registry, suggest};
 
 pub(crate) fn services(lab: &Lab) -> Result<Vec<Service>> {
     let on = |machines: &[Machine], port| {
         Vec::from_iter(machines.iter().map(|one| SocketAddr::new(one.address, port)))
     };
-    let mut services = vec![balancer::service(lab.cluster.endpoint, &on(&lab.cluster.members, API_PORT))?];
+    let mut api_servers = balancer::service(lab.cluster.endpoint, &on(&lab.cluster.members, API_PORT))?;
+    if firewall::is_managed() {
+        let directory = lab.directory.canonicalize()?;
+        api_servers.arguments.push(format!("--open-firewall-for={}", directory.display()));
+    }
+
+    let mut services = vec![api_servers];
     for port in &lab.ports {
         let backends = match port.target_address {
             Some(address) => vec![SocketAddr::new(address, port.target_port)],
@@ -50,7 +56,11 @@ pub(crate) fn start(lab: &Lab) -> Result<()> {
 pub(crate) fn ensure_free(addresses: impl IntoIterator<Item = SocketAddr>) -> Result<()> {
     let bind = |address: SocketAddr| match TcpListener::bind(address) {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
-            bail!("port {0} of this machine is taken; `ss -tlnp sport = {0}` shows by whom", address.port())
+            let port = address.port();
+            bail!(
+                "port {port} of this machine is taken; `{} -tlnp sport = {port}` shows by whom",
+                suggest::as_root("ss")
+            )
         }
         bound => bound.with_context(|| format!("cannot listen on {address}")),
     };

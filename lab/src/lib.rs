@@ -33,20 +33,21 @@ mod state;
 mod status;
 mod subnet;
 mod sudo;
+mod suggest;
 mod up;
 mod upgrade;
 mod volume;
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use deploy::block_on;
 use deploy::command::spawn_error;
-use deploy::node::Host;
 use deploy::node::runtime::Containerd;
+use deploy::node::{Host, release};
 use deploy::progress::Timeout;
+use nix::sys::stat::{Mode, umask};
 
 use self::state::Lab;
 
@@ -54,13 +55,13 @@ use self::state::Lab;
 #[derive(Args, Debug)]
 pub struct LabArgs {
     /// Name of the lab, to have several on one machine.
-    #[arg(long, global = true, default_value = "lab", env = "WLADM_LAB")]
+    #[arg(long, global = true, default_value = suggest::DEFAULT_NAME, env = "WLADM_LAB")]
     name: String,
     /// Directory that holds the labs' state, in a subdirectory for each lab.
     #[arg(
         long,
         global = true,
-        default_value = "/var/lib/windlass",
+        default_value = suggest::DEFAULT_STATE_DIRECTORY,
         env = "WLADM_STATE_DIR",
         value_name = "DIR"
     )]
@@ -117,7 +118,13 @@ enum LabCommand {
     Init,
     /// Run as the load balancer for the API servers or a published port.
     #[command(hide = true)]
-    Balance(balancer::BalanceArgs),
+    Balance {
+        #[command(flatten)]
+        balance: balancer::BalanceArgs,
+        /// Also keep this machine's firewall open for the lab in this directory.
+        #[arg(long, value_name = "DIR")]
+        open_firewall_for: Option<PathBuf>,
+    },
     /// Run as the lab's cloud provider.
     #[command(hide = true)]
     Provide,
@@ -175,25 +182,37 @@ pub fn run(args: LabArgs) -> Result<()> {
         "--name takes 1 to 40 lower-case letters, digits and dashes, not {:?}",
         args.name
     );
+    let directory = args.state_dir.join(&args.name);
     match args.command {
         LabCommand::Init => return block_on(init::run()),
-        LabCommand::Balance(balance) => {
+        LabCommand::Balance { balance, open_firewall_for } => {
             start_logging();
+            if let Some(lab) = open_firewall_for.as_deref().map(Lab::open).transpose()? {
+                std::thread::spawn(move || firewall::keep_open(&lab));
+            }
             return block_on(balancer::run(balance));
         }
         LabCommand::List | LabCommand::Status(_) | LabCommand::Kubeconfig { .. } => {}
         _ => ensure!(
             nix::unistd::geteuid().is_root(),
-            "`wladm lab` makes network interfaces and mounts: run it as root"
+            "`wladm lab` makes network interfaces and mounts: run it as root, as in `{}`",
+            suggest::lab(&directory, "...")
         ),
     }
-    let directory = args.state_dir.join(&args.name);
+
+    // sudo keeps a stricter umask, with which the user could not reach the lab's kubeconfig.
+    if !matches!(args.command, LabCommand::Exec { .. }) {
+        umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    }
     match args.command {
         LabCommand::Up(up) => up::run(&directory, &args.name, &up),
         LabCommand::Upgrade(upgrade) => upgrade::run(Lab::open(&directory)?, &upgrade),
         LabCommand::Stop => {
             down::stop(&Lab::open(&directory)?)?;
-            println!("The lab is stopped, and keeps its data. `wladm lab start` starts it.");
+            println!(
+                "The lab is stopped, and keeps its data. `{}` starts it.",
+                suggest::lab(&directory, "start")
+            );
             Ok(())
         }
         LabCommand::Start(Timeout { timeout }) => {
@@ -214,7 +233,7 @@ pub fn run(args: LabArgs) -> Result<()> {
             start_logging();
             block_on(provider::run(Lab::open(&directory)?))
         }
-        LabCommand::Init | LabCommand::Balance(_) => Ok(()),
+        LabCommand::Init | LabCommand::Balance { .. } => Ok(()),
     }
 }
 
@@ -241,11 +260,17 @@ fn on_node(lab: &Lab, command: NodeCommand) -> Result<()> {
 fn exec(lab: &Lab, node: &str, command: &[String]) -> Result<()> {
     // A damaged host state must not keep out the command that is to inspect it.
     let containerd = Host::find(&lab.root(node)).ok().flatten().as_ref().and_then(Containerd::of);
+    // Messages on a node suggest `wladm` and `wlctl`, which sudo's PATH may lack.
+    let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
+    path.push(":");
+    path.push(release::installed()?);
+
     machine::enter(lab, node)?;
     let (binary, arguments) = command.split_first().context("no command")?;
     // `ctr` then finds the node's containerd without `--address`.
     let environment = containerd.map(|containerd| ("CONTAINERD_ADDRESS", containerd.socket));
-    let status = Command::new(binary)
+    let status = sudo::root_command(binary)
+        .env("PATH", path)
         .args(arguments)
         .envs(environment)
         .status()

@@ -106,8 +106,8 @@ pub(crate) fn start(lab: &Lab, name: &str) -> Result<()> {
     );
     let pid =
         String::from_utf8_lossy(&output.stdout).trim().parse().context("`wladm lab boot` printed no PID")?;
-    let init =
-        Process::of(pid).with_context(|| format!("{name} exited while booting; see `wladm lab status`"))?;
+    let init = Process::of(pid)
+        .with_context(|| format!("{name} exited while booting; see `{}`", lab.suggest("status")))?;
     write_json(&record(lab, name), &init)?;
     // Commands on the node need its /proc and its init's signal handlers.
     while reports(lab, name, pid).is_none() {
@@ -147,8 +147,8 @@ pub(crate) fn stop(lab: &Lab, name: &str) -> Result<()> {
 pub(crate) fn enter(lab: &Lab, name: &str) -> Result<()> {
     lab.machine(name)?;
     let Some(init) = init_of(lab, name) else {
-        ensure!(init_of(lab, GATEWAY).is_some(), "the lab is stopped; `wladm lab start` starts it");
-        bail!("{name} does not run; `wladm lab node start {name}` starts it");
+        ensure!(init_of(lab, GATEWAY).is_some(), "the lab is stopped; `{}` starts it", lab.suggest("start"));
+        bail!("{name} does not run; `{}` starts it", lab.suggest(&format!("node start {name}")));
     };
     Cgroup::of(&lab.name, Some(name))?.enter_daemons()?;
     let open = |(kind, flag): &(&str, CloneFlags)| {

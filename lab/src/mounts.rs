@@ -15,6 +15,8 @@ use super::volume::Volume;
 
 /// Directories of which a node has its own: it does not see what this machine has there.
 pub(crate) const PRIVATE_DIRECTORIES: [&str; 5] = ["/proc", "/run", "/sys", "/var/lib", "/var/log"];
+/// containerd runs containers unconfined unless it finds AppArmor here.
+const SECURITYFS: &str = "/sys/kernel/security";
 
 /// Whether what a node writes to this path is written to the same path on this machine.
 pub(crate) fn is_shared(path: &Path) -> bool {
@@ -100,9 +102,14 @@ pub(crate) fn mount_root(layout: &RootLayout, group: &Cgroup, volumes: &[Volume]
     logs.bind(Path::new("/var/log"))?;
     fresh("tmpfs", "/run", "mode=755")?;
     fs::create_dir_all("/run/lock")?;
-    // A new sysfs shows the node's own network interfaces; it hides the cgroups.
+    // A new sysfs shows the node's own network interfaces; it hides the cgroups and securityfs.
     let links = links(Path::new(cgroups::ROOT));
+    let has_apparmor = Path::new(SECURITYFS).join("apparmor").exists();
+    let security = has_apparmor.then(|| BindSource::open(Path::new(SECURITYFS))).transpose()?;
     fresh("sysfs", "/sys", "")?;
+    if let Some(source) = security {
+        source.bind(Path::new(SECURITYFS))?;
+    }
     mount_groups(&groups, &links)?;
     for (volume, source) in volumes.iter().zip(sources) {
         mount_volume(volume, &source).with_context(|| format!("--volume {}", volume.target.display()))?;

@@ -47,7 +47,8 @@ pub(crate) fn create(lab: &Lab) -> Result<()> {
     if lab.autoscaling.is_some() {
         pod_routes::attach(lab)?;
     }
-    firewall::open(lab)
+    firewall::open(lab)?.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    Ok(())
 }
 
 /// Removes what [`create`] made.

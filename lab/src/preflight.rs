@@ -5,14 +5,14 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use deploy::command::{is_in_path, package_of, run_line};
+use deploy::command::{install_command, is_in_path};
 use deploy::config::Component;
 use deploy::node::preflight::has_overlay;
 use deploy::node::release;
 
 use super::mounts::PRIVATE_DIRECTORIES;
-use super::registry;
 use super::state::Lab;
+use super::{registry, suggest};
 
 /// Binaries that the lab and its nodes call.
 const REQUIRED_TOOLS: [&str; 5] = ["ip", "nft", "runc", "containerd", "ctr"];
@@ -37,13 +37,11 @@ const REQUIRED_DIRECTORIES: [&str; 14] = [
 /// Fails unless this machine has all that the lab needs.
 pub(crate) fn check(lab: &Lab) -> Result<()> {
     let tools = REQUIRED_TOOLS.into_iter().chain(lab.registry.map(|_| registry::BINARY));
-    let mut packages: Vec<&str> = tools.filter(|binary| !is_in_path(binary)).map(package_of).collect();
+    let missing: Vec<&str> = tools.filter(|binary| !is_in_path(binary)).collect();
     let binaries = Component::ALL.map(|component| lab.binaries.binary(component));
     let unbuilt: Vec<_> =
         binaries.iter().filter(|one| !one.exists()).map(|one| one.to_string_lossy()).collect();
-    packages.sort_unstable();
-    packages.dedup();
-    ensure!(packages.is_empty(), "binaries are missing: apt-get install {}", packages.join(" "));
+    ensure!(missing.is_empty(), "binaries are missing: {}", suggest::as_root(&install_command(&missing)));
     if !unbuilt.is_empty() && !lab.partial {
         bail!("not built yet: {}\n`cargo build --release` builds them all", unbuilt.join(", "));
     }
@@ -57,7 +55,8 @@ pub(crate) fn check(lab: &Lab) -> Result<()> {
     }
     check_ports(lab)?;
     check_volumes(lab)?;
-    check_kernel()
+    ensure!(has_overlay(), "this kernel has no overlay file system, which containers and nodes are made of");
+    Ok(())
 }
 
 fn check_ports(lab: &Lab) -> Result<()> {
@@ -90,15 +89,6 @@ fn check_volumes(lab: &Lab) -> Result<()> {
         if let Some(hidden) = required.find(|path| path.starts_with(target)) {
             bail!("a volume on {} would hide {}, which the nodes need", target.display(), hidden.display());
         }
-    }
-    Ok(())
-}
-
-fn check_kernel() -> Result<()> {
-    ensure!(has_overlay(), "this kernel has no overlay file system, which containers and nodes are made of");
-    // Services are reached across a node's bridge only with this; some kernels have it built in.
-    if !Path::new("/proc/sys/net/bridge").exists() {
-        let _ = run_line("modprobe br_netfilter");
     }
     Ok(())
 }

@@ -20,8 +20,8 @@ use super::autoscaling::Autoscaling;
 use super::node_group::{NodeGroup, Stage};
 use super::port::Port;
 use super::subnet::host;
-use super::sudo;
 use super::volume::Volume;
+use super::{sudo, suggest};
 
 /// The most control planes that a lab's subnet has addresses for.
 pub(crate) const MAX_CONTROL_PLANES: u8 = 9;
@@ -226,7 +226,11 @@ impl Lab {
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         match Self::find(directory)? {
             Some(lab) => Ok(lab),
-            None => bail!("there is no lab in {}; `wladm lab up` creates one", directory.display()),
+            None => bail!(
+                "there is no lab in {}; `{}` creates one",
+                directory.display(),
+                suggest::lab(directory, "up")
+            ),
         }
     }
 
@@ -323,6 +327,11 @@ impl Lab {
     /// The addresses of this machine that `--port` and `--registry` listen on.
     pub(crate) fn published(&self) -> impl Iterator<Item = SocketAddr> {
         self.ports.iter().map(|port| port.listen).chain(self.registry)
+    }
+
+    /// The command `wladm lab SUBCOMMAND` for this lab, as the user has to type it.
+    pub(crate) fn suggest(&self, subcommand: &str) -> String {
+        suggest::lab(&self.directory, subcommand)
     }
 
     /// The URL of the API servers' load balancer.

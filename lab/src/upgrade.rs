@@ -27,7 +27,11 @@ pub(crate) struct UpgradeArgs {
 
 /// Upgrades all nodes. Stops at the first that fails, which has been rolled back by then.
 pub(crate) fn run(lab: Lab, args: &UpgradeArgs) -> Result<()> {
-    ensure!(lab.setup != Setup::Empty, "this lab was created with --empty: run `wladm upgrade` on its hosts");
+    ensure!(
+        lab.setup != Setup::Empty,
+        "this lab was created with --empty: run `{}` for each host",
+        lab.suggest("exec NODE -- wladm upgrade")
+    );
     let directory = match &args.bin_dir {
         Some(path) => path.canonicalize().with_context(|| format!("--bin-dir {}", path.display()))?,
         None => release::installed()?,
@@ -76,15 +80,20 @@ fn ensure_all_run(lab: &Lab, new: &Binaries) -> Result<()> {
     for machine in status::machine_statuses(lab).iter().filter(|one| !machine::is_pseudo(&one.name)) {
         let remedy = if machine.state == "stopped" { "start" } else { "heal" };
         let (name, state) = (&machine.name, machine.state);
-        ensure!(state == "running", "{name} is {state}: run `wladm lab node {remedy} {name}` first");
+        ensure!(
+            state == "running",
+            "{name} is {state}: run `{}` first",
+            lab.suggest(&format!("node {remedy} {name}"))
+        );
         let binaries = machine.services.iter().filter_map(|service| service.pid);
         for binary in binaries.filter_map(|pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok()) {
             let is_replaced = binary.to_string_lossy().ends_with(" (deleted)");
             ensure!(
                 !(is_replaced && binary.parent() == Some(&new.directory)),
                 "the binaries that {name} runs were replaced in {}, so there are none to roll back to; \
-                 `wladm lab up` restarts the services with the new ones",
-                new.directory.display()
+                 `{}` restarts the services with the new ones",
+                new.directory.display(),
+                lab.suggest("up")
             );
         }
     }

@@ -10,7 +10,7 @@ use clap::Args;
 use deploy::command::run;
 use deploy::image::archive::{self, Layer};
 
-use super::dockerfile;
+use super::{busybox, dockerfile};
 
 /// Flags of `wladm image build`.
 #[derive(Args, Debug)]
@@ -138,15 +138,10 @@ fn join(directory: &str, name: &str) -> String {
 
 /// Adds busybox with a link for each of its applets, and the few files that applications expect.
 fn add_busybox(tree: &mut Tree) -> Result<()> {
-    let tools = run("busybox", &["--list"])?;
-    let found = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
-        .map(|directory| directory.join("busybox"))
-        .find(|path| path.is_file())
-        .context("busybox is not in PATH")?;
+    let found = busybox::find()?;
+    let tools = run(&found.to_string_lossy(), &["--list"])?;
     let binary = fs::read(&found)?;
-    // A dynamic binary names its loader near its start.
-    let is_dynamic = binary.windows(8).take(4096).any(|part| part == b"ld-linux");
-    ensure!(!is_dynamic, "{} needs libraries: apt-get install busybox-static", found.display());
+
     tree.insert("bin/busybox", Entry::File { content: binary, mode: 0o755 })?;
     for tool in tools.lines().filter(|tool| *tool != "busybox") {
         tree.insert(&format!("bin/{tool}"), Entry::Link("busybox".into()))?;

@@ -1,6 +1,7 @@
 //! `wladm image`: builds and loads image archives, and lists and removes images.
 
 mod build;
+mod busybox;
 mod dockerfile;
 
 use std::path::PathBuf;
@@ -18,8 +19,9 @@ use self::build::{BuildArgs, build};
 pub enum ImageCommand {
     /// Build an image from a directory with a Dockerfile, without a container engine.
     ///
-    /// The Dockerfile may say FROM scratch or FROM busybox (which takes this machine's busybox-static), and use COPY,
-    /// ENV, LABEL, EXPOSE, USER, WORKDIR, ENTRYPOINT and CMD. `docker build` and `buildah` take the same directory.
+    /// The Dockerfile may say FROM scratch or FROM busybox (which takes a static busybox from PATH or beside wladm), and
+    /// use COPY, ENV, LABEL, EXPOSE, USER, WORKDIR, ENTRYPOINT and CMD. `docker build` and `buildah` take the same
+    /// directory.
     Build(BuildArgs),
     /// Load an image archive (OCI or docker) into this host's container runtime.
     ///

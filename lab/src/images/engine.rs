@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::empty;
 use std::os::unix::fs::{PermissionsExt, chown};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use deploy::command::is_in_path;
@@ -83,10 +82,10 @@ impl Engine {
     }
 
     fn run(&self, arguments: &[&str]) -> Result<Blob> {
-        let mut command = Command::new(self.binary);
-        if let Some(user) = &self.user {
-            sudo::run_as(&mut command, user);
-        }
+        let mut command = match &self.user {
+            Some(user) => sudo::user_command(self.binary, user),
+            None => sudo::root_command(self.binary),
+        };
         Blob::output_of(command.args(arguments), empty())
     }
 }

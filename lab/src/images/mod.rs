@@ -20,6 +20,7 @@ use self::engine::Engine;
 use self::layout::Layout;
 use self::node::Node;
 use crate::state::Lab;
+use crate::suggest;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,9 +29,9 @@ pub(crate) fn run(lab: &Lab, source: &Path, names: &[String]) -> Result<()> {
     let context = || format!("cannot load {}", source.display());
     if lab.autoscaling.is_none() || !names.is_empty() {
         let nodes = open_nodes(lab, names)?;
-        return copy(&read(source, &nodes).with_context(context)?, source, &nodes);
+        return copy(&read(lab, source, &nodes).with_context(context)?, source, &nodes);
     }
-    let layout = read(source, &[]).with_context(context)?;
+    let layout = read(lab, source, &[]).with_context(context)?;
     let archive = cache(lab, &layout).context("cannot keep the image for later nodes")?;
     // Opened again: a node that became ready meanwhile has missed the copy.
     let lab = Lab::open(&lab.directory)?.without_transient();
@@ -75,7 +76,7 @@ fn open_nodes<'a>(lab: &'a Lab, names: &'a [String]) -> Result<Vec<Node<'a>>> {
 }
 
 /// Reads the source. The result may lack the content of blobs that all of `nodes` have.
-fn read(source: &Path, nodes: &[Node<'_>]) -> Result<Layout> {
+fn read(lab: &Lab, source: &Path, nodes: &[Node<'_>]) -> Result<Layout> {
     let mut progress = progress();
     let name = source.to_string_lossy();
     if name == "-" {
@@ -93,7 +94,9 @@ fn read(source: &Path, nodes: &[Node<'_>]) -> Result<Layout> {
     }
     ensure!(
         !source.join("oci-layout").exists(),
-        "it is a directory: run `tar -cC {name} . | wladm lab image load -`"
+        "it is a directory: run `tar -cC {} . | {}`",
+        suggest::quote(source),
+        lab.suggest("image load -")
     );
     let engine = Engine::with_image(&name)?;
     progress.show(&format!("Exporting {name} from {}", engine.binary));

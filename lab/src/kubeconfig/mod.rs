@@ -3,7 +3,7 @@
 mod edit;
 
 use std::fs::{self, File};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use deploy::{commands, files};
 use serde_json::Value;
 
 use crate::state::Lab;
-use crate::sudo;
+use crate::{sudo, suggest};
 
 /// The lifetime of the certificate in a lab's kubeconfig, which each `lab up` renews.
 const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -82,9 +82,10 @@ pub(crate) fn write(lab: &mut Lab, wanted: Option<&Path>) -> Result<String> {
         eprintln!("warning: your kubeconfig did not get the lab's context: {error:#}");
         path = own;
     }
-    let mut command = "kubectl".to_owned();
-    if usual.as_ref() != Some(&path) {
-        command = format!("export KUBECONFIG={}; {command}", path.display());
+    let mut command = suggest::kubectl(&lab.binaries.directory);
+    // sudo hides the user's KUBECONFIG, which may name another cluster.
+    if sudo::user().is_some() || usual.as_ref() != Some(&path) {
+        command = format!("export KUBECONFIG={}; {command}", suggest::quote(&path));
     }
     if edit::current_context(&read(&path)?) != Some(&lab.cluster.name) {
         command += &format!(" --context {}", lab.cluster.name);
@@ -147,7 +148,7 @@ fn create_parent(path: &Path, owner: Option<u32>) -> std::io::Result<()> {
     let Some(parent) = path.parent().filter(|parent| !parent.exists()) else { return Ok(()) };
     create_parent(parent, owner)?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-    lchown(parent, owner, None)
+    sudo::give(parent, owner)
 }
 
 /// Keeps other labs from editing a file. Its directory is locked, since the file is replaced.

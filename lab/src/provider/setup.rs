@@ -51,7 +51,10 @@ pub(crate) fn apply(lab: &Lab, progress: &mut Progress) -> Result<()> {
     for machine in &lab.cluster.members {
         let name = &machine.name;
         let host = Host::find(&lab.root(name))?.with_context(|| {
-            format!("{name} must reboot first: run `wladm lab node stop {name}`, then this again")
+            format!(
+                "{name} must reboot first: run `{}`, then this again",
+                lab.suggest(&format!("node stop {name}"))
+            )
         })?;
         write_client_files(lab, machine)?;
         let mut config = host.cluster.config.clone();

@@ -24,7 +24,9 @@ use tokio::net::TcpStream;
 
 pub(crate) use self::args::UpArgs;
 use crate::state::{Lab, Setup};
-use crate::{disk, gateway, identity, kubeconfig, machine, network, preflight, provider, setup, status};
+use crate::{
+    disk, gateway, identity, kubeconfig, machine, network, preflight, provider, setup, status, suggest,
+};
 
 /// Creates the lab, or starts, repairs and changes an existing one.
 pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
@@ -42,11 +44,8 @@ pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
         drop(progress);
         println!("The lab {:?} has these empty hosts:", lab.name);
         list_machines(&lab);
-        println!(
-            "Try: wladm lab --name {} exec cp1 -- {} init",
-            lab.name,
-            std::env::current_exe()?.display()
-        );
+        let wladm = suggest::quote(&std::env::current_exe()?);
+        println!("Try: {}", lab.suggest(&format!("exec cp1 -- {wladm} init")));
         return Ok(());
     }
     let finish = || {
@@ -66,7 +65,12 @@ pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
         anyhow::Ok(kubectl)
     };
     let logs = directory.join("nodes/*/root/var/log/windlass");
-    let remedy = if is_new { "\nTo start over with other settings, run `wladm lab down` first." } else { "" };
+    let mut remedy =
+        format!("\nTo run a command on a node: {}", suggest::lab(directory, "exec NODE -- COMMAND"));
+    if is_new {
+        remedy +=
+            &format!("\nTo start over with other settings, run `{}` first.", suggest::lab(directory, "down"));
+    }
     let kubectl =
         finish().map_err(|error| anyhow!("{error:#}{}\nLogs: {}{remedy}", failing(&lab), logs.display()))?;
     drop(progress);
@@ -103,7 +107,9 @@ fn prepare(directory: &Path, name: &str, args: &UpArgs, config: Option<&Config>)
         && lab.machines.iter().any(|one| machine::init_of(&lab, &one.name).is_some())
     {
         eprintln!(
-            "warning: --volume is not applied to running nodes: run `wladm lab stop` and `wladm lab start`"
+            "warning: --volume is not applied to running nodes: run `{}` and `{}`",
+            lab.suggest("stop"),
+            lab.suggest("start")
         );
     }
     if !lab.isolated && !identity::resolvers(false).contains("nameserver") {

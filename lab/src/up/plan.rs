@@ -12,7 +12,7 @@ use super::args::UpArgs;
 use super::reconfigure::sets_grace_period;
 use crate::autoscaling::Autoscaling;
 use crate::state::{Lab, LabOptions, Setup};
-use crate::{mounts, network, node_group, registry, subnet};
+use crate::{mounts, network, node_group, registry, subnet, suggest};
 
 const DEFAULT_SCALE_DOWN_SECONDS: u64 = 60;
 const DEFAULT_GRACE_SECONDS: u32 = 20;
@@ -129,9 +129,9 @@ pub(super) fn unapplied(lab: &Lab, args: &UpArgs, config: Option<&Config>) -> Re
     let directory = options(args, lab.subnet)?.binaries.directory;
     if directory != lab.binaries.directory {
         warnings.push(format!(
-            "the lab keeps the binaries in {}; `wladm lab upgrade --bin-dir {}` moves it to the others",
+            "the lab keeps the binaries in {}; `{}` moves it to the others",
             lab.binaries.directory.display(),
-            directory.display()
+            lab.suggest(&format!("upgrade --bin-dir {}", suggest::quote(&directory)))
         ));
     }
     Ok(warnings)

@@ -30,8 +30,9 @@ pub(super) fn run(
     {
         return Ok(());
     }
-    let host = Host::find(&lab.root(name))?
-        .with_context(|| format!("{name} must reboot first: run `wladm lab stop`, then this again"))?;
+    let host = Host::find(&lab.root(name))?.with_context(|| {
+        format!("{name} must reboot first: run `{}`, then this again", lab.suggest("stop"))
+    })?;
     let wanted = change(lab, &host.cluster.config, config, args.node_monitor_grace_period);
     if wanted != host.cluster.config || pending.exists() {
         progress.show("Applying the configuration");

@@ -6,6 +6,23 @@ use serde_json::Value;
 use crate::command::run_line;
 use crate::text::comma_separated;
 
+/// Whether an iptables chain drops or rejects what it does not list. `rules` is the output of `iptables -S`.
+pub fn drops_by_default(rules: &str, chain: &str) -> bool {
+    let catch_alls =
+        [format!("-P {chain} DROP"), format!("-A {chain} -j DROP"), format!("-A {chain} -j REJECT")];
+    rules.lines().any(|rule| catch_alls.iter().any(|start| rule.starts_with(start)))
+}
+
+/// The administrator's own nftables chains that drop incoming or forwarded IPv4 packets, each as "FAMILY TABLE CHAIN".
+/// Blocks.
+pub fn custom_chains() -> Vec<String> {
+    let custom = |hook| match Firewall::detect(hook, true)? {
+        Firewall::Nftables(chain) => Some(chain),
+        _ => None,
+    };
+    [Hook::Input, Hook::Forward].into_iter().filter_map(custom).collect()
+}
+
 /// A netfilter hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hook {
@@ -46,8 +63,6 @@ impl Firewall {
             chain["hook"] == hook.chain().to_lowercase() && families.iter().any(|one| chain["family"] == *one)
         });
         let name = hook.chain();
-        let catch_alls =
-            [format!("-P {name} DROP"), format!("-A {name} -j DROP"), format!("-A {name} -j REJECT")];
         let is_of_iptables =
             |chain: &Value| chain["family"] != "inet" && chain["table"] == "filter" && chain["name"] == name;
         // First, since the proxy admits pods in the other firewalls and cannot in this one.
@@ -56,9 +71,7 @@ impl Firewall {
             Some(Self::Nftables(words.join(" ")))
         } else if chains.iter().any(|chain| chain["table"] == "firewalld") {
             Some(Self::Firewalld)
-        } else if rules.lines().any(|rule| catch_alls.iter().any(|start| rule.starts_with(start)))
-            || chains.iter().any(|chain| chain["policy"] == "drop")
-        {
+        } else if drops_by_default(rules, name) || chains.iter().any(|chain| chain["policy"] == "drop") {
             Some(if rules.contains("-j ufw") { Self::Ufw } else { Self::Iptables(iptables(ipv4)) })
         } else {
             None

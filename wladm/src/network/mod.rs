@@ -1,7 +1,7 @@
 //! A host's addresses and routes, as `ip` reports them; its firewall; and probes that cross them.
 
 pub(crate) mod endpoint;
-pub(crate) mod firewall;
+pub mod firewall;
 pub(crate) mod probes;
 pub(crate) mod readyz;
 

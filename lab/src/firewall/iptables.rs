@@ -5,24 +5,29 @@
 
 use anyhow::Result;
 use deploy::command::{is_in_path, run, run_line};
+use deploy::network::firewall::drops_by_default;
 
-use super::state::Lab;
+use crate::state::Lab;
 
 /// Adds the lab's ACCEPT rules if they are needed and missing.
-pub(crate) fn open(lab: &Lab) -> Result<()> {
+pub(super) fn open(lab: &Lab) -> Result<()> {
     if !is_in_path("iptables") {
         return Ok(());
     }
     let present = filter_rules()?;
     let bridge = lab.bridge();
     let mut wanted = vec![("FORWARD", format!("-i {bridge}")), ("FORWARD", format!("-o {bridge}"))];
-    wanted.extend(
-        lab.registry.map(|one| ("INPUT", format!("-i {bridge} -p tcp -m tcp --dport {}", one.port()))),
-    );
+    let provider = lab.autoscaling.map(|_| lab.provider_address());
+    // The nodes of a federation reach other labs' API servers at this machine's addresses.
+    let api_server = lab.peered.then_some(lab.cluster.endpoint);
+    for address in [lab.registry, provider, api_server].into_iter().flatten() {
+        wanted.push(("INPUT", format!("-i {bridge} -p tcp -m tcp --dport {}", address.port())));
+    }
+
     for (chain, matches) in wanted {
         let exists =
             lab_rules(&present, lab).iter().any(|rule| rule.starts_with(&format!("-A {chain} {matches} ")));
-        if !exists && !present.contains(&format!("-P {chain} ACCEPT")) {
+        if !exists && drops_by_default(&present, chain) {
             run_line(&format!(
                 "iptables -w -I {chain} {matches} -m comment --comment {} -j ACCEPT",
                 comment(lab)
@@ -33,7 +38,7 @@ pub(crate) fn open(lab: &Lab) -> Result<()> {
 }
 
 /// Removes the lab's ACCEPT rules.
-pub(crate) fn close(lab: &Lab) -> Result<()> {
+pub(super) fn close(lab: &Lab) -> Result<()> {
     if !is_in_path("iptables") {
         return Ok(());
     }

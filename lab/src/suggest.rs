@@ -1,0 +1,118 @@
+//! Words the commands in messages so that the user can paste them: with sudo, the binary's path and the lab's flags.
+
+use std::path::{Path, PathBuf};
+
+use deploy::command::is_in_path;
+use nix::unistd::Uid;
+
+use crate::sudo;
+
+pub(crate) const DEFAULT_NAME: &str = "lab";
+pub(crate) const DEFAULT_STATE_DIRECTORY: &str = "/var/lib/windlass";
+
+/// The command `wladm lab SUBCOMMAND` for the lab in `directory`.
+pub(crate) fn lab(directory: &Path, subcommand: &str) -> String {
+    let wladm = std::env::current_exe().unwrap_or_else(|_| "wladm".into());
+    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+    Shell::current().lab(&wladm, &directory, subcommand)
+}
+
+/// Adds sudo to each command of `A && B`, if the user needs it.
+pub(crate) fn as_root(commands: &str) -> String {
+    let sudo = Shell::current().sudo();
+    format!("{sudo}{}", commands.replace(" && ", &format!(" && {sudo}")))
+}
+
+/// Returns kubectl if it is installed, and otherwise the wlctl in `binaries`.
+pub(crate) fn kubectl(binaries: &Path) -> String {
+    let wlctl = binaries.join("wlctl");
+    if is_in_path("kubectl") || !wlctl.exists() {
+        "kubectl".to_owned()
+    } else {
+        Shell::current().binary(&wlctl)
+    }
+}
+
+/// Writes a path as one word of the shell.
+pub(crate) fn quote(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text.chars().all(|character| character.is_alphanumeric() || "/._-+:@".contains(character)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// What is known of the shell into which the user pastes a command.
+struct Shell {
+    needs_sudo: bool,
+    path: Vec<PathBuf>,
+    /// The lab that a command without flags means.
+    default_lab: PathBuf,
+}
+
+impl Shell {
+    fn current() -> Self {
+        if sudo::user().is_some() || !Uid::effective().is_root() {
+            return Self::with_sudo();
+        }
+        let variable = |name, default: &str| std::env::var_os(name).unwrap_or_else(|| default.into());
+        Self {
+            needs_sudo: false,
+            path: std::env::split_paths(&variable("PATH", "")).collect(),
+            default_lab: PathBuf::from(variable("WLADM_STATE_DIR", DEFAULT_STATE_DIRECTORY))
+                .join(variable("WLADM_LAB", DEFAULT_NAME)),
+        }
+    }
+
+    /// sudo drops the user's variables, and each distribution gives it another PATH.
+    fn with_sudo() -> Self {
+        let default_lab = Path::new(DEFAULT_STATE_DIRECTORY).join(DEFAULT_NAME);
+        Self { needs_sudo: true, path: vec!["/usr/bin".into()], default_lab }
+    }
+
+    fn sudo(&self) -> &'static str {
+        if self.needs_sudo { "sudo " } else { "" }
+    }
+
+    fn lab(&self, wladm: &Path, directory: &Path, subcommand: &str) -> String {
+        let mut command = format!("{}{} lab", self.sudo(), self.binary(wladm));
+        if let Some(name) = directory.file_name().filter(|name| Some(*name) != self.default_lab.file_name()) {
+            command += &format!(" --name {}", name.display());
+        }
+        if let Some(parent) = directory.parent().filter(|parent| Some(*parent) != self.default_lab.parent()) {
+            command += &format!(" --state-dir {}", quote(parent));
+        }
+        format!("{command} {subcommand}")
+    }
+
+    /// The binary's name if that finds this very file, and otherwise its path.
+    fn binary(&self, binary: &Path) -> String {
+        let name = Path::new(binary.file_name().unwrap_or_default());
+        let found = self.path.iter().find_map(|directory| directory.join(name).canonicalize().ok());
+        quote(if found.as_deref() == Some(binary) { name } else { binary })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suggestion_has_what_the_users_shell_lacks() {
+        let installed = tempfile::tempdir().unwrap();
+        let wladm = installed.path().canonicalize().unwrap().join("wladm");
+        std::fs::write(&wladm, "").unwrap();
+        let root =
+            Shell { needs_sudo: false, path: vec![installed.path().into()], default_lab: "/labs/a".into() };
+        let user = Shell::with_sudo();
+
+        for (shell, binary, directory, expected) in [
+            (&root, wladm.to_str().unwrap(), "/labs/a", "wladm lab start"),
+            (&root, "/new/wladm", "/labs/lab", "/new/wladm lab --name lab start"),
+            (&user, "/home/a/wladm", "/var/lib/windlass/lab", "sudo /home/a/wladm lab start"),
+            (&user, "/a b/wladm", "/a's/b", r"sudo '/a b/wladm' lab --name b --state-dir '/a'\''s' start"),
+        ] {
+            assert_eq!(shell.lab(Path::new(binary), Path::new(directory), "start"), expected);
+        }
+    }
+}
