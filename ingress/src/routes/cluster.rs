@@ -154,9 +154,14 @@ impl Cluster {
             Kind::IngressClass => self.ingress_classes.apply(event),
             Kind::Ingress => self.ingresses.apply_comparing(event, |old, new| {
                 // An Ingress without an IngressClass has a warning until some controller gives it an address.
-                let class =
-                    old.body.class_name().and_then(|name| self.ingress_classes.get(&Key::new("", name)));
-                class.is_none() && old.status.addresses.is_empty() != new.addresses.is_empty()
+                let classes = &self.ingress_classes;
+                let has_class = match old.body.class_name() {
+                    Some(name) => classes.get(&Key::new("", name)).is_some(),
+                    None => {
+                        classes.iter().any(|(_, class)| annotations::class::is_default(&class.body.metadata))
+                    }
+                };
+                !has_class && old.status.addresses.is_empty() != new.addresses.is_empty()
             }),
             Kind::Service => {
                 self.services.apply_comparing(event, |old, new| old.status.gateway() != new.gateway())
