@@ -43,6 +43,13 @@ pub(super) const FIREWALLD: Host = Host {
     numa_nodes: 1,
 };
 
+/// A developer's Debian 13, with AppArmor, Docker, firewalld and sudo.
+pub(super) const LAPTOP: Host = Host {
+    name: "debian13-laptop",
+    packages: &["login", "systemd-resolved", "apparmor", "docker.io", "docker-cli", "firewalld", "sudo"],
+    ..FIREWALLD
+};
+
 /// Debian 13 with its SELinux policy, enforcing.
 pub(super) const SELINUX: Host = Host {
     name: "debian13-selinux",

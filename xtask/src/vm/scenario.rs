@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use super::guest::Guest;
 use super::hosts::{self, Host};
 use super::steps::{
-    cluster, cluster_file, example, host_software, numa, power, recovery, selinux, upgrade, workloads,
+    cluster, cluster_file, example, host_software, lab, numa, power, recovery, selinux, upgrade, workloads,
 };
 
 type Step = (&'static str, fn(&[Guest]) -> Result<()>);
@@ -32,6 +32,8 @@ pub(crate) enum Scenario {
     Upgrade,
     /// Debian 12 on arm64: the example.
     Arm64,
+    /// Debian 13 with Docker and firewalld: a lab of an ordinary user with sudo.
+    Lab,
 }
 
 const BOOT: Step = ("boot", cluster::boot);
@@ -59,6 +61,7 @@ impl Scenario {
             Self::Selinux => &[&hosts::SELINUX],
             Self::Upgrade => &[&hosts::PLAIN, &hosts::PLAIN],
             Self::Arm64 => &[&hosts::ARM64],
+            Self::Lab => &[&hosts::LAPTOP],
         }
     }
 
@@ -151,6 +154,16 @@ impl Scenario {
                 RESET,
             ],
             Self::Arm64 => &[BOOT, INSTALL, CREATE, LOAD, START, CHECK, INGRESS, NO_RESTARTS],
+            Self::Lab => &[
+                BOOT,
+                ("give a user sudo and the binaries", lab::create_user),
+                ("start a Docker container, and save an image", lab::prepare_docker),
+                ("create the lab", lab::up),
+                ("load Docker's archive, and reach the example", lab::start_example),
+                ("reload and restart firewalld", lab::restart_firewalld),
+                ("stop and start the lab", lab::stop_and_start),
+                ("remove the lab", lab::down),
+            ],
         }
     }
 }

@@ -5,6 +5,7 @@ pub(super) mod cluster;
 pub(super) mod cluster_file;
 pub(super) mod example;
 pub(super) mod host_software;
+pub(super) mod lab;
 pub(super) mod numa;
 pub(super) mod power;
 pub(super) mod recovery;
