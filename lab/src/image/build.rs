@@ -143,6 +143,10 @@ fn add_busybox(tree: &mut Tree) -> Result<()> {
     let binary = fs::read(&found)?;
 
     tree.insert("bin/busybox", Entry::File { content: binary, mode: 0o755 })?;
+    for library in busybox::libraries(&found)? {
+        let content = fs::read(&library).with_context(|| format!("cannot read {library}"))?;
+        tree.insert(library.trim_start_matches('/'), Entry::File { content, mode: 0o755 })?;
+    }
     for tool in tools.lines().filter(|tool| *tool != "busybox") {
         tree.insert(&format!("bin/{tool}"), Entry::Link("busybox".into()))?;
     }

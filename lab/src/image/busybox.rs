@@ -1,37 +1,36 @@
-//! Finds the static busybox that `FROM busybox` stands for.
+//! Finds the busybox that `FROM busybox` stands for.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
-use deploy::command::{install_command, is_in_path};
+use anyhow::{Context, Result};
+use deploy::command::{install_command, run};
 use deploy::node::release;
 
-use crate::suggest;
-
-/// Debian's busybox-static is only unpacked, since installing it would remove the package busybox.
-const UNPACK: &str = "apt-get download busybox-static && dpkg-deb -x busybox-static_*.deb static && \
-                      PATH=$PATH:$PWD/static/bin:$PWD/static/usr/bin";
-
-/// Returns the first static busybox in PATH, or else the one beside wladm.
+/// Returns a busybox from PATH or beside wladm: the first static one, or else the first.
 pub(super) fn find() -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     find_in(std::env::split_paths(&path).chain([release::installed()?]))
 }
 
-fn find_in(directories: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf> {
-    let candidates = directories.into_iter().map(|directory| directory.join("busybox"));
-    let candidates = Vec::from_iter(candidates.filter(|path| path.is_file()));
-    if let Some(found) = candidates.iter().find(|path| is_static(path)) {
-        return Ok(std::path::absolute(found)?);
+/// Returns the loader and the shared libraries that a binary needs.
+pub(super) fn libraries(binary: &Path) -> Result<Vec<String>> {
+    if is_static(binary) {
+        return Ok(Vec::new());
     }
 
-    let Some(dynamic) = candidates.first() else {
-        bail!("FROM busybox needs a static busybox: {}", suggest::as_root(&install_command(&["busybox"])));
-    };
-    let example =
-        if is_in_path("apt-get") { format!(", for example with `{UNPACK}`") } else { String::new() };
-    bail!("{} needs libraries: put a static busybox in PATH or beside wladm{example}", dynamic.display())
+    let listing = run("ldd", &[&*binary.to_string_lossy()])
+        .with_context(|| format!("cannot list the libraries of {}", binary.display()))?;
+    Ok(listing.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect())
+}
+
+fn find_in(directories: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf> {
+    let candidates = directories.into_iter().map(|directory| directory.join("busybox"));
+    let found =
+        candidates.filter(|path| path.is_file()).min_by_key(|path| !is_static(path)).with_context(|| {
+            format!("FROM busybox needs this machine's busybox: {}", install_command(&["busybox"]))
+        })?;
+    Ok(std::path::absolute(found)?)
 }
 
 /// A dynamic binary names its loader, that of glibc or musl, near its start.
@@ -46,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dynamic_busybox_is_skipped_and_its_package_is_left_alone() {
+    fn a_static_busybox_is_preferred() {
         let root = tempfile::tempdir().unwrap();
         let directories =
             ["\x7fELF/lib64/ld-linux-x86-64.so.2", "\x7fELF/lib/ld-musl-x86_64.so.1", "#!/bin/sh", "\x7fELF"]
@@ -57,7 +56,17 @@ mod tests {
                 });
 
         assert_eq!(find_in(directories.clone()).unwrap(), directories[3].join("busybox"));
-        let error = find_in(directories.into_iter().take(3)).unwrap_err().to_string();
-        assert!(error.contains("needs libraries") && !error.contains(" install "), "{error}");
+        assert_eq!(find_in(directories[..3].to_vec()).unwrap(), directories[0].join("busybox"));
+    }
+
+    #[test]
+    fn a_dynamic_binary_runs_with_only_its_libraries() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().to_str().unwrap();
+        for file in libraries(Path::new("/bin/sh")).unwrap().iter().map(String::as_str).chain(["/bin/sh"]) {
+            run("install", &["-D", file, &format!("{root}{file}")]).unwrap();
+        }
+
+        assert_eq!(run("chroot", &[root, "/bin/sh", "-c", "printf ok"]).unwrap(), "ok");
     }
 }

@@ -19,7 +19,7 @@ use self::build::{BuildArgs, build};
 pub enum ImageCommand {
     /// Build an image from a directory with a Dockerfile, without a container engine.
     ///
-    /// The Dockerfile may say FROM scratch or FROM busybox (which takes a static busybox from PATH or beside wladm), and
+    /// The Dockerfile may say FROM scratch or FROM busybox (which takes the busybox from PATH or beside wladm), and
     /// use COPY, ENV, LABEL, EXPOSE, USER, WORKDIR, ENTRYPOINT and CMD. `docker build` and `buildah` take the same
     /// directory.
     Build(BuildArgs),

@@ -28,7 +28,10 @@ fn each_edit_reaches_localhost_and_a_load_copies_only_the_new_layer() -> Result<
         hosting["data"]["localRegistryHosting.v1"].as_str().context("no localRegistryHosting.v1")?;
     let hosting: serde_json::Value = serde_yaml::from_str(hosting)?;
     let pushed = format!("{}/hello:4", hosting["host"].as_str().context("no host")?);
-    run(&format!("install -Dt app {}/../deploy/example/hello/* /bin/busybox", env!("CARGO_MANIFEST_DIR")))?;
+    run(&format!(
+        "install -Dt app {}/../deploy/example/hello/* $(command -v busybox)",
+        env!("CARGO_MANIFEST_DIR")
+    ))?;
     for (image, copy, unit) in [
         ("hello:1", "$WLADM lab image load $I", "MB"),
         ("hello:2", "$WLADM lab image load $I", "kB"),

@@ -85,7 +85,9 @@ fn preflight_names_every_problem(lab: &Lab, directory: &Path) -> Result<()> {
     let fields =
         "podRanges: [10.234.0.0/16]\nvirtualIP: 192.0.2.1\nextraFlags: {scheduler: [--no-such-flag]}";
     let pid = directory.join("pid").display().to_string();
-    lab.wladm(&format!("exec cp1 -- start-stop-daemon -Sbmp {pid} -a /bin/busybox -- httpd -f -p 6443"))?;
+    lab.wladm(&format!(
+        "exec cp1 -- start-stop-daemon -Sbmp {pid} -a /usr/bin/env -- busybox httpd -f -p 6443"
+    ))?;
     eventually("the port to be taken", || {
         ensure!(lab.wladm("exec cp1 -- ss -Htln sport = 6443")?.contains("6443"));
         Ok(())
