@@ -11,8 +11,8 @@ use deploy::node::preflight::has_overlay;
 use deploy::node::release;
 
 use super::mounts::PRIVATE_DIRECTORIES;
+use super::registry;
 use super::state::Lab;
-use super::{registry, suggest};
 
 /// Binaries that the lab and its nodes call.
 const REQUIRED_TOOLS: [&str; 5] = ["ip", "nft", "runc", "containerd", "ctr"];
@@ -41,7 +41,7 @@ pub(crate) fn check(lab: &Lab) -> Result<()> {
     let binaries = Component::ALL.map(|component| lab.binaries.binary(component));
     let unbuilt: Vec<_> =
         binaries.iter().filter(|one| !one.exists()).map(|one| one.to_string_lossy()).collect();
-    ensure!(missing.is_empty(), "binaries are missing: {}", suggest::as_root(&install_command(&missing)));
+    ensure!(missing.is_empty(), "binaries are missing: {}", install_command(&missing));
     if !unbuilt.is_empty() && !lab.partial {
         bail!("not built yet: {}\n`cargo build --release` builds them all", unbuilt.join(", "));
     }

@@ -6,14 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+pub(crate) use deploy::sudo::user;
 use nix::unistd::{Uid, User};
 use process::AtomicFile;
-
-/// Returns the user who ran sudo, unless that is root.
-pub(crate) fn user() -> Option<User> {
-    let uid = Uid::from_raw(std::env::var("SUDO_UID").ok()?.parse().ok()?);
-    User::from_uid(uid).ok()?.filter(|_| !uid.is_root() && Uid::effective().is_root())
-}
 
 /// The owner of a file or, for a new one, the user who ran sudo.
 pub(crate) fn owner(path: &Path) -> Option<u32> {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use deploy::command::is_in_path;
+pub(crate) use deploy::suggestion::quote;
 use nix::unistd::Uid;
 
 use crate::sudo;
@@ -17,10 +18,9 @@ pub(crate) fn lab(directory: &Path, subcommand: &str) -> String {
     Shell::current().lab(&wladm, &directory, subcommand)
 }
 
-/// Adds sudo to each command of `A && B`, if the user needs it.
-pub(crate) fn as_root(commands: &str) -> String {
-    let sudo = Shell::current().sudo();
-    format!("{sudo}{}", commands.replace(" && ", &format!(" && {sudo}")))
+/// Adds sudo to a command, if the user needs it.
+pub(crate) fn as_root(command: &str) -> String {
+    format!("{}{command}", Shell::current().sudo())
 }
 
 /// Returns kubectl if it is installed, and otherwise the wlctl in `binaries`.
@@ -31,15 +31,6 @@ pub(crate) fn kubectl(binaries: &Path) -> String {
     } else {
         Shell::current().binary(&wlctl)
     }
-}
-
-/// Writes a path as one word of the shell.
-pub(crate) fn quote(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    if text.chars().all(|character| character.is_alphanumeric() || "/._-+:@".contains(character)) {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// What is known of the shell into which the user pastes a command.

@@ -33,7 +33,7 @@ pub mod pki;
 pub mod progress;
 mod releases;
 pub mod store;
-mod sudo;
+pub mod sudo;
 pub mod suggestion;
 mod task;
 pub mod text;

@@ -15,7 +15,7 @@ const CHECKSUMS: &str = "/etc/windlass/user-kubeconfigs";
 const PRINT_CHECKSUM: &str = "test -f .kube/config && sha256sum .kube/config";
 
 /// Returns the user who ran sudo, unless that is root.
-pub(crate) fn user() -> Option<User> {
+pub fn user() -> Option<User> {
     let uid = Uid::from_raw(std::env::var("SUDO_UID").ok()?.parse().ok()?);
     User::from_uid(uid).ok()?.filter(|_| !uid.is_root() && Uid::effective().is_root())
 }
@@ -31,8 +31,14 @@ impl HomeKubeconfig {
         Self { checksum: Path::new(CHECKSUMS).join(user.uid.to_string()), user }
     }
 
-    /// The kubeconfigs that wladm has created on this host.
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
+    /// Removes the unchanged kubeconfigs that wladm has created on this host. A failure is only a warning.
+    pub(crate) fn remove_all() {
+        for error in Self::all().filter_map(|kubeconfig| kubeconfig.remove().err()) {
+            eprintln!("Warning: {error:#}");
+        }
+    }
+
+    fn all() -> impl Iterator<Item = Self> {
         Path::new(CHECKSUMS).read_dir().into_iter().flatten().filter_map(|entry| {
             let uid = entry.ok()?.file_name().to_str()?.parse().ok()?;
             User::from_uid(Uid::from_raw(uid)).ok()?.map(Self::of)
@@ -58,7 +64,7 @@ impl HomeKubeconfig {
     }
 
     /// Removes the file if it [is managed](Self::is_managed).
-    pub(crate) fn remove(&self) -> Result<()> {
+    fn remove(&self) -> Result<()> {
         if self.is_managed() {
             self.shell("rm .kube/config", "")?;
         }

@@ -49,7 +49,7 @@ pub(crate) fn root_kubeconfig() -> Option<PathBuf> {
 }
 
 /// Quotes a word for a shell, if it needs that.
-pub(crate) fn quote(word: impl AsRef<Path>) -> String {
+pub fn quote(word: impl AsRef<Path>) -> String {
     let word = word.as_ref().to_string_lossy();
     let is_plain =
         word.chars().all(|character| character.is_ascii_alphanumeric() || "-_./=:,@".contains(character));

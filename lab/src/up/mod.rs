@@ -44,7 +44,7 @@ pub(crate) fn run(directory: &Path, name: &str, args: &UpArgs) -> Result<()> {
         drop(progress);
         println!("The lab {:?} has these empty hosts:", lab.name);
         list_machines(&lab);
-        let wladm = suggest::quote(&std::env::current_exe()?);
+        let wladm = suggest::quote(std::env::current_exe()?);
         println!("Try: {}", lab.suggest(&format!("exec cp1 -- {wladm} init")));
         return Ok(());
     }

@@ -94,9 +94,7 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     if supervisor == Supervisor::Systemd {
         crate::orders::staging::unlink_commands()?;
     }
-    for error in crate::sudo::HomeKubeconfig::all().filter_map(|kubeconfig| kubeconfig.remove().err()) {
-        progress.note(&format!("Warning: {error:#}"));
-    }
+    crate::sudo::HomeKubeconfig::remove_all();
     node::selinux::uninstall(supervisor)?;
     files::remove(&Path::new(ETC).join("host.json"))?;
     remove(Path::new(ETC))?;

@@ -285,6 +285,9 @@ async fn install(
     for name in HttpProxy::VARIABLES {
         command.env_remove(name);
     }
+    // The login would get an administrator's kubeconfig, and with it root without sudo's password.
+    command.env_remove("SUDO_UID");
+
     files::write_public(Path::new(INSTALLING), "")?;
     action::run(command.args(flags)).await.map(drop)
 }

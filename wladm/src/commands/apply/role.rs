@@ -60,6 +60,9 @@ pub(super) async fn take(control_plane: bool, progress: &Progress) -> Result<()>
         for (file, _) in leaves::kubeconfigs(&before) {
             files::remove(&Path::new(ETC).join(file))?;
         }
+        if !control_plane {
+            crate::sudo::HomeKubeconfig::remove_all();
+        }
     }
     host.save()
 }
