@@ -105,6 +105,13 @@ impl Config {
             (Component::Apiserver, "authorization-config") => Some(
                 "replaces the authorizers Node and RBAC with a file that wladm does not check".to_owned(),
             ),
+            (Component::Apiserver, "encryption-provider-config") => {
+                Some("replaces the encryption of Secrets with a file that wladm does not check".to_owned())
+            }
+            (_, "client-revocation-list") => Some("admits certificates that wladm has revoked".to_owned()),
+            (Component::Kubelet, "make-iptables-util-chains") if value != "true" => {
+                Some("leaves out the kubelet's firewall rules".to_owned())
+            }
             (Component::Apiserver, "token-auth-file") => Some("admits static tokens".to_owned()),
             (Component::Apiserver, "service-account-lookup") if value != "true" => {
                 Some("admits the tokens of deleted service accounts".to_owned())
@@ -221,6 +228,9 @@ mod tests {
             (Apiserver, "disable-admission-plugins", "NodeRestriction", None),
             (Apiserver, "authorization-mode", "Node,RBAC,AlwaysAllow", Some("Node,RBAC,Webhook")),
             (Apiserver, "authorization-config", "/etc/own.yaml", None),
+            (Apiserver, "encryption-provider-config", "/etc/own.yaml", None),
+            (Apiserver, "client-revocation-list", "/etc/own", None),
+            (Kubelet, "make-iptables-util-chains", "false", Some("true")),
             (Apiserver, "token-auth-file", "/etc/tokens", None),
             (Apiserver, "service-account-lookup", "false", Some("true")),
             (Scheduler, "secure-port", "10259", Some("10259 --bind-address=::1")),
