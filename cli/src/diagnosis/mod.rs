@@ -60,6 +60,9 @@ pub(crate) async fn diagnose(
             *command = format!("{} {arguments}", session.invocation);
         }
     }
+    for note in &mut diagnosis.unchecked {
+        *note = note.replace("`wlctl ", &format!("`{} ", session.invocation));
+    }
     Ok(diagnosis)
 }
 

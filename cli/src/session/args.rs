@@ -106,6 +106,10 @@ impl ConnectionArgs {
             ("cluster", &self.cluster),
             ("user", &self.user),
             ("server", &server),
+            ("tls-server-name", &self.tls_server_name),
+            ("certificate-authority", &self.certificate_authority),
+            ("client-certificate", &self.client_certificate),
+            ("client-key", &self.client_key),
         ];
 
         let mut command = if has_sudo { "sudo wlctl" } else { "wlctl" }.to_owned();
