@@ -7,7 +7,8 @@ packages=$1 state=$2
 shift 2
 if [ ! -d "$state" ]; then
   mkdir -p "$state/etc/ufw" "$state/run/dbus" "$state/usr/lib"
-  cp -r "$packages/lib/ufw" "$state/usr/lib"
+  # Since Debian 13, the package has this below /usr.
+  [ ! -d "$packages/lib/ufw" ] || cp -r "$packages/lib/ufw" "$state/usr/lib"
   cp "$packages"/usr/share/ufw/*.rules "$packages/usr/share/ufw/ufw.conf" "$state/etc/ufw"
   cp -r "$packages/etc" "$state"
 fi

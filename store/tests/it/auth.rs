@@ -316,7 +316,7 @@ async fn signed_tokens_are_as_good_as_etcd_s() {
 }
 
 async fn compare(directory: &Path, tokens: &str) {
-    let etcd = Etcd::start(directory, &[tokens]);
+    let etcd = Etcd::start(directory, &["--bcrypt-cost=4", tokens]);
     let member = Running::start(alone(directory, &["--bcrypt-cost=4", tokens])).await;
     eventually(async || {
         let request = RangeRequest { key: "x".into(), ..Default::default() };

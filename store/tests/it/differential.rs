@@ -143,6 +143,12 @@ fn differ_by_version(operation: &Operation, theirs: &Status, ours: &Status) -> b
         && ours.code() == Code::OutOfRange
 }
 
+/// After a compaction at revision 0, etcd 3.5 responds with that revision's cached hash instead of the current one.
+fn is_stale_hash(response: &str, revision: i64) -> bool {
+    const EMPTY_STORE: [&str; 2] = ["hash: 1084519789,", "compact_revision: -1,"];
+    revision > 1 && EMPTY_STORE.iter().all(|field| response.contains(field))
+}
+
 async fn run_sequence(ours: &mut Side, theirs: &mut Side, (revision, compacted): &mut (i64, i64), seed: u64) {
     let mut generator = Generator::new(seed);
     generator.revision = *revision;
@@ -185,7 +191,7 @@ async fn run_sequence(ours: &mut Side, theirs: &mut Side, (revision, compacted):
         let context = || format!("left etcd, right ours: seed {seed}, operation {place}: {operation:#?}");
         match (expected, response) {
             (Ok((expected, revision)), Ok((response, _))) => {
-                if expected != response {
+                if expected != response && !is_stale_hash(&expected, revision) {
                     panic!("{}\n--- etcd\n{expected}\n--- ours\n{response}", context());
                 }
                 generator.revision = generator.revision.max(revision);
