@@ -46,7 +46,8 @@ pub(in crate::vm) fn prepare_docker(guests: &[Guest]) -> Result<()> {
 /// The lab does not load br_netfilter, and the command that it suggests works.
 pub(in crate::vm) fn up(guests: &[Guest]) -> Result<()> {
     let guest = &guests[0];
-    guest.run("modprobe --remove br_netfilter")?;
+    // `modprobe --remove` would also unload the bridge module, and so delete Docker's bridge.
+    guest.run("test ! -e /sys/module/br_netfilter || rmmod br_netfilter")?;
     let printed = guest.run(&as_user(&format!(
         "echo '{CONFIG}' >lab.yaml
          {LAB} up --config lab.yaml --isolated --subnet 10.211.7.0/24 --workers 0 --kubeconfig ~/.kube/config \
@@ -83,6 +84,9 @@ pub(in crate::vm) fn restart_firewalld(guests: &[Guest]) -> Result<()> {
     let guest = &guests[0];
     start_after_reboot(guest)?;
     guest.run("modprobe br_netfilter")?;
+    // Beside a node on one emulated CPU, a reload would take longer than D-Bus waits.
+    guest.run("systemctl set-property --runtime system.slice CPUWeight=1000")?;
+
     for command in ["firewall-cmd --reload", "systemctl restart firewalld"] {
         guest.run(command)?;
         guest.poll("firewall-cmd --zone=trusted --query-interface=wlbr-vm")?;
