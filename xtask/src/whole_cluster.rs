@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::command::{missing_packages, output};
+use crate::conda::Environment;
 
 /// Unpacked, since installing them would start a service on this machine.
 const UNPACKED: [&str; 4] = ["openssh-server", "libapparmor1", "libwrap0", "sudo"];
@@ -63,8 +64,7 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
 }
 
 fn install_seaweedfs(prefix: &Path) -> Result<PathBuf> {
-    let create = ["create", "--yes", "--quiet", "--channel=conda-forge", "seaweedfs", "--prefix"];
-    output(Command::new("micromamba").args(create).arg(prefix))
-        .context("install micromamba, or give --weed")?;
+    let environment = Environment { prefix: prefix.to_owned(), packages: vec!["seaweedfs=4.18".to_owned()] };
+    environment.install().context("install micromamba, or give --weed")?;
     Ok(prefix.join("bin/weed"))
 }
