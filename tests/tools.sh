@@ -11,6 +11,7 @@ export WINDLASS_TEST_PYTHON=$cache/python/bin/python3 WINDLASS_TEST_SSHD=$unpack
 is_recorded_rust() { [[ $(as_user rustc --version) = "rustc $(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)."* ]]; }
 is_recorded_shellcheck() { [[ $(shellcheck --version) =~ version:\ 0\.(9|10|11)\. ]]; }
 is_recorded_kubectl() { [[ $(as_user "$1" version --client 2>/dev/null) = *'Client Version: v1.36.'* ]]; } # BINARY
+is_debian_12() { grep -q '^12\.' /etc/debian_version; }
 is_helm_4() { [[ $(as_user env helm version --short 2>/dev/null) =~ ^v?4\. ]]; }
 
 # Runs a linter, whose findings fail the stage only in a recorded version.
@@ -34,6 +35,8 @@ install_test_tools() {
     dbus-daemon debian-archive-keyring dnsmasq-base docker-registry e2fsprogs etcd-client etcd-server ethtool \
     fonts-liberation iproute2 iptables kmod netbase nftables openssh-client openssl pebble procps python3-dbus python3-gi \
     redis-tools rsync runc strace tinyproxy-bin uidmap valgrind wireguard-go wireguard-tools xz-utils
+  # A newer buildah only recommends its network backend, but builds nothing without it.
+  is_debian_12 || deploy/install-packages netavark
   link_busybox "$cache/bin"
 
   # Image volumes need containerd 2.1, and wlctl is compared with kubectl of its own version.
@@ -47,7 +50,7 @@ install_test_tools() {
 
   # Installing these would start a service.
   local sshd=(openssh-server libwrap0 sudo libapparmor1)
-  grep -q '^12\.' /etc/debian_version || sshd+=(libwtmpdb0 libsqlite3-0)
+  is_debian_12 || sshd+=(libwtmpdb0 libsqlite3-0)
   as_user deploy/unpack-packages "$WINDLASS_TEST_SSHD" "${sshd[@]}"
   as_user deploy/unpack-packages "$WINDLASS_TEST_FIREWALLS" firewalld python3-firewall python3-nftables ufw
   as_user deploy/unpack-packages "$unpacked/servers" bind9 bind9-libs prometheus
