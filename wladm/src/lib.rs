@@ -1,7 +1,7 @@
 //! What wladm does on hosts and in clusters: `init`, `join`, the agent, certificates, backups and upgrades. It is the
 //! counterpart of kubeadm's phases.
 //!
-//! The `wladm` binary (`wladm/bin`) and the lab (`lab`) are its only users; it is not a stable API.
+//! The `wladm` binary (`wladm/bin`) and the lab (`lab`) are built on it.
 //!
 //! A command saves the host's state before its first change, so that it can be run again.
 //!
