@@ -173,7 +173,7 @@ mod tests {
 
     impl Drop for Daemon {
         fn drop(&mut self) {
-            self.0.kill().and_then(|()| self.0.wait()).unwrap();
+            self.0.kill().and_then(|()| self.0.wait()).expect("containerd is a child of the test");
         }
     }
 
@@ -222,7 +222,8 @@ mod tests {
         }
         cat.wait()?;
 
-        let error = importer.import(&archive("arm64"), scratch).unwrap_err().to_string();
+        let error =
+            importer.import(&archive("arm64"), scratch).expect_err("the platform differs").to_string();
         assert!(error.contains("no complete image for linux/amd64"), "{error}");
         Ok(())
     }
