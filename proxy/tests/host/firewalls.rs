@@ -100,7 +100,8 @@ fn assert_pods_work(lab: &Lab) {
 
 /// The command line that runs `command` with ufw and firewalld installed.
 fn installed(lab: &Lab, command: &str) -> String {
-    let default = || PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/windlass/firewalls");
+    let default =
+        || PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/windlass/debian/firewalls");
     let packages = std::env::var_os("WINDLASS_TEST_FIREWALLS").map_or_else(default, PathBuf::from);
     assert!(packages.is_dir(), "{} is missing: run deploy/test", packages.display());
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/host/installed.sh");
@@ -259,5 +260,12 @@ fn check_firewalld(name: &str, setup: &[&str]) {
         assert_eq!(firewall_cmd(&format!("{scope} --zone=trusted --list-sources")), "192.0.2.0/24\n");
     }
     assert!(!firewall_cmd("--permanent --get-policies").contains("windlass"));
+
+    // firewalld 2 keeps the rules that pair a removed source with the zone's other sources until it reloads. The
+    // cleanup does not reload, which would discard the administrator's runtime settings.
+    let rules = lab.output("nft list ruleset");
+    let is_pair = |rule: &str| rule.contains("192.0.2.0/24");
+    assert!(rules.lines().filter(|rule| rule.contains("10.244")).all(is_pair), "{rules}");
+    assert_eq!(firewall_cmd("--reload"), "success\n");
     assert!(!lab.output("nft list ruleset").contains("10.244"));
 }
