@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
+use super::journal::Journal;
 use super::rsync::{Pass, Role};
 use super::steps::Step;
 use crate::backups::volumes::transfer::{MOVE_INVITATION, Transfers};
@@ -69,6 +70,11 @@ impl Request {
     /// A request to the volume's node, outside any move.
     pub(super) fn new(volume: &Volume, operation: Operation) -> Self {
         Self { id: 0, volume: volume.clone(), path: volume.path().to_owned(), operation }
+    }
+
+    /// A request to the source or the target of a move.
+    pub(super) fn of_move(journal: &Journal, node: &str, volume: &Volume, operation: Operation) -> Self {
+        Self { id: journal.id, path: journal.path(node, volume), ..Self::new(volume, operation) }
     }
 }
 
