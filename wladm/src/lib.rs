@@ -28,6 +28,7 @@ mod kubeconfig;
 pub mod machine;
 pub mod network;
 pub mod node;
+pub mod operation;
 mod orders;
 pub mod pki;
 pub mod progress;

@@ -1,6 +1,7 @@
 //! `wladm`: creates and maintains Windlass clusters.
 
 mod examples;
+mod locking;
 
 use std::process::ExitCode;
 
@@ -103,7 +104,7 @@ fn main() -> ExitCode {
     let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let is_about_other_cluster = matches!(command, Command::Lab(_) | Command::Federation(_));
 
-    match run(command) {
+    match locking::lock(&matches).and_then(|_lock| run(command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let message = format!("{error:#}");

@@ -17,6 +17,7 @@ use super::transfer;
 use crate::config::{Config, PodNetwork};
 use crate::health::verify;
 use crate::node::Host;
+use crate::operation::{self, Holder};
 use crate::progress::{Progress, Timeout};
 
 const RUN: &str = "/run/windlass";
@@ -167,18 +168,19 @@ pub(crate) async fn check(limit: Duration) -> Result<()> {
     verify::verify(&Host::open()?, &mut progress, limit).await.context("the host no longer passes its checks")
 }
 
-/// Waits for the action of an interrupted run, and excludes others for as long as the file is open.
+/// Waits for a running step, so that no inspection sees half of it, and excludes others while the file is open.
 pub(crate) async fn lock(timeout: Timeout) -> Result<File> {
-    let file = open_lock(LOCK)?;
+    let file = fs::create_dir_all(RUN).and_then(|()| File::create(LOCK));
+    let file = file.with_context(|| format!("cannot open {LOCK}"))?;
+
     if file.try_lock().is_err() {
-        let attempt = async || file.try_lock().map_err(|_| anyhow!("it is still running"));
-        Progress::new(timeout).until("Waiting for the step of another run", attempt).await?;
+        let other = operation::holder_of_host()?.filter(|holder| Some(holder) != Holder::current());
+        let other = other.map_or("another run".to_owned(), |holder| holder.to_string());
+        let attempt =
+            async || file.try_lock().map_err(|_| anyhow!("another command is changing the cluster"));
+        Progress::new(timeout).until(&format!("Waiting for a step of {other}"), attempt).await?;
     }
     Ok(file)
-}
-
-pub(crate) fn open_lock(path: &str) -> Result<File> {
-    fs::create_dir_all(RUN).and_then(|()| File::create(path)).with_context(|| format!("cannot open {path}"))
 }
 
 /// Writes a configuration to a private file in memory, which is removed on drop.
@@ -197,6 +199,7 @@ pub(crate) fn wladm(binary: &Path, arguments: &[&str], timeout: Timeout) -> Comm
 
 /// Runs a command and returns its standard output. It runs to its end even if nobody reads the progress any more.
 pub(crate) async fn run(command: &mut Command) -> Result<String> {
+    Holder::pass_to(command)?;
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child =
         child.with_context(|| format!("cannot run {}", command.as_std().get_program().display()))?;

@@ -13,6 +13,7 @@ use super::action::Action;
 use crate::cluster::record::{self, Data};
 use crate::format::Format;
 use crate::node::Host;
+use crate::operation::Holder;
 
 pub(crate) const FORMAT: Format = Format { name: "rollout order", version: 1 };
 const ENTRY: &str = "order.json";
@@ -21,7 +22,7 @@ const MAX_MESSAGE_CHARS: usize = 4000;
 /// Leaves space for the remedy among the lines that `wladm apply` relays.
 const MAX_MESSAGE_LINES: usize = 30;
 
-/// What one host is to do. Until it is withdrawn or expires, no other control plane starts a rollout.
+/// What one host is to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Order {
     /// Random, so that no host can report on an order in advance.
@@ -32,6 +33,8 @@ pub(crate) struct Order {
     /// The limit of each step, in seconds.
     pub timeout: u64,
     pub action: Action,
+    /// `None` from 0.3.0, for which the order itself is the lock.
+    pub holder: Option<Holder>,
 }
 
 /// How far a host is with an order.
@@ -104,9 +107,11 @@ pub(crate) async fn publish(client: &Client, coordinator: &str, order: Option<&O
     record::update_secret(client, record::NAME, replace).await.map(drop)
 }
 
-/// Fails while another control plane than `own` has an order out.
+/// Fails while another control plane than `own` has an order of 0.3.0 out.
 pub(crate) fn ensure_free(data: &Data, own: &str, now: Timestamp) -> Result<()> {
-    let Some(Order { coordinator, expires, .. }) = Order::find(data, now)? else { return Ok(()) };
+    let Some(Order { coordinator, expires, holder: None, .. }) = Order::find(data, now)? else {
+        return Ok(());
+    };
     ensure!(
         coordinator == own,
         "{coordinator} is changing all hosts: wait for it, or run its command again there if that was interrupted. \

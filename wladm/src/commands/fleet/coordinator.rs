@@ -1,6 +1,5 @@
 //! The control plane's side of a rollout: publishes orders and waits for their reports.
 
-use std::fs::File;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -14,12 +13,12 @@ use crate::cluster::{record, witness};
 use crate::commands::model::observed::{ClusterView, Observed};
 use crate::commands::model::{self, bullets, health, observe};
 use crate::node::Host;
+use crate::operation::Holder;
 use crate::orders::action::Action;
 use crate::orders::order::{self, Order, State};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::{adapt, suggest};
 
-const LOCK: &str = "/run/windlass/coordinator.lock";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for an agent to acknowledge an order.
@@ -34,14 +33,11 @@ pub(super) struct Coordinator {
     pub targets: Vec<Target>,
     timeout: Timeout,
     progress: Progress,
-    _lock: File,
 }
 
 impl Coordinator {
     pub(super) async fn open(skip: &[String], timeout: Timeout) -> Result<Self> {
         let mut host = Host::open_control_plane()?;
-        let lock = crate::orders::action::open_lock(LOCK)?;
-        lock.try_lock().ok().context("another wladm command is changing all hosts; wait for it")?;
         let view = observe::cluster(&host).await;
         ensure!(view.error.is_none(), "unhealthy:{}", bullets(differences(view)));
         let data = record::read_secret(&host.connect().await?, record::NAME).await?;
@@ -62,7 +58,7 @@ impl Coordinator {
         let target =
             |name: &&str| Target { name: (*name).to_owned(), control_plane: control_planes.contains(name) };
         let targets = control_planes.iter().chain(&workers).map(target).collect();
-        Ok(Self { host, targets, timeout, progress: Progress::new(timeout), _lock: lock })
+        Ok(Self { host, targets, timeout, progress: Progress::new(timeout) })
     }
 
     /// Has each host perform `prepare` and then `change`.
@@ -118,8 +114,7 @@ impl Coordinator {
             .iter()
             .for_each(|difference| eprintln!("Warning: {}", adapt(&difference.to_string())));
         suggest!("{}", summary.message(done)?);
-        withdrawn
-            .context("cannot withdraw the last order, which blocks other control planes until it expires")
+        withdrawn.context("cannot withdraw the last order")
     }
 
     /// Waits until the store can spare the member of `target`.
@@ -159,6 +154,7 @@ impl Coordinator {
             expires: Timestamp::now().saturating_add(limit)?,
             timeout: self.timeout.timeout,
             action,
+            holder: Holder::current().cloned(),
         };
         let publish =
             async || order::publish(&self.host.connect().await?, &order.coordinator, Some(&order)).await;

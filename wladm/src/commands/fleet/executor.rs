@@ -1,12 +1,15 @@
 //! `wladm execute-order`: performs the order that this host's agent has received.
 
+use std::fs::File;
+
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use jiff::Timestamp;
 
 use crate::agent::orders::started;
 use crate::node::Host;
+use crate::operation::{self, Lock};
 use crate::orders::action::{self, Action};
-use crate::orders::order::State;
+use crate::orders::order::{Order, State};
 use crate::progress::{Progress, Timeout};
 
 /// Runs `wladm execute-order`.
@@ -25,7 +28,7 @@ pub async fn run(id: &str) -> Result<()> {
     };
     report(State::Running).await?;
     // Held through the last report, which must not overwrite that of a later order.
-    let lock = action::lock(timeout).await;
+    let lock = lock(&order, timeout).await;
     ensure!(current()?.expires > Timestamp::now(), "the order has expired");
     let result = match &lock {
         Ok(_) => perform(&order.action, timeout).await,
@@ -35,6 +38,16 @@ pub async fn run(id: &str) -> Result<()> {
         Ok(has_changed) => report(State::Done { has_changed }).await,
         Err(error) => report(State::Failed(format!("{error:#}"))).await.and(Err(error)),
     }
+}
+
+async fn lock(order: &Order, timeout: Timeout) -> Result<(Option<Lock>, File)> {
+    let Some(holder) = &order.holder else { return Ok((None, action::lock(timeout).await?)) };
+    let share = operation::join(holder, timeout).await?;
+    let step = action::lock(timeout).await?;
+
+    // A host that was off may receive the order of a killed command long after another command has run.
+    operation::ensure_not_superseded(holder).await?;
+    Ok((Some(share), step))
 }
 
 /// Performs `action`. A worker that fails with a configuration returns its services to their earlier flags, as after a

@@ -14,9 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-use super::lease::UpgradeLease;
 use super::rollout::{Rollout, Services};
-use super::{Options, checks};
+use super::{Options, builds, checks};
 use crate::config::Component;
 use crate::files;
 use crate::format::Format;
@@ -83,29 +82,28 @@ async fn run(node: &Node<'_>, mut host: Host, new: &Binaries, options: Options) 
     let booted = components(&Host { binaries: record.booted.clone(), ..host.clone() });
     let (earlier, wanted, mounted) =
         (components(&host), components(&upgraded), MountedServices { node, booted });
-    let (lease, mut progress) = (UpgradeLease::new(&host, options.timeout), Progress::new(options.timeout));
+    let mut progress = Progress::new(options.timeout);
     let mut rollout = Rollout::new(&host, &mounted, options, &mut progress);
     let name = &host.machine.name;
     let runs = |binaries: &Binaries| format!("{name} runs the binaries in {}", binaries.directory.display());
 
-    if record.is_interrupted {
-        lease.renew().await?;
-    } else if record.running == *new {
-        lease.finish(&host).await?;
-        return Ok(format!("Nothing to do: {}.", runs(new)));
-    } else {
-        rollout.prepare(&lease, &earlier, new).await?;
+    if !record.is_interrupted {
+        if record.running == *new {
+            builds::publish(&host).await?;
+            return Ok(format!("Nothing to do: {}.", runs(new)));
+        }
+        rollout.prepare(&earlier, new).await?;
     }
     record.is_interrupted = true;
     record.save(&node.record)?;
-    if let Err(failure) = rollout.roll_forward(&lease, &upgraded, &earlier, &wanted).await {
+    if let Err(failure) = rollout.roll_forward(&upgraded, &earlier, &wanted).await {
         let failure = format!("the upgrade of {name} failed: {failure:#}");
         let undo = async {
             rollout.roll_back(&earlier).await?;
             let health = rollout.confirm(&earlier).await;
             record.is_interrupted = false;
             record.save(&node.record)?;
-            health.and(lease.finish(&host).await)
+            health.and(builds::publish(&host).await)
         };
         match undo.await {
             Ok(()) => bail!("{failure}\nRolled back: {} again.", runs(&host.binaries)),
@@ -113,7 +111,7 @@ async fn run(node: &Node<'_>, mut host: Host, new: &Binaries, options: Options) 
         }
     }
     Record { running: new.clone(), is_interrupted: false, ..record }.save(&node.record)?;
-    lease.finish(&upgraded).await?;
+    builds::publish(&upgraded).await?;
     Ok(format!("{}. New flags and the agent come with its next boot.", runs(new)))
 }
 

@@ -5,9 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use futures_util::future::LocalBoxFuture;
 
-use super::lease::UpgradeLease;
 use super::rollout::{Rollout, Services};
-use super::{Options, checks};
+use super::{Options, builds, checks};
 use crate::cluster::previous_release;
 use crate::commands::model::{observe, quorum};
 use crate::config::Component;
@@ -24,7 +23,6 @@ use crate::releases::journal::{Journal, Pending, Release};
 pub(super) struct Upgrade {
     host: Host,
     journal: Journal,
-    lease: UpgradeLease,
     options: Options,
     progress: Progress,
 }
@@ -33,8 +31,8 @@ impl Upgrade {
     /// Prepares an upgrade of this host, which the caller has locked.
     pub(super) fn open(options: Options) -> Result<Self> {
         let host = Host::open()?;
-        let (journal, lease) = (Journal::open(&host)?, UpgradeLease::new(&host, options.timeout));
-        Ok(Self { host, journal, lease, options, progress: Progress::new(options.timeout) })
+        let journal = Journal::open(&host)?;
+        Ok(Self { host, journal, options, progress: Progress::new(options.timeout) })
     }
 
     /// Upgrades to the binaries in `source`. An interrupted upgrade to others is undone first.
@@ -43,7 +41,6 @@ impl Upgrade {
         self.progress.show("Checking the new binaries");
         checks::binaries(&Host { binaries: binaries.clone(), ..self.host.clone() })?;
         if let Some(pending) = self.journal.pending.clone() {
-            self.lease.renew().await?;
             if !pending.is_undoing && pending.to.is_of(source, self.host.supervisor)? {
                 self.progress.show("Completing the interrupted upgrade");
                 return self.complete(pending).await;
@@ -53,29 +50,23 @@ impl Upgrade {
         }
         let from = Release::installed(&self.host)?;
         if from.is_of(source, self.host.supervisor)? {
-            self.lease.finish(&self.host).await?;
+            builds::publish(&self.host).await?;
             self.prune()?;
             let name = &self.host.machine.name;
             return Ok(format!("Nothing to do: {name} runs the binaries of {}.", source.display()));
         }
         let supervised = SupervisedServices { supervisor: self.host.supervisor, restarts_runtime: false };
         Rollout::new(&self.host, &supervised, self.options, &mut self.progress)
-            .prepare(&self.lease, &from.services, &binaries)
+            .prepare(&from.services, &binaries)
             .await?;
-        let to = match self.adopt(binaries) {
-            Ok(to) => to,
-            Err(error) => return Err(self.lease.abandon(error).await),
-        };
+        let to = self.adopt(binaries)?;
         self.complete(Pending { from, to, is_undoing: false, restarts_runtime: false }).await
     }
 
     /// Undoes an interrupted upgrade, or else the last one. The cluster need not be healthy.
     pub(super) async fn roll_back(&mut self) -> Result<String> {
         let pending = match self.journal.pending.clone() {
-            Some(pending) => {
-                self.lease.renew().await?;
-                pending
-            }
+            Some(pending) => pending,
             None => self.plan_rollback().await?,
         };
         self.undo(pending).await?;
@@ -97,7 +88,6 @@ impl Upgrade {
                 .note("The previous release has no revocation list: it accepts any revoked certificates.");
         }
         let (from, to) = (previous.refreshed(&self.host)?, Release::installed(&self.host)?);
-        self.lease.renew().await?;
         let supervised = SupervisedServices { supervisor: self.host.supervisor, restarts_runtime: false };
         let backup = Rollout::new(&self.host, &supervised, self.options, &mut self.progress).back_up().await;
         if let Err(error) = backup {
@@ -129,7 +119,7 @@ impl Upgrade {
         self.journal = Journal { previous: Some(pending.from), pending: None };
         self.journal.save(&self.host)?;
         verify::warn_of_failures(&self.host, &mut self.progress).await;
-        let finished = self.lease.finish(&self.host).await;
+        let finished = builds::publish(&self.host).await;
         finished.with_context(|| {
             format!("{}, but run the command again to record that in the cluster", self.runs())
         })?;
@@ -149,7 +139,7 @@ impl Upgrade {
         let supervised = self.supervised(pending)?;
         let wanted = &pending.to.services;
         Rollout::new(&self.host, &supervised, self.options, &mut self.progress)
-            .roll_forward(&self.lease, &self.host, &pending.from.services, wanted)
+            .roll_forward(&self.host, &pending.from.services, wanted)
             .await?;
         self.host.supervisor.retain(|name| wanted.iter().any(|one| one.name == name))
     }
@@ -157,9 +147,7 @@ impl Upgrade {
     /// Returns to the earlier release. The journal is closed once its services are installed, healthy or not: repeating
     /// that would not help.
     async fn undo(&mut self, mut pending: Pending) -> Result<()> {
-        if let Err(error) = self.ensure_quorum_survives(&pending.from).await {
-            return Err(self.lease.abandon(error).await);
-        }
+        self.ensure_quorum_survives(&pending.from).await?;
         pending.is_undoing = true;
         let supervised = self.supervised(&mut pending)?;
         let from = &pending.from;
@@ -170,7 +158,7 @@ impl Upgrade {
         if self.host.machine.control_plane
             && let Ok(client) = self.host.connect().await
         {
-            // Earlier binaries may need earlier permissions. `finish` tries again, and reports a failure.
+            // Earlier binaries may need earlier permissions. `publish` tries again, and reports a failure.
             let _ = self
                 .progress
                 .step("Applying the earlier release's roles", self.host.apply_manifests(&client))
@@ -180,11 +168,11 @@ impl Upgrade {
         let mut rollout = Rollout::new(&self.host, &supervised, self.options, &mut self.progress);
         rollout.roll_back(&from.services).await?;
         let health = rollout.confirm(&from.services).await;
-        // The first 0.3.0 would leave this release's report in place. Without an API server, `finish` fails below.
+        // The first 0.3.0 would leave this release's report in place. Without an API server, `publish` fails below.
         let _ = HostReport::withdraw(&self.host).await;
         self.journal.pending = None;
         self.journal.save(&self.host)?;
-        let finished = self.lease.finish(&self.host).await;
+        let finished = builds::publish(&self.host).await;
         health.with_context(|| format!("{} again, but is unhealthy", self.runs()))?;
         finished?;
         self.prune()

@@ -1,14 +1,14 @@
 //! `wladm upgrade`: moves this host to other binaries, one service at a time. See docs/operate/upgrading.md.
 //!
-//! `checks` and `lease` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
+//! `checks` and `builds` decide whether it may begin, `rollout` restarts services behind the gates of `health`,
 //! and `releases::journal` lets a run that was killed be completed or undone.
 
 pub mod first_release;
 
+mod builds;
 mod checks;
 mod health;
 mod host;
-mod lease;
 mod rollout;
 
 use std::os::unix::process::CommandExt;
@@ -21,6 +21,7 @@ use clap::Args;
 use self::host::Upgrade;
 use crate::commands::fleet::{self, FleetArgs};
 use crate::node::{self, Host, release};
+use crate::operation::{self, Scope};
 use crate::progress::Timeout;
 use crate::releases::ensure_can_roll_back;
 use crate::suggestion::suggest;
@@ -75,6 +76,7 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     if args.fleet.all && args.rollback {
         ensure!(!args.options.force, "--all --rollback takes no --force: run that on each host");
         ensure!(!no_backup, "--all --rollback takes no --no-backup: it goes on if a backup fails");
+        let _operation = operation::lock(Scope::Cluster, timeout).await?;
         ensure_can_roll_back(&Host::open_control_plane()?)?;
         return fleet::roll_back(&args.fleet, timeout).await;
     }
@@ -86,6 +88,8 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
         ensure_no_newer_package()?;
     }
     if args.fleet.all {
+        let _operation = operation::lock(Scope::Cluster, timeout).await?;
+        ensure_no_implicit_downgrade(&args)?;
         return fleet::upgrade(&args.fleet, &args.from, args.options.flags(), timeout).await;
     }
     ensure!(args.from.len() <= 1, "--from can be repeated only with --all");
@@ -96,7 +100,13 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     if !args.from.is_empty() && !args.handed_over {
         hand_over(&source, args.options)?;
     }
+
+    // Only after the hand-over, which replaces this process.
+    let is_recovery = args.rollback || args.options.force || crate::releases::is_pending(&Host::open()?)?;
+    let _operation =
+        operation::lock(if is_recovery { Scope::Recovery } else { Scope::Cluster }, timeout).await?;
     let _lock = node::lock()?;
+    ensure_no_implicit_downgrade(&args)?;
     if args.rollback {
         ensure_can_roll_back(&Host::open()?)?;
     }
@@ -104,6 +114,23 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
     let outcome = if args.rollback { upgrade.roll_back().await } else { upgrade.move_to(&source).await };
     drop(upgrade);
     suggest!("{}", outcome?);
+    Ok(())
+}
+
+/// A rollout updates no package, so the wladm in PATH may be older than what the host runs.
+fn ensure_no_implicit_downgrade(args: &UpgradeArgs) -> Result<()> {
+    if args.rollback || args.handed_over || !args.from.is_empty() {
+        return Ok(());
+    }
+
+    // An upgrade is also the repair of a wladm that does not run.
+    let running =
+        crate::command::run(&Host::open()?.wladm.to_string_lossy(), &["--version"]).unwrap_or_default();
+    ensure!(
+        release::version(&running) <= release::version(env!("CARGO_PKG_VERSION")),
+        "this host runs {}, which is later than this wladm. To undo its last upgrade, run `wladm upgrade --rollback` here",
+        running.trim()
+    );
     Ok(())
 }
 

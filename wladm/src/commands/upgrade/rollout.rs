@@ -6,9 +6,8 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::LocalBoxFuture;
 use tokio::time::sleep;
 
-use super::Options;
 use super::health::{GateResult, HealthGate};
-use super::lease::UpgradeLease;
+use super::{Options, builds};
 use crate::backups;
 use crate::commands::model::{health, observe};
 use crate::config::Component;
@@ -57,33 +56,18 @@ impl<'a> Rollout<'a> {
         Self { host, services, options, progress }
     }
 
-    /// Takes the Lease on a control plane, checks the cluster and the `running` services, and takes a backup.
+    /// Checks the cluster and the `running` services, and takes a backup.
     /// A failure leaves nothing changed.
-    pub(super) async fn prepare(
-        &mut self,
-        lease: &UpgradeLease,
-        running: &[Service],
-        new: &Binaries,
-    ) -> Result<()> {
+    pub(super) async fn prepare(&mut self, running: &[Service], new: &Binaries) -> Result<()> {
         self.progress.show("Checking the cluster");
-        if self.options.force {
-            lease.renew().await?;
-        } else {
+        if !self.options.force {
             if !self.host.machine.control_plane {
-                lease.ensure_control_planes_run(new).await?;
+                builds::ensure_control_planes_run(self.host, new).await?;
             }
-            lease.acquire().await?;
+            self.ensure_healthy(running).await?;
         }
-        let prepared = async {
-            if !self.options.force {
-                self.ensure_healthy(running).await?;
-            }
-            self.back_up().await.context("nothing was changed; --no-backup upgrades without a backup")
-        };
-        match prepared.await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(lease.abandon(error).await),
-        }
+
+        self.back_up().await.context("nothing was changed; --no-backup upgrades without a backup")
     }
 
     /// Takes a backup on a control plane.
@@ -116,14 +100,12 @@ impl<'a> Rollout<'a> {
     /// Stops at the first service that does not become healthy or stay up.
     pub(super) async fn roll_forward(
         &mut self,
-        lease: &UpgradeLease,
         upgraded: &Host,
         earlier: &[Service],
         wanted: &[Service],
     ) -> Result<()> {
         let mut passed = Vec::new();
         for service in wanted {
-            lease.renew().await?;
             // What an interrupted run has installed must still prove itself.
             let is_new = !self.services.is_installed(service)?
                 || earlier.iter().all(|one| one.binary != service.binary);
@@ -143,7 +125,6 @@ impl<'a> Rollout<'a> {
                 self.progress.until("Applying the release's roles", apply_manifests).await?;
             }
         }
-        lease.renew().await?;
         self.progress.show("Waiting for the node");
         sleep(SOAK_TIME).await;
         self.confirm(wanted).await?;
