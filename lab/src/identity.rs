@@ -26,6 +26,13 @@ pub(crate) fn write(etc: &Path, lab: &Lab, machine: &Machine) -> Result<()> {
     write_public(&etc.join("machine-id"), format!("{:032x}\n", rand::random::<u128>()))?;
     // This machine's networks, such as Podman's, would keep the node from the directories that CNI add-ons use.
     hide_entries(Path::new(cni::SHARED), &etc.join(Path::new(cni::SHARED).strip_prefix("/etc")?))?;
+
+    // A node's preflight would take this machine's disks, k3s or kubelet for the node's.
+    write_public(&etc.join("fstab"), "")?;
+    for directory in ["systemd/system", "kubernetes"] {
+        hide_entries(&Path::new("/etc").join(directory), &etc.join(directory))?;
+    }
+
     write_resolvers(etc, lab)
 }
 
