@@ -96,7 +96,7 @@ fn input_ends_and_files_arrive_whole() -> Result<()> {
 }
 
 #[test]
-fn ports_are_forwarded_and_usage_is_shown() -> Result<()> {
+fn ports_are_forwarded() -> Result<()> {
     let lab = Lab::open()?;
     let shell = Shell::open(&lab, "forwarded")?;
     lab.kubectl("-n forwarded expose pod box --port=80 --target-port=7000")?;
@@ -118,8 +118,16 @@ fn ports_are_forwarded_and_usage_is_shown() -> Result<()> {
         ensure!(echo == sent && connection.read(&mut echo)? == 0, "the echo differs");
         Ok(())
     })?;
+    lab.kubectl("delete namespace forwarded --wait=false").map(drop)
+}
+
+#[test]
+fn top_shows_what_kubectl_shows() -> Result<()> {
+    let lab = Lab::open()?;
+    Shell::open(&lab, "usage")?;
+
     // Usage changes between two commands, so both are repeated until they agree.
-    for arguments in ["pod -n forwarded --containers --sum", "node worker1"] {
+    for arguments in ["pod -n usage --containers --sum", "node worker1"] {
         eventually("metrics", || {
             let (from_wlctl, from_kubectl) =
                 (lab.wlctl(&format!("top {arguments}"))?, lab.kubectl(&format!("top {arguments}"))?);
@@ -127,5 +135,5 @@ fn ports_are_forwarded_and_usage_is_shown() -> Result<()> {
             expect(&from_wlctl, &from_kubectl)
         })?;
     }
-    lab.kubectl("delete namespace forwarded --wait=false").map(drop)
+    lab.kubectl("delete namespace usage --wait=false").map(drop)
 }
