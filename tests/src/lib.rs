@@ -3,7 +3,9 @@
 pub mod behaviour;
 pub mod crd;
 pub mod golden;
+pub mod http;
 pub mod lab;
+pub mod lifecycle;
 pub mod namespace;
 pub mod network;
 pub mod running;

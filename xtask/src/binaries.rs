@@ -1,10 +1,13 @@
 //! The Windlass binaries that a task runs on a lab: prebuilt ones, or a release build.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
+use serde_json::Value;
 
+use crate::command::output;
 use crate::dist::BINARIES;
 
 /// The `--binaries` flag.
@@ -34,4 +37,18 @@ pub(crate) fn prebuilt(directory: &Path) -> Result<PathBuf> {
     let missing: Vec<_> = BINARIES.into_iter().filter(|name| !binaries.join(name).is_file()).collect();
     ensure!(missing.is_empty(), "{} lacks {}", binaries.display(), missing.join(", "));
     Ok(binaries)
+}
+
+/// Returns the executable of a test target of `windlass-tests`, which is built unless `--driver` has `given` it.
+pub(crate) fn test_executable(root: &Path, target: &str, given: Option<&Path>) -> Result<PathBuf> {
+    if let Some(path) = given {
+        return path.canonicalize().with_context(|| format!("--driver {}", path.display()));
+    }
+
+    let build =
+        format!("build --package windlass-tests --test {target} --message-format=json-render-diagnostics");
+    let messages = output(crate::cargo_command(root, &build).stderr(Stdio::inherit()))?;
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let mut own = messages.filter(|message| message["target"]["name"] == target);
+    own.find_map(|message| message["executable"].as_str().map(PathBuf::from)).context("cargo built no driver")
 }

@@ -22,3 +22,16 @@ pub(crate) fn static_busybox(root: &Path) -> Result<PathBuf> {
     let mut candidates = ["bin", "usr/bin"].into_iter().map(|path| directory.join(path));
     candidates.find(|path| path.join("busybox").is_file()).context("busybox-static contains no busybox")
 }
+
+/// Returns a directory with sshd and sudo for lab hosts. Installing them would start a service on this machine.
+pub(crate) fn sshd(root: &Path) -> Result<PathBuf> {
+    let mut packages = vec!["openssh-server", "libapparmor1", "libwrap0", "sudo"];
+    // Debian 13's sshd records logins in a database.
+    if output(Command::new("apt-cache").args(["depends", "openssh-server"]))?.contains("libwtmpdb0") {
+        packages.extend(["libwtmpdb0", "libsqlite3-0"]);
+    }
+
+    let directory = crate::target_directory(root).join("debian/sshd");
+    output(Command::new(root.join("deploy/unpack-packages")).arg(&directory).args(packages))?;
+    Ok(directory)
+}

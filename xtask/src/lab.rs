@@ -1,4 +1,4 @@
-//! An isolated lab and a working directory, which last for one ecosystem scenario, soak or run of the manual.
+//! An isolated lab and a working directory, which last for one run of a long test.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ const REMOVE: &str = r#"[ ! -d "$3/labs/$2" ] || "$1" lab --name "$2" --state-di
 
 /// A lab with two workers. It is removed on drop, and when xtask is killed.
 pub(crate) struct Lab {
-    name: &'static str,
+    name: String,
     binaries: PathBuf,
     /// The directory of the static busybox, from which images are built.
     busybox: PathBuf,
@@ -25,17 +25,17 @@ pub(crate) struct Lab {
 
 impl Lab {
     /// Creates the working directory. [`Lab::up`] starts the nodes.
-    pub(crate) fn new(root: &Path, name: &'static str, binaries: &Path) -> Result<Self> {
+    pub(crate) fn new(root: &Path, name: &str, binaries: &Path) -> Result<Self> {
         let busybox = crate::debian::static_busybox(root)?;
         let (wladm, directory) = (binaries.join("wladm"), tempfile::tempdir()?.keep());
         let cleanup = Cleanup::defer(REMOVE, &[wladm.as_ref(), name.as_ref(), directory.as_ref()])?;
-        Ok(Self { name, binaries: binaries.to_owned(), busybox, directory, cleanup })
+        Ok(Self { name: name.to_owned(), binaries: binaries.to_owned(), busybox, directory, cleanup })
     }
 
     /// Starts the lab with further `flags` of `wladm lab up`, and waits for its nodes.
     pub(crate) fn up(&self, subnet: &str, flags: &[&str]) -> Result<()> {
         let mut up = Command::new(self.binaries.join("wladm"));
-        up.args(["lab", "up", "--name", self.name, "--isolated", "--workers=2", "--subnet", subnet])
+        up.args(["lab", "up", "--name", &self.name, "--isolated", "--workers=2", "--subnet", subnet])
             .args(flags);
         if !flags.contains(&"--empty") {
             up.arg("--kubeconfig").arg(self.kubeconfig());
@@ -47,8 +47,12 @@ impl Lab {
     /// The daemons' log files, each with a name such as `cp1-store.log`.
     pub(crate) fn logs(&self) -> Result<Vec<(String, PathBuf)>> {
         let mut logs = Vec::new();
-        for node in
-            self.state_directory().join(self.name).join("nodes").read_dir().context("the lab has no nodes")?
+        for node in self
+            .state_directory()
+            .join(&self.name)
+            .join("nodes")
+            .read_dir()
+            .context("the lab has no nodes")?
         {
             let node = node?;
             // The gateway has no such directory.
@@ -61,6 +65,11 @@ impl Lab {
             }
         }
         Ok(logs)
+    }
+
+    /// The working directory, which is removed with the lab.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The administrator's kubeconfig, as wladm wrote it.
@@ -81,13 +90,14 @@ impl Lab {
         command.current_dir(&self.directory).stdin(Stdio::null()).env_clear();
         command.env("PATH", std::env::join_paths(path)?).env("PREFIX", prefix).env("LANG", "C.UTF-8");
         command.env("HOME", &self.directory).env("KUBECONFIG", self.kubeconfig());
-        command.env("WLADM_LAB", self.name).env("WLADM_STATE_DIR", self.state_directory());
+        command.env("WLADM_LAB", &self.name).env("WLADM_STATE_DIR", self.state_directory());
         Ok(command)
     }
 
     /// Removes the lab and, unlike a drop, returns a failure.
     pub(crate) fn remove(self) -> Result<()> {
-        let (name, state) = (self.name, self.state_directory());
+        let state = self.state_directory();
+        let name = self.name;
         self.cleanup.run().with_context(|| {
             format!("the lab is left: wladm lab --name {name} --state-dir {} down", state.display())
         })

@@ -15,6 +15,7 @@ mod ecosystem;
 mod extremes;
 mod fuzz;
 mod lab;
+mod lifecycle;
 mod links;
 mod project_files;
 #[cfg(feature = "proto")]
@@ -60,6 +61,8 @@ enum Task {
     },
     /// On empty lab hosts with sshd, create, upgrade and change a cluster with `wladm apply` and `--all`. Needs root and kubectl.
     WholeCluster(whole_cluster::WholeClusterArgs),
+    /// Take clusters through generated sequences of commands, slips and outages, and check their writes. Needs root.
+    Lifecycle(lifecycle::LifecycleArgs),
     /// Run the controllers and the scheduler under simulation: 10,000 seeds by default.
     #[command(disable_help_flag = true)]
     Simulate {
@@ -118,6 +121,7 @@ fn main() -> Result<()> {
         Task::Extremes(args) => extremes::run(root, &args),
         Task::Tenants { seconds } => extremes::tenants(root, seconds),
         Task::WholeCluster(args) => whole_cluster::run(root, &args),
+        Task::Lifecycle(args) => lifecycle::run(root, &args),
         Task::Simulate { flags } => cargo(
             root,
             format!("run --quiet --package windlass-simulation -- {}", flags.join(" ")).trim_end(),

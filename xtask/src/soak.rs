@@ -2,18 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 
-use crate::binaries::BinariesArgs;
+use crate::binaries::{BinariesArgs, test_executable};
 use crate::command::output;
 use crate::lab::Lab;
-
-const BUILD_DRIVER: &str =
-    "build --package windlass-tests --test soak --message-format=json-render-diagnostics";
 
 /// Flags of `cargo xtask soak`.
 #[derive(Debug, clap::Args)]
@@ -40,10 +36,7 @@ pub(crate) struct SoakArgs {
 pub(crate) fn run(root: &Path, args: &SoakArgs) -> Result<()> {
     ensure!(output(Command::new("id").arg("-u"))?.trim() == "0", "the soak needs root for its lab");
     let binaries = args.binaries.resolve(root)?;
-    let driver = match &args.driver {
-        Some(path) => path.canonicalize().with_context(|| format!("--driver {}", path.display()))?,
-        None => build_driver(root)?,
-    };
+    let driver = test_executable(root, "soak", args.driver.as_deref())?;
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let runs = crate::target_directory(root).join("soak");
     let results = runs.join(format!("{}-seed-{seed}", Timestamp::now().strftime("%Y%m%d-%H%M%S")));
@@ -76,13 +69,6 @@ pub(crate) fn run(root: &Path, args: &SoakArgs) -> Result<()> {
     Ok(())
 }
 
-fn build_driver(root: &Path) -> Result<PathBuf> {
-    let messages = output(crate::cargo_command(root, BUILD_DRIVER).stderr(Stdio::inherit()))?;
-    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let mut own = messages.filter(|message| message["target"]["name"] == "soak");
-    own.find_map(|message| message["executable"].as_str().map(PathBuf::from)).context("cargo built no driver")
-}
-
 fn start(root: &Path, lab: &Lab, binaries: &Path, subnet: &str) -> Result<()> {
     let config = format!("--config={}", root.join("tests/tests/soak/cluster.yaml").display());
     lab.up(subnet, &["--control-planes=3", "--timeout=400", &config])?;
@@ -113,7 +99,7 @@ fn save_logs(lab: &Lab, directory: &Path) -> Result<()> {
     Ok(())
 }
 
-fn seconds(text: &str) -> Result<u64> {
+pub(crate) fn seconds(text: &str) -> Result<u64> {
     let duration: SignedDuration = text.parse().context("write it with units, as 1h30m")?;
     let range = SignedDuration::from_mins(1)..=SignedDuration::from_hours(720);
     ensure!(range.contains(&duration), "it must be between 1m and 720h");

@@ -1,15 +1,11 @@
 //! Runs the tests in `tests/tests/whole_cluster`, with the sshd and the S3 server that their hosts need.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::command::{missing_packages, output};
+use crate::command::missing_packages;
 use crate::conda::Environment;
-
-/// Unpacked, since installing them would start a service on this machine.
-const UNPACKED: [&str; 4] = ["openssh-server", "libapparmor1", "libwrap0", "sudo"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WholeClusterArgs {
@@ -27,16 +23,8 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
     let binaries = args.binaries.as_deref().map(crate::binaries::prebuilt).transpose()?;
     let missing = missing_packages(&["age", "curl", "openssh-client", "redis-tools", "wireguard-go"]);
     ensure!(missing.is_empty(), "install these first: apt-get install {}", missing.join(" "));
-    let (archives, unpacked) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    let download = ["download", "-qq", "-o", "APT::Sandbox::User=root"];
-    // Debian 13's sshd records logins in a database.
-    let has_wtmpdb =
-        output(Command::new("apt-cache").args(["depends", "openssh-server"]))?.contains("libwtmpdb0");
-    let libraries = if has_wtmpdb { &["libwtmpdb0", "libsqlite3-0"][..] } else { &[] };
-    output(Command::new("apt-get").args(download).args(UNPACKED).args(libraries).current_dir(&archives))?;
-    for archive in std::fs::read_dir(&archives)? {
-        output(Command::new("dpkg-deb").arg("-x").arg(archive?.path()).arg(unpacked.path()))?;
-    }
+    let sshd = crate::debian::sshd(root)?;
+    let unpacked = tempfile::tempdir()?;
     let weed = match &args.weed {
         Some(path) => path.canonicalize().context("--weed")?,
         // These tests use no S3.
@@ -54,11 +42,11 @@ pub(crate) fn run(root: &Path, args: &WholeClusterArgs) -> Result<()> {
     let mut command = crate::cargo_command(root, "test --package windlass-tests --test whole_cluster --");
     // The tests use the same lab name and subnet.
     command
-        .args(["--test-threads=1", "--nocapture"])
+        .args(["--test-threads=1", "--nocapture", "--skip=lifecycle::"])
         .args(&args.filter)
         .envs(binaries.map(|directory| ("WINDLASS_TEST_BINARIES", directory)))
         .env("WINDLASS_TEST_WEED", weed)
-        .env("WINDLASS_TEST_SSHD", unpacked.path());
+        .env("WINDLASS_TEST_SSHD", sshd);
     ensure!(command.status().context("cannot run the tests")?.success(), "a test failed");
     Ok(())
 }

@@ -9,13 +9,13 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sched::{CloneFlags, setns};
 use serde::Deserialize;
 use serde_json::Value;
+use windlass_tests::http;
 use windlass_tests::lab::{Lab, call, eventually};
 use windlass_tests::soak::leftovers;
 use windlass_tests::soak::restarts::{Daemon, Daemons};
 use windlass_tests::soak::schedule::{HOSTS, is_control_plane, services};
 
-use crate::api::{Api, metadata};
-use crate::http;
+use crate::api::{Api, REQUEST_TIMEOUT, metadata};
 
 const SETTLE_PERIOD: Duration = Duration::from_secs(10);
 /// The collections in which churn can leave objects.
@@ -80,7 +80,7 @@ impl Cluster {
         };
         let scrape = move || {
             setns(File::open(format!("/proc/{pid}/ns/net"))?, CloneFlags::CLONE_NEWNET)?;
-            http::get(([127, 0, 0, 1], port).into(), "localhost", "/metrics")
+            http::get(([127, 0, 0, 1], port).into(), "localhost", "/metrics", REQUEST_TIMEOUT)
         };
         std::thread::spawn(scrape).join().map_err(|_| anyhow!("the scrape panicked"))?
     }

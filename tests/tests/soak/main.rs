@@ -5,7 +5,6 @@ mod churn;
 mod cluster;
 mod failback;
 mod faults;
-mod http;
 mod run;
 mod sampler;
 mod site;

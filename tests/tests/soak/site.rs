@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use windlass_tests::crd::schemaless_crd;
+use windlass_tests::http;
 use windlass_tests::lab::{eventually, expect};
 use windlass_tests::soak::requests::Destination;
 
-use crate::api::{Api, metadata, plural, target};
+use crate::api::{Api, REQUEST_TIMEOUT, metadata, plural, target};
 use crate::cluster::is_ready;
-use crate::http;
 use crate::run::Run;
 
 const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
@@ -63,7 +63,7 @@ impl<'a> Site<'a> {
     }
 
     pub(crate) fn get(&self, address: SocketAddr) -> Result<String> {
-        http::get(address, &format!("{}.test", self.name), "/")
+        http::get(address, &format!("{}.test", self.name), "/", REQUEST_TIMEOUT)
     }
 
     /// Sends requests until the run stops. No fault explains a response from another site.

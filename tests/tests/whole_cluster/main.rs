@@ -1,11 +1,12 @@
 //! A cluster's life as seen from a workstation, on empty hosts with a real sshd. `cargo xtask whole-cluster` runs
-//! all tests, and `./deploy/test` the one in `two_hosts`.
+//! the written tests, `cargo xtask lifecycle` generated ones, and `./deploy/test` the one in `two_hosts`.
 //!
-//! Each test is a list of stages that share a [`site::Site`].
+//! Each written test is a list of stages that share a [`site::Site`].
 
 mod disaster;
 mod edits;
 mod failures;
+mod lifecycle;
 mod lifetime;
 mod nat;
 mod redis;

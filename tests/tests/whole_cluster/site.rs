@@ -13,13 +13,14 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use windlass_tests::lab::{Lab, LabGuard, binary, call, eventually, expect};
 
-const LAB: &str = "apply";
 /// The directory of Debian's unpacked openssh-server and sudo.
 const PACKAGES: &str = "WINDLASS_TEST_SSHD";
 const COMPONENTS: [&str; 7] =
     ["store", "apiserver", "scheduler", "controller-manager", "kubelet", "proxy", "ingress"];
 
 pub(crate) struct Site {
+    /// The lab's name.
+    pub name: String,
     guard: LabGuard,
     /// The workstation's files. The hosts see them too.
     directory: tempfile::TempDir,
@@ -32,11 +33,16 @@ pub(crate) struct Site {
 impl Site {
     /// Boots the hosts, and lists them in the file. Control planes are reached as root, workers through sudo.
     pub(crate) fn boot(control_planes: u8, workers: u8) -> Result<Self> {
-        let flags = format!(
-            "--isolated --subnet 10.230.2.0/24 --control-planes {control_planes} --workers {workers}"
-        );
+        Self::boot_as("apply", "10.230.2.0/24", control_planes, workers)
+    }
+
+    /// Boots the hosts in a lab of this name and subnet.
+    pub(crate) fn boot_as(name: &str, subnet: &str, control_planes: u8, workers: u8) -> Result<Self> {
+        let flags =
+            format!("--isolated --subnet {subnet} --control-planes {control_planes} --workers {workers}");
         let mut site = Self {
-            guard: Lab::empty(LAB, &flags)?,
+            name: name.to_owned(),
+            guard: Lab::empty(name, &flags)?,
             directory: tempfile::tempdir()?,
             file: Value::Null,
             sudo_password: None,
@@ -87,7 +93,8 @@ impl Site {
                  -o PasswordAuthentication=no"
         );
         self.shell(host, &script)?;
-        // A host that boots again has a new MAC address, which the workstation takes a while to learn.
+        // A host that boots again has a new MAC address, which the workstation learns from this ARP request.
+        self.shell(host, "ip neighbour replace $(hostname -i | sed 's/[0-9]*$/1/') dev eth0 use")?;
         let address = format!("{}:22", self.address(host)?);
         eventually("sshd", || Ok(std::net::TcpStream::connect(&address)?)).map(drop)
     }
@@ -105,7 +112,7 @@ impl Site {
     }
 
     pub(crate) fn shell(&self, host: &str, script: &str) -> Result<String> {
-        call("wladm", &["lab", "--name", LAB, "exec", host, "--", "sh", "-ec", script], "")
+        call("wladm", &["lab", "--name", &self.name, "exec", host, "--", "sh", "-ec", script], "")
     }
 
     /// The names of the hosts in the file.
@@ -128,7 +135,7 @@ impl Site {
 
     /// Runs `wladm apply`, and returns its standard output.
     pub(crate) fn apply(&self, flags: &str) -> Result<String> {
-        let line = self.apply_arguments(flags)?;
+        let line = self.apply_arguments(&self.file, flags)?;
         let arguments = line.split_whitespace().chain(self.sudo_password.map(|_| "--sudo-password-stdin"));
         call("wladm", &Vec::from_iter(arguments), self.sudo_password.unwrap_or_default())
     }
@@ -136,7 +143,7 @@ impl Site {
     /// Runs `wladm apply`, and kills it and its ssh processes when it prints `step`.
     pub(crate) fn kill_apply_at(&self, step: &str) -> Result<()> {
         let mut command = Command::new(binary("wladm"));
-        command.args(self.apply_arguments("--yes")?.split_whitespace());
+        command.args(self.apply_arguments(&self.file, "--yes")?.split_whitespace());
         kill_at(&mut command, step)
     }
 
@@ -144,7 +151,7 @@ impl Site {
     pub(crate) fn kill_wladm_at(&self, host: &str, arguments: &str, step: &str) -> Result<()> {
         let mut command = Command::new(binary("wladm"));
         command
-            .args(["lab", "--name", LAB, "exec", host, "--"])
+            .args(["lab", "--name", &self.name, "exec", host, "--"])
             .arg(binary("wladm"))
             .args(arguments.split(' '));
         kill_at(&mut command, step)
@@ -186,12 +193,18 @@ impl Site {
             stage(&mut self).context(*name)?;
             println!("{name}: {:.0?}", started.elapsed());
         }
-        self.guard.finish(Ok(()))
+        self.finish(Ok(()))
     }
 
-    fn apply_arguments(&self, flags: &str) -> Result<String> {
+    /// Returns the test's result. After a failure, the lab's state is saved.
+    pub(crate) fn finish(&self, result: Result<()>) -> Result<()> {
+        self.guard.finish(result)
+    }
+
+    /// Writes `contents` as the cluster file, and returns the arguments of wladm that apply it.
+    pub(crate) fn apply_arguments(&self, contents: &Value, flags: &str) -> Result<String> {
         let (file, ssh) = (self.path("cluster.yaml"), self.path("ssh_config"));
-        fs::write(&file, serde_yaml::to_string(&self.file)?)?;
+        fs::write(&file, serde_yaml::to_string(contents)?)?;
         Ok(format!(
             "apply -f {file} --ssh-config {ssh} --kubeconfig {} {flags}",
             self.lab().kubeconfig().display()

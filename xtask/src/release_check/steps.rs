@@ -32,6 +32,7 @@ pub(super) fn all() -> Vec<Step> {
         step("extremes/components", "extremes", Input::Source),
         step("extremes/tenants", "tenants", Input::Source),
         step("whole-cluster", "whole-cluster", Input::Binaries),
+        step("lifecycle", "lifecycle", Input::Binaries),
     ];
     // Each is named, because vm-test otherwise skips those whose package it is not given.
     let scenarios = Scenario::value_variants().iter().map(|scenario| scenario.name());

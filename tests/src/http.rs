@@ -2,17 +2,16 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-
-use crate::api::REQUEST_TIMEOUT;
 
 const MAX_RESPONSE_BYTES: u64 = 64 << 20;
 
 /// Returns the body of a response with status 200. The error of any other is its status line.
-pub(crate) fn get(address: SocketAddr, host: &str, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT).context("cannot connect")?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+pub fn get(address: SocketAddr, host: &str, path: &str, timeout: Duration) -> Result<String> {
+    let mut stream = TcpStream::connect_timeout(&address, timeout).context("cannot connect")?;
+    stream.set_read_timeout(Some(timeout))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())?;
     let response = std::io::read_to_string(stream.take(MAX_RESPONSE_BYTES)).context("no response")?;
     let (head, body) = response.split_once("\r\n\r\n").context("the response is truncated")?;

@@ -1,0 +1,205 @@
+//! The steps of a cluster's life, and the choice of the next one.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context, Result};
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+/// Defines an enum with the list of its variants, whose names are also its text form.
+macro_rules! choices {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum $name { $($(#[$variant_doc])* $variant,)* }
+
+        impl $name {
+            /// Every variant.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+        }
+
+        impl FromStr for $name {
+            type Err = anyhow::Error;
+
+            fn from_str(text: &str) -> Result<Self> {
+                let found = Self::ALL.iter().find(|variant| format!("{variant:?}") == text);
+                found.copied().with_context(|| format!("{text:?} is none of {:?}", Self::ALL))
+            }
+        }
+    };
+}
+
+choices! {
+    /// What the administrator does, or what happens to the hosts between two commands.
+    Operation {
+        /// Changes the configuration and a host's labels in the file.
+        Configure,
+        /// Gives a host another `dataDir`.
+        MoveData,
+        /// Gives a host another role.
+        ChangeRole,
+        /// Adds a host to the file.
+        AddHost,
+        /// Applies a file with a mistake, and then the right one.
+        Typo,
+        /// Applies an earlier file, and then the current one.
+        StaleFile,
+        /// Moves all hosts to other binaries.
+        Upgrade,
+        /// Rotates the CAs.
+        RotateCa,
+        /// Backs up the state and the volumes.
+        Backup,
+        /// Returns to an archive on a control plane, while the other members are away.
+        RestoreArchive,
+        /// Continues with one control plane's own data, while the other members are away.
+        RestoreSurvivor,
+        /// Loses all store members, and restores an archive on a fresh host.
+        RestoreFresh,
+        /// Loses all store members but one, and restores that member's data on a fresh host.
+        RestoreLastCopy,
+        /// Overwrites a volume from an archive.
+        RestoreVolume,
+        /// Restores an archive on a spare host beside the running cluster, and resets that host.
+        Rehearse,
+        /// Deploys another database.
+        AddDatabase,
+        /// Moves a database's volume.
+        MoveVolume,
+        /// Drains a node, reboots it and uncordons it.
+        Drain,
+        /// Removes a host, with its volumes moved first.
+        Remove,
+        /// Loses a host, and installs an empty one under its name.
+        Replace,
+        /// Replaces a store member's data by a copy of the others'.
+        RebuildStore,
+        /// Cuts the power of some or all hosts.
+        Outage,
+    }
+}
+
+choices! {
+    /// What goes wrong with an operation's main command.
+    Disturbance {
+        /// The command is killed.
+        Kill,
+        /// A host loses power during the command.
+        PowerCut,
+        /// A host is cut off from the others during the command.
+        Partition,
+        /// A host is off before the command starts.
+        HostOff,
+        /// A second user starts the same command meanwhile.
+        Twice,
+        /// A second user has started the same command, and confirms it after the first has ended.
+        LateYes,
+    }
+}
+
+/// An operation and its disturbance, written as `Drain` or `Drain+Kill`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Step {
+    /// What is done.
+    pub operation: Operation,
+    /// What goes wrong meanwhile.
+    pub disturbance: Option<Disturbance>,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?}", self.operation)?;
+        self.disturbance.map_or(Ok(()), |disturbance| write!(formatter, "+{disturbance:?}"))
+    }
+}
+
+impl FromStr for Step {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        Ok(match text.split_once('+') {
+            Some((operation, disturbance)) => {
+                Self { operation: operation.parse()?, disturbance: Some(disturbance.parse()?) }
+            }
+            None => Self { operation: text.parse()?, disturbance: None },
+        })
+    }
+}
+
+/// The ordered pairs of operations that have passed, one directly after the other.
+#[derive(Debug, Default)]
+pub struct Coverage(BTreeSet<(Operation, Operation)>);
+
+impl Coverage {
+    /// The line that records a pair, for [`Coverage::from_str`].
+    pub fn line(first: Operation, second: Operation) -> String {
+        format!("{first:?} {second:?}\n")
+    }
+
+    /// Draws one of the `possible` operations: one that has not yet followed `previous`, and of those one that has
+    /// run least. Half of the steps are disturbed.
+    pub fn draw(&self, previous: Operation, possible: &[Operation], random: &mut impl Rng) -> Option<Step> {
+        let rank = |operation: &Operation| {
+            let runs = self.0.iter().filter(|(_, second)| second == operation).count();
+            (self.0.contains(&(previous, *operation)), runs)
+        };
+        let best = possible.iter().map(rank).min()?;
+        let candidates = Vec::from_iter(possible.iter().filter(|operation| rank(operation) == best));
+
+        let operation = **candidates.choose(random)?;
+        let disturbance = Disturbance::ALL.choose(random).copied().filter(|_| random.random());
+        Some(Step { operation, disturbance })
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} of {} pairs", self.0.len(), Operation::ALL.len().pow(2))
+    }
+}
+
+impl FromStr for Coverage {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let pair = |line: &str| {
+            let (first, second) = line.split_once(' ').with_context(|| format!("{line:?} is not a pair"))?;
+            Ok((first.parse()?, second.parse()?))
+        };
+        text.lines().map(pair).collect::<Result<_>>().map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+
+    use super::*;
+
+    #[test]
+    fn no_pair_is_repeated_while_another_is_untried() {
+        let mut random = StdRng::seed_from_u64(1);
+        let mut recorded = String::new();
+        let mut drawn = BTreeSet::new();
+
+        for _ in Operation::ALL {
+            let coverage: Coverage = recorded.parse().unwrap();
+            let step = coverage.draw(Operation::Backup, Operation::ALL, &mut random).unwrap();
+            assert!(drawn.insert(step.operation), "{step}");
+            assert_eq!(step.to_string().parse::<Step>().unwrap(), step);
+            recorded += &Coverage::line(Operation::Backup, step.operation);
+        }
+    }
+
+    #[test]
+    fn a_misspelt_step_is_an_error() {
+        for text in ["", "drain", "Drain+", "Drain+Kill+Kill", "Kill"] {
+            assert!(text.parse::<Step>().is_err(), "{text}");
+        }
+    }
+}

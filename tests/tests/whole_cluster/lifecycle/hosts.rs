@@ -1,0 +1,169 @@
+//! The lab's hosts: their power, network and disks, and the transcript of the commands that run on them.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use anyhow::Result;
+use windlass_tests::lab::binary;
+
+use super::process::{Exit, Process};
+use crate::site::Site;
+
+pub(super) type Host = &'static str;
+
+/// The names are the lab's. Any host can have any role.
+pub(super) const HOSTS: [Host; 5] = ["cp1", "cp2", "cp3", "worker1", "worker2"];
+
+/// Why a host is out of the others' reach.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Outage {
+    PowerCut,
+    /// The workstation still reaches the host.
+    Partition,
+}
+
+/// A shell command line, for a host or else the workstation.
+#[derive(Clone)]
+pub(super) struct Invocation {
+    pub host: Option<Host>,
+    pub line: String,
+}
+
+pub(super) struct Hosts<'a> {
+    pub site: &'a Site,
+    addresses: BTreeMap<Host, Ipv4Addr>,
+    outages: Mutex<BTreeMap<Host, Outage>>,
+    transcript: File,
+    started: Instant,
+}
+
+impl<'a> Hosts<'a> {
+    pub(super) fn new(site: &'a Site, transcript: &Path) -> Result<Self> {
+        let addresses = HOSTS.into_iter().map(|host| Ok((host, site.address(host)?.parse()?)));
+        Ok(Self {
+            site,
+            addresses: addresses.collect::<Result<_>>()?,
+            outages: Mutex::default(),
+            transcript: File::create(transcript)?,
+            started: Instant::now(),
+        })
+    }
+
+    pub(super) fn address(&self, host: Host) -> Ipv4Addr {
+        self.addresses[host]
+    }
+
+    pub(super) fn is_reachable(&self, host: Host) -> bool {
+        !self.outages().contains_key(host)
+    }
+
+    /// The hosts that have power and belong to a cluster, or did.
+    pub(super) fn installed(&self) -> Vec<Host> {
+        Vec::from_iter(HOSTS.into_iter().filter(|host| self.has_file(host, "/etc/windlass/host.json")))
+    }
+
+    pub(super) fn has_file(&self, host: Host, path: &str) -> bool {
+        self.site.shell(host, &format!("test -e {path}")).is_ok()
+    }
+
+    pub(super) fn disconnect(&self, host: Host, outage: Outage) -> Result<()> {
+        self.log(&format!("{outage:?} of {host}"));
+        self.outages().insert(host, outage);
+        if outage == Outage::PowerCut {
+            return self.site.lab().wladm(&format!("node stop {host}")).map(drop);
+        }
+
+        // Before routing, so that the pods' packets are dropped too.
+        let workstation = self.subnet_address(1);
+        let rules = format!(
+            "chain in {{ type filter hook prerouting priority raw; iif eth0 ip saddr != {workstation} drop; }}; \
+             chain out {{ type filter hook postrouting priority raw; oif eth0 ip daddr != {workstation} drop; }}"
+        );
+        self.site.shell(host, &format!("nft 'table ip partition {{ {rules}; }}'")).map(drop)
+    }
+
+    /// Ends the host's outage, if it has one.
+    pub(super) fn reconnect(&self, host: Host) -> Result<()> {
+        let Some(outage) = self.outages().get(host).copied() else { return Ok(()) };
+        self.log(&format!("{host} returns"));
+        match outage {
+            Outage::Partition => drop(self.site.shell(host, "nft delete table ip partition")?),
+            Outage::PowerCut => {
+                self.site.lab().wladm(&format!("node start {host}"))?;
+                self.site.start_sshd(host)?;
+            }
+        }
+        self.outages().remove(host);
+        Ok(())
+    }
+
+    /// Destroys the host's disk, and leaves it off.
+    pub(super) fn destroy(&self, host: Host) -> Result<()> {
+        self.log(&format!("{host} is destroyed"));
+        self.outages().insert(host, Outage::PowerCut);
+        self.site.lab().wladm(&format!("node wipe {host}")).map(drop)
+    }
+
+    pub(super) fn subnet_address(&self, last: u8) -> Ipv4Addr {
+        let [first, second, third, _] = self.address(HOSTS[0]).octets();
+        Ipv4Addr::new(first, second, third, last)
+    }
+
+    pub(super) fn spawn(&self, invocation: &Invocation) -> Result<Process> {
+        self.log(&format!("{}$ {}", invocation.host.unwrap_or("workstation"), invocation.line));
+        Process::spawn(self.command(invocation))
+    }
+
+    pub(super) fn finish(&self, process: Process) -> Result<Exit> {
+        let exit = process.finish()?;
+        self.log(&format!("{}\n{}", if exit.is_success { "ok" } else { "failed" }, exit.output.trim_end()));
+        Ok(exit)
+    }
+
+    pub(super) fn run(&self, invocation: &Invocation) -> Result<Exit> {
+        self.finish(self.spawn(invocation)?)
+    }
+
+    /// Runs a command without an entry in the transcript.
+    pub(super) fn query(&self, invocation: &Invocation) -> Result<Exit> {
+        Process::spawn(self.command(invocation))?.finish()
+    }
+
+    /// Runs wlctl against the host's own API server, with the host's own credentials.
+    pub(super) fn wlctl(&self, host: Host, arguments: &str) -> Result<String> {
+        let line =
+            format!("wlctl --server https://{}:6443 --request-timeout 10s {arguments}", self.address(host));
+        self.query(&Invocation { host: Some(host), line })?.checked()
+    }
+
+    pub(super) fn log(&self, text: &str) {
+        let entry = format!("[{:>4}] {text}\n", self.started.elapsed().as_secs());
+        (&self.transcript).write_all(entry.as_bytes()).expect("the transcript is writable");
+    }
+
+    /// Logs `text` to the terminal too.
+    pub(super) fn announce(&self, text: &str) {
+        println!("[{:>4}] {text}", self.started.elapsed().as_secs());
+        self.log(&format!("== {text}"));
+    }
+
+    fn command(&self, invocation: &Invocation) -> Command {
+        let mut command = Command::new("env");
+        if let Some(host) = invocation.host {
+            command.arg(binary("wladm")).args(["lab", "--name", &self.site.name, "exec", host, "--"]);
+            command.args(["env", "KUBECONFIG=/etc/windlass/admin.conf"]);
+        }
+        command.args(["sh", "-c", &invocation.line]);
+        command
+    }
+
+    fn outages(&self) -> MutexGuard<'_, BTreeMap<Host, Outage>> {
+        self.outages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
