@@ -132,6 +132,9 @@ pub(crate) struct Settings {
     /// Grace periods of a node shutdown for pods from each priority up, lowest first. Overrides --shutdown-grace-period.
     #[arg(long, value_name = "PRIORITY=SECONDS,...", value_delimiter = ',', value_parser = priority_period)]
     shutdown_grace_period_by_pod_priority: Vec<(i32, Duration)>,
+    /// Stop all containers gracefully and start none, for work on the runtime's data. Pods resume without this flag.
+    #[arg(long)]
+    pub(crate) suspend_pods: bool,
     /// Sandbox image that garbage collection never removes. The runtime decides which one pods use.
     #[arg(long, value_name = "IMAGE")]
     pub(crate) pod_infra_container_image: Option<String>,

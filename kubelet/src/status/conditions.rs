@@ -87,6 +87,14 @@ pub(crate) fn clear_readiness(pod: &Pod, status: &mut PodStatus, now: Timestamp)
     }
 }
 
+/// Makes a pod unready before its containers stop, so that Services drop it while its preStop hooks run.
+pub(crate) fn mark_suspended(pod: &Pod, old: &PodStatus, status: &mut PodStatus, now: Timestamp) {
+    for condition in status.conditions.iter_mut().flatten().filter(|condition| condition.type_ == READY) {
+        let value = false_with("PodSuspended", "the kubelet runs with --suspend-pods".to_owned());
+        *condition = to_condition(pod, old, READY, value, now);
+    }
+}
+
 fn to_condition(
     pod: &Pod,
     old: &PodStatus,

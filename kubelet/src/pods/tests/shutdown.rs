@@ -133,3 +133,21 @@ async fn a_pod_gets_the_period_of_the_highest_priority_that_it_reaches() {
     stops.retain(|call| call != "sandbox");
     assert_eq!(stops, ["low within 40 s", "middle within 15 s", "high within 5 s"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_suspended_pod_is_unready_during_its_hook_and_resumes_later() {
+    let mut node = Node::running(single(json!({"lifecycle": {"preStop": exec("bye")}}))).await;
+    node.runtime.hold("exec bye", true);
+    node.flags = &["--suspend-pods"];
+    node.restart(json!({})).await;
+    assert_eq!((node.called("exec bye"), node.is_ready()), (1, false));
+
+    node.runtime.hold("exec bye", false);
+    pass(600).await;
+    assert_eq!(node.calls_of("stop"), ["a within 7 s"]);
+    assert_eq!((node.called("start a"), node.status("/phase")), (1, json!("Running")));
+
+    node.flags = &[];
+    node.restart(json!({})).await;
+    assert_eq!((node.called("start a"), node.is_ready()), (2, true));
+}

@@ -273,6 +273,9 @@ impl PodWorker {
         if is_done || self.is_ending(pod) {
             return self.sync_terminating_pod(pod, observed).await;
         }
+        if self.shared.settings.suspend_pods {
+            return self.suspend(pod, &observed).await;
+        }
         let (updates, calls) = (self.desired.clone(), self.uninterruptible.clone());
         let evictions = self.eviction_requests.clone();
         let next = tokio::select! {

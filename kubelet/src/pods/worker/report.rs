@@ -44,6 +44,9 @@ impl PodWorker {
             ended,
             now: Timestamp::now(),
         });
+        if self.shared.settings.suspend_pods {
+            status::conditions::mark_suspended(pod, old, &mut status, Timestamp::now());
+        }
         self.admission.add_conditions(&mut status);
         self.shared.devices.add_status(pod, &mut status);
         terminations::count(old, &status);

@@ -78,6 +78,18 @@ impl PodWorker {
         })
     }
 
+    /// Stops the containers without ending the pod, whose restart policy applies when a later kubelet resumes it.
+    pub(super) async fn suspend(&mut self, pod: &Pod, observed: &Observed) -> Result<Next> {
+        if !observed.is_running() {
+            return Ok(Next::Wait(None));
+        }
+
+        self.probes.only_readiness();
+        let stopper = Stopper { shared: &self.shared, pod, observed };
+        stopper.stop_containers(StopOptions::within(spec::grace_period(pod))).await?;
+        Ok(Next::Now)
+    }
+
     /// Stops containers and sandboxes. Hooks run once and the grace period only shrinks, however often
     /// the pod is deleted or the runtime fails.
     async fn terminate(&mut self, pod: &Pod, observed: &Observed) -> CriResult<()> {
