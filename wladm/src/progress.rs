@@ -42,6 +42,11 @@ impl Progress {
         }
     }
 
+    /// The time limit of each step.
+    pub(crate) fn timeout(&self) -> Timeout {
+        Timeout { timeout: self.limit.as_secs() }
+    }
+
     /// Shows what is being done now.
     pub fn show(&mut self, text: &str) {
         let seconds = self.started.elapsed().as_secs();

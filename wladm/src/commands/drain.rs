@@ -1,15 +1,15 @@
 //! Empties a node of its pods and volumes, for `wladm node drain` and `wladm node remove`.
 
-use anyhow::{Context, Result, bail, ensure};
-use client::{Client, ListOptions, Object, PatchKind};
+use anyhow::{Context, Result, bail};
+use client::{Client, Object, PatchKind};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
 use crate::backups::volumes::volume::Volume;
 use crate::cluster::eviction;
+use crate::cluster::eviction::budgets::Pace;
 use crate::node::Host;
-use crate::progress::{Progress, Timeout};
-use crate::text::comma_separated;
+use crate::progress::Timeout;
 use crate::volume_move::inventory::{self, Inventory, is_transient, loses_claim};
 use crate::volume_move::mover::Mover;
 
@@ -22,21 +22,24 @@ pub(super) async fn run(
     timeout: Timeout,
 ) -> Result<()> {
     let name = node.name();
-    let mut bare = pods_to_move(client, name).await?;
-    bare.retain(|pod| pod.controller().is_none() && !pod.is_terminating() && !eviction::is_finished(pod));
-    ensure!(
-        bare.is_empty(),
-        "no controller would recreate these pods: {}. Move or delete them first",
-        comma_separated(bare.iter().map(Object::key))
-    );
-    let cordon = json!({ "spec": { "unschedulable": true } });
-    client.api::<Node>().patch(&node.key(), PatchKind::Merge, &cordon).await?;
-    let evict = async || {
-        let attempt = async || eviction::evict(client, &pods_to_move(client, name).await?).await;
-        Progress::new(timeout).until(&format!("Draining {name}"), attempt).await
+    let list = async || pods_to_move(client, name).await;
+    inventory::ensure_replaceable(client, &list().await?).await?;
+
+    // The cordon comes first, since an operator may respond to it by freeing a budget.
+    set_cordon(client, node, true).await?;
+    let mover = match prepare(host, client, name, with_volumes, timeout).await {
+        Ok(mover) => mover,
+        Err(error) => {
+            let was_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+            set_cordon(client, node, was_cordoned)
+                .await
+                .with_context(|| format!("{error:#}\n{name} stays cordoned"))?;
+            return Err(error.context(format!("cannot drain {name}, so no pod was stopped")));
+        }
     };
-    if with_volumes {
-        let mover = Mover::open(host, client, timeout).await?;
+
+    let evict = async || eviction::stop(client, &format!("Draining {name}"), list, timeout).await;
+    if let Some(mover) = mover {
         let drain = async {
             move_all(&mover, client, name, loses_claim).await?;
             evict().await?;
@@ -64,6 +67,39 @@ pub(super) async fn volumes_left(client: &Client, node: &Node) -> Result<Option<
     Ok((!left.is_empty()).then(|| left.join(", ")))
 }
 
+/// Checks that the whole drain can finish. Returns a mover if volumes are to move.
+async fn prepare(
+    host: &Host,
+    client: &Client,
+    node: &str,
+    with_volumes: bool,
+    timeout: Timeout,
+) -> Result<Option<Mover>> {
+    let list = async || pods_to_move(client, node).await;
+    if !with_volumes && list().await?.is_empty() {
+        return Ok(None);
+    }
+
+    let mover = Mover::open(host, client, timeout).await?;
+    eviction::check(client, list, Pace::InTurn, timeout).await?;
+
+    let inventory = Inventory::read(client).await?;
+    let mut volumes = Vec::new();
+    for volume in inventory.volumes.iter().filter(|volume| with_volumes && volume.node() == Some(node)) {
+        if !loses_claim(client, volume).await? {
+            volumes.push(volume.clone());
+        }
+    }
+    mover.check_drain(&inventory, node, &list().await?, &volumes).await?;
+    Ok(with_volumes.then_some(mover))
+}
+
+async fn set_cordon(client: &Client, node: &Node, is_cordoned: bool) -> Result<()> {
+    let patch = json!({ "spec": { "unschedulable": is_cordoned.then_some(true) } });
+    client.api::<Node>().patch(&node.key(), PatchKind::Merge, &patch).await?;
+    Ok(())
+}
+
 async fn move_all(
     mover: &Mover,
     client: &Client,
@@ -84,8 +120,7 @@ async fn move_all(
 
 /// Lists the pods of a node, without DaemonSet and mirror pods.
 async fn pods_to_move(client: &Client, node: &str) -> Result<Vec<Pod>> {
-    let options = ListOptions { fields: format!("spec.nodeName={node}"), ..ListOptions::default() };
-    let mut pods = client.api::<Pod>().list("", &options).await?;
+    let mut pods = eviction::pods_of(client, node).await?;
     pods.retain(|pod| pod.controller().is_none_or(|owner| !matches!(&*owner.kind, "DaemonSet" | "Node")));
     Ok(pods)
 }

@@ -1,17 +1,15 @@
 //! The objects that decide which volumes move together, and where to.
 
-use anyhow::{Context, Result, bail, ensure};
-use api::selector::Labels;
-use client::{Client, Key, ListOptions, Object, Target};
-use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod, ReplicationController};
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use anyhow::{Context, Result, ensure};
+use client::{Client, Key, ListOptions, Object};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::journal::Journal;
+use super::workload::{Workload, controller_of, text};
 use crate::backups::volumes::restore;
 use crate::backups::volumes::volume::Volume;
+use crate::cluster::eviction;
 
 #[derive(Default)]
 pub(crate) struct Inventory {
@@ -19,6 +17,8 @@ pub(crate) struct Inventory {
     pub(super) nodes: Vec<Node>,
     /// Without finished ones.
     pub(super) pods: Vec<Pod>,
+    /// The pods that controllers may create, if they name a claim.
+    pub(super) templates: Vec<Workload>,
     pub(super) namespaces: Vec<Namespace>,
     pub(super) classes: Vec<StorageClass>,
 }
@@ -28,8 +28,13 @@ impl Inventory {
         let all = ListOptions::default();
         let active =
             ListOptions { fields: "status.phase!=Succeeded,status.phase!=Failed".to_owned(), ..all.clone() };
+        let volumes = Volume::list(client).await?;
+        let mut templates = Workload::list(client, &volumes).await?;
+        templates.retain(|template| uses_any(&template.pod, &volumes));
+
         Ok(Self {
-            volumes: Volume::list(client).await?,
+            volumes,
+            templates,
             nodes: client.api().list("", &all).await?,
             pods: client.api().list("", &active).await?,
             namespaces: client.api().list("", &all).await?,
@@ -42,75 +47,58 @@ impl Inventory {
         found.with_context(|| format!("the cluster has no node {name}: see `wladm status`"))
     }
 
-    /// The pods that use any of the volumes.
-    pub(super) fn users<'a>(&'a self, volumes: &'a [Volume]) -> impl Iterator<Item = &'a Pod> + Clone {
-        self.pods.iter().filter(|pod| volumes.iter().any(|volume| uses(pod, volume)))
+    /// The pods that have a node, and use any of the volumes.
+    pub(super) fn running(&self, volumes: &[Volume]) -> Vec<Pod> {
+        self.pods.iter().filter(|pod| node_of(pod).is_some() && uses_any(pod, volumes)).cloned().collect()
     }
 
-    /// `first` and the volumes of its node that must move with it, because a pod needs both.
+    /// The pods and templates that name any of the volumes.
+    pub(super) fn workloads(&self, volumes: &[Volume]) -> Vec<Workload> {
+        let lasting = self.pods.iter().filter(|pod| !pod.is_terminating() || pod.controller().is_some());
+        let templates = self.templates.iter().filter(|template| uses_any(&template.pod, volumes));
+        lasting.filter(|pod| uses_any(pod, volumes)).map(Workload::of_pod).chain(templates.cloned()).collect()
+    }
+
+    /// `first` and the volumes of its node that must move with it, because a workload needs both.
     pub(super) fn group(&self, first: &Volume) -> Vec<Volume> {
         let mut group = vec![first.clone()];
-        while let Some(next) = self.volumes.iter().find(|other| {
-            other.node() == first.node()
-                && group.iter().all(|member| member.name() != other.name())
-                && self.users(&group).any(|pod| uses(pod, other))
-        }) {
+        loop {
+            let workloads = self.workloads(&group);
+            let next = self.volumes.iter().find(|other| {
+                other.node() == first.node()
+                    && group.iter().all(|member| member.name() != other.name())
+                    && workloads.iter().any(|workload| uses(&workload.pod, other))
+            });
+            let Some(next) = next else { return group };
             group.push(next.clone());
         }
-        group
     }
+}
 
-    /// Fails if a pod of the volumes would not come back on another node after its eviction.
-    pub(super) async fn ensure_replaceable(&self, client: &Client, volumes: &[Volume]) -> Result<()> {
-        for pod in self.users(volumes).filter(|pod| node_of(pod).is_some() && !pod.is_terminating()) {
-            let key = pod.key();
-            let owner = pod
-                .controller()
-                .with_context(|| format!("no controller would recreate the pod {key}: delete it first"))?;
-            let kind = match owner.kind.as_str() {
-                "DaemonSet" => bail!("the pod {key} belongs to a DaemonSet, and cannot leave its node"),
-                "Job" => Target::of::<Job>(),
-                "ReplicaSet" => Target::of::<ReplicaSet>(),
-                "ReplicationController" => Target::of::<ReplicationController>(),
-                "StatefulSet" => Target::of::<StatefulSet>(),
-                _ => continue,
-            };
-            let workload =
-                restore::get(client, &kind.in_namespace(&key.namespace).named(&owner.name)).await?;
-            ensure!(
-                workload.unwrap_or_default()["spec"]["template"]["spec"]["nodeName"]
-                    .as_str()
-                    .is_none_or(str::is_empty),
-                "the template of the pod {key} sets nodeName: remove that first"
-            );
-        }
-        Ok(())
-    }
+/// Fails if a pod would not come back on another node after its eviction.
+pub(crate) async fn ensure_replaceable(client: &Client, pods: &[Pod]) -> Result<()> {
+    let lasting = pods.iter().filter(|pod| !pod.is_terminating() && !eviction::is_finished(pod));
+    let bare = Vec::from_iter(lasting.clone().filter(|pod| pod.controller().is_none()).map(Object::key));
+    ensure!(
+        bare.is_empty(),
+        "no controller would recreate these pods: {}. Move or delete them first",
+        crate::text::comma_separated(&bare)
+    );
 
-    /// Fails if a budget would admit only some of the evictions: no replacement can start until all are done.
-    pub(super) async fn ensure_can_stop_together(&self, client: &Client, volumes: &[Volume]) -> Result<()> {
-        for budget in client.api::<PodDisruptionBudget>().list("", &ListOptions::default()).await? {
-            let json = serde_json::json!(budget.status);
-            let [expected, desired] =
-                ["expectedPods", "desiredHealthy"].map(|field| json[field].as_u64().unwrap_or(0));
-            let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
-                continue;
-            };
-            let Ok(selector) = Labels::from_object(selector) else { continue };
-            let running = self
-                .users(volumes)
-                .filter(|pod| pod.namespace() == budget.namespace() && node_of(pod).is_some());
-            let count = running
-                .filter(|pod| selector.matches(&pod.metadata.labels.clone().unwrap_or_default()))
-                .count();
-            ensure!(
-                count < 2 || count as u64 <= expected.saturating_sub(desired),
-                "{count} pods must stop together, which the disruption budget {} never allows: relax it first",
-                budget.key()
-            );
-        }
-        Ok(())
+    for pod in lasting {
+        let Some(target) = controller_of(pod) else { continue };
+        let controller = restore::get(client, &target).await?.unwrap_or_default();
+        let key = pod.key();
+        ensure!(
+            controller["kind"] != "DaemonSet",
+            "the pod {key} belongs to a DaemonSet, and cannot leave its node"
+        );
+        ensure!(
+            Some(text(&controller["spec"]["template"]["spec"]["nodeName"])) != node_of(pod),
+            "the template of the pod {key} sets nodeName: remove that first"
+        );
     }
+    Ok(())
 }
 
 /// Whether the volume's claim is deleted already, or will be with a pod of its node.
@@ -140,6 +128,9 @@ pub(crate) async fn unfinished_move(client: &Client, node: Option<&str>) -> Resu
     let journal = Journal::load(client).await?;
     let journal = journal.filter(|one| node.is_none_or(|node| one.source == node || one.target == node));
     Ok(journal.map(|Journal { id, directory, coordinator, source, target, volumes, phase, .. }| {
+        if volumes.is_empty() {
+            return format!("{coordinator} is choosing another node for workloads of {source}");
+        }
         let names = crate::text::comma_separated(volumes.iter().map(Volume::label));
         let work = directory.join(format!(".move-{id}-*"));
         format!("{coordinator} is moving {names} from {source} to {target} (phase {phase:?}; both may have a copy in {})", work.display())
@@ -162,14 +153,17 @@ pub(super) fn is_accessible(volume: &Volume, node: &Node) -> bool {
 
 /// The pods of a node that use any of the volumes.
 pub(super) async fn pods_on(client: &Client, node: &str, volumes: &[Volume]) -> Result<Vec<Pod>> {
-    let options = ListOptions { fields: format!("spec.nodeName={node}"), ..ListOptions::default() };
-    let mut pods = client.api::<Pod>().list("", &options).await?;
-    pods.retain(|pod| volumes.iter().any(|volume| uses(pod, volume)));
+    let mut pods = eviction::pods_of(client, node).await?;
+    pods.retain(|pod| uses_any(pod, volumes));
     Ok(pods)
 }
 
 pub(super) fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}
+
+pub(super) fn uses_any(pod: &Pod, volumes: &[Volume]) -> bool {
+    volumes.iter().any(|volume| uses(pod, volume))
 }
 
 pub(super) fn uses(pod: &Pod, volume: &Volume) -> bool {

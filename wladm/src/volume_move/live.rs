@@ -3,16 +3,16 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use client::{Client, Key, PatchKind, Target};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::coordinator::Cluster;
-use super::fit;
-use super::inventory::{Inventory, pods_on};
+use super::inventory::{Inventory, ensure_replaceable, pods_on};
 use super::journal::Journal;
+use super::placement::{self, Trials};
 use super::protocol::{self, Operation, Request};
 use super::rsync::{Pass, Role};
 use super::steps::Step;
@@ -20,7 +20,8 @@ use crate::backups::space;
 use crate::backups::volumes::volume::{MOVING_TO, Volume};
 use crate::backups::volumes::{Transfers, restore};
 use crate::cluster::eviction;
-use crate::progress::Progress;
+use crate::cluster::eviction::budgets::Pace;
+use crate::progress::{Progress, Timeout};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -28,13 +29,33 @@ pub(super) struct Live {
     pub client: Client,
     pub transfers: Transfers,
     pub progress: Mutex<Progress>,
-    /// When the first pod was evicted.
-    pub stopped: Cell<Option<Instant>>,
+    pub timeout: Timeout,
+    pub stopped: Cell<Option<Stopped>>,
     /// Whether the files of the current move are mostly holes.
     pub is_sparse: Cell<bool>,
 }
 
+/// The pods that a move has evicted, as they were before.
+pub(super) struct Stopped {
+    pub since: Instant,
+    pub pods: Vec<Pod>,
+}
+
 impl Live {
+    /// Waits until all pods of the volumes may be evicted at once, and would be replaced.
+    pub(super) async fn ensure_can_stop(&self, source: &str, volumes: &[Volume]) -> Result<()> {
+        let list = async || self.pods_to_stop(source, volumes).await;
+        ensure_replaceable(&self.client, &list().await?).await?;
+        eviction::check(&self.client, list, Pace::Together, self.timeout).await
+    }
+
+    async fn pods_to_stop(&self, source: &str, volumes: &[Volume]) -> Result<Vec<Pod>> {
+        let mut pods = pods_on(&self.client, source, volumes).await?;
+        // An evicted pod is finished before the kubelet has released its volumes.
+        pods.retain(|pod| !eviction::is_finished(pod) || pod.metadata.deletion_timestamp.is_some());
+        Ok(pods)
+    }
+
     pub(super) async fn show(&self, text: &str) {
         self.progress.lock().await.show(text);
     }
@@ -77,22 +98,21 @@ impl Cluster for Live {
 
     async fn stop_pods(&self, journal: &Journal) -> Result<()> {
         let Journal { source, target, volumes, .. } = journal;
+        let client = &self.client;
+
         // The first pass may have taken hours.
-        let inventory = Inventory::read(&self.client).await?;
-        inventory.ensure_replaceable(&self.client, volumes).await?;
-        fit::check(&inventory, volumes, inventory.node(target)?)
-            .with_context(|| format!("{target} no longer fits"))?;
-        let evict = async || {
-            let mut pods = pods_on(&self.client, source, volumes).await?;
-            // An evicted pod is finished before the kubelet has released its volumes.
-            pods.retain(|pod| !eviction::is_finished(pod) || pod.metadata.deletion_timestamp.is_some());
-            // Until then a disruption budget may keep them running.
-            if !pods.is_empty() && pods.iter().all(|pod| pod.metadata.deletion_timestamp.is_none()) {
-                self.stopped.set(Some(Instant::now()));
-            }
-            eviction::evict(&self.client, &pods).await
-        };
-        self.progress.lock().await.until(&format!("Stopping the pods on {source}"), evict).await
+        self.show(&format!("Checking {target} again")).await;
+        let inventory = Inventory::read(client).await?;
+        Trials::run(client, self.timeout, async |trials| {
+            placement::target(client, trials, &inventory, volumes, Some(target), async |_| Ok(())).await
+        })
+        .await?;
+        self.ensure_can_stop(source, volumes).await?;
+
+        let list = async || self.pods_to_stop(source, volumes).await;
+        let pods = list().await?;
+        self.stopped.set((!pods.is_empty()).then(|| Stopped { since: Instant::now(), pods }));
+        eviction::stop(client, &format!("Stopping the pods on {source}"), list, self.timeout).await
     }
 
     async fn step(&self, journal: &Journal, node: &str, volume: &Volume, step: Step) -> Result<()> {

@@ -12,11 +12,12 @@ pub(crate) mod recovery;
 
 mod coordinator;
 mod disk;
-mod fit;
 mod journal;
 mod link;
 mod live;
+mod placement;
 mod rsync;
 #[cfg(test)]
 mod simulation;
 mod steps;
+mod workload;

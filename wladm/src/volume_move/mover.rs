@@ -1,27 +1,34 @@
 //! A move from start to end: chooses the target, runs the coordinator, and waits for the pods.
 
+use std::collections::BTreeMap;
 use std::fs::File;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use client::{Client, Key, Object};
+use client::{Client, Key, ListOptions, Object};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::coordinator::{self, Cluster};
-use super::fit;
-use super::inventory::{Inventory, is_transient, node_of, pods_on};
+use super::inventory::{Inventory, is_transient, pods_on, uses_any};
 use super::journal::{Journal, Phase};
 use super::live::Live;
+use super::placement::{self, Group, Trials};
 use super::protocol::{Operation, Request, Usage, call};
+use super::workload::{Workload, controller_of, still_wanted};
 use crate::backups::space;
 use crate::backups::volumes::volume::Volume;
-use crate::backups::volumes::{IDLE_TIMEOUT, Transfers};
+use crate::backups::volumes::{IDLE_TIMEOUT, Transfers, restore};
+use crate::cluster::eviction::budgets::{self, Pace};
 use crate::cluster::{self, eviction};
 use crate::node::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
 
 const LOCK: &str = "/run/windlass/volume-move.lock";
-const MAX_REASONS: usize = 10;
+const MAX_PARALLEL_TRIALS: usize = 8;
+/// An operator that has created no pod after so long is taken not to want one.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(15);
 const UNFINISHED: &str = "the move is unfinished, and the agent keeps trying. If a node is lost for good, run \
                           `wladm node remove NAME --force`";
 
@@ -70,6 +77,7 @@ impl Mover {
                 client: client.clone(),
                 transfers,
                 progress,
+                timeout,
                 stopped: None.into(),
                 is_sparse: false.into(),
             },
@@ -90,14 +98,20 @@ impl Mover {
         Ok(mover)
     }
 
-    /// Moves a volume and those that share a pod with it, and prints the result.
+    /// Moves a volume and those that share a workload with it, and prints the result.
     pub(crate) async fn run(&self, inventory: &Inventory, volume: &Volume, to: Option<&str>) -> Result<()> {
         let live = &self.live;
         let volumes = inventory.group(volume);
         let names = comma_separated(volumes.iter().map(Volume::label));
-        let planned =
+        let (planned, usage) =
             self.plan(inventory, volumes, to).await.with_context(|| format!("cannot move {names}"))?;
         let Journal { id, source, target, volumes, .. } = planned.clone();
+        live.is_sparse.set(usage.apparent_bytes / 2 > usage.bytes);
+        live.progress
+            .lock()
+            .await
+            .note(&format!("Moving {} from {source} to {target}", space::display(usage.bytes)));
+
         let copied = coordinator::copy(live, planned).await;
         // Only the stored journal says whether a commit that failed has taken effect.
         let stored = Journal::load(&live.client).await.context(UNFINISHED)?;
@@ -117,8 +131,11 @@ impl Mover {
             self.clean_up(&journal).await?;
             bail!("the move was undone, and {names} stays on {source}");
         }
-        let started = self.wait_for_pods(inventory, &journal).await;
-        let stopped = live.stopped.take().map(|since| since.elapsed().as_secs_f64());
+
+        let stopped = live.stopped.take();
+        let started =
+            self.wait_for_pods(stopped.as_ref().map_or(&[], |stopped| &stopped.pods), &journal).await;
+        let stopped = stopped.map(|stopped| stopped.since.elapsed().as_secs_f64());
         self.clean_up(&journal).await?;
         started.with_context(|| format!("{names} is on {target} now"))?;
         let pause =
@@ -128,18 +145,73 @@ impl Mover {
         Ok(())
     }
 
-    /// Checks the source, and finds a target. Changes nothing.
-    async fn plan(&self, inventory: &Inventory, volumes: Vec<Volume>, to: Option<&str>) -> Result<Journal> {
+    /// Fails, before a drain stops its first pod, if it could not move `volumes` or would strand `pods` without images.
+    pub(crate) async fn check_drain(
+        &self,
+        inventory: &Inventory,
+        source: &str,
+        pods: &[Pod],
+        volumes: &[Volume],
+    ) -> Result<()> {
+        let mut moving: Vec<Volume> = Vec::new();
+        for volume in volumes {
+            if moving.iter().all(|known| known.name() != volume.name()) {
+                let planned = self.plan(inventory, inventory.group(volume), None).await;
+                moving.extend(planned.with_context(|| format!("cannot move {}", volume.label()))?.0.volumes);
+            }
+        }
+
+        // One pod speaks for the replicas of its controller, unless it has volumes of its own.
+        let mut replicas: BTreeMap<_, Vec<&Pod>> = BTreeMap::new();
+        for pod in pods.iter().filter(|pod| eviction::is_healthy(pod) && !uses_any(pod, &moving)) {
+            let own = uses_any(pod, &inventory.volumes).then(|| pod.name());
+            replicas.entry((owner(pod), own)).or_default().push(pod);
+        }
+        let choices = self.with_trials(source, async |trials| {
+            let searches = replicas.values().map(|alike| async move {
+                let group = Group {
+                    source,
+                    workloads: vec![Workload::of_pod(alike[0])],
+                    volumes: &[],
+                    leaving: pods,
+                };
+                group.choose(trials, inventory).await
+            });
+            stream::iter(searches).buffered(MAX_PARALLEL_TRIALS).try_collect::<Vec<_>>().await
+        });
+
+        let mut waiting = Vec::new();
+        for (choice, alike) in choices.await?.iter().zip(replicas.values()) {
+            let key = alike[0].key();
+            // Nothing would keep the replacement off a node that lacks the image.
+            ensure!(
+                choice.missing_images.is_empty(),
+                "the pod {key} might not start again{}",
+                choice.reasons()
+            );
+            if choice.node.is_none() {
+                let warning = format!("Warning: no other node can run the pod {key} now{}", choice.reasons());
+                self.live.progress.lock().await.note(&warning);
+                waiting.extend(alike.iter().copied().cloned());
+            }
+        }
+        budgets::wait(&self.live.client, async || Ok(waiting.clone()), Pace::Together, self.live.timeout)
+            .await
+    }
+
+    /// Checks the source, and finds a target, which pulls the images. Stops nothing.
+    async fn plan(
+        &self,
+        inventory: &Inventory,
+        volumes: Vec<Volume>,
+        to: Option<&str>,
+    ) -> Result<(Journal, Usage)> {
         let Live { client, transfers, .. } = &self.live;
-        let source =
-            volumes[0].node().context("only local volumes of the built-in classes can move")?.to_owned();
-        let candidates = match to {
-            Some(name) => vec![inventory.node(name)?],
-            None => fit::candidates(inventory, &volumes)?,
-        };
-        inventory.ensure_replaceable(client, &volumes).await?;
-        inventory.ensure_can_stop_together(client, &volumes).await?;
-        let has_pods = inventory.users(&volumes).next().is_some();
+        let source = volumes[0].node().context("only local volumes of the built-in classes can move")?;
+        to.map(|name| inventory.node(name)).transpose()?;
+        self.live.ensure_can_stop(source, &volumes).await?;
+
+        let has_pods = !inventory.running(&volumes).is_empty();
         let mut total = Usage::default();
         for volume in &volumes {
             ensure!(!volume.is_terminating(), "the PersistentVolume {} is being deleted", volume.name());
@@ -148,69 +220,96 @@ impl Mover {
                 "{} is ephemeral or terminating: stopping its pod would delete it",
                 volume.label()
             );
-            let usage: Usage = call(transfers, &source, Request::new(volume, Operation::CheckSource)).await?;
+            let usage: Usage = call(transfers, source, Request::new(volume, Operation::CheckSource)).await?;
             total.bytes = total.bytes.saturating_add(usage.bytes);
             total.apparent_bytes = total.apparent_bytes.saturating_add(usage.apparent_bytes);
             total.inodes = total.inodes.saturating_add(usage.inodes);
             total.largest_file = total.largest_file.max(if has_pods { usage.largest_file } else { 0 });
         }
-        self.live.is_sparse.set(total.apparent_bytes / 2 > total.bytes);
-        let directory = transfers.host.volume_directory();
-        let mut reasons = Vec::new();
-        for node in candidates {
-            let target = node.name().to_owned();
-            let check = async {
-                fit::check(inventory, &volumes, node).context(target.clone())?;
-                for volume in &volumes {
-                    let path = directory.join(volume.name());
-                    let request = Request { path, ..Request::new(volume, Operation::CheckTarget(total)) };
-                    call::<()>(transfers, &target, request).await?;
-                }
-                anyhow::Ok(())
-            };
-            if let Err(error) = check.await {
-                reasons.push(format!("\n  {error:#}"));
-                continue;
+
+        let journal = self.empty_journal(source);
+        let has_space = async |target: &str| {
+            for volume in &volumes {
+                let path = journal.directory.join(volume.name());
+                let request = Request { path, ..Request::new(volume, Operation::CheckTarget(total)) };
+                call::<()>(transfers, target, request).await?;
             }
-            let unchecked =
-                if has_pods { "" } else { ". No pod uses it, so no pod's constraints were checked" };
-            let size = space::display(total.bytes);
-            self.live
-                .progress
-                .lock()
-                .await
-                .note(&format!("Moving {size} from {source} to {target}{unchecked}"));
-            let coordinator = transfers.host.machine.name.clone();
-            let id = rand::random();
-            return Ok(Journal {
-                id,
-                coordinator,
-                source,
-                target,
-                directory,
-                volumes,
-                phase: Phase::Copying,
-                resource_version: None,
-            });
-        }
-        reasons.truncate(MAX_REASONS);
-        bail!("no other node fits{}", reasons.concat())
+            Ok(())
+        };
+        let search = async |trials: &Trials<'_>| {
+            placement::target(client, trials, inventory, &volumes, to, has_space).await
+        };
+        let target = self.with_trials(source, search).await?;
+        Ok((Journal { target, volumes, ..journal }, total))
     }
 
-    /// Waits until as many pods are ready on the target as were before the move.
-    async fn wait_for_pods(&self, before: &Inventory, journal: &Journal) -> Result<()> {
+    /// Records a move of nothing meanwhile. If this command dies, an agent of any release ends that, and so removes the
+    /// stand-in pods.
+    async fn with_trials<T>(
+        &self,
+        source: &str,
+        work: impl AsyncFnOnce(&Trials<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let Live { client, timeout, .. } = &self.live;
+        self.live.show("Asking the scheduler, and pulling images").await;
+        let mut journal = self.empty_journal(source);
+        journal.save(client).await?;
+
+        let outcome = Trials::run(client, *timeout, async |trials| work(trials).await).await;
+        let deleted = journal.delete(client).await;
+        outcome.and_then(|value| deleted.map(|()| value))
+    }
+
+    fn empty_journal(&self, source: &str) -> Journal {
+        let host = &self.live.transfers.host;
+        Journal {
+            id: rand::random(),
+            coordinator: host.machine.name.clone(),
+            source: source.to_owned(),
+            target: source.to_owned(),
+            directory: host.volume_directory(),
+            volumes: Vec::new(),
+            phase: Phase::Copying,
+            resource_version: None,
+        }
+    }
+
+    /// Waits for the replacements of the `stopped` pods that were healthy, as far as their controllers still want them.
+    async fn wait_for_pods(&self, stopped: &[Pod], journal: &Journal) -> Result<()> {
         let Journal { source, target, volumes, .. } = journal;
         let client = &self.live.client;
-        let wanted = before.users(volumes).filter(|pod| node_of(pod) == Some(source) && is_up(pod)).count();
+        let mut by_owner: BTreeMap<_, Vec<&Pod>> = BTreeMap::new();
+        for pod in stopped.iter().filter(|pod| eviction::is_healthy(pod)) {
+            by_owner.entry(owner(pod)).or_default().push(pod);
+        }
+
+        let started = Instant::now();
         let check = async || {
-            let (finished, stranded): (Vec<_>, Vec<_>) =
-                pods_on(client, source, volumes).await?.into_iter().partition(eviction::is_finished);
             // A scheduler that does not know the mark may have put a replacement on the source.
+            let mut stranded = pods_on(client, source, volumes).await?;
+            stranded.retain(|pod| !eviction::is_finished(pod));
             eviction::evict(client, &stranded).await?;
-            let has_completed = |old: &&Pod| finished.iter().any(|pod| pod.uid() == old.uid());
-            let completed = before.users(volumes).filter(has_completed).count();
-            let ready = pods_on(client, target, volumes).await?.iter().filter(|pod| is_up(pod)).count();
-            ensure!(ready + completed >= wanted, "{ready} of {wanted} pods are ready: see `wlctl why`");
+
+            for (uid, old) in &by_owner {
+                let namespace = old[0].namespace();
+                let mut new = client.api::<Pod>().list(namespace, &ListOptions::default()).await?;
+                new.retain(|pod| owner(pod) == *uid && uses_any(pod, volumes) && !eviction::is_finished(pod));
+                let wanted = match controller_of(old[0]) {
+                    Some(controller) => restore::get(client, &controller)
+                        .await?
+                        .filter(|controller| controller["metadata"]["uid"].as_str() == *uid)
+                        .map_or(0, |controller| still_wanted(&controller, old)),
+                    None if started.elapsed() < OPERATOR_TIMEOUT => old.len(),
+                    None => old.len().min(new.len()),
+                };
+
+                let ready = new.iter().filter(|pod| eviction::is_healthy(pod)).count();
+                ensure!(
+                    ready >= wanted,
+                    "{} has no ready replacement: see `wlctl -n {namespace} get pods`",
+                    old[0].key()
+                );
+            }
             Ok(())
         };
         self.live.progress.lock().await.until(&format!("Starting the pods on {target}"), check).await
@@ -227,8 +326,7 @@ impl Mover {
     }
 }
 
-fn is_up(pod: &Pod) -> bool {
-    let Some(status) = pod.status.as_ref().filter(|_| !pod.is_terminating()) else { return false };
-    status.phase.as_deref() == Some("Succeeded")
-        || status.conditions.iter().flatten().any(|one| one.type_ == "Ready" && one.status == "True")
+/// The UID of the pod's controller.
+fn owner(pod: &Pod) -> Option<&str> {
+    pod.controller().map(|owner| owner.uid.as_str())
 }

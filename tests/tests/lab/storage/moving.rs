@@ -28,7 +28,7 @@ fn a_pod_follows_its_volumes_of_both_classes() -> Result<()> {
     let node = || ns.kubectl("get pod db-0 -o jsonpath={.spec.nodeName}");
     let source = node()?;
     let command = format!("volume move local-db-0 -n {}", ns.name);
-    rejected(ns.lab.wladm_on("cp1", &format!("{command} --to cp1")), &["does not tolerate"])?;
+    rejected(ns.lab.wladm_on("cp1", &format!("{command} --to cp1")), &["untolerated taint"])?;
 
     ns.lab.wladm_on("cp1", &command)?;
     ensure!(node()? != source, "the pod is still on {source}");

@@ -1,7 +1,11 @@
 //! On a host: changes its data directory or snapshotter, for which its pods must stop.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use client::{Client, ListOptions, Object};
+use k8s_openapi::api::core::v1::{Node, Pod};
 
+use crate::cluster::eviction;
+use crate::cluster::eviction::budgets::{self, Pace};
 use crate::commands::model::{observe, quorum};
 use crate::commands::{reset, setup};
 use crate::config::Component;
@@ -10,13 +14,40 @@ use crate::node::journal::JournalFile;
 use crate::node::runtime::{self, Containerd};
 use crate::node::settings::HostSettings;
 use crate::node::{self, Host, preflight, services};
-use crate::progress::Progress;
+use crate::progress::{Progress, Timeout};
+
+/// On a control plane, since a worker may not read budgets: waits until they allow all pods of `node` to stop.
+pub(super) async fn await_budgets(node: &str, timeout: Timeout) -> Result<()> {
+    let client = Host::open_control_plane()?.connect().await?;
+    let list = async || healthy_pods(&client, node).await;
+
+    let nodes = client.api::<Node>().list("", &ListOptions::default()).await?;
+    if nodes.iter().all(|other| other.name() == node) {
+        if budgets::obstacle(&client, &list().await?, Pace::Together).await?.is_some() {
+            Progress::new(timeout).note(&format!(
+                "Warning: {node} is the only node, so its pods stop despite their disruption budgets."
+            ));
+        }
+        return Ok(());
+    }
+
+    let allowed = budgets::wait(&client, list, Pace::Together, timeout).await;
+    allowed.with_context(|| format!("the pods of {node} cannot stop unless you add --force"))
+}
 
 /// Also completes an interrupted change. After a failure, the host runs as before.
 pub(super) async fn change(wanted: &HostSettings, progress: &mut Progress) -> Result<()> {
     let _lock = node::lock()?;
     data_move::settle(&Host::open()?)?;
     let before = Host::open()?;
+    // An interrupted change has no pods to wait for, and may have no API.
+    let healthy = match DataMove::find(&before)? {
+        None if !before.settings.witness => {
+            healthy_pods(&before.connect().await?, &before.machine.name).await?
+        }
+        _ => Vec::new(),
+    };
+
     let mut outcome = stop_and_copy(&before, wanted, progress).await;
     if DataMove::find(&before)?.is_none() {
         return outcome;
@@ -39,7 +70,38 @@ pub(super) async fn change(wanted: &HostSettings, progress: &mut Progress) -> Re
         setup::own_api_server(&host, progress).await?;
     }
     host.set_converged(true)?;
-    outcome
+    outcome?;
+
+    // Otherwise the next host would stop the other replicas, even of workloads without a budget.
+    wait_for_pods(&host, &healthy, progress).await.context("the change is complete on this host")
+}
+
+async fn healthy_pods(client: &Client, node: &str) -> Result<Vec<Pod>> {
+    let mut pods = eviction::pods_of(client, node).await?;
+    pods.retain(eviction::is_healthy);
+    Ok(pods)
+}
+
+/// Waits until each of the `stopped` pods is healthy again, has finished or is deleted.
+async fn wait_for_pods(host: &Host, stopped: &[Pod], progress: &mut Progress) -> Result<()> {
+    if stopped.is_empty() {
+        return Ok(());
+    }
+
+    let client = host.connect().await?;
+    let check = async || {
+        let pods = eviction::pods_of(&client, &host.machine.name).await?;
+        for pod in pods.iter().filter(|pod| stopped.iter().any(|old| old.uid() == pod.uid())) {
+            ensure!(
+                eviction::is_healthy(pod) || eviction::is_finished(pod) || pod.is_terminating(),
+                "a pod is not ready: see `wlctl -n {} why pod/{}`",
+                pod.namespace(),
+                pod.name()
+            );
+        }
+        Ok(())
+    };
+    progress.until("Waiting for the pods", check).await
 }
 
 async fn stop_and_copy(host: &Host, wanted: &HostSettings, progress: &mut Progress) -> Result<()> {
@@ -55,12 +117,11 @@ async fn stop_and_copy(host: &Host, wanted: &HostSettings, progress: &mut Progre
         quorum::ensure_can_restart(&observe::control_planes(host).await, &host.machine.name)?;
     }
     DataMove::default().save(host)?;
-    host.supervisor.retain(|name| name != Component::Kubelet.name())?;
     // An interrupted run has removed containerd only after the pods had stopped.
     let has_runtime = Containerd::of(host).is_none()
         || host.supervisor.observe()?.iter().any(|one| one.name == services::CONTAINERD);
     if has_runtime && !host.settings.witness {
-        progress.step("Stopping the pods", runtime::stop_pods(host)).await?;
+        runtime::stop_pods(host, progress.timeout()).await?;
     }
     // Uninstalled, not only stopped: a reboot must not start them on half of the data.
     host.supervisor.retain(|name| name == Component::Proxy.name())?;

@@ -10,6 +10,7 @@ mod edits;
 mod gvisor;
 mod plan;
 mod registries;
+mod suspend;
 mod write;
 
 use std::os::unix::net::UnixStream;
@@ -20,12 +21,13 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use proto::cri::runtime_service_client::RuntimeServiceClient;
 use proto::cri::{
-    ListContainersRequest, ListPodSandboxRequest, PodSandboxState, RemovePodSandboxRequest,
-    StopContainerRequest, StopPodSandboxRequest, VersionRequest,
+    ListPodSandboxRequest, PodSandbox, PodSandboxState, RemovePodSandboxRequest, StopPodSandboxRequest,
+    VersionRequest,
 };
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use self::cni::plugin_directory as cni_directory;
+pub(crate) use self::suspend::stop_pods;
 pub(crate) use self::write::{is_current, read_config, refresh, restore_config, usable_handlers};
 pub(super) use self::write::{validate, write_files};
 use super::supervisor::Supervisor;
@@ -40,7 +42,8 @@ pub(crate) const PAUSE_ARCHIVE: &str = "/var/lib/windlass/images/pause.tar";
 pub const PAUSE_IMAGE: &str = "windlass.local/pause:1";
 /// The configuration that containerd runs with, while it is being changed.
 const IN_FORCE: &str = "/run/windlass/containerd-in-force.toml";
-const DEFAULT_GRACE_SECONDS: i64 = 30;
+/// A kubelet sets this label on its sandboxes and containers. A runtime of the user's may have others.
+const POD_UID: &str = "io.kubernetes.pod.uid";
 
 /// The paths of a containerd.
 #[derive(Clone, Copy, Debug)]
@@ -138,32 +141,10 @@ pub(crate) async fn wait_until_serving(host: &Host, progress: &mut Progress) -> 
     progress.until("Waiting for the container runtime", attempt).await?
 }
 
-/// Stops every pod as a shutdown does: each container gets its pod's grace period.
-pub(crate) async fn stop_pods(host: &Host) -> Result<()> {
-    let mut runtime = RuntimeServiceClient::new(connect(host).await?);
-    let containers = runtime.list_containers(ListContainersRequest::default()).await?.into_inner().containers;
-    let stops =
-        containers.into_iter().map(|container| {
-            let grace = container.annotations.get("io.kubernetes.pod.terminationGracePeriod");
-            let timeout = grace.and_then(|seconds| seconds.parse().ok()).unwrap_or(DEFAULT_GRACE_SECONDS);
-            let mut runtime = runtime.clone();
-            async move {
-                runtime.stop_container(StopContainerRequest { container_id: container.id, timeout }).await
-            }
-        });
-    futures_util::future::try_join_all(stops).await?;
-    for sandbox in runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.into_inner().items {
-        if sandbox.state == PodSandboxState::SandboxReady as i32 {
-            runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: sandbox.id }).await?;
-        }
-    }
-    Ok(())
-}
-
 /// Stops and removes every pod of the runtime, for a reset.
 pub(crate) async fn remove_pods(host: &Host) -> Result<()> {
     let mut runtime = RuntimeServiceClient::new(connect(host).await?);
-    for sandbox in runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.into_inner().items {
+    for sandbox in sandboxes(host).await? {
         let stopped =
             runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: sandbox.id.clone() }).await;
         // After a reboot without the API there is no CNI configuration, which containerd needs even for a dead sandbox.
@@ -178,6 +159,13 @@ pub(crate) async fn remove_pods(host: &Host) -> Result<()> {
         runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox.id }).await?;
     }
     Ok(())
+}
+
+async fn sandboxes(host: &Host) -> Result<Vec<PodSandbox>> {
+    let mut runtime = RuntimeServiceClient::new(connect(host).await?);
+    let mut sandboxes = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await?.into_inner().items;
+    sandboxes.retain(|sandbox| Containerd::of(host).is_some() || sandbox.labels.contains_key(POD_UID));
+    Ok(sandboxes)
 }
 
 async fn connect(host: &Host) -> Result<Channel> {

@@ -1,0 +1,176 @@
+//! Evicts pods within their PodDisruptionBudgets and grace periods. Upstream: kubectl's `drain`.
+
+pub(crate) mod budgets;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail, ensure};
+use api::selector::Labels;
+use client::{Client, ListOptions, Object, Target};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::json;
+
+use self::budgets::Pace;
+use crate::progress::{Progress, Timeout};
+
+const DEFAULT_GRACE_SECONDS: i64 = 30;
+
+/// Waits until the budgets and the API server would accept the evictions. Stops nothing.
+pub(crate) async fn check(
+    client: &Client,
+    list: impl AsyncFn() -> Result<Vec<Pod>>,
+    pace: Pace,
+    timeout: Timeout,
+) -> Result<()> {
+    budgets::wait(client, &list, pace, timeout).await?;
+
+    // This finds a webhook's denial, and a pod with two budgets.
+    for pod in list().await?.iter().filter(|pod| !pod.is_terminating()) {
+        request(client, pod, &["All"]).await?;
+    }
+    Ok(())
+}
+
+/// Evicts the listed pods until there is none. Each may take its grace period in addition to `timeout`.
+pub(crate) async fn stop(
+    client: &Client,
+    text: &str,
+    list: impl AsyncFn() -> Result<Vec<Pod>>,
+    timeout: Timeout,
+) -> Result<()> {
+    let stopped = until_gone(text, &list, async |pods| evict(client, pods).await, timeout).await;
+    let Err(error) = stopped else { return Ok(()) };
+
+    // The API server's message does not name the budget.
+    match async { budgets::obstacle(client, &list().await?, Pace::InTurn).await }.await {
+        Ok(Some(obstacle)) => bail!("{error:#}\nThe cause: {obstacle}"),
+        _ => Err(error),
+    }
+}
+
+/// Asks for the eviction of each pod, and fails unless there is none.
+pub(crate) async fn evict(client: &Client, pods: &[Pod]) -> Result<()> {
+    let mut rejection = None;
+    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+        rejection = rejection.or(request(client, pod, &[]).await.err());
+    }
+
+    match (rejection, pods.first()) {
+        (Some(error), _) => Err(error),
+        (None, Some(pod)) => bail!("{} is still terminating", pod.key()),
+        (None, None) => Ok(()),
+    }
+}
+
+pub(crate) async fn pods_of(client: &Client, node: &str) -> Result<Vec<Pod>> {
+    let options = ListOptions { fields: format!("spec.nodeName={node}"), ..ListOptions::default() };
+    Ok(client.api::<Pod>().list("", &options).await?)
+}
+
+pub(crate) fn phase(pod: &Pod) -> &str {
+    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+}
+
+pub(crate) fn is_finished(pod: &Pod) -> bool {
+    matches!(phase(pod), "Succeeded" | "Failed")
+}
+
+/// Whether the pod is Ready, and not terminating.
+pub(crate) fn is_healthy(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    !pod.is_terminating()
+        && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// An absent selector matches nothing, and an empty one everything.
+pub(crate) fn selects(selector: Option<&LabelSelector>, object: &impl Object) -> bool {
+    let selector = selector.and_then(|selector| Labels::from_object(selector).ok());
+    selector.is_some_and(|selector| selector.matches(labels(object)))
+}
+
+pub(crate) fn labels(object: &impl Object) -> &BTreeMap<String, String> {
+    static NONE: BTreeMap<String, String> = BTreeMap::new();
+    object.metadata().labels.as_ref().unwrap_or(&NONE)
+}
+
+/// Adds the longest of some grace periods, of which `None` is the default one.
+pub(crate) fn with_grace(timeout: Timeout, periods: impl Iterator<Item = Option<i64>>) -> Timeout {
+    let longest = periods.map(grace_seconds).max().unwrap_or(0);
+    Timeout { timeout: timeout.timeout.saturating_add_signed(longest) }
+}
+
+pub(crate) fn grace_seconds(period: Option<i64>) -> i64 {
+    period.unwrap_or(DEFAULT_GRACE_SECONDS).max(0)
+}
+
+/// The time starts anew whenever one of the first pods is gone, since a budget may let them go only one by one.
+async fn until_gone(
+    text: &str,
+    list: impl AsyncFn() -> Result<Vec<Pod>>,
+    evict: impl AsyncFn(&[Pod]) -> Result<()>,
+    timeout: Timeout,
+) -> Result<()> {
+    let mut awaited = list().await?;
+    let periods = awaited.iter().map(|pod| {
+        let own = pod.spec.as_ref()?.termination_grace_period_seconds;
+        pod.metadata.deletion_grace_period_seconds.or(own)
+    });
+    let mut progress = Progress::new(with_grace(timeout, periods));
+
+    while let Some(next) = awaited.first().map(Object::key) {
+        let attempt = async || {
+            let pods = list().await?;
+            let count = awaited.len();
+            awaited.retain(|old| pods.iter().any(|pod| pod.uid() == old.uid()));
+            if awaited.len() == count {
+                evict(&pods).await?;
+            }
+            ensure!(awaited.len() < count, "{next} is still terminating");
+            Ok(())
+        };
+        progress.until(text, attempt).await?;
+    }
+    progress.until(text, async || evict(&list().await?).await).await
+}
+
+async fn request(client: &Client, pod: &Pod, dry_run: &[&str]) -> Result<()> {
+    let eviction = json!({
+        "apiVersion": "policy/v1", "kind": "Eviction",
+        "metadata": { "namespace": pod.namespace(), "name": pod.name() },
+        "deleteOptions": { "preconditions": { "uid": pod.uid() }, "dryRun": dry_run },
+    });
+    let target = Target::of::<Pod>().in_namespace(pod.namespace()).named(pod.name()).sub("eviction");
+
+    // Not through the client, which would wait out each 429 of a disruption budget.
+    let request = http::Request::post(target.path()).header("content-type", "application/json");
+    match client.rest().call(request.body(eviction.to_string().into())?).await {
+        Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+        response => response.map(drop).with_context(|| format!("cannot evict {}", pod.key())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_pod_gets_its_grace_period_and_the_timeout() {
+        for (grace, exits, succeeds) in
+            [(600, [1, 700], true), (600, [1, 800], false), (30, [200, 400], true)]
+        {
+            let started = tokio::time::Instant::now();
+            let pod = |exit: &u64| {
+                let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace});
+                api::decode::from_value(&json!({"metadata": {"uid": exit.to_string()}, "spec": spec}))
+                    .unwrap()
+            };
+            let list = async || {
+                Ok(exits.iter().filter(|exit| started.elapsed().as_secs() < **exit).map(pod).collect())
+            };
+
+            let stopped = until_gone("Stopping", list, async |_| Ok(()), Timeout { timeout: 180 }).await;
+            assert_eq!(stopped.is_ok(), succeeds, "{grace} {exits:?}");
+        }
+    }
+}
