@@ -54,10 +54,27 @@ pub fn remove(path: &Path) -> Result<bool> {
 
 /// The mount points in the text of `/proc/self/mountinfo`.
 pub(crate) fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
-    let unescape = |text: &str| {
-        text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
-    };
-    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(|text| unescape(text).into()).collect()
+    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape_mount_point).collect()
+}
+
+/// Decodes a path of mountinfo or fstab.
+pub(crate) fn unescape_mount_point(text: &str) -> PathBuf {
+    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
+}
+
+/// Where an absolute path of the host below `root` is for this process.
+pub(crate) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
+    let path = path.as_ref();
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+/// The sorted names and paths in a directory; none if it cannot be read.
+pub(crate) fn entries(directory: &Path) -> Vec<(String, PathBuf)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut entries =
+        Vec::from_iter(entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path())));
+    entries.sort();
+    entries
 }
 
 fn write(path: &Path, content: &[u8], mode: u32, owner: Option<u32>) -> Result<bool> {

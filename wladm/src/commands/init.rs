@@ -13,7 +13,8 @@ use crate::cluster::shared_keys;
 use crate::cluster::token::{CONTROL_PLANE_TTL, Token, TokenKind, WORKER_TTL};
 use crate::config::{Component, Config};
 use crate::health::verify::VerifyArgs;
-use crate::machine::PKI;
+use crate::machine::{PKI, STORE_DATA};
+use crate::node::data_directory::DataDirectory;
 use crate::node::{self, Host, StoreStart, leaves, services};
 use crate::pki::keys::Keys;
 use crate::progress::Progress;
@@ -52,6 +53,7 @@ pub async fn run(args: InitArgs) -> Result<()> {
                 "this host has a cluster with another configuration: `wladm config apply` changes it"
             );
             args.host.ensure_same(&host)?;
+            ensure_nothing_lost(&host)?;
             host
         }
         None => {
@@ -93,6 +95,23 @@ pub(super) fn plan(config: Option<Config>, args: &HostArgs, progress: &mut Progr
     Ok(host)
 }
 
+/// Fails if the keys or the store of an earlier run are gone. New ones would be another cluster under the old name.
+fn ensure_nothing_lost(host: &Host) -> Result<()> {
+    if !host.store.as_ref().is_some_and(|start| start.existing) {
+        return Ok(());
+    }
+
+    let has_store = !host.binaries.has_windlass_store() || DataDirectory::of(host).has_member();
+    for (is_present, what) in [(host.pki("ca.key").exists(), PKI), (has_store, STORE_DATA)] {
+        ensure!(
+            is_present,
+            "this host has created a cluster, whose data in {what} is gone: mount its disk, or restore one of the \
+             archives that `wladm backup list` shows on this host"
+        );
+    }
+    Ok(())
+}
+
 async fn start(host: &mut Host, progress: &mut Progress) -> Result<()> {
     progress.show("Creating certificates");
     let keys = Keys::create(Path::new(PKI))?;
@@ -111,4 +130,23 @@ async fn start(host: &mut Host, progress: &mut Progress) -> Result<()> {
     };
     progress.step("Storing the cluster's configuration", publish).await?;
     setup::finish(host, progress).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_init_does_not_replace_lost_keys_or_a_lost_store() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = Host::example(root.path());
+        ensure_nothing_lost(&host).unwrap();
+
+        host.store.as_mut().unwrap().existing = true;
+        for (directory, file) in [(PKI, "ca.key"), (STORE_DATA, "identity.json")] {
+            assert!(ensure_nothing_lost(&host).unwrap_err().to_string().contains(directory));
+            crate::files::write_public(&host.path(directory).join(file), "").unwrap();
+        }
+        ensure_nothing_lost(&host).unwrap();
+    }
 }

@@ -88,7 +88,7 @@ impl HostArgs {
         Ok(Findings::from_iter([
             preflight::examine(host, super::support::redact)?,
             problems.into(),
-            data_links::problems(host).into(),
+            data_links::problems(&host.root, host.settings.data_dir.as_deref()).into(),
         ]))
     }
 
@@ -99,7 +99,7 @@ impl HostArgs {
     /// Saves the host state, which is the first change to a host: from here on the same command resumes where it
     /// stopped.
     pub(crate) fn claim(&self, host: &mut Host) -> Result<()> {
-        preflight::report(&data_links::problems(host))?;
+        preflight::report(&data_links::problems(&host.root, host.settings.data_dir.as_deref()))?;
         data_links::create(host)?;
         host.save_settings()?;
         if self.copies_binaries(host) {
@@ -131,6 +131,8 @@ impl HostArgs {
     }
 
     fn ensure_same_setup(&self, host: &Host) -> Result<()> {
+        data_links::ensure_present(host)?;
+
         let binaries = self.bin_dir.as_ref().and_then(|path| path.canonicalize().ok());
         for (flag, is_same) in [
             ("--name", self.name.as_ref().is_none_or(|name| *name == host.machine.name)),

@@ -276,6 +276,18 @@ impl Config {
         flags.rev().find(|(given, _)| given.strip_prefix("--") == Some(name)).map(|(_, value)| value)
     }
 
+    /// The kubelet's `--root-dir`. For a service, a relative path starts at `/`.
+    pub(crate) fn kubelet_root(&self) -> PathBuf {
+        Path::new("/")
+            .join(self.extra_flag(Component::Kubelet, "root-dir").unwrap_or(defaults::path::KUBELET_ROOT))
+    }
+
+    /// The kubelet's `--local-volume-dir`.
+    pub(crate) fn volume_directory(&self) -> PathBuf {
+        Path::new("/")
+            .join(self.extra_flag(Component::Kubelet, "local-volume-dir").unwrap_or(defaults::path::VOLUMES))
+    }
+
     /// The pod and Service ranges.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = IpNet> {
         self.pod_ranges.iter().chain(&self.service_ranges).map(|range| range.0)

@@ -1,5 +1,6 @@
 //! A host's addresses and routes, as `ip` reports them; its firewall; and probes that cross them.
 
+pub(crate) mod arp;
 pub(crate) mod endpoint;
 pub mod firewall;
 pub(crate) mod probes;
@@ -16,6 +17,8 @@ use crate::text::comma_separated;
 
 /// How the bridges of container engines and hypervisors begin. No other host reaches their addresses.
 const LOCAL_BRIDGES: [&str; 7] = ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr"];
+/// The agent renews the virtual IP with a shorter lifetime than this, and a DHCP client with a longer one.
+const MAX_FLOATING_SECONDS: u32 = 10;
 
 /// An address of this host.
 #[derive(Clone, Debug)]
@@ -32,6 +35,7 @@ pub struct Route {
     #[serde(default)]
     pub dev: String,
     prefsrc: Option<IpAddr>,
+    gateway: Option<IpAddr>,
     /// Absent for the main table.
     table: Option<String>,
     #[serde(default)]
@@ -45,6 +49,7 @@ pub struct Route {
 struct NextHop {
     #[serde(default)]
     dev: String,
+    gateway: Option<IpAddr>,
 }
 
 #[derive(Deserialize)]
@@ -62,6 +67,8 @@ struct LinkAddress {
     scope: String,
     #[serde(default)]
     temporary: bool,
+    /// In seconds.
+    valid_life_time: Option<u32>,
 }
 
 impl Route {
@@ -70,14 +77,29 @@ impl Route {
         let network = self.dst.parse::<IpNet>().or_else(|_| self.dst.parse::<IpAddr>().map(IpNet::from));
         network.ok().filter(|network| network.prefix_len() > 0)
     }
+
+    pub(crate) fn gateways(&self) -> impl Iterator<Item = IpAddr> {
+        self.gateway.into_iter().chain(self.nexthops.iter().filter_map(|hop| hop.gateway))
+    }
 }
 
 /// The stable addresses of global scope.
 pub(crate) fn addresses() -> Result<Vec<Address>> {
+    addresses_where(|_| true)
+}
+
+/// The stable addresses of global scope without the virtual IP, which outlasts its agent by seconds.
+pub(crate) fn fixed_addresses() -> Result<Vec<Address>> {
+    addresses_where(|address| address.valid_life_time.is_none_or(|seconds| seconds > MAX_FLOATING_SECONDS))
+}
+
+fn addresses_where(is_wanted: fn(&LinkAddress) -> bool) -> Result<Vec<Address>> {
     let links: Vec<Link> = serde_json::from_str(&run_line("ip -json address show")?)?;
     let mut found = Vec::new();
     for link in links {
-        for one in link.addr_info.iter().filter(|one| one.scope == "global" && !one.temporary) {
+        for one in
+            link.addr_info.iter().filter(|one| one.scope == "global" && !one.temporary && is_wanted(one))
+        {
             found.push(Address {
                 interface: link.ifname.clone(),
                 network: IpNet::new(one.local, one.prefixlen)?,

@@ -1,8 +1,9 @@
 //! Moves a host's data to another data directory, while nothing uses it. No original is deleted before all copies are
 //! durable, and from then on the move only goes forward.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -10,10 +11,18 @@ use serde::{Deserialize, Serialize};
 
 use super::data_links::{self, DEFAULT, DIRECTORIES};
 use super::journal::JournalFile;
+use super::preflight::Directory;
 use super::settings::HostSettings;
-use super::{Host, selinux};
+use super::supervisor::Supervisor;
+use super::{Host, mounts, selinux};
+use crate::config::Component;
 use crate::format::Format;
 use crate::{command, files};
+
+/// What stays free beside the copies, so that the services can start.
+const RESERVE_BYTES: u64 = 64 << 20;
+/// The kubelet's default threshold for `imagefs.available`.
+const EVICTION_PERCENT: u64 = 15;
 
 /// The journal. It exists for as long as the host's services may be stopped; the default moves nothing.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -23,6 +32,9 @@ pub(crate) struct DataMove {
     /// Where each linked directory was, without links.
     sources: BTreeMap<String, PathBuf>,
     is_copied: bool,
+    /// The size of the sources.
+    #[serde(skip)]
+    bytes: u64,
 }
 
 impl JournalFile for DataMove {
@@ -52,27 +64,26 @@ pub(crate) fn settle(host: &Host) -> Result<()> {
 }
 
 impl DataMove {
-    /// Fails unless `directory` can take the data.
+    /// Fails unless `directory` can take the data and keep it. Changes nothing.
     pub(crate) fn plan(host: &Host, directory: Option<PathBuf>, mounts: &[PathBuf]) -> Result<Self> {
         ensure!(
             directory.is_none() || !selinux::is_enabled(),
             "SELinux labels only the default data directory: mount the disk on {DEFAULT}"
         );
+        data_links::ensure_present(host)?;
+
+        let given = directory.clone().unwrap_or_else(|| DEFAULT.into());
+        let destination = Directory::data(&host.root, &given);
+        if let Some(problem) = destination.examine().problems.pop() {
+            anyhow::bail!(problem);
+        }
+        let parent = host.path(mounts::resolve(&host.root, &given));
+
         let mut plan = Self { directory, ..Self::default() };
-        let parent = plan.parent(host);
-        let parent = fs::create_dir_all(&parent)
-            .and_then(|()| parent.canonicalize())
-            .with_context(|| format!("cannot create {}", parent.display()))?;
-        let mut bytes = 0;
         for (name, ..) in DIRECTORIES {
             let link = host.path(DEFAULT).join(name);
             let target = parent.join(name);
             let source = link.canonicalize().ok();
-            ensure!(
-                source.is_some() || !link.is_symlink(),
-                "{} leads nowhere: mount its disk",
-                link.display()
-            );
             if source.as_ref() == Some(&target) {
                 continue;
             }
@@ -92,27 +103,57 @@ impl DataMove {
                     mount.display()
                 );
             }
-            bytes += disk_usage(&source)?;
+            ensure_unnamed(host, &source)?;
+            plan.bytes += disk_usage(&source)?;
             plan.sources.insert(name.to_owned(), source);
         }
-        let disk = nix::sys::statvfs::statvfs(&parent)?;
+
+        let space = destination.space().with_context(|| format!("cannot measure {}", parent.display()))?;
+        let needed = plan.bytes + plan.reserve(host, &parent, space.total);
         ensure!(
-            bytes < disk.blocks_available() * disk.fragment_size(),
-            "{} lacks space for {} MiB",
+            plan.sources.is_empty() || needed < space.available,
+            "{} lacks space for {} MiB: it has {} MiB free, and needs {} MiB for pods to run afterwards",
             parent.display(),
-            bytes >> 20
+            plan.bytes >> 20,
+            space.available >> 20,
+            needed >> 20
         );
         Ok(plan)
     }
 
+    /// How much is to move, and from where.
+    pub(super) fn describe_sources(&self) -> String {
+        let parents = BTreeSet::from_iter(self.sources.values().filter_map(|source| source.parent()));
+        let parents = Vec::from_iter(parents.into_iter().map(Path::to_string_lossy));
+        format!("{} MiB from {}", self.bytes >> 20, parents.join(" and "))
+    }
+
+    /// The space to leave on a filesystem of `total` bytes. Below its threshold, the kubelet would evict all pods.
+    fn reserve(&self, host: &Host, parent: &Path, total: u64) -> u64 {
+        let device = |path: &Path| path.ancestors().find_map(|path| Some(path.metadata().ok()?.dev()));
+        let has_default_threshold = host.supervisor == Supervisor::Systemd
+            && host.cluster.config.extra_flag(Component::Kubelet, "eviction-hard").is_none();
+        let images_change_disk =
+            self.sources.get("containerd").is_some_and(|source| device(source) != device(parent));
+
+        let evicts = has_default_threshold && images_change_disk && !host.settings.witness;
+        RESERVE_BYTES + if evicts { total / 100 * EVICTION_PERCENT } else { 0 }
+    }
+
     /// Copies the data, and records that. [`settle`] must follow, whatever the result.
     pub(crate) fn copy(mut self, host: &Host, mounts: &[PathBuf]) -> Result<()> {
+        // The pods may have taken long to stop, and either disk may have changed meanwhile.
+        self = Self::plan(host, self.directory, mounts)?;
         self.save(host)?;
-        let parent = self.parent(host).canonicalize()?;
+
+        let parent = self.parent(host);
+        fs::create_dir_all(&parent).with_context(|| format!("cannot create {}", parent.display()))?;
         for (name, source) in &self.sources {
             if let Some(mount) = mounts.iter().find(|one| one.starts_with(source)) {
                 anyhow::bail!("{} is a mount point, which cannot move: unmount it", mount.display());
             }
+            // cp would merge into what an earlier move has left, and bring deleted files back.
+            process::remove_tree(&self.copy_of(host, name))?;
             // -a alone would silently drop the attributes that overlayfs depends on.
             command::run(
                 "cp",
@@ -153,6 +194,19 @@ impl DataMove {
     fn copy_of(&self, host: &Host, name: &str) -> PathBuf {
         self.parent(host).join(format!(".{name}.copy"))
     }
+}
+
+/// Fails if the configuration names a directory in `source` other than through its link, which alone follows a move.
+fn ensure_unnamed(host: &Host, source: &Path) -> Result<()> {
+    let config = &host.cluster.config;
+    for path in [config.backup.directory.clone(), config.volume_directory(), config.kubelet_root()] {
+        ensure!(
+            path.starts_with(DEFAULT) || !host.path(mounts::resolve(&host.root, &path)).starts_with(source),
+            "the cluster's configuration names {}, which would move away: change that setting first",
+            path.display()
+        );
+    }
+    Ok(())
 }
 
 /// Ignores the exit status of du, which fails if a running pod deletes a file meanwhile.
@@ -219,6 +273,27 @@ mod tests {
         fs::rename(host.path("/disk"), host.path("/unmounted")).unwrap();
         settle(&host).unwrap_err();
         assert!(host.path(ROW).exists());
+    }
+
+    #[test]
+    fn a_copy_looks_at_its_target_again() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = with_row(root.path());
+        let plan = || DataMove::plan(&host, Some("/disk/data".into()), &[]).unwrap();
+        files::write_public(&host.path("/disk/data/.volumes.copy/a/deleted"), "").unwrap();
+
+        let stale = plan();
+        fs::rename(host.path("/disk"), host.path("/unmounted")).unwrap();
+        stale.copy(&host, &[]).unwrap_err();
+        assert!(!host.path("/disk").exists());
+
+        fs::rename(host.path("/unmounted"), host.path("/disk")).unwrap();
+        plan().copy(&host, &[]).unwrap();
+        settle(&host).unwrap();
+        assert!(host.path(ROW).exists() && !host.path("/disk/data/volumes/a/deleted").exists());
+
+        host.cluster.config.backup.directory = "/disk/data/backups".into();
+        assert!(DataMove::plan(&host, None, &[]).unwrap_err().to_string().contains("would move away"));
     }
 
     #[test]

@@ -25,6 +25,8 @@ mod help;
 mod host;
 pub(crate) mod journal;
 pub mod members;
+mod mounts;
+pub(crate) mod pod_traces;
 mod scheduler;
 
 use std::net::SocketAddr;

@@ -65,7 +65,11 @@ fn noexec(host: &Host, is_noexec: impl Fn(&Path) -> bool) -> Findings {
         finding(defaults::path::KUBELET_ROOT, "files in emptyDir and ConfigMap volumes"),
         finding(defaults::path::VOLUMES, "files in local volumes"),
     ];
-    Findings { problems: images.into_iter().collect(), warnings: volumes.into_iter().flatten().collect() }
+    Findings {
+        problems: images.into_iter().collect(),
+        warnings: volumes.into_iter().flatten().collect(),
+        ..Findings::default()
+    }
 }
 
 #[cfg(test)]

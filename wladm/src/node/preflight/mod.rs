@@ -1,8 +1,13 @@
 //! Preflight checks: what would keep a host from becoming a node, found before anything is changed.
 
+mod addresses;
 mod cni;
+mod directories;
 mod filesystems;
+mod names;
+pub(crate) mod other_cluster;
 mod ports;
+mod proposal;
 mod trials;
 
 use std::fs;
@@ -12,26 +17,33 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
 
+pub(crate) use self::addresses::virtual_ip;
+pub(super) use self::directories::Directory;
+pub(crate) use self::directories::directories_at_risk;
 pub(crate) use self::ports::control_planes;
+pub(crate) use self::proposal::Proposal;
 use super::runtime::{self, Containerd};
 use super::{Host, hardened, scheduler, selinux, services};
 use crate::command::{CNI_PLUGINS, install_command, is_in_path, run_line};
 use crate::config::{BuiltIn, Component};
-use crate::machine::STORE_DATA;
+use crate::machine::{PKI, STORE_DATA};
 use crate::network;
-use crate::network::endpoint::LINK_PREFIX;
 use crate::progress::Progress;
 
 /// Each problem is a cause and its remedy.
 pub(crate) type Problems = Vec<String>;
 
 /// What the checks found.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Findings {
-    problems: Problems,
+    pub problems: Problems,
     /// What may be a problem, depending on what cannot be seen from this host.
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
+    /// Sentences for a plan, which say what a value means on this host.
+    pub notes: Vec<String>,
 }
 
 impl Findings {
@@ -40,19 +52,43 @@ impl Findings {
         self.warnings.iter().for_each(|warning| progress.note(&format!("Warning: {warning}")));
         report(&self.problems)
     }
+
+    fn into_warnings(mut self) -> Self {
+        self.warnings.append(&mut self.problems);
+        self
+    }
+
+    /// `expected` is empty, `problem: TEXT` or `warning: TEXT`.
+    #[cfg(test)]
+    #[track_caller]
+    fn assert(&self, expected: &str, case: &str) {
+        let has = |list: &[String], text| list.iter().any(|finding| finding.contains(text));
+        let holds = match expected.split_once(": ") {
+            Some(("problem", text)) => has(&self.problems, text),
+            Some((_, text)) => self.problems.is_empty() && has(&self.warnings, text),
+            None => self.problems.is_empty() && self.warnings.is_empty(),
+        };
+        assert!(holds, "{case}: expected {expected:?}, found {self:?}");
+    }
 }
 
 impl From<Problems> for Findings {
     fn from(problems: Problems) -> Self {
-        Self { problems, warnings: Vec::new() }
+        Self { problems, ..Self::default() }
     }
 }
 
 impl FromIterator<Self> for Findings {
+    /// Two checks may find the same problem, which is listed once.
     fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
-        let (problems, warnings): (Vec<_>, Vec<_>) =
-            parts.into_iter().map(|one| (one.problems, one.warnings)).unzip();
-        Self { problems: problems.concat(), warnings: warnings.concat() }
+        let mut all = Self::default();
+        for mut part in parts {
+            part.problems.retain(|problem| !all.problems.contains(problem));
+            all.problems.extend(part.problems);
+            all.warnings.extend(part.warnings);
+            all.notes.extend(part.notes);
+        }
+        all
     }
 }
 
@@ -73,7 +109,11 @@ pub(crate) fn report(problems: &Problems) -> Result<()> {
 
 /// The checks for a host that is not part of a cluster yet.
 pub(crate) fn examine(host: &Host, redact: fn(&str) -> String) -> Result<Findings> {
-    let mut problems = [binaries(host, redact), selinux::problems(), addresses(host)?].concat();
+    let values = Proposal::of(host, host.joined.then_some(&host.cluster.config)).examine()?;
+    let is_restored = host.joined && host.store.is_some();
+    let rivals = if is_restored { addresses::still_in_use(host)? } else { Findings::default() };
+
+    let mut problems = [binaries(host, redact), selinux::problems()].concat();
     if !network::is_dns_name(&host.machine.name) {
         problems
             .push(format!("{:?} cannot be a node's name: give a DNS name with --name", host.machine.name));
@@ -81,17 +121,28 @@ pub(crate) fn examine(host: &Host, redact: fn(&str) -> String) -> Result<Finding
     if fs::read_dir(STORE_DATA).is_ok_and(|mut entries| entries.next().is_some()) {
         problems.push(format!("{STORE_DATA} holds an earlier cluster's data: move it to another directory"));
     }
+    // With the old CA and an empty store, the old workers would connect and delete all their pods.
+    if !host.joined && host.pki("kubelet.crt").exists() {
+        problems.push(format!(
+            "{PKI} holds the keys of an earlier cluster: restore that cluster from a backup, or delete its keys and \
+             store data with `wladm reset` on this host"
+        ));
+    }
+
     if host.settings.witness {
         return Ok(Findings::from_iter([
-            Findings { problems, warnings: ports::closed(host) },
+            values,
+            Findings { problems, warnings: ports::closed(host), ..Findings::default() },
             ports::in_use(host),
         ]));
     }
     let problems = [packages(host), kernel(host), problems].concat();
     let has_proxy = host.cluster.config.has(BuiltIn::Proxy) && is_in_path("nft");
     let proxy = if has_proxy { trials::proxy(host) } else { Findings::default() };
-    let findings = Findings { problems, warnings: ports::closed(host).into_iter().collect() };
+    let findings = Findings { problems, warnings: ports::closed(host), ..Findings::default() };
     Ok([
+        values,
+        rivals,
         findings,
         proxy,
         ports::in_use(host),
@@ -125,7 +176,7 @@ fn containerd(host: &Host) -> Findings {
         Err(error) if host.store.is_none() => {
             let warning =
                 format!("{error:#}. Ignore this if the cluster's containerd.settings provide for it");
-            Findings { problems: Vec::new(), warnings: vec![warning] }
+            Findings { warnings: vec![warning], ..Findings::default() }
         }
         Err(error) => vec![format!("{error:#}")].into(),
     }
@@ -236,47 +287,4 @@ fn kernel(host: &Host) -> Problems {
         }
     }
     problems
-}
-
-/// Checks that a control plane could hold the virtual IP.
-pub(crate) fn virtual_ip(host: &Host) -> Result<Problems> {
-    match host.cluster.config.virtual_ip.filter(|_| host.machine.control_plane && !host.settings.witness) {
-        Some(address) if network::interface_for(address.into())?.is_none() => Ok(vec![format!(
-            "virtualIP {address} is this host's own address or outside its subnets: it must be a free address on a \
-             link that all control planes share"
-        )]),
-        _ => Ok(Vec::new()),
-    }
-}
-
-fn addresses(host: &Host) -> Result<Problems> {
-    let mut problems = Vec::new();
-    let present = network::addresses()?;
-    for address in host.addresses().filter(|own| !present.iter().any(|one| one.network.addr() == *own)) {
-        problems.push(format!("{address} is not an address of this host: correct --address"));
-    }
-    problems.extend(virtual_ip(host)?);
-    let mut routes = network::routes()?;
-    // The kernel takes a moment to remove those of an agent that was killed.
-    routes.retain(|route| !route.dev.starts_with(LINK_PREFIX));
-    // The reset of the first 0.3.0, as after a rollback, leaves the proxy's Service routes.
-    let (leftovers, _) = netlink::Socket::route()?.service_routes()?;
-    routes.retain(|route| leftovers.iter().all(|own| route.destination() != Some(own.to)));
-    for range in host.cluster.config.ranges() {
-        // A broader route, as a VPN's, loses to the cluster's own unless this host is inside the range.
-        let collides = |network: &ipnet::IpNet| {
-            range.contains(network)
-                || network.contains(&range) && present.iter().any(|one| one.network.trunc() == *network)
-        };
-        if let Some((route, network)) =
-            routes.iter().find_map(|route| Some((route, route.destination().filter(collides)?)))
-        {
-            problems.push(format!(
-                "the cluster's range {range} overlaps {network} on {}: remove that route, or create the cluster \
-                 with other podRanges and serviceRanges",
-                route.dev
-            ));
-        }
-    }
-    Ok(problems)
 }

@@ -57,7 +57,7 @@ pub(super) fn in_use(host: &Host) -> Findings {
              {VXLAN}`, and `ip link show type vxlan` for what an earlier cluster has left"
         )
     });
-    Findings { problems, warnings: warning.into_iter().collect() }
+    Findings { problems, warnings: warning.into_iter().collect(), ..Findings::default() }
 }
 
 /// Warns of ports that the host's firewall closes to an unknown source. Its rules may yet admit the other nodes, which

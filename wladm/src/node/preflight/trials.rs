@@ -63,7 +63,7 @@ pub(super) fn proxy(host: &Host) -> Findings {
              no --preflight: install the binaries of this wladm's release",
             binary.display()
         );
-        return Findings { problems: Vec::new(), warnings: vec![warning] };
+        return Findings { warnings: vec![warning], ..Findings::default() };
     }
     let mode = config.pod_network_flag();
     let ranges = comma_separated(config.pod_ranges.iter().map(|range| range.0));
@@ -122,7 +122,7 @@ mod tests {
         let (mut host, binaries) = (Host::example(Path::new("/")), tempfile::tempdir().unwrap());
         host.binaries.directory = binaries.path().to_owned();
         std::os::unix::fs::symlink("/bin/true", host.binaries.binary(Component::Proxy)).unwrap();
-        let Findings { problems, warnings } = proxy(&host);
+        let Findings { problems, warnings, .. } = proxy(&host);
         assert!(problems.is_empty() && warnings.concat().contains("were not checked"), "{warnings:?}");
     }
 }

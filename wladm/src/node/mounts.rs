@@ -1,0 +1,139 @@
+//! Which filesystem a path is on, and which one the host is configured to mount there.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::files::{self, below};
+
+const IN_MEMORY: [&str; 7] = ["tmpfs", "ramfs", "rootfs", "devtmpfs", "hugetlbfs", "proc", "sysfs"];
+
+/// The mounts of a host. All paths are as the host sees them.
+pub(super) struct MountTable {
+    /// In the kernel's order, in which a later mount hides an earlier one.
+    active: Vec<Mount>,
+    configured: Vec<ConfiguredMount>,
+}
+
+/// A line of proc_pid_mountinfo(5).
+#[derive(PartialEq)]
+pub(super) struct Mount {
+    pub point: PathBuf,
+    pub filesystem: String,
+    pub source: String,
+    pub is_read_only: bool,
+}
+
+/// A line of fstab(5), or a mount unit.
+pub(super) struct ConfiguredMount {
+    pub point: PathBuf,
+    /// The command that mounts it.
+    pub command: String,
+    pub is_automatic: bool,
+}
+
+impl MountTable {
+    /// Reads the table of the host below `root`. Looking into `path` first triggers its automounts.
+    pub(super) fn read(root: &Path, path: &Path) -> Self {
+        _ = fs::read_dir(below(root, path));
+        let text = |path: &str| {
+            String::from_utf8_lossy(&fs::read(below(root, path)).unwrap_or_default()).into_owned()
+        };
+
+        let mut configured =
+            Vec::from_iter(text("/etc/fstab").lines().filter_map(ConfiguredMount::from_fstab));
+        let units = files::entries(&below(root, "/etc/systemd/system"));
+        configured
+            .extend(units.iter().filter_map(|(name, unit)| ConfiguredMount::from_unit(name, unit, &units)));
+        for mount in &mut configured {
+            // Not the mount point itself, which hangs if it is that of a dead NFS server.
+            if let (Some(parent), Some(name)) = (mount.point.parent(), mount.point.file_name()) {
+                mount.point = resolve(root, parent).join(name);
+            }
+        }
+
+        Self { active: text("/proc/self/mountinfo").lines().filter_map(Mount::parse).collect(), configured }
+    }
+
+    /// The mount that holds a resolved path.
+    pub(super) fn holder(&self, path: &Path) -> Option<&Mount> {
+        let above = self.active.iter().filter(|mount| path.starts_with(&mount.point));
+        above.max_by_key(|mount| mount.point.components().count())
+    }
+
+    /// A mount at or above a resolved path that is configured and absent.
+    pub(super) fn unmounted(&self, path: &Path) -> Option<&ConfiguredMount> {
+        let mut above = self.configured.iter().filter(|mount| path.starts_with(&mount.point));
+        above.find(|wanted| self.active.iter().all(|mount| mount.point != wanted.point))
+    }
+
+    /// Whether a boot is known to bring the mount back. ZFS keeps its own list.
+    pub(super) fn returns_at_boot(&self, mount: &Mount) -> bool {
+        mount.filesystem == "zfs"
+            || self.configured.iter().any(|wanted| wanted.point == mount.point && wanted.is_automatic)
+    }
+}
+
+impl Mount {
+    /// `None` for an automounter's placeholder, which holds no files.
+    fn parse(line: &str) -> Option<Self> {
+        let (mount, superblock) = line.split_once(" - ")?;
+        let [_, _, _, _, point, options, ..] = Vec::from_iter(mount.split(' '))[..] else { return None };
+        let [filesystem, source, shared, ..] = Vec::from_iter(superblock.split(' '))[..] else { return None };
+
+        (filesystem != "autofs").then(|| Self {
+            point: files::unescape_mount_point(point),
+            filesystem: filesystem.to_owned(),
+            source: source.to_owned(),
+            is_read_only: has_option(options, "ro") || has_option(shared, "ro"),
+        })
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        IN_MEMORY.contains(&self.filesystem.as_str())
+            || ["/dev/zram", "/dev/ram"].iter().any(|device| self.source.starts_with(device))
+    }
+}
+
+impl ConfiguredMount {
+    fn from_fstab(line: &str) -> Option<Self> {
+        let mut fields = line.split_whitespace();
+        fields.next().filter(|source| !source.starts_with('#'))?;
+        let point = files::unescape_mount_point(fields.next().filter(|point| point.starts_with('/'))?);
+        let options = fields.nth(1).unwrap_or_default();
+
+        Some(Self {
+            command: format!("mount {}", crate::suggestion::quote(&point)),
+            is_automatic: !has_option(options, "noauto") || has_option(options, "x-systemd.automount"),
+            point,
+        })
+    }
+
+    /// An enabled unit has a link in one of its `siblings`, such as `local-fs.target.wants`.
+    fn from_unit(name: &str, unit: &Path, siblings: &[(String, PathBuf)]) -> Option<Self> {
+        let automount = format!("{}.automount", name.strip_suffix(".mount")?);
+        let is_enabled = |name: &str| siblings.iter().any(|(_, sibling)| sibling.join(name).is_symlink());
+        let text = fs::read_to_string(unit).ok()?;
+        let point = text.lines().find_map(|line| line.trim().strip_prefix("Where=/"))?;
+
+        Some(Self {
+            point: Path::new("/").join(point),
+            command: format!("systemctl start {}", crate::suggestion::quote(name)),
+            is_automatic: is_enabled(name) || is_enabled(&automount),
+        })
+    }
+}
+
+/// `path` on the host below `root`, with the links of its existing part resolved.
+pub(super) fn resolve(root: &Path, path: &Path) -> PathBuf {
+    let resolved = path.ancestors().find_map(|existing| {
+        let real = below(root, existing).canonicalize().ok()?;
+        let mut resolved = Path::new("/").join(real.strip_prefix(root).ok()?);
+        resolved.extend(path.strip_prefix(existing).ok()?);
+        Some(resolved)
+    });
+    resolved.unwrap_or_else(|| path.to_owned())
+}
+
+fn has_option(options: &str, name: &str) -> bool {
+    options.split(',').any(|option| option == name)
+}

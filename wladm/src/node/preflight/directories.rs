@@ -1,0 +1,463 @@
+//! Whether the directories that settings name will still hold their data after a boot or a reset.
+
+use std::path::{Component as PathComponent, Path, PathBuf};
+
+use defaults::path::{KUBELET_ROOT, POD_LOGS};
+use nix::sys::statvfs::statvfs;
+
+use super::{Findings, Proposal};
+use crate::config::Config;
+use crate::files::{self, below};
+use crate::machine::{ETC, STORE_DATA};
+use crate::node::data_links::DEFAULT;
+use crate::node::data_move::DataMove;
+use crate::node::journal::JournalFile;
+use crate::node::mounts::{self, MountTable};
+use crate::node::supervisor::Supervisor;
+use crate::node::{Host, pod_traces, release};
+use crate::suggestion::quote;
+
+/// Emptied at boot or by age; see file-hierarchy(7).
+const TEMPORARY: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/dev"];
+/// A kubelet, a reset or another distribution's uninstaller deletes what is in these.
+const DELETED: [&str; 9] = [
+    ETC,
+    STORE_DATA,
+    "/var/lib/windlass/containerd",
+    KUBELET_ROOT,
+    POD_LOGS,
+    "/var/log/containers",
+    "/var/lib/rancher/k3s",
+    "/var/lib/rancher/rke2",
+    "/var/lib/k0s",
+];
+const WITHOUT_UNIX_PERMISSIONS: [&str; 8] =
+    ["vfat", "msdos", "exfat", "ntfs", "fuseblk", "cifs", "smb3", "vboxsf"];
+const REMOTE: [&str; 6] = ["nfs", "nfs4", "9p", "ceph", "fuse.sshfs", "fuse.glusterfs"];
+/// What a new store member needs.
+const STORE_BYTES: u64 = 300_000_000;
+
+/// What a directory is for.
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    Data,
+    Volumes,
+    Backups,
+    Pods,
+}
+
+/// A directory that a setting names, on the host below `root`.
+pub(in crate::node) struct Directory<'a> {
+    root: &'a Path,
+    purpose: Purpose,
+    given: PathBuf,
+    resolved: PathBuf,
+    mounts: MountTable,
+}
+
+/// Checks the directories that are new to the host.
+pub(super) fn examine(root: &Path, proposal: &Proposal, installed: Option<&Host>) -> Findings {
+    let mut parts = vec![match installed {
+        Some(host) => changes(host, proposal),
+        None => first_data_directory(root, proposal),
+    }];
+
+    for purpose in Purpose::configured(proposal) {
+        let path = purpose.path(&proposal.config);
+        let is_typed = proposal.changes(|config| purpose.path(config));
+        let is_in_use =
+            installed.is_some_and(|host| Purpose::configured(&Proposal::of(host, None)).contains(&purpose));
+        if path == purpose.path(&Config::default()) || is_in_use && !is_typed {
+            continue;
+        }
+
+        let directory = Directory::new(root, purpose, &path);
+        let mut findings = directory.examine();
+        findings.notes.push(format!("Uses {} as {}.", directory.describe(), purpose.setting()));
+        // Nobody can edit an archive's configuration, and a restore matters more than the next backup.
+        let is_tolerated = !is_typed && purpose == Purpose::Backups;
+        parts.push(if is_tolerated { findings.into_warnings() } else { findings });
+    }
+    parts.into_iter().collect()
+}
+
+/// A warning for each directory in use whose data a boot, a mount or a reset would take away.
+pub(crate) fn directories_at_risk(host: &Host) -> Vec<String> {
+    let configured = Purpose::configured(&Proposal::of(host, None)).into_iter();
+    let chosen = configured
+        .map(|purpose| (purpose, purpose.path(&host.cluster.config)))
+        .filter(|(purpose, path)| *path != purpose.path(&Config::default()));
+    let all = host.settings.data_dir.clone().map(|path| (Purpose::Data, path)).into_iter().chain(chosen);
+
+    all.filter_map(|(purpose, path)| {
+        let directory = Directory::new(&host.root, purpose, &path);
+        Some(directory.finding(&directory.risk()?))
+    })
+    .collect()
+}
+
+fn first_data_directory(root: &Path, proposal: &Proposal) -> Findings {
+    let given = proposal.settings.data_dir.as_deref();
+    let directory = Directory::data(root, given.unwrap_or(Path::new(DEFAULT)));
+    let mut findings = directory.examine();
+
+    let is_small = directory.space().is_some_and(|space| space.available < STORE_BYTES);
+    if findings.problems.is_empty() && proposal.control_plane && is_small {
+        findings
+            .problems
+            .push(directory.finding("has less than the 300 MB that the store needs: free some space"));
+    }
+
+    let holds = |name: &str, part: &str| {
+        files::entries(&below(root, directory.given.join(name))).iter().any(|(name, _)| name.contains(part))
+    };
+    if proposal.running.is_none() && (holds("volumes", "pvc-") || holds("backups", ".backup")) {
+        findings.warnings.push(directory.finding(
+            "holds volumes or backups of an earlier cluster. They stay, but only a restore of that cluster uses them",
+        ));
+    }
+
+    // A host without a disk may run from memory on purpose.
+    if given.is_none() {
+        return findings.into_warnings();
+    }
+    findings.notes.push(format!("Keeps its data in {}.", directory.describe()));
+    findings
+}
+
+/// Checks what becomes of the data in the directories that a node is to leave.
+fn changes(host: &Host, proposal: &Proposal) -> Findings {
+    let mut findings = Findings::default();
+    let wanted = &proposal.settings.data_dir;
+
+    // An interrupted move has filled its target, and is checked again once it is settled.
+    if host.settings.data_dir != *wanted && !host.path(DataMove::PATH).exists() {
+        let target = Directory::data(&host.root, wanted.as_deref().unwrap_or(Path::new(DEFAULT)));
+        let mounts =
+            files::mount_points(&files::read(&host.path("/proc/self/mountinfo")).unwrap_or_default());
+        match DataMove::plan(host, wanted.clone(), &mounts) {
+            Ok(plan) => {
+                findings.warnings = target.examine().warnings;
+                findings.notes.push(format!("Moves {} to {}.", plan.describe_sources(), target.describe()));
+            }
+            Err(error) => findings.problems.push(format!("{error:#}")),
+        }
+    }
+
+    let Some(running) = proposal.running.as_ref().filter(|_| !host.settings.witness) else { return findings };
+    let left = |purpose: Purpose| {
+        let [old, new] =
+            [running, &proposal.config].map(|config| mounts::resolve(&host.root, &purpose.path(config)));
+        (old != new).then_some(old)
+    };
+    if let Some(old) = left(Purpose::Volumes)
+        && files::entries(&host.path(&old)).iter().any(|(name, _)| name.starts_with("pvc-"))
+    {
+        findings.problems.push(format!(
+            "another --local-volume-dir would leave the volumes in {} behind: set it back, and move them with dataDir",
+            old.display()
+        ));
+    }
+    if let Some(old) = left(Purpose::Pods)
+        && !pod_traces::directories(&host.path(&old)).is_empty()
+    {
+        findings.warnings.push(format!(
+            "with another --root-dir, the emptyDir volumes of this host's pods stay behind in {}",
+            old.display()
+        ));
+    }
+    findings
+}
+
+impl Purpose {
+    /// The directories of the cluster's configuration that a host uses.
+    fn configured(proposal: &Proposal) -> Vec<Self> {
+        let of_node = [Self::Volumes, Self::Pods].into_iter().filter(|_| !proposal.settings.witness);
+        of_node.chain(proposal.has_api_server().then_some(Self::Backups)).collect()
+    }
+
+    fn setting(self) -> &'static str {
+        match self {
+            Self::Data => "the data directory",
+            Self::Volumes => "the kubelet's --local-volume-dir",
+            Self::Backups => "backup.directory",
+            Self::Pods => "the kubelet's --root-dir",
+        }
+    }
+
+    fn path(self, config: &Config) -> PathBuf {
+        match self {
+            Self::Data => DEFAULT.into(),
+            Self::Volumes => config.volume_directory(),
+            Self::Backups => config.backup.directory.clone(),
+            Self::Pods => config.kubelet_root(),
+        }
+    }
+}
+
+/// The size of a filesystem, in bytes.
+pub(in crate::node) struct Space {
+    pub available: u64,
+    pub total: u64,
+}
+
+impl<'a> Directory<'a> {
+    /// A host's data directory.
+    pub(in crate::node) fn data(root: &'a Path, path: &Path) -> Self {
+        Self::new(root, Purpose::Data, path)
+    }
+
+    fn new(root: &'a Path, purpose: Purpose, path: &Path) -> Self {
+        let mounts = MountTable::read(root, path);
+        Self { root, purpose, given: path.to_owned(), resolved: mounts::resolve(root, path), mounts }
+    }
+
+    /// Reports the first reason against the directory, or else the first doubt.
+    pub(in crate::node) fn examine(&self) -> Findings {
+        match self.risk().or_else(|| self.obstacle()) {
+            Some(problem) => vec![self.finding(&problem)].into(),
+            None => {
+                Findings::from(Vec::from_iter(self.doubt().map(|doubt| self.finding(&doubt)))).into_warnings()
+            }
+        }
+    }
+
+    pub(in crate::node) fn space(&self) -> Option<Space> {
+        let disk = self.resolved.ancestors().find_map(|path| statvfs(&below(self.root, path)).ok())?;
+        Some(Space {
+            available: disk.blocks_available() * disk.fragment_size(),
+            total: disk.blocks() * disk.fragment_size(),
+        })
+    }
+
+    /// The path with its filesystem, in which a user recognizes the wrong disk.
+    fn describe(&self) -> String {
+        let path = self.resolved.display();
+        let (Some(mount), Some(space)) = (self.mounts.holder(&self.resolved), self.space()) else {
+            return path.to_string();
+        };
+        let point = mount.point.display();
+        format!(
+            "{path} ({} on {point}, {}, {} MiB free)",
+            mount.source,
+            mount.filesystem,
+            space.available >> 20
+        )
+    }
+
+    fn finding(&self, predicate: &str) -> String {
+        format!("{} {} {predicate}", self.purpose.setting(), self.given.display())
+    }
+
+    /// How data that is written here would be lost.
+    fn risk(&self) -> Option<String> {
+        if let Some(mount) = self.mounts.unmounted(&self.resolved) {
+            let point = mount.point.display();
+            return Some(format!(
+                "belongs on {point}, which is not mounted: run `{}` on this host",
+                mount.command
+            ));
+        }
+        // Pods are created anew after a boot.
+        if self.purpose == Purpose::Pods {
+            return None;
+        }
+
+        let mount = self.mounts.holder(&self.resolved);
+        if let Some(mount) = mount.filter(|mount| mount.is_in_memory()) {
+            return Some(format!(
+                "is in memory ({} on {}), and is lost at the next boot: choose a directory on a mounted disk",
+                mount.filesystem,
+                mount.point.display()
+            ));
+        }
+
+        // A disk that is mounted further down is not cleaned.
+        let has_own_disk = |above: &str| {
+            mount.and_then(|mount| mount.point.parent()).is_some_and(|parent| parent.starts_with(above))
+        };
+        if let Some(above) =
+            TEMPORARY.iter().find(|above| self.resolved.starts_with(above) && !has_own_disk(above))
+        {
+            return Some(format!("is in {above}, where the system deletes files: choose another directory"));
+        }
+
+        let mut deleted = DELETED.iter().chain(release::directories(Supervisor::Systemd));
+        let above = deleted.find(|above| {
+            self.given.starts_with(above)
+                || self.resolved.starts_with(mounts::resolve(self.root, Path::new(above)))
+        })?;
+        Some(format!("is in {above}, which a reset or an uninstaller deletes: choose another directory"))
+    }
+
+    /// Why the directory cannot be used as it is.
+    fn obstacle(&self) -> Option<String> {
+        if self.given.components().any(|component| component == PathComponent::ParentDir) {
+            return Some("has `..` in it: write the path without".to_owned());
+        }
+        let existing =
+            self.given.ancestors().find(|path| below(self.root, path).symlink_metadata().is_ok())?;
+        if !below(self.root, existing).is_dir() {
+            return Some(format!(
+                "cannot be created, as {} is a file or a link that leads nowhere: mount its disk, or correct the path",
+                existing.display()
+            ));
+        }
+
+        // Creating the parents would turn a typo or a missing disk into a directory on the wrong filesystem.
+        if let Some(parent) = self.given.parent()
+            && !below(self.root, parent).is_dir()
+            && !self.given.starts_with(DEFAULT)
+        {
+            return Some(format!(
+                "has no parent directory: correct the path, or mount its disk. If the path is right, run \
+                 `mkdir -p {}` on this host",
+                quote(parent)
+            ));
+        }
+
+        let mount = self.mounts.holder(&self.resolved)?;
+        if mount.is_read_only {
+            return Some(format!(
+                "is on {}, which is read-only: choose another directory",
+                mount.point.display()
+            ));
+        }
+        let filesystem = mount.filesystem.as_str();
+        (self.purpose != Purpose::Backups && WITHOUT_UNIX_PERMISSIONS.contains(&filesystem)).then(|| {
+            format!("is on {filesystem}, which does not keep owners and modes: use ext4, XFS or btrfs")
+        })
+    }
+
+    /// What suggests a slip, and may yet be intended.
+    fn doubt(&self) -> Option<String> {
+        let mount = self.mounts.holder(&self.resolved)?;
+        let is_system = Path::new("/var/lib").starts_with(&mount.point);
+
+        if is_system && ["/mnt", "/media"].iter().any(|disks| self.given.starts_with(disks)) {
+            Some("is on the system's own disk, as no other is mounted there".to_owned())
+        } else if !is_system && !self.mounts.returns_at_boot(mount) {
+            Some(format!("is on {}, which /etc/fstab does not mount at boot", mount.point.display()))
+        } else if self.purpose != Purpose::Backups && REMOTE.contains(&mount.filesystem.as_str()) {
+            Some(format!("is on {}: no other host may use the same directory", mount.filesystem))
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    const MOUNTS: &str = "\
+1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
+2 1 0:2 / /run rw - tmpfs tmpfs rw
+3 1 8:2 / /mnt/my\\040ssd rw - xfs /dev/sdb rw
+4 2 8:3 / /run/media/usb rw - ext4 /dev/sdc rw
+5 1 8:4 / /mnt/stick rw - exfat /dev/sdd rw
+6 1 8:5 / /mnt/failed rw - ext4 /dev/sde ro,errors=remount-ro
+7 1 9:0 / /mnt/zram rw - ext4 /dev/zram1 rw
+8 1 0:3 / /mnt/auto rw - autofs systemd-1 rw";
+    const FSTAB: &str = "\
+#/dev/sdx /srv ext4 defaults
+/dev/sdb /mnt/my\\040ssd/ xfs defaults
+/dev/sdd /mnt/stick exfat defaults
+/dev/sdf /mnt/absent ext4 nofail
+/dev/sdg /mnt/auto ext4 noauto,x-systemd.automount";
+
+    fn host(root: &Path) -> Host {
+        let host = Host::example(root);
+        for point in files::mount_points(MOUNTS).into_iter().chain(["/srv".into(), "/mnt/absent".into()]) {
+            fs::create_dir_all(host.path(point)).unwrap();
+        }
+        for (path, text) in [
+            ("/proc/self/mountinfo", MOUNTS),
+            ("/etc/fstab", FSTAB),
+            ("/etc/systemd/system/data.mount", "[Mount]\nWhere=/data\n"),
+        ] {
+            files::write_public(&host.path(path), text).unwrap();
+        }
+        symlink(host.path("/run"), host.path("/link")).unwrap();
+        symlink(host.path("/gone"), host.path("/dangling")).unwrap();
+        host
+    }
+
+    #[test]
+    fn a_data_directory_must_outlast_a_boot_on_a_new_host_and_in_a_move() {
+        let root = tempfile::tempdir().unwrap();
+        let host = host(root.path());
+
+        for (path, expected) in [
+            ("/srv/w", ""),
+            ("/mnt/my ssd/w", ""),
+            ("/run/media/admin/ssd/w", "problem: in memory"),
+            ("/link/w", "problem: in memory"),
+            ("/mnt/zram/w", "problem: in memory"),
+            ("/tmp/w", "problem: the system deletes"),
+            ("/var/tmp/w", "problem: the system deletes"),
+            ("/mnt/typo/w", "problem: `mkdir -p /mnt/typo`"),
+            ("/mnt/absent/w", "problem: `mount /mnt/absent`"),
+            ("/mnt/auto", "problem: `mount /mnt/auto`"),
+            ("/data", "problem: `systemctl start data.mount`"),
+            ("/dangling", "problem: leads nowhere"),
+            ("/etc/fstab/w", "problem: is a file"),
+            ("/mnt/stick/w", "problem: owners and modes"),
+            ("/mnt/failed/w", "problem: read-only"),
+            ("/etc/windlass/w", "problem: a reset"),
+            ("/var/lib/kubelet", "problem: a reset"),
+            ("/mnt/typo", "warning: the system's own disk"),
+            ("/run/media/usb/w", "warning: does not mount at boot"),
+        ] {
+            let mut proposal = Proposal::example("");
+            proposal.settings.data_dir = Some(path.into());
+            let existed = host.path(path).exists();
+
+            examine(root.path(), &proposal, None).assert(expected, path);
+            examine(root.path(), &proposal, Some(&host)).assert(expected, path);
+            assert_eq!(host.path(path).exists(), existed, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_directory_of_the_configuration_blocks_only_the_edit_that_sets_it() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = host(root.path());
+
+        for (fields, when_set, when_joining) in [
+            ("backup: {directory: /mnt/stick/b}", "", ""),
+            ("backup: {directory: /run/b}", "problem: in memory", "warning: in memory"),
+            ("backup: {directory: /var/lib/windlass/store/b}", "problem: a reset", "warning: a reset"),
+            ("extraFlags: {kubelet: [--local-volume-dir=tmp/v]}", "problem: /tmp", "problem: /tmp"),
+            (
+                "extraFlags: {kubelet: [--root-dir=/mnt/absent]}",
+                "problem: not mounted",
+                "problem: not mounted",
+            ),
+        ] {
+            let mut proposal = Proposal { running: Some(Config::default()), ..Proposal::example(fields) };
+            examine(root.path(), &proposal, Some(&host)).assert(when_set, fields);
+
+            host.cluster.config = proposal.config.clone();
+            proposal.running = Some(proposal.config.clone());
+            examine(root.path(), &proposal, Some(&host)).assert("", fields);
+            examine(root.path(), &proposal, None).assert(when_joining, fields);
+            assert_eq!(directories_at_risk(&host).is_empty(), when_set.is_empty(), "{fields}");
+        }
+    }
+
+    #[test]
+    fn volumes_are_not_left_behind_by_a_flag() {
+        let root = tempfile::tempdir().unwrap();
+        let host = host(root.path());
+        let fields = "extraFlags: {kubelet: [--local-volume-dir=/srv/v]}";
+        let proposal = Proposal { running: Some(Config::default()), ..Proposal::example(fields) };
+
+        examine(root.path(), &proposal, Some(&host)).assert("", "no volumes");
+        fs::create_dir_all(host.volume_directory().join("pvc-1")).unwrap();
+        examine(root.path(), &proposal, Some(&host)).assert("problem: behind", "a volume");
+    }
+}
