@@ -266,7 +266,9 @@ async fn join_control_plane(host: &mut Host, progress: &mut Progress) -> Result<
             own.name
         );
         if host.settings.witness {
-            ensure_witnesses_are_known(host).await?;
+            // A control plane that has just joined has yet to report.
+            let have_reported = async || ensure_witnesses_are_known(host).await;
+            progress.until("Waiting for the control planes' reports", have_reported).await?;
         }
         let mut joined = host.cluster.clone();
         joined.control_planes.push(own.clone());
@@ -314,7 +316,7 @@ async fn ensure_witnesses_are_known(host: &Host) -> Result<()> {
         let node = nodes.get(&Key::new("", &machine.name)).await?;
         ensure!(
             node.as_ref().and_then(HostReport::read).is_some(),
-            "{} runs a release without witnesses: upgrade it first",
+            "{} has not reported: start it or, if it runs a release without witnesses, upgrade it first",
             machine.name
         );
     }
