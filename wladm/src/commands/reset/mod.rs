@@ -1,16 +1,20 @@
 //! `wladm reset`: undoes `init` or `join` on this host, like `kubeadm reset`.
 
+mod pods;
+mod stored;
+
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
 use client::{Key, Object};
-use defaults::path::{IMAGE_SUFFIX, KUBELET_ROOT, POD_LOGS};
+use defaults::path::{IMAGE_SUFFIX, POD_LOGS};
 use k8s_openapi::api::core::v1::Node;
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
+use self::pods::{OwnPods, Scope};
 use super::setup;
 use crate::config::Component;
 use crate::files::mount_points;
@@ -18,10 +22,13 @@ use crate::machine::{self, ETC, STORE_DATA};
 use crate::node::release;
 use crate::node::runtime::{self, Containerd, PAUSE_ARCHIVE};
 use crate::node::supervisor::Supervisor;
-use crate::node::{self, Host, leaves, services};
+use crate::node::{self, Host, data_links, leaves, pod_traces, services};
 use crate::progress::{Progress, Timeout};
 use crate::suggestion::suggest;
 use crate::{cluster, command, files};
+
+/// The links to the logs of containers.
+const CONTAINER_LOGS: &str = "/var/log/containers";
 
 /// Flags of `wladm reset`.
 #[derive(Args, Debug)]
@@ -29,7 +36,8 @@ pub struct ResetArgs {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
-    /// Do not leave the cluster first: for a control plane whose cluster is gone or has removed it.
+    /// Do not leave the cluster first: for a control plane whose cluster is gone or has removed it. Also reset
+    /// a host whose data disk is missing.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -44,17 +52,28 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
         println!("This host is not part of a cluster.");
         return Ok(());
     }
-    confirm(found.as_ref(), args)?;
+
     let supervisor = Supervisor::detect()?;
+    let directories = own_directories(found.as_ref(), supervisor);
+    if let Some(host) = &found {
+        stored::ensure_spared(host, &[&directories[..], &[ETC.into()]].concat())?;
+        for (cause, remedy) in data_links::missing_disks(host) {
+            anyhow::ensure!(args.force, "{cause}: {remedy}. --force resets all the same");
+            eprintln!("warning: {cause}, so the store data and images on it stay");
+        }
+    }
+
+    confirm(found.as_ref(), args)?;
+    // The agent keeps the record current while the question waits.
+    let agreed = loss(found.as_ref(), args.force);
+    let found = Host::find(Path::new("/"))?;
+    anyhow::ensure!(
+        loss(found.as_ref(), args.force) == agreed,
+        "the cluster's control planes have changed meanwhile, and nothing was deleted: run the command again"
+    );
+
     let mut progress = Progress::new(args.timeout);
-    let mut directories = vec![
-        PathBuf::from(STORE_DATA),
-        PAUSE_ARCHIVE.into(),
-        runtime::images::PINNED.into(),
-        node::ingress::CONTROLLER.directory.into(),
-        node::ingress::PROXY.directory.into(),
-        node::store_user::DIRECTORY.into(),
-    ];
+    let mut own_pods = None;
     if let Some(host) = &found {
         if !args.force {
             leave(host, &mut progress)
@@ -63,34 +82,42 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
         }
         progress.show("Stopping the services");
         supervisor.retain(|name| name == services::CONTAINERD)?;
+        // On a witness, the files of pods can only be those of another cluster.
+        own_pods = (!host.settings.witness).then(|| OwnPods::find(host));
         let is_running = supervisor.observe()?.iter().any(|one| one.is_up);
         if is_running || Containerd::of(host).is_none() && !host.settings.witness {
             progress.step("Removing pods", runtime::remove_pods(host)).await?;
         }
-        clean_network(host)?;
-        // On a witness, the files of pods can only be those of another cluster.
-        if !host.settings.witness {
-            directories.extend([POD_LOGS.into(), "/var/log/containers".into()]);
+        if let Some(pods) = &own_pods
+            && let Err(error) = progress.until("Removing pods", async || pods.kill(host)).await
+        {
+            progress.note(&format!("Warning: {error:#}. Reboot this host after the reset"));
         }
-        directories.extend(Containerd::of(host).iter().flat_map(|own| [own.state.into(), own.root.into()]));
+        clean_network(host)?;
     }
     supervisor.retain(|_| false)?;
+
     progress.show("Removing files");
     if let Some(Err(error)) = found.as_ref().map(node::data_move::settle) {
         anyhow::ensure!(args.force, "{error:#}; --force resets all the same");
         progress.note(&format!("Warning: {error:#}"));
     }
-    if let Some(host) = found.as_ref().filter(|host| !host.settings.witness) {
-        remove_kubelet_data(host)?;
+    if let Some((host, pods)) = found.as_ref().zip(own_pods) {
+        let scope = pods.into_scope(host);
+        if matches!(scope, Scope::Only(_)) {
+            progress.note("Another cluster uses this host too. Its pods and their files stay.");
+        }
+        // The logs first, as a repeated run knows its own pods by their directories.
+        remove_logs(host, &scope)?;
+        remove_kubelet_data(host, &scope)?;
         runtime::cni::remove_plugin_links(host)?;
     }
-    directories.extend(release::directories(supervisor).iter().map(PathBuf::from));
     // host.json is removed late, so that a run that was killed can be repeated.
     for directory in directories.iter().chain(&[machine::PKI.into()]) {
         remove(directory)?;
     }
     let warnings = found.as_ref().map(unmount_volumes).transpose()?.unwrap_or_default();
-    found.iter().try_for_each(node::data_links::remove_unused)?;
+    found.iter().try_for_each(data_links::remove_unused)?;
     if supervisor == Supervisor::Systemd {
         crate::orders::staging::unlink_commands()?;
     }
@@ -118,6 +145,21 @@ pub async fn run(args: &ResetArgs) -> Result<()> {
     Ok(())
 }
 
+/// The directories that hold nothing but this installation's files, apart from its keys and settings.
+fn own_directories(host: Option<&Host>, supervisor: Supervisor) -> Vec<PathBuf> {
+    let mut directories = vec![
+        STORE_DATA,
+        PAUSE_ARCHIVE,
+        runtime::images::PINNED,
+        node::ingress::CONTROLLER.directory,
+        node::ingress::PROXY.directory,
+        node::store_user::DIRECTORY,
+    ];
+    directories.extend(host.and_then(Containerd::of).iter().flat_map(|own| [own.state, own.root]));
+    directories.extend(release::directories(supervisor));
+    directories.into_iter().map(PathBuf::from).collect()
+}
+
 /// Removes the proxy's rules, routes and CNI configuration.
 pub(crate) fn clean_network(host: &Host) -> Result<()> {
     let proxy = host.binaries.binary(Component::Proxy);
@@ -133,7 +175,10 @@ pub(crate) fn clean_network(host: &Host) -> Result<()> {
 pub(crate) fn loss(host: Option<&Host>, force: bool) -> &'static str {
     match host {
         Some(host) if has_only_copy(host) => "ALL OF THE CLUSTER'S STATE",
-        Some(host) if !host.machine.control_plane || !force => "this host's pods, images and keys",
+        // Leaving proves that other members have the state, and needs credentials.
+        Some(host) if !host.machine.control_plane || !force && leaves::credentials(host).is_ok() => {
+            "this host's pods, images and keys"
+        }
         _ => "what may be THE LAST COPY OF THE CLUSTER'S STATE",
     }
 }
@@ -160,6 +205,10 @@ fn confirm(host: Option<&Host>, args: &ResetArgs) -> Result<()> {
             );
         }
     }
+    for notice in host.into_iter().flat_map(stored::notices) {
+        eprintln!("{notice}");
+    }
+
     if args.yes {
         return Ok(());
     }
@@ -190,19 +239,36 @@ async fn leave(host: &Host, progress: &mut Progress) -> Result<()> {
     Ok(())
 }
 
-/// Removes the kubelet's root directory. One that the user chose, or that holds the local volumes, loses only the
-/// files of pods.
-fn remove_kubelet_data(host: &Host) -> Result<()> {
-    let given = host.cluster.config.extra_flag(Component::Kubelet, "root-dir");
-    // For a service, a relative path starts at `/`.
-    let root = host.path(given.unwrap_or(KUBELET_ROOT));
+fn remove_logs(host: &Host, scope: &Scope) -> Result<()> {
+    for (_, directory) in pod_traces::logs(&host.root).iter().filter(|(uid, _)| scope.includes(uid)) {
+        process::remove_tree(directory)?;
+    }
+    for (_, link) in files::entries(&host.path(CONTAINER_LOGS)).iter().filter(|(_, link)| !link.exists()) {
+        files::remove(link)?;
+    }
+
+    for directory in [POD_LOGS, CONTAINER_LOGS] {
+        // The kernel refuses if anything is left in it.
+        _ = std::fs::remove_dir(host.path(directory));
+    }
+    Ok(())
+}
+
+/// Removes the kubelet's root directory. One that the user chose, that holds volumes or backups, or that another
+/// cluster uses too, loses only the files of pods.
+fn remove_kubelet_data(host: &Host, scope: &Scope) -> Result<()> {
+    let root = host.path(host.cluster.config.kubelet_root());
     let Some(real) = resolve(&root)? else { return Ok(()) };
-    if given.is_none()
-        && resolve(&host.volume_directory()).is_ok_and(|path| path.is_none_or(|path| !path.starts_with(real)))
-    {
+    let is_alone = matches!(scope, Scope::All);
+    let is_chosen =
+        host.cluster.config.extra_flag(Component::Kubelet, "root-dir").is_some() || root.is_symlink();
+    let may_hold_data = resolve(&host.volume_directory()).is_err()
+        || stored::kept(host).iter().any(|path| path.starts_with(&real));
+    if is_alone && !is_chosen && !may_hold_data {
         return remove(&root);
     }
-    let remove_matching = |directory: &Path, is_ours: fn(&str) -> bool| {
+
+    let remove_matching = |directory: &Path, is_ours: &dyn Fn(&str) -> bool| {
         if !resolve(directory)?.is_some_and(|real| real.is_dir()) {
             return Ok(());
         }
@@ -212,10 +278,10 @@ fn remove_kubelet_data(host: &Host) -> Result<()> {
         ours.map(|entry| entry.path()).filter(|path| !path.is_symlink()).try_for_each(|path| remove(&path))
     };
     let [checkpoints, pods, memory] = ["checkpoints", "pods", "memory"].map(|name| root.join(name));
-    remove_matching(&checkpoints, is_checkpoint)?;
-    remove_matching(&pods, is_pod_uid)?;
+    remove_matching(&checkpoints, &|name| is_alone && is_checkpoint(name))?;
+    remove_matching(&pods, &|uid| scope.includes(uid))?;
     // The pods' Secrets and tokens, on a tmpfs if the kubelet could mount one.
-    remove_matching(&memory, is_pod_uid)?;
+    remove_matching(&memory, &|uid| scope.includes(uid))?;
     let is_empty = memory.read_dir().is_ok_and(|mut entries| entries.next().is_none());
     if is_empty && statfs(&memory).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC) {
         _ = umount2(&memory, MntFlags::UMOUNT_NOFOLLOW);
@@ -237,12 +303,6 @@ fn resolve(path: &Path) -> Result<Option<PathBuf>> {
 
 fn is_checkpoint(name: &str) -> bool {
     name.starts_with("checkpoint-") && name.contains('_') && name.contains(':') && name.ends_with(".tar")
-}
-
-/// Whether `name` is a UUID, or the hash that a static pod has instead.
-fn is_pod_uid(name: &str) -> bool {
-    let digits = name.replace('-', "");
-    digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Unmounts what is below `path` and removes it. If `path` is itself a mount or a link to a directory, as for a
@@ -275,8 +335,7 @@ fn is_peer(mount: &Path) -> bool {
 
 /// Unmounts the local volumes of stopped pods, and fails if one is still in use.
 pub(super) fn release_volumes(host: &Host) -> Result<()> {
-    let root =
-        host.path(host.cluster.config.extra_flag(Component::Kubelet, "root-dir").unwrap_or(KUBELET_ROOT));
+    let root = host.path(host.cluster.config.kubelet_root());
     let Some(root) = resolve(&root)? else { return Ok(()) };
     for mount in mounts()?.iter().rev().filter(|mount| mount.starts_with(&root) && is_peer(mount)) {
         let flags = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
@@ -336,6 +395,43 @@ mod tests {
     }
 
     #[test]
+    fn the_pods_of_another_cluster_keep_their_files() {
+        // Of Windlass's kubelet, of upstream's kubelet in this cluster, and of no known owner.
+        let uids = ["a", "b", "c"].map(|digit| digit.repeat(32));
+        for (evidence, is_shared) in [
+            ("/var/lib/rancher/k3s/agent/a".to_owned(), true),
+            (format!("/sys/fs/cgroup/kubepods/pod{}/cgroup.procs", uids[2]), true),
+            ("/unrelated".to_owned(), false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let host = Host::example(root.path());
+            let write = |path: &str, text: &str| files::write_public(&host.path(path), text).unwrap();
+            let files_of = |uid: &String| {
+                [format!("/var/lib/kubelet/pods/{uid}/a"), format!("{POD_LOGS}/a_b_{uid}/c/0.log")]
+            };
+            for file in uids.iter().flat_map(files_of) {
+                write(&file, "");
+            }
+            write(&evidence, "77");
+            write(&format!("/var/lib/kubelet/pods/{}/allocation.json", uids[0]), "");
+            write(
+                &format!(
+                    "{}/io.containerd.runtime.v2.task/k8s.io/1/config.json",
+                    Containerd::of(&host).unwrap().state
+                ),
+                &uids[1],
+            );
+
+            let scope = OwnPods::find(&host).into_scope(&host);
+            remove_logs(&host, &scope).unwrap();
+            remove_kubelet_data(&host, &scope).unwrap();
+
+            let kept = uids.each_ref().map(|uid| files_of(uid).map(|file| host.path(file).exists()));
+            assert_eq!(kept, [[false; 2], [false; 2], [is_shared; 2]], "{evidence}");
+        }
+    }
+
+    #[test]
     fn a_custom_root_directory_loses_its_secrets_and_keeps_its_volumes() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join("data").join(name.replace("UID", UID));
@@ -354,7 +450,7 @@ mod tests {
         mount("", "volume/disk", MsFlags::empty());
         files::write_public(&path("volume/disk/file"), "").unwrap();
 
-        remove_kubelet_data(&host_with(root.path(), "--root-dir=/data")).unwrap();
+        remove_kubelet_data(&host_with(root.path(), "--root-dir=/data"), &Scope::All).unwrap();
         let kept = ["memory", "pods", "volume/disk/file"].map(|name| path(name).exists());
         remove(root.path()).unwrap();
         assert_eq!(kept, [false, false, true]);
@@ -366,9 +462,9 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let (host, link) = (host_with(root.path(), "--root-dir=/data"), root.path().join(name));
             std::fs::create_dir_all(link.parent().unwrap()).unwrap();
-            remove_kubelet_data(&host).unwrap();
+            remove_kubelet_data(&host, &Scope::All).unwrap();
             std::os::unix::fs::symlink(&link, &link).unwrap();
-            let error = remove_kubelet_data(&host).unwrap_err();
+            let error = remove_kubelet_data(&host, &Scope::All).unwrap_err();
             assert_eq!(error.to_string(), format!("cannot resolve {}", link.display()));
         }
     }
@@ -392,7 +488,7 @@ mod tests {
                 ["pods/web.yaml", "memory/cache/a", "checkpoints/model.tar", "volumes/pv/a"].map(path);
             ours.iter().chain(&others).for_each(|file| _ = files::write_public(file, "").unwrap());
 
-            remove_kubelet_data(&host_with(root.path(), flag)).unwrap();
+            remove_kubelet_data(&host_with(root.path(), flag), &Scope::All).unwrap();
             let kept = (ours.map(|file| file.exists()), others.map(|file| file.exists()));
             remove(root.path()).unwrap();
             assert_eq!(kept, ([false; 3], [is_shared; 4]), "{flag}");
