@@ -78,6 +78,8 @@ Write an archive to a chosen file
 wladm backup --output /mnt/backups/monday.backup
 Include the local volumes of all nodes
 wladm backup --volumes
+Save the data of a survivor or a witness, without a quorum
+wladm backup --from-local-data --output last.backup
 Check that an archive can be restored
 wladm backup verify monday.backup
 Show this control plane's archives
@@ -96,6 +98,10 @@ Accept writes again after the quota was exceeded
 wladm store recover
 Replace this control plane's damaged member
 wladm store rebuild
+Stop this member before a restore on another, and keep its data
+wladm store fence --yes
+Undo a fence
+wladm store unfence
 Move this host to the address that it has now
 wladm address change
 Move a control plane to a chosen address, when cp1 has moved too

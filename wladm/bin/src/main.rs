@@ -48,9 +48,9 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Bring a cluster back from a backup, or after it has lost its quorum.
     Restore(backup::RestoreArgs),
-    /// Show the store's members, and recover from an exceeded quota or a damaged member.
+    /// Show and fence the store's members, and recover from an exceeded quota or a damaged member.
     #[command(subcommand)]
-    Store(commands::store::StoreCommand),
+    Store(commands::store::Command),
     /// Recover after a host's IP address has changed.
     #[command(subcommand)]
     Address(address::AddressCommand),
@@ -145,7 +145,7 @@ fn run(command: Command) -> Result<()> {
         Command::Certs(command) => block_on(command.run()),
         Command::Backup(args) => block_on(backup::run(args)),
         Command::Restore(args) => block_on(backup::restore(args)),
-        Command::Store(command) => block_on(commands::store::run(command)),
+        Command::Store(command) => block_on(commands::store::execute(command)),
         Command::Address(command) => block_on(address::run(command)),
         Command::Upgrade(args) => block_on(upgrade::run(args)),
         Command::Node(command) => block_on(commands::node::execute(command)),

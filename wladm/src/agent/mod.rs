@@ -12,6 +12,7 @@ mod balancer;
 mod changes;
 mod containerd;
 mod health;
+mod history;
 mod ingress;
 mod pause_image;
 mod probe_schedule;
@@ -34,12 +35,18 @@ use tracing::warn;
 use crate::health::host_report::HostReport;
 use crate::machine::{ETC, LOCAL_API};
 use crate::node::Host;
+use crate::node::journal::JournalFile;
 use crate::node::leaves::SUPER_ADMIN_CONF;
+use crate::node::supervisor::fence::Fence;
 use crate::task::spawn_restarting;
 
 /// Runs until a signal.
 pub async fn run() -> Result<()> {
     let host = Host::open()?;
+    if let Some(fence) = Fence::find(&host)? {
+        return history::stay_fenced(&host, &fence).await;
+    }
+
     // The client below needs a certificate to start with.
     if let Err(error) = certs::repair(&host) {
         warn!("cannot renew certificates: {error:#}");
@@ -59,7 +66,8 @@ pub async fn run() -> Result<()> {
     let (publish, current) = watch::channel(host);
 
     let probes = Arc::new(probe_schedule::ProbeSchedule::default());
-    balancer::spawn(listener, current.clone(), probes.clone(), &drain);
+    let usable = history::spawn(&current, &drain);
+    balancer::spawn(listener, usable.clone(), probes.clone(), &drain);
     let own = client.clone();
     spawn_restarting(&drain, "record", move || record_sync::run(own.clone(), publish.clone()));
     certs::spawn(&client, &current, &drain);
@@ -91,8 +99,7 @@ pub async fn run() -> Result<()> {
         });
         backup_schedule::spawn(&client, &current, &drain);
         crate::volume_move::recovery::spawn(&client, &current, &drain);
-        let own = current.clone();
-        spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(own.clone()));
+        spawn_restarting(&drain, "virtual-ip", move || virtual_ip::run(usable.clone()));
         let approver = approver::Approver { client, current, claimed: Default::default() };
         let own = approver.clone();
         spawn_restarting(&drain, "claims", move || own.clone().bind_claims());

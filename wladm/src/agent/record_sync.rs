@@ -1,6 +1,6 @@
 //! Keeps the host's copy of the cluster record current, so that it finds the control planes after a reboot.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use client::{Client, ListOptions, RawKind, Target};
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Secret;
@@ -32,6 +32,12 @@ pub(super) async fn run(client: Client, publish: watch::Sender<Host>) -> Result<
         }
         let secret: Secret = client::decode(&event.object)?;
         let cluster = Cluster::from_data(&secret.data.unwrap_or_default())?;
+        // A member's copy must keep naming its fellow members, whose word alone can fence it.
+        ensure!(
+            !host.machine.control_plane
+                || cluster.store_members().any(|member| member.name == host.machine.name),
+            "the cluster has removed this member, or was restored without it"
+        );
         if publish.borrow().cluster != cluster {
             info!("the cluster's record has changed");
             publish.send_modify(|host| host.cluster = cluster);

@@ -1,20 +1,22 @@
 //! The virtual IP, as in kube-vip's ARP mode: the control plane that holds a Lease has it on its interface.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, Key};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use crate::cluster::{NAMESPACE, connect, record};
 use crate::command::run_line;
 use crate::machine::API_PORT;
 use crate::node::{Host, leaves};
+use crate::store::history::LocalHistory;
 use crate::task::HostWatch;
 use crate::{files, network};
 
@@ -27,6 +29,9 @@ const LEASE_DURATION: Duration = Duration::from_millis(1500);
 const ADDRESS_SECONDS: u8 = 3;
 /// Timeout of one Lease renewal or probe.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// So many probes must fail before an address that was in use counts as free, which outlasts a failover.
+const MAX_MISSED_PROBES: u32 = 10;
 
 /// Competes for the address until the configuration changes or this host's own API server fails.
 pub(super) async fn run(mut current: HostWatch) -> Result<()> {
@@ -39,10 +44,34 @@ pub(super) async fn run(mut current: HostWatch) -> Result<()> {
     let client = connect::client(&own, &files::read(&host.pki("ca.crt"))?, leaves::credentials(&host)?)?;
     let (holds, held) = watch::channel(false);
     let is_moved = |host: &Host| host.cluster.config.virtual_ip != Some(address);
+    let compete = async {
+        if host.cluster.control_planes.len() == 1 && LocalHistory::of(&host)?.lineage.fresh_start.is_some() {
+            wait_until_free(address).await;
+        }
+        run_election(&client, &host.machine.name, holds).await
+    };
     tokio::select! {
-        result = run_election(&client, &host.machine.name, holds) => result,
+        result = compete => result,
         result = hold(&client, address, &interface, held) => result,
         _ = current.wait_for(is_moved) => Ok(()),
+    }
+}
+
+/// Keeps a rehearsal from taking the address of the real cluster, whose store it may be unable to reach.
+async fn wait_until_free(address: Ipv4Addr) {
+    let is_served = || async move {
+        matches!(timeout(PROBE_INTERVAL, TcpStream::connect((address, API_PORT))).await, Ok(Ok(_)))
+    };
+    let is_own = UdpSocket::bind((address, 0)).is_ok();
+    if is_own || !is_served().await {
+        return;
+    }
+
+    warn!(%address, "another host serves the virtual IP; this restored control plane waits until it is free");
+    let mut missed = 0;
+    while missed < MAX_MISSED_PROBES {
+        sleep(PROBE_INTERVAL).await;
+        missed = if is_served().await { 0 } else { missed + 1 };
     }
 }
 

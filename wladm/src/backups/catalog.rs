@@ -14,6 +14,7 @@ use super::archive;
 use crate::files;
 use crate::node::Host;
 use crate::pki::keys::Keys;
+use crate::store::history::LocalHistory;
 
 /// The reason of the archives that the agent writes and removes.
 pub(crate) const SCHEDULED: &str = "scheduled";
@@ -44,7 +45,7 @@ impl Name {
         Ok(Self {
             created,
             cluster: config.name.clone(),
-            node: host.machine.name.clone(),
+            node: writer(host)?,
             reason: reason.replace(|one: char| !one.is_ascii_alphanumeric(), "-"),
             cluster_id: if config.backup.recipients.is_empty() {
                 None
@@ -102,16 +103,18 @@ pub(crate) fn archives(directory: &Path) -> Result<Vec<String>> {
     Ok(names.into_iter().filter_map(|name| name.into_string().ok()).filter(|name| is_archive(name)).collect())
 }
 
-/// The scheduled archives that `host` wrote of this cluster, oldest first. One that was renamed is not among them.
+/// The scheduled archives that `host` wrote of this cluster, oldest first. One that was renamed, or whose
+/// manifest cannot be read, is not among them.
 pub(crate) fn scheduled(host: &Host) -> Result<Vec<Name>> {
     // An earlier cluster on this host may have had the same name, and its archives may be all that is left of it.
     let own = cluster_id(&host.keys()?);
+    let writer = writer(host)?;
     let is_own = |name: &Name| {
         let from_manifest = || Some(cluster_id(&archive::manifest(&name.path(host)).ok()?.keys));
         name.cluster == host.cluster.config.name
-            && name.node == host.machine.name
+            && name.node == writer
             && name.reason.starts_with(SCHEDULED)
-            && name.cluster_id.clone().or_else(from_manifest).is_none_or(|id| id == own)
+            && name.cluster_id.clone().or_else(from_manifest).is_some_and(|id| id == own)
     };
     let mut all = Vec::from_iter(
         archives(&directory(host))?.iter().filter_map(|name| Name::parse(name)).filter(is_own),
@@ -142,6 +145,14 @@ pub(crate) fn prune(host: &Host, verified: &Name, keep: usize) -> Result<()> {
     expired(scheduled(host)?, verified, keep)
         .iter()
         .try_for_each(|name| files::remove(&name.path(host)).map(drop))
+}
+
+/// The NODE of an archive's name. A rehearsal has the real cluster's keys and bucket, and perhaps its node's name, so a
+/// restore on a fresh host starts a new series. Neither side then prunes or displaces the other's archives.
+fn writer(host: &Host) -> Result<String> {
+    let name = &host.machine.name;
+    let fresh_start = LocalHistory::of(host)?.lineage.fresh_start;
+    Ok(fresh_start.map_or_else(|| name.clone(), |time| format!("{name}-restored-{:x}", time.as_second())))
 }
 
 /// Distinguishes clusters of the same name.

@@ -5,6 +5,7 @@ pub(crate) mod archive;
 pub(crate) mod blocking;
 pub(crate) mod catalog;
 pub(crate) mod encryption;
+pub(crate) mod local_data;
 pub(crate) mod reserve;
 pub(crate) mod s3;
 pub(crate) mod save;

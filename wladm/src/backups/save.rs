@@ -57,8 +57,7 @@ pub(crate) async fn from_store(
     // A member that is cut off would give an old state. After a linearizable read it has caught up.
     let read = RangeRequest { key: "/".into(), count_only: true, ..RangeRequest::default() };
     members::call(KvClient::new(channel.clone()).range(read)).await.context(
-        "this host's store member is down or reaches no quorum; if the other control planes are lost for good, \
-         run `wladm restore --from-local-data`",
+        "this host's store member is down or reaches no quorum; `wladm backup --from-local-data` saves what it has",
     )?;
 
     let (send, mut chunks) = mpsc::channel::<Result<proto::etcd::SnapshotResponse>>(MAX_QUEUED_CHUNKS);
@@ -177,7 +176,7 @@ impl PartialArchive {
                 Err(error) => eprintln!("warning: only the archive's checksums are verified: {error:#}"),
             }
             let path = self.final_path(&archive.volumes);
-            fs::rename(&self.partial, &path)?;
+            publish(&self.partial, &path)?;
             File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
             anyhow::Ok(Saved { path, volumes: archive.volumes })
         };
@@ -200,6 +199,17 @@ impl Drop for PartialArchive {
     }
 }
 
+/// Gives an archive its name, unless another writer has taken that meanwhile.
+fn publish(partial: &Path, path: &Path) -> Result<()> {
+    if fs::hard_link(partial, path).is_ok() {
+        return Ok(fs::remove_file(partial)?);
+    }
+
+    // Some filesystems have no hard links.
+    ensure!(path.symlink_metadata().is_err(), "the file was created meanwhile: choose another name");
+    Ok(fs::rename(partial, path)?)
+}
+
 /// Removes the temporary files of killed runs.
 pub(crate) fn remove_abandoned(directory: &Path) {
     let was_locked = |file: &fs::Metadata| {
@@ -212,5 +222,21 @@ pub(crate) fn remove_abandoned(directory: &Path) {
         if is_partial && File::open(entry.path()).is_ok_and(|file| file.try_lock_shared().is_ok()) {
             let _ = fs::remove_file(entry.path());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_of_two_writers_does_not_replace_the_first_archive() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("archive");
+        let results = ["first", "second"].map(|name| {
+            fs::write(directory.path().join(name), name).unwrap();
+            publish(&directory.path().join(name), &path).is_ok()
+        });
+        assert_eq!((results, fs::read_to_string(path).unwrap().as_str()), ([true, false], "first"));
     }
 }

@@ -1,7 +1,7 @@
 //! Runs `windlass-store snapshot`. Snapshots pass through pipes, so no second copy lands on a disk. All calls block.
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -69,7 +69,21 @@ impl StoreBinary {
 
     /// Writes a snapshot of the stopped member of `host`.
     pub(crate) fn export(&self, host: &Host, out: &mut dyn Write) -> Result<()> {
-        let mut child = self.spawn("export", &services::component(host, Component::Store).arguments)?;
+        self.export_with(&services::component(host, Component::Store).arguments, out)
+    }
+
+    /// Writes a snapshot from root's `copy` of the data directory and the log of `host`.
+    pub(crate) fn export_copy(&self, host: &Host, copy: &Path, out: &mut dyn Write) -> Result<()> {
+        let mut flags = services::component(host, Component::Store).arguments;
+        flags.retain(|flag| {
+            !["--data-dir=", "--wal-dir=", "--run-as-user="].iter().any(|name| flag.starts_with(name))
+        });
+        flags.push(format!("--data-dir={}", copy.display()));
+        self.export_with(&flags, out)
+    }
+
+    fn export_with(&self, flags: &[String], out: &mut dyn Write) -> Result<()> {
+        let mut child = self.spawn("export", flags)?;
         let copied = io::copy(&mut child.stdout.take().context("its output is a pipe")?, out);
         let ended = finish(child);
         copied?;

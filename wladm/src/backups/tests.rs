@@ -21,7 +21,9 @@ use crate::health::backups::Series;
 use crate::machine::PKI;
 use crate::node::Host;
 use crate::node::data_directory::DataDirectory;
+use crate::node::journal::JournalFile;
 use crate::pki::keys::Keys;
+use crate::store::history::LocalHistory;
 
 fn host() -> (TempDir, Host) {
     let root = tempfile::tempdir().unwrap();
@@ -82,7 +84,7 @@ fn at(hour: i64) -> Timestamp {
 
 fn plant(host: &Host, hour: i64, reason: &str) -> PathBuf {
     let path = Name::new(host, at(hour), reason).unwrap().path(host);
-    crate::files::write_secret(&path, "archive").unwrap();
+    crate::files::write_secret(&path, encoded(host, &snapshot(10))).unwrap();
     path
 }
 
@@ -260,6 +262,22 @@ fn retention_spares_the_archives_of_an_earlier_cluster_of_the_same_name() {
     });
     prune(&host, &paths[2]).unwrap();
     assert_eq!(paths.map(|path| path.exists()), [true, false, true]);
+}
+
+#[test]
+fn a_rehearsal_prunes_neither_the_real_clusters_archives_nor_unreadable_ones() {
+    let (_root, mut host) = host();
+    host.cluster.config.backup.keep = 1;
+    let real = plant(&host, 1, SCHEDULED);
+
+    let mut local = LocalHistory::default();
+    local.lineage.fresh_start = Some(at(2));
+    local.save(&host).unwrap();
+    let [unreadable, old, new] = [3, 4, 5].map(|hour| plant(&host, hour, SCHEDULED));
+    fs::write(&unreadable, "windlass-backup 99\n").unwrap();
+
+    prune(&host, &new).unwrap();
+    assert_eq!([real, unreadable, old, new].map(|path| path.exists()), [true, true, false, true]);
 }
 
 #[test]

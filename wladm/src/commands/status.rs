@@ -46,6 +46,8 @@ impl StatusArgs {
             differences.iter().partition(|one| one.severity == Severity::Fault);
         match self.output {
             OutputFormat::Json => println!("{:#}", to_json(&member, &view, &differences)),
+            // The cluster that a fenced host reaches is not its own.
+            OutputFormat::Text if member.fence.is_some() => show_host(&host, &member),
             OutputFormat::Text => {
                 show_host(&host, &member);
                 show_cluster(&member, &view);

@@ -16,7 +16,7 @@ const ASIDE: &str = "replaced-";
 /// Where a member keeps its checkpoints and its log.
 pub(crate) struct DataDirectory {
     pub path: PathBuf,
-    log: PathBuf,
+    pub log: PathBuf,
 }
 
 /// A new name for [`DataDirectory::set_aside`].
@@ -36,6 +36,12 @@ impl DataDirectory {
     /// Whether a store member has ever started in this directory.
     pub(crate) fn has_member(&self) -> bool {
         self.path.join("identity.json").exists()
+    }
+
+    /// The cluster ID of the member's data, which each restore changes. `None` if there is no usable data.
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        let identity = fs::read(self.path.join("identity.json")).ok()?;
+        serde_json::from_slice::<serde_json::Value>(&identity).ok()?["cluster"].as_u64()
     }
 
     /// Moves everything into the subdirectory `name`, and a log on a disk of its own into one there. Fails while

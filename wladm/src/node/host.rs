@@ -84,10 +84,11 @@ impl Host {
             .context("this host is not part of a cluster: `wladm init` creates one, `wladm join` joins one")
     }
 
-    /// Loads the state of this host, which must be a control plane.
+    /// Loads the state of this host, which must be a control plane that is not fenced.
     pub(crate) fn open_control_plane() -> Result<Self> {
         let host = Self::open_store_member()?;
         ensure!(!host.settings.witness, "this host is a witness: run the command on a control plane");
+        super::supervisor::fence::Fence::ensure_absent()?;
         Ok(host)
     }
 

@@ -11,6 +11,7 @@ use proto::etcd::{
     AlarmMember, AlarmRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, StatusRequest, StatusResponse,
 };
+use serde::{Deserialize, Serialize};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::files;
@@ -26,18 +27,38 @@ pub struct Store {
     pub members: Vec<Member>,
 }
 
+/// What a client of the store needs, as PEM.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StoreCredentials {
+    pub ca: String,
+    certificate: String,
+    key: String,
+}
+
+impl StoreCredentials {
+    pub(crate) fn of(host: &Host) -> Result<Self> {
+        let (certificate, key) = leaves::identity(host, leaves::STORE_CLIENT)?;
+        let ca = files::read(&host.pki("store-ca.crt"))?;
+        Ok(Self { ca, certificate: certificate.try_into()?, key: key.try_into()? })
+    }
+
+    /// A channel to the store member of `machine`. It connects with the first call.
+    pub(crate) fn channel(&self, machine: &Machine) -> Result<Channel> {
+        process::tls::install_provider();
+        let tls = ClientTlsConfig::new()
+            .domain_name(machine.address.to_string())
+            .ca_certificate(Certificate::from_pem(&self.ca))
+            .identity(Identity::from_pem(&self.certificate, &self.key));
+        Ok(Endpoint::from_shared(machine.url(STORE_PORT))?
+            .tls_config(tls)?
+            .connect_timeout(CALL_TIMEOUT)
+            .connect_lazy())
+    }
+}
+
 /// A channel from a control plane to the store member of `machine`. It connects with the first call.
 pub(crate) fn channel(host: &Host, machine: &Machine) -> Result<Channel> {
-    let (certificate, key) = leaves::identity(host, leaves::STORE_CLIENT)?;
-    process::tls::install_provider();
-    let tls = ClientTlsConfig::new()
-        .domain_name(machine.address.to_string())
-        .ca_certificate(Certificate::from_pem(files::read(&host.pki("store-ca.crt"))?))
-        .identity(Identity::from_pem(certificate, key));
-    Ok(Endpoint::from_shared(machine.url(STORE_PORT))?
-        .tls_config(tls)?
-        .connect_timeout(CALL_TIMEOUT)
-        .connect_lazy())
+    StoreCredentials::of(host)?.channel(machine)
 }
 
 /// Runs a call to the store with a timeout, and reduces its error to the message.

@@ -26,7 +26,7 @@ pub(super) async fn run(url: Option<S3Url>, s3: &S3Args) -> Result<()> {
         return Ok(());
     }
     s3.ensure_unset()?;
-    let host = Host::open_control_plane()?;
+    let host = Host::open_store_member()?;
     let mut rows = on_disk(&host)?;
     let remote = async {
         if let Some(config) = &host.cluster.config.backup.s3 {

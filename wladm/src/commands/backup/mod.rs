@@ -12,13 +12,14 @@ use clap::{Args, Subcommand};
 
 use crate::backups::archive::Archive;
 use crate::backups::s3::Bucket;
-use crate::backups::save;
 use crate::backups::store_binary::StoreBinary;
 use crate::backups::volumes::{self, Transfers};
+use crate::backups::{local_data, save};
 use crate::config::S3Url;
 use crate::node::Host;
 use crate::progress::{Progress, Timeout};
 use crate::text::comma_separated;
+pub(crate) use restore::journal::unfinished_restore;
 pub use restore::{RestoreArgs, restore};
 use source::{S3Args, SourceArgs};
 
@@ -33,6 +34,9 @@ pub struct BackupArgs {
     /// Include the local volumes of all nodes. Their files are copied while pods run, which is not a snapshot.
     #[arg(long)]
     volumes: bool,
+    /// Save this member's own data, also without a quorum or on a fenced host. It may lack the latest writes.
+    #[arg(long, conflicts_with = "volumes")]
+    from_local_data: bool,
     #[command(flatten)]
     timeout: Timeout,
     #[command(subcommand)]
@@ -62,7 +66,8 @@ pub async fn run(args: BackupArgs) -> Result<()> {
     match args.command {
         Some(BackupCommand::Verify { file, source }) => verify(&source.open(&file).await?),
         Some(BackupCommand::List { url, s3 }) => list::run(url, &s3).await,
-        None => back_up(&Host::open_control_plane()?, &args).await,
+        None if args.volumes => back_up(&Host::open_control_plane()?, &args).await,
+        None => back_up(&Host::open_store_member()?, &args).await,
     }
 }
 
@@ -73,7 +78,11 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         "--output takes a file or a directory: set backup.s3 in the configuration to upload"
     );
     let mut progress = Progress::new(args.timeout);
-    let saved = if args.volumes {
+    let saved = if args.from_local_data {
+        let _lock = crate::node::lock()?;
+        progress.show("Writing and verifying an archive of this member's data");
+        local_data::save(host, output)?
+    } else if args.volumes {
         progress.show("Writing and verifying the archive, with the volumes of all nodes");
         let idle_timeout = Duration::from_secs(args.timeout.timeout);
         let transfers = Transfers::listen(host, host.connect().await?, idle_timeout).await?;
@@ -87,7 +96,8 @@ async fn back_up(host: &Host, args: &BackupArgs) -> Result<()> {
         progress.note(&volumes::describe(&saved.volumes));
     }
     let mut location = saved.path.display().to_string();
-    if let Some(s3) = config.s3.as_ref().filter(|_| output.is_none()) {
+    // The bucket's credentials are in the API, which needs a quorum.
+    if let Some(s3) = config.s3.as_ref().filter(|_| output.is_none() && !args.from_local_data) {
         progress.show("Uploading the archive");
         let name = saved.path.file_name().unwrap_or_default().to_string_lossy();
         let upload = async {

@@ -110,7 +110,7 @@ impl S3Args {
             return Bucket::new(&config, credentials.with_context(missing)?, None);
         }
         let unknown = || format!("the server of {url} is unknown: give --s3-endpoint, and {VARIABLES}");
-        let host = Host::open_control_plane().ok().with_context(unknown)?;
+        let host = Host::open_store_member().ok().with_context(unknown)?;
         let configured = host.cluster.config.backup.s3.clone().with_context(unknown)?;
         let config = S3Config { url: Text(url), ..configured };
         if let Some(credentials) = credentials {

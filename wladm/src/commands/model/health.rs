@@ -19,7 +19,14 @@ const CONFIGURE: &str = "run `wladm apply`, or `wladm config apply --all` on a c
 
 pub(super) fn differences(observed: &Observed) -> Vec<Difference> {
     let Some(view) = &observed.cluster else { return Vec::new() };
-    let members = || observed.hosts.keys().filter_map(|name| observed.member(name));
+    if let Some(removal) = observed.member(&view.observer).and_then(|own| removal(own, view)) {
+        return vec![removal];
+    }
+
+    // Nothing works on a fenced host, and `wladm apply` joins it anew.
+    let members = || {
+        observed.hosts.keys().filter_map(|name| observed.member(name)).filter(|member| member.fence.is_none())
+    };
     let mut found = Vec::new();
     for member in members() {
         found.extend(of_member(member, view).into_iter().map(|one| one.on(&member.name)));
@@ -59,6 +66,23 @@ pub(crate) fn of_control_planes(all: &[ControlPlaneView]) -> Vec<Difference> {
         );
     }
     found
+}
+
+/// The fault of an observer whose store member the cluster no longer has. Its own copy of the record may still list it.
+fn removal(own: &Member, view: &ClusterView) -> Option<Difference> {
+    let name = &own.name;
+    let lacks_vote = view.control_planes.iter().any(|plane| plane.name == *name && plane.lacks_vote);
+    let is_removed = !view.has_store(name) || lacks_vote && is_unauthorized(view);
+    (own.control_plane && !own.is_unfinished && is_removed).then(|| {
+        let cause = format!("the cluster has removed {name}, or was restored without it");
+        let remedy = format!("run `wladm reset --force` on {name}, and join it again");
+        Difference::fault("Removed", cause, remedy).on(name).with(Repair::Wait)
+    })
+}
+
+/// Whether an API server rejects the observer's certificate.
+fn is_unauthorized(view: &ClusterView) -> bool {
+    view.control_planes.iter().filter_map(|plane| plane.api_error.as_ref()).any(|why| why.starts_with("401 "))
 }
 
 fn of_member(member: &Member, view: &ClusterView) -> Vec<Difference> {
@@ -166,12 +190,7 @@ fn of_cluster(observed: &Observed, view: &ClusterView) -> Vec<Difference> {
     };
     // A worker that is cut off cannot judge the control planes.
     if let Some(error) = view.error.as_ref().filter(|_| is_worker) {
-        if view
-            .control_planes
-            .iter()
-            .filter_map(|one| one.api_error.as_ref())
-            .any(|why| why.starts_with("401 "))
-        {
+        if is_unauthorized(view) {
             let cause =
                 "the API servers reject the worker's certificate: it was revoked, or the node was removed";
             return vec![Difference::fault("Unauthorized", cause, certificates::readmission(own)).on(own)];
@@ -196,7 +215,14 @@ fn of_cluster(observed: &Observed, view: &ClusterView) -> Vec<Difference> {
         found.extend(of_report(name, Some(report), view).into_iter().map(|one| one.on(name)));
     }
     if !view.nodes.contains_key(own) && !view.record.is_witness(own) {
-        let remedy = "if it was removed, run `wladm reset` and join again. Otherwise, see the kubelet's log";
+        let remedy = match view.record.control_planes.first().filter(|_| is_worker) {
+            Some(server) => format!(
+                "if it joined after the restored backup, run `wladm address reconnect {}` on {own}. If it was removed, \
+                 run `wladm reset` and join again",
+                server.address
+            ),
+            None => "see the kubelet's log".to_owned(),
+        };
         found.push(Difference::fault("NoNode", format!("the cluster has no node {own}"), remedy).on(own));
     }
     if let Some(cause) =

@@ -16,6 +16,7 @@ pub(crate) mod quorum;
 pub(crate) mod spec;
 
 mod difference;
+mod history;
 mod served;
 
 pub(crate) use self::difference::{Change, Difference, Repair, Severity, bullets};
@@ -24,6 +25,11 @@ use self::observed::Observed;
 
 /// Lists all differences. Pure: each observation has the time of the host that made it.
 pub(crate) fn compare(file: Option<&ClusterFile>, observed: &Observed) -> Vec<Difference> {
+    let conflicts = history::conflicts(file, observed);
+    if !conflicts.is_empty() {
+        return conflicts;
+    }
+
     let mut found = health::differences(observed);
     let Some(file) = file else { return found };
     if let Some(mut resets) = first_run::start_over(file, observed) {

@@ -20,20 +20,23 @@ use super::observed::{
 use crate::cluster::claims::{self, NodeIdentity};
 use crate::cluster::record::{self, Cluster};
 use crate::cluster::{self, connect};
-use crate::commands::addons;
+use crate::commands::{addons, backup};
 use crate::config::Component;
 use crate::health::host_report::HostReport;
 use crate::health::{Check, Failure, backups, conditions, readiness, socket};
 use crate::machine::{API_PORT, Machine};
 use crate::network::readyz;
+use crate::node::data_directory::DataDirectory;
 use crate::node::data_move::DataMove;
 use crate::node::journal::JournalFile;
 use crate::node::members::{self, Store};
 use crate::node::runtime::Containerd;
 use crate::node::supervisor::ServiceHealth;
+use crate::node::supervisor::fence::Fence;
 use crate::node::{Host, Service, address, leaves, release, services};
 use crate::orders::action::Running;
 use crate::orders::staging::Manifest;
+use crate::store::history::{LocalHistory, exchange};
 use crate::{files, store};
 
 /// Exists from the start of an `init` or `join` of `wladm apply` until it has succeeded.
@@ -98,6 +101,9 @@ pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
         config: host.is_converged()?.then(|| host.cluster.config.clone()),
         is_unfinished: !has_services || Path::new(INSTALLING).exists(),
         is_changing_storage,
+        history: host.machine.control_plane.then(|| DataDirectory::of(host).cluster_id()).flatten(),
+        fence: Fence::find(host)?,
+        unfinished_restore: backup::unfinished_restore(host)?,
         first_run: FirstRun::of(host)?,
         release: release_state(host, wanted)?,
         ..Member::default()
@@ -107,8 +113,11 @@ pub(crate) fn installation(host: &Host, wanted: Option<&Manifest>) -> Result<Mem
 /// Observes the cluster from this host.
 pub(crate) async fn cluster(host: &Host) -> ClusterView {
     let read = async { tokio::time::timeout(READ_TIMEOUT, read_api(host)).await.context("no response")? };
+    // The agent rewrites a damaged file, and the stores say the same.
+    let local = LocalHistory::of(host).unwrap_or_default();
     // At once, since each of them may wait for a timeout.
-    let (read, mut planes, problems) = tokio::join!(read, control_planes(host), store::problems(host));
+    let (read, mut planes, problems, survey) =
+        tokio::join!(read, control_planes(host), store::problems(host), exchange::survey(host, &local));
     let view = read.unwrap_or_else(|error| ClusterView {
         error: Some(format!("{error:#}")),
         record: host.cluster.clone(),
@@ -121,6 +130,8 @@ pub(crate) async fn cluster(host: &Host) -> ClusterView {
         observer: host.machine.name.clone(),
         time: Timestamp::now(),
         control_planes: planes,
+        histories: survey.map(|survey| survey.sides()).unwrap_or_default(),
+        former_cas: local.lineage.former_cas,
         store: problems.iter().map(store::Problem::detailed).collect(),
         ..view
     }

@@ -20,6 +20,8 @@ use crate::config::{Component, Config};
 use crate::health::host_report::HostReport;
 use crate::health::{Check, Failure, Report};
 use crate::node::settings::HostSettings;
+use crate::node::supervisor::fence::Fence;
+use crate::store::history::survey::Side;
 
 /// The state of a service that the host should have, and its supervisor does not know.
 pub(crate) const NOT_INSTALLED: &str = "not installed";
@@ -63,6 +65,10 @@ pub(crate) struct Member {
     pub is_unfinished: bool,
     /// Whether a change of its data directory or snapshotter has begun and not ended.
     pub is_changing_storage: bool,
+    /// The cluster ID of its store data, which each restore changes.
+    pub history: Option<u64>,
+    pub fence: Option<Fence>,
+    pub unfinished_restore: Option<Failure>,
     pub first_run: FirstRun,
     /// Whether the wladm of the first 0.3.0 observed it, which sees and changes less.
     pub is_limited: bool,
@@ -113,6 +119,10 @@ pub(crate) struct ClusterView {
     pub record: Cluster,
     /// With the witnesses.
     pub control_planes: Vec<ControlPlaneView>,
+    /// The observer's history, and all others that it finds running.
+    pub histories: Vec<Side>,
+    /// The pins of the CAs that the cluster had before its restores in place.
+    pub former_cas: Vec<String>,
     /// Alarms, quota and disks.
     pub store: Vec<Failure>,
     pub nodes: BTreeMap<String, NodeView>,

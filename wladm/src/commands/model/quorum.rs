@@ -23,19 +23,23 @@ pub(super) fn loss(all: &[ControlPlaneView]) -> Option<Difference> {
     if running.len() > down.len() || all.iter().any(|one| one.store_error.is_none()) {
         return None;
     }
-    let survivor = match running[..] {
+    let recovery = match running[..] {
         [] => return None,
-        [only] if only.is_witness => "a control plane that has its data, or else `wladm restore ARCHIVE`",
-        [only] => only.name.as_str(),
-        _ => {
-            "the control plane with the highest raft index in `wladm store status`, after stopping the others' stores"
+        [only] if only.is_witness => format!(
+            "run `wladm backup --from-local-data` on {}, and restore that archive on a control plane or a fresh host",
+            only.name
+        ),
+        [only] => format!("run `wladm restore --from-local-data` on {}", only.name),
+        [first, ..] => {
+            format!(
+                "run `wladm restore --from-local-data` on {}, which says if another survivor has more",
+                first.name
+            )
         }
     };
     let down = comma_separated(down.iter().map(|one| &one.name));
     let cause = format!("the store has no quorum, since the store member does not respond on {down}");
-    let remedy = format!(
-        "start or reconnect {down}. Only after a permanent loss, run `wladm restore --from-local-data` on {survivor}"
-    );
+    let remedy = format!("start or reconnect {down}. Only after a permanent loss, {recovery}");
     Some(Difference::fault("NoQuorum", cause, remedy).with(Repair::Wait))
 }
 

@@ -10,9 +10,12 @@ use super::served::ServedCertificate;
 use super::*;
 use crate::health::host_report::HostReport;
 use crate::health::{Check, Outcome};
+use crate::machine::Machine;
 use crate::machine::PKI;
+use crate::node::supervisor::fence::Fence;
 use crate::node::{Host, leaves};
 use crate::pki::keys::Keys;
+use crate::store::history::survey::Side;
 
 /// A node whose pod network has this problem, unless that is empty.
 fn node(name: &str, ready: &str, problem: &str) -> Node {
@@ -43,6 +46,56 @@ fn status(view: &ClusterView, own: Member) -> Vec<String> {
             format!("{:?} {} {}", one.severity, one.failure.reason, one.host.as_deref().unwrap_or("-"))
         })
         .collect()
+}
+
+#[test]
+fn both_sides_of_a_split_fail_and_offer_to_stop_the_rehearsal_first() {
+    let side = |number: u8, restored| Side {
+        history: number.into(),
+        members: vec![Machine {
+            name: "cp1".to_owned(),
+            address: [192, 0, 2, number].into(),
+            control_plane: true,
+        }],
+        restored,
+        fresh_start: restored,
+    };
+    let mut view = seen_from_cp1(&[node("cp1", "True", "")]);
+    view.histories = vec![side(1, Some(Timestamp::UNIX_EPOCH)), side(2, None)];
+
+    for _ in 0..2 {
+        view.histories.reverse();
+        let hosts = [("cp1".to_owned(), HostState::Member(Box::default()))].into();
+        let found = compare(None, &Observed { hosts, cluster: Some(view.clone()), ..Observed::default() });
+        assert_eq!((found.len(), found[0].severity, &found[0].repair), (1, Severity::Fault, &Repair::Reject));
+        let first_choice = found[0].failure.remedy.split_once("`wladm store fence --yes` on ").unwrap().1;
+        assert!(first_choice.starts_with("cp1 (192.0.2.1)"), "{first_choice}");
+    }
+}
+
+#[test]
+fn a_fenced_or_removed_member_is_no_healthy_worker() {
+    let mut view = seen_from_cp1(&[node("cp1", "True", "")]);
+    view.record.control_planes[0].name = "cp2".to_owned();
+    let former = Member { control_plane: true, ..Member::default() };
+
+    assert_eq!(status(&view, former.clone()), ["Fault Removed cp1"]);
+    assert_eq!(status(&view, Member { fence: Some(Fence::default()), ..former }), ["Fault Fenced cp1"]);
+}
+
+#[test]
+fn a_lone_witness_is_told_to_give_a_backup() {
+    let planes =
+        [("cp1", false), ("cp2", false), ("third", true)].map(|(name, is_witness)| ControlPlaneView {
+            name: name.to_owned(),
+            is_witness,
+            store_runs: is_witness,
+            store_error: Some(String::new()),
+            ..ControlPlaneView::default()
+        });
+    assert!(
+        quorum::loss(&planes).unwrap().failure.remedy.contains("`wladm backup --from-local-data` on third")
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `wladm store`: shows and repairs the store's members. See docs/operate/recovery.md.
 
+mod fence;
 pub(super) mod quota;
 mod rebuild;
 mod status;
@@ -7,10 +8,27 @@ mod status;
 use anyhow::Result;
 use clap::Subcommand;
 
+use crate::node::supervisor::fence::Fence;
 use crate::node::{self, Host};
 use crate::progress::{Progress, Timeout};
 
 /// The subcommands of `wladm store`.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum Command {
+    #[command(flatten)]
+    Maintain(StoreCommand),
+    /// Stop this host's store member, API server, controllers and virtual IP, also after a boot. Its data stays.
+    Fence {
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Let a fenced host serve its own data again, even if the cluster was restored without it.
+    Unfence(Timeout),
+}
+
+/// The subcommands of `wladm store` that show and repair members.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
     /// Show each member's role, size, quota and alarms. Fails if any is unhealthy. Needs no quorum.
@@ -22,8 +40,24 @@ pub enum StoreCommand {
 }
 
 /// Runs `wladm store`.
+pub async fn execute(command: Command) -> Result<()> {
+    match command {
+        Command::Maintain(command) => run(command).await,
+        Command::Fence { yes } => {
+            let _lock = node::lock()?;
+            fence::fence(&Host::open_store_member()?, yes).await
+        }
+        Command::Unfence(timeout) => {
+            let _lock = node::lock()?;
+            fence::unfence(&Host::open_store_member()?, Progress::new(timeout)).await
+        }
+    }
+}
+
+/// Runs `wladm store status`, `recover` or `rebuild`.
 pub async fn run(command: StoreCommand) -> Result<()> {
     let host = Host::open_store_member()?;
+    Fence::ensure_absent()?;
     match command {
         StoreCommand::Status => status::show(&host).await,
         StoreCommand::Recover(timeout) => quota::recover(&host, Progress::new(timeout)).await,

@@ -1,7 +1,7 @@
 //! `wladm store rebuild`: replaces this host's member by a new one that gets its data from the others. The old member
 //! cannot simply start empty: it would forget its votes.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::record::Cluster;
 use crate::commands::setup;
@@ -10,14 +10,22 @@ use crate::node::data_directory::{DataDirectory, aside_name};
 use crate::node::members::Store;
 use crate::node::{Host, hardened, services};
 use crate::progress::Progress;
+use crate::store::history::LocalHistory;
 
 const NO_QUORUM: &str = "nothing was changed, because the other members have no quorum to copy from. Run \
-    `wladm restore --from-local-data` on a control plane whose data is intact, or else `wladm restore FILE`";
+    `wladm restore --from-local-data` on a control plane whose data is intact, or else `wladm restore FILE`. \
+    On a witness, `wladm backup --from-local-data` writes such a file";
 
 /// Rebuilds the member. After an interruption it starts over, which is safe as the others keep their quorum.
 pub(super) async fn run(mut host: Host, mut progress: Progress) -> Result<()> {
     let own = host.machine.clone();
     progress.show("Checking the other members");
+    ensure!(
+        super::fence::rivals(&host, &LocalHistory::of(&host)?).await.is_empty(),
+        "nothing was changed, because another member has a different history, and this one may be the last of its own: \
+         `wladm status` shows the choices"
+    );
+    crate::store::ensure_intact_copy(&crate::store::statuses(&host).await, &own)?;
     let store = Store::open(&host, Some(&own.name)).await.context(NO_QUORUM)?;
     host.cluster = Cluster::fetch(&host.connect().await?).await?;
     setup::ensure_still_member(&host, &host.cluster)?;

@@ -1,5 +1,6 @@
 //! What keeps a host's services running: systemd, or the init of a lab's node. All calls block.
 
+pub(crate) mod fence;
 pub mod lab;
 mod systemd;
 
@@ -48,6 +49,7 @@ impl Supervisor {
     /// is restarted, and its old process has exited when this returns. The store stops after the API server.
     pub fn start(self, services: &[Service]) -> Result<()> {
         super::data_move::ensure_not_switching()?;
+        fence::Fence::ensure_absent()?;
         match self {
             Self::Systemd => systemd::start(services),
             Self::Lab => lab::start(services),

@@ -8,10 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::backups::archive::Archive;
 use crate::commands::backup::source::as_s3_url;
 use crate::format::Format;
+use crate::health::Failure;
 use crate::machine::Machine;
-use crate::node::Host;
 use crate::node::data_directory::aside_name;
 use crate::node::journal::JournalFile;
+use crate::node::{Host, services};
+use crate::suggestion::quote;
 
 /// `restore.json`, which exists while a restore is unfinished.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +28,8 @@ pub(super) struct Journal {
     /// The subdirectory for the old data.
     pub aside: String,
     pub stage: Stage,
+    /// The arguments that open the archive, quoted for a shell. Earlier releases stored none.
+    pub arguments: Option<String>,
 }
 
 /// The last completed step of a restore.
@@ -43,6 +47,23 @@ impl JournalFile for Journal {
     const PATH: &str = "/etc/windlass/restore.json";
     const FORMAT: Format = Format { name: "restore journal", version: 1 };
     const IS_SECRET: bool = false;
+}
+
+/// The fault of a host on which a restore has stopped the services, and not started them again.
+pub(crate) fn unfinished_restore(host: &Host) -> Result<Option<Failure>> {
+    let Some(journal) = Journal::find(host)? else { return Ok(None) };
+    if host.supervisor.observe()?.iter().any(|service| service.name == services::AGENT) {
+        return Ok(None);
+    }
+
+    let source = match journal.arguments {
+        _ if journal.is_local => "--from-local-data".to_owned(),
+        Some(arguments) => arguments,
+        None => quote(&journal.archive),
+    };
+    let remedy =
+        format!("unless it is still running, run `wladm restore {source} --yes` on {}", host.machine.name);
+    Ok(Some(Failure::new("RestoreUnfinished", "a restore is unfinished", remedy)))
 }
 
 impl Journal {
@@ -63,6 +84,7 @@ impl Journal {
             former,
             aside: half_moved.map_or_else(aside_name, |earlier| earlier.aside),
             stage: Stage::Started,
+            arguments: None,
         }
     }
 

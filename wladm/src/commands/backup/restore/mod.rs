@@ -1,6 +1,7 @@
 //! `wladm restore`: decides what to restore, and checks all it can before the host changes.
 
-mod journal;
+pub(super) mod journal;
+mod rivals;
 mod steps;
 
 use std::net::IpAddr;
@@ -9,10 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{ArgGroup, Args};
-use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::source::SourceArgs;
 use crate::backups::archive::Archive;
@@ -24,18 +22,18 @@ use crate::commands::address::reconnect;
 use crate::commands::prompt;
 use crate::commands::setup::HostArgs;
 use crate::config::Component;
-use crate::machine::{Machine, STORE_PORT};
 use crate::node::data_directory::DataDirectory;
 use crate::node::journal::JournalFile;
+use crate::node::supervisor::fence::Fence;
 use crate::node::{self, Host, StoreStart, preflight, services};
 use crate::progress::Progress;
+use crate::store::history::LocalHistory;
 use crate::suggestion::suggest;
 use crate::text::comma_separated;
 use journal::{Journal, Stage};
+use rivals::{Source, still_running};
 use steps::RestorePlan;
 
-/// Timeout for another control plane's store to accept a connection.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// By how much this host's clock may be behind that of the archive's writer.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
@@ -94,7 +92,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
         // It is not encrypted.
         crate::files::remove(&plan.archive.path)?;
     }
-    report(&plan, &args.reader);
+    report(&plan, &args.reader, !LocalHistory::of(&plan.host)?.lineage.replaced.is_empty());
     Ok(())
 }
 
@@ -122,6 +120,15 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
     let mut host = match &present {
         Some(present) => {
             ensure_replaceable(present, &archive)?;
+            if !cluster
+                .ca
+                .contains(crate::pki::split_pem(&present.cluster.ca).first().map_or("", String::as_str))
+            {
+                progress.note(
+                    "Warning: the archive has another CA than this host. After the restore, `wladm apply` or a token of \
+                     `wladm token create --node NAME` must join each worker again.",
+                );
+            }
             let mut host = present.clone();
             args.host.readdress(&mut host)?;
             Host { cluster: cluster.clone(), ..host }
@@ -145,7 +152,7 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
     }
     let known = present.iter().flat_map(|present| present.cluster.store_members());
     let former: Vec<_> = cluster.store_members().chain(known).cloned().collect();
-    problems.extend(still_running(&host, &former).await);
+    problems.extend(still_running(&host, &former, Source::Archive).await);
     preflight::Findings::from_iter([findings, problems.into()]).report(progress)?;
 
     let journal = match Journal::find(&host)?.filter(|_| present.is_some()) {
@@ -153,8 +160,12 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
         earlier => {
             if present.as_ref().is_some_and(|present| DataDirectory::of(present).has_member()) {
                 confirm(&format!("this takes the whole cluster back to {created:.0}"), args.yes)?;
+                if !args.yes {
+                    preflight::report(&still_running(&host, &former, Source::Archive).await)?;
+                }
             }
-            Journal::new(&archive, false, former, earlier)
+            let journal = Journal::new(&archive, false, former, earlier);
+            Journal { arguments: Some(args.reader.arguments_for(&journal.archive)), ..journal }
         }
     };
     if present.is_none() {
@@ -165,7 +176,13 @@ async fn from_archive(file: &Path, args: &RestoreArgs, progress: &mut Progress) 
 
 /// Makes an archive of the member's data, which is then restored like any other.
 async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<RestorePlan> {
-    let mut host = Host::open_control_plane()?;
+    let mut host = Host::open_store_member()?;
+    ensure!(
+        !host.settings.witness,
+        "a witness cannot become a control plane: run `wladm backup --from-local-data` here, and restore that archive on \
+         a control plane or a fresh host"
+    );
+
     // With this host's old address, which is all that the workers know.
     let former = Vec::from_iter(host.cluster.store_members().cloned());
     args.host.readdress(&mut host)?;
@@ -185,10 +202,14 @@ async fn from_local_data(args: &RestoreArgs, progress: &mut Progress) -> Result<
             let data = DataDirectory::of(&host);
             ensure!(data.has_member(), "{} holds no member's data: restore an archive", data.path.display());
             progress.show("Checking the other control planes");
-            preflight::report(
-                &still_running(&host, &Vec::from_iter(host.cluster.store_members().cloned())).await,
-            )?;
+            let members = Vec::from_iter(host.cluster.store_members().cloned());
+            preflight::report(&still_running(&host, &members, Source::LocalData).await)?;
             confirm("this removes all other control planes, and writes that only they have", args.yes)?;
+            if !args.yes {
+                // A member may have returned while the question was open.
+                preflight::report(&still_running(&host, &members, Source::LocalData).await)?;
+            }
+
             progress.show("Saving this member's data");
             let archive = export(&host, &binary)?;
             let journal = Journal::new(&archive, true, former, None);
@@ -209,7 +230,7 @@ fn export(host: &Host, binary: &StoreBinary) -> Result<Archive> {
     let archive = draft
         .write(None, |out| binary.export(host, out))
         .and_then(|saved| Archive::open(&saved.path, Identities::default()));
-    if archive.is_err() {
+    if archive.is_err() && Fence::find(host)?.is_none() {
         host.supervisor.start(&[services::component(host, Component::Store)])?;
     }
     archive.context("nothing was changed")
@@ -242,26 +263,6 @@ fn ensure_replaceable(present: &Host, archive: &Archive) -> Result<()> {
     Ok(())
 }
 
-/// Reports the other `planes` whose store still runs: with the same keys and different state they would split the
-/// workers between them.
-async fn still_running(host: &Host, planes: &[Machine]) -> preflight::Problems {
-    let probe = async |one: &Machine| {
-        let connected = timeout(PROBE_TIMEOUT, TcpStream::connect((one.address, STORE_PORT))).await;
-        matches!(connected, Ok(Ok(_))).then(|| {
-            format!(
-                "the store of {} still runs at {}: power that host off, or run \
-                 `systemctl disable --now windlass-store` there",
-                one.name, one.address
-            )
-        })
-    };
-    let others = planes.iter().filter(|one| host.addresses().all(|own| own != one.address));
-    let mut problems: Vec<_> = join_all(others.map(probe)).await.into_iter().flatten().collect();
-    problems.sort();
-    problems.dedup();
-    problems
-}
-
 fn confirm(effect: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
@@ -269,7 +270,7 @@ fn confirm(effect: &str, yes: bool) -> Result<()> {
     prompt::confirm(&format!("\nWarning: {effect}. "), &format!("{effect}: add --yes to go ahead"))
 }
 
-fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan, source: &SourceArgs) {
+fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan, source: &SourceArgs, is_in_place: bool) {
     let own = &host.machine;
     println!("{} is the only control plane, with the state of {:.0}.", own.name, archive.manifest.created);
     crate::commands::kubeconfig::install_defaults(host);
@@ -290,7 +291,15 @@ fn report(RestorePlan { host, archive, journal, .. }: &RestorePlan, source: &Sou
     lost.dedup();
     if !lost.is_empty() {
         println!("\nNo longer in the cluster: {}.", comma_separated(lost));
-        suggest!("If such a host comes back, run `wladm reset --force` on it at once.");
+        if is_in_place {
+            suggest!(
+                "A former fellow member stops serving when it comes back. `wladm apply` joins it again."
+            );
+        } else {
+            suggest!(
+                "This may be a rehearsal, so it stops no other host. If one comes back, see `wladm status`."
+            );
+        }
         suggest!("To add control planes: wladm token create --control-plane");
     }
     if !archive.volumes.is_empty() {

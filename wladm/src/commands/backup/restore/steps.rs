@@ -10,15 +10,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Precondition
 use super::journal::{Journal, Stage};
 use crate::backups::archive::Archive;
 use crate::backups::store_binary::StoreBinary;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::{self, Cluster};
 use crate::cluster::{self, shared_keys};
 use crate::commands::setup;
 use crate::config::Component;
 use crate::machine::{Machine, PKI};
 use crate::node::data_directory::{DataDirectory, aside_name};
 use crate::node::journal::JournalFile;
+use crate::node::supervisor::fence::Fence;
 use crate::node::{Host, hardened, leaves, services};
+use crate::orders::order::{self, Order};
 use crate::progress::Progress;
+use crate::store::history::{LocalHistory, exchange};
 
 /// The bump of a snapshot whose revision is ahead of the clock.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
@@ -45,6 +48,7 @@ impl RestorePlan {
         progress.show("Starting the store and the API server");
         host.supervisor
             .start(&[Component::Store, Component::Apiserver].map(|one| services::component(host, one)))?;
+        progress.until("Recording the restore in the store", async || exchange::publish(host).await).await?;
         let client = setup::own_api_server(host, progress).await?;
         ensure_own_name(&client, host, &self.journal.former).await?;
         let heartbeat = heartbeat(&client, host).await?;
@@ -85,6 +89,13 @@ impl RestorePlan {
             .retain(|name| name != services::AGENT && stopped.iter().all(|one| one.name() != name))?;
         host.save()?;
 
+        // The old data and keys are the proof that this host was a member.
+        if journal.stage == Stage::Started {
+            let mut local = LocalHistory::of(host)?;
+            local.begin_restore(host, &journal.former, Timestamp::now());
+            local.save(host)?;
+        }
+
         // After `Emptied` there can only be what an interrupted load has left.
         let name = if journal.stage == Stage::Started { journal.aside.clone() } else { aside_name() };
         progress.until("Setting the old data aside", async || data.set_aside(&name)).await?;
@@ -97,6 +108,7 @@ impl RestorePlan {
             journal.record_stage(Stage::Emptied, host)?;
         }
 
+        Fence::close(host)?;
         progress.show("Loading the archive");
         let keys = &self.archive.manifest.keys;
         keys.write(&host.path(PKI))?;
@@ -165,10 +177,14 @@ async fn ensure_own_name(client: &Client, host: &Host, former: &[Machine]) -> Re
 }
 
 /// Releases the leader-election Leases that nobody has renewed since `revision`, so that no component waits for them to
-/// expire.
+/// expire. Withdraws the order of a rollout that was running at the time of the archive.
 async fn release(client: &Client, revision: i64) -> Result<()> {
+    if let Some(order) = Order::find(&record::read_secret(client, record::NAME).await?, Timestamp::now())? {
+        order::publish(client, &order.coordinator, None).await?;
+    }
+
     let leases = client.api::<Lease>();
-    for name in ["kube-scheduler", "kube-controller-manager"] {
+    for name in ["kube-scheduler", "kube-controller-manager", "windlass-upgrade"] {
         let Some(mut lease) = leases.get(&Key::new(cluster::NAMESPACE, name)).await? else { continue };
         if lease.metadata.resource_version.as_deref().unwrap_or_default().parse::<i64>()? <= revision {
             lease.spec.get_or_insert_default().holder_identity = None;

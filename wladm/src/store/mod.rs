@@ -1,8 +1,10 @@
 //! The status of the store's members, and the problems that follow from it.
 
+pub(crate) mod history;
+
 use std::fmt;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use proto::etcd::{AlarmType, StatusResponse};
 
@@ -73,6 +75,25 @@ pub(crate) fn has_alarm(status: &StatusResponse, kind: AlarmType) -> bool {
     status.errors.iter().any(|error| error.contains(&format!("alarm:{}", kind.as_str_name())))
 }
 
+/// Fails if the members that could replace the data of `own` are all marked as damaged.
+pub(crate) fn ensure_intact_copy(all: &Statuses<'_>, own: &Machine) -> Result<()> {
+    let others = responding(all).filter(|(machine, _)| *machine != own);
+    let (damaged, intact): (Vec<_>, Vec<_>) =
+        others.partition(|(_, status)| status.errors.iter().any(|error| marks_as_damaged(error, status)));
+    ensure!(
+        damaged.is_empty() || !intact.is_empty(),
+        "nothing was changed, because the other members are marked as damaged: run `wladm store rebuild` on {}",
+        crate::text::comma_separated(damaged.iter().map(|(machine, _)| &machine.name))
+    );
+    Ok(())
+}
+
+/// Whether `error` is the alarm CORRUPT of the member that sent `status`.
+fn marks_as_damaged(error: &str, status: &StatusResponse) -> bool {
+    let id = status.header.as_ref().map_or(0, |header| header.member_id);
+    error.contains(&format!("memberID:{id} alarm:CORRUPT"))
+}
+
 /// Whether the member uses at least `percent` of its quota. etcd reports none before 3.6.
 pub(crate) fn uses(status: &StatusResponse, percent: i64) -> bool {
     status.db_size_quota > 0 && status.db_size >= status.db_size_quota / 100 * percent
@@ -119,9 +140,8 @@ fn diagnose(all: &Statuses<'_>) -> Vec<Problem> {
         problems.push(Problem::new("StoreNearQuota", cause, format!("it holds {}", usage(status)), remedy));
     }
     for (Machine { name, .. }, status) in responding(all) {
-        let id = status.header.as_ref().map_or(0, |header| header.member_id);
         for error in &status.errors {
-            if error.contains(&format!("memberID:{id} alarm:CORRUPT")) {
+            if marks_as_damaged(error, status) {
                 problems.push(Problem::new(
                     "StoreMemberCorrupt",
                     format!("the store rejects writes since its member on {name} was marked as damaged"),
@@ -184,6 +204,21 @@ mod tests {
                 assert!(!problem.failure.cause.contains("MiB"), "{problem:?}");
             }
         }
+    }
+
+    #[test]
+    fn the_last_intact_member_is_not_rebuilt() {
+        let intact = Host::example("/".as_ref()).machine;
+        let damaged = Machine { name: "cp2".to_owned(), ..intact.clone() };
+        let status = |member_id| StatusResponse {
+            header: Some(ResponseHeader { member_id, ..Default::default() }),
+            errors: vec!["memberID:2 alarm:CORRUPT ".to_owned()],
+            ..Default::default()
+        };
+        let all = vec![(&intact, Ok(status(1))), (&damaged, Ok(status(2)))];
+
+        ensure_intact_copy(&all, &damaged).unwrap();
+        assert!(ensure_intact_copy(&all, &intact).unwrap_err().to_string().ends_with("on cp2"));
     }
 
     #[test]

@@ -1,0 +1,127 @@
+//! Keeps a cluster to one history. See docs/operate/restore.md.
+//!
+//! A restore gives the store a new cluster ID, which names the new history, and writes its [`Lineage`] into the store.
+//! Members read each other's on the store's client port. That needs no quorum, and a certificate that no worker has.
+
+pub(crate) mod exchange;
+pub(crate) mod survey;
+#[cfg(test)]
+mod tests;
+
+use anyhow::Result;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::format::Format;
+use crate::machine::Machine;
+use crate::node::Host;
+use crate::node::data_directory::DataDirectory;
+use crate::node::journal::JournalFile;
+use crate::node::members::StoreCredentials;
+use crate::node::supervisor::fence::Fence;
+use crate::pki::certificate::Certificate;
+
+/// Limit on each list that grows with restores. The oldest entries go first.
+const MAX_ENTRIES: usize = 32;
+
+/// Where a history comes from. It is empty for a cluster that this release has never restored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Lineage {
+    /// The time of the last restore.
+    pub restored: Option<Timestamp>,
+    /// The time of the last restore on a fresh host, which may have been a rehearsal.
+    pub fresh_start: Option<Timestamp>,
+    /// The histories that restores in place have replaced since then.
+    pub replaced: Vec<Replaced>,
+    /// The members of earlier histories, which may return.
+    pub former: Vec<Machine>,
+    /// The pins of the cluster CAs of the replaced histories. An archive may be older than a rotation.
+    pub former_cas: Vec<String>,
+}
+
+/// A history whose data one of its members gave up for a restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Replaced {
+    pub history: u64,
+    pub member: String,
+}
+
+/// `history.json`: what a member must know even when its store is down or its data is lost.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LocalHistory {
+    /// The store's cluster ID, as last seen.
+    pub id: Option<u64>,
+    pub lineage: Lineage,
+    /// The histories whose proof `wladm store unfence` has overruled.
+    pub overruled: Vec<u64>,
+    /// Credentials for former members, which trust another CA if a rotation lies between the histories.
+    credentials: Vec<StoreCredentials>,
+}
+
+impl JournalFile for LocalHistory {
+    const PATH: &str = "/etc/windlass/history.json";
+    const FORMAT: Format = Format { name: "store history", version: 1 };
+    const IS_SECRET: bool = true;
+}
+
+/// Lifts the fence of a host whose store data has been set aside, so that it can join any history.
+pub(crate) fn forget(host: &Host) -> Result<()> {
+    LocalHistory::close(host)?;
+    Fence::close(host)
+}
+
+impl LocalHistory {
+    pub(crate) fn of(host: &Host) -> Result<Self> {
+        Ok(Self::find(host)?.unwrap_or_default())
+    }
+
+    /// Notes what a restore replaces. It must precede the change of data and keys, and can be repeated.
+    pub(crate) fn begin_restore(&mut self, host: &Host, former: &[Machine], now: Timestamp) {
+        self.id = DataDirectory::of(host).cluster_id().or(self.id);
+        self.lineage.restored = Some(now);
+        self.lineage.add_former(former);
+
+        // Store data that was copied to a fresh host does not make it a member.
+        let Ok(bundle) = crate::node::leaves::bundle(host, crate::pki::keys::CLUSTER_CA) else {
+            self.id = None;
+            self.lineage.fresh_start = Some(now);
+            return;
+        };
+        if let Some(history) = self.id {
+            append(&mut self.lineage.replaced, Replaced { history, member: host.machine.name.clone() });
+        }
+        for pin in bundle.iter().flat_map(Certificate::pin) {
+            append(&mut self.lineage.former_cas, pin);
+        }
+        self.keep_credentials(host);
+    }
+
+    /// Keeps the host's present store credentials, if it has any.
+    pub(crate) fn keep_credentials(&mut self, host: &Host) {
+        if let Ok(present) = StoreCredentials::of(host) {
+            self.credentials.retain(|kept| kept.ca != present.ca);
+            append(&mut self.credentials, present);
+        }
+    }
+
+    pub(crate) fn overrule(&mut self, history: u64) {
+        append(&mut self.overruled, history);
+    }
+}
+
+impl Lineage {
+    fn add_former(&mut self, members: &[Machine]) {
+        for member in members {
+            self.former.retain(|known| known.address != member.address);
+            append(&mut self.former, member.clone());
+        }
+    }
+}
+
+fn append<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    list.retain(|present| *present != item);
+    list.push(item);
+    list.drain(..list.len().saturating_sub(MAX_ENTRIES));
+}
