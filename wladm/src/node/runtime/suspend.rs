@@ -1,6 +1,6 @@
 //! Stops all pods of a host where they are, so that they run again afterwards as after a reboot.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use proto::cri::runtime_service_client::RuntimeServiceClient;
 use proto::cri::{
     Container, ContainerState, ListContainersRequest, PodSandboxState, StopContainerRequest,
@@ -32,16 +32,15 @@ pub(crate) async fn stop_pods(host: &Host, timeout: Timeout) -> Result<()> {
 
 /// Only the kubelet takes pods out of their Services, runs their hooks and stops their sidecars last.
 async fn through_kubelet(host: &Host, progress: &mut Progress) -> Result<()> {
-    let mut services = host.supervisor.installed()?;
-    services.retain(|service| {
-        service.name == Component::Kubelet.name() && !help_lacks(&service.binary, &["--help"], FLAG)
-    });
-    ensure!(!services.is_empty(), "this host has no kubelet that supports {FLAG}");
+    let mut services = host.supervisor.installed()?.into_iter();
+    let kubelet = services.find(|service| service.name == Component::Kubelet.name());
+    let mut kubelet = kubelet.context("the kubelet is stopped already")?;
+    ensure!(!help_lacks(&kubelet.binary, &["--help"], FLAG), "this host's kubelet lacks {FLAG}");
     let client = host.connect().await?;
 
-    services[0].arguments.retain(|argument| argument != FLAG);
-    services[0].arguments.push(FLAG.to_owned());
-    host.supervisor.start_in_background(services).await?;
+    kubelet.arguments.retain(|argument| argument != FLAG);
+    kubelet.arguments.push(FLAG.to_owned());
+    host.supervisor.start_in_background(vec![kubelet]).await?;
 
     let stopped = async || {
         let count = running(host).await?.len();
