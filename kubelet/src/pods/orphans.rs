@@ -7,12 +7,31 @@ use tracing::warn;
 use super::Shared;
 use super::error::SyncError;
 use crate::cri::logs;
+use crate::spec::mirror;
+use crate::status::allocation::Allocation;
 
-/// The UIDs of the pods that have a directory, a cgroup, devices or logs on this node.
-pub(super) fn find(shared: &Shared) -> BTreeSet<String> {
-    let found = shared.volumes.pods().into_iter().chain(shared.cgroups.pods()).chain(shared.devices.pods());
+/// The UIDs of the pods that have a directory, a cgroup, devices or logs on this node, except another cluster's.
+/// `is_known` says which ones the API server or the runtime has; those are no orphans.
+pub(super) fn find(shared: &Shared, is_known: impl Fn(&String) -> bool) -> BTreeSet<String> {
+    let with_files = BTreeSet::from_iter(
+        shared.volumes.pods().into_iter().chain(logs::pods(&shared.settings.pod_logs_dir)),
+    );
+    let mut found = BTreeSet::from_iter(shared.cgroups.pods().into_iter().chain(shared.devices.pods()));
+    // `--root-dir` and `--pod-logs-dir` may hold directories that are no pod's.
+    let is_admitted = |uid: &str| Allocation::is_saved(&shared.settings.pod_directory(uid));
+    found.extend(with_files.iter().filter(|uid| is_uid(uid) || is_admitted(uid)).cloned());
+
     // An empty UID would name the directory of all pods.
-    found.chain(logs::pods(&shared.settings.pod_logs_dir)).filter(|uid| !uid.is_empty()).collect()
+    found.retain(|uid| !uid.is_empty() && !is_known(uid));
+    // A pod of upstream's kubelet on this node would be in the runtime. A cgroup alone is left by a removal here.
+    found.retain(|uid| {
+        let is_foreign = with_files.contains(uid) && !is_admitted(uid) && shared.cgroups.has_processes(uid);
+        if is_foreign {
+            warn!(uid, "a pod of another kubelet and runtime runs on this host; leaving it alone");
+        }
+        !is_foreign
+    });
+    found
 }
 
 /// Removes all that is left of a pod without containers. After a failure it must be called again: the pod's
@@ -28,4 +47,9 @@ pub(super) async fn remove(shared: &Shared, uid: &str) -> Result<(), SyncError> 
         warn!(uid, %error, "cannot remove the logs of a deleted pod");
     }
     Ok(())
+}
+
+/// Whether `name` is a UUID, or the hash that a static pod has instead.
+fn is_uid(name: &str) -> bool {
+    mirror::is_static_uid(&name.replace('-', ""))
 }

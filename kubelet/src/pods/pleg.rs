@@ -64,11 +64,8 @@ pub(crate) async fn run(pods: PodWorkers, bound: Cache<Pod>, drain: Drain) {
                     pods.remove_orphan(uid);
                 }
                 if is_synced && round.is_multiple_of(ORPHAN_SWEEP_ROUNDS) {
-                    let removed = orphans::find(&pods.shared);
-                    for uid in &removed {
-                        if !running.contains(uid) && !is_desired(uid) {
-                            pods.remove_orphan(uid);
-                        }
+                    for uid in orphans::find(&pods.shared, |uid| running.contains(uid) || is_desired(uid)) {
+                        pods.remove_orphan(&uid);
                     }
                 }
                 round += u32::from(is_synced);

@@ -105,6 +105,11 @@ impl Allocation {
             warn!(error = error_chain(&error), "cannot checkpoint the pod's resources");
         }
     }
+
+    /// Whether a pod's directory has a checkpoint, by which this kubelet and `wladm reset` know their own pods.
+    pub(crate) fn is_saved(directory: &Path) -> bool {
+        directory.join(FILE).exists()
+    }
 }
 
 /// Corrects a container's resources, which amount to `size`, where its actual cgroup settings differ.

@@ -236,6 +236,13 @@ impl CgroupManager {
         Ok(())
     }
 
+    /// Whether any process runs in a pod's cgroup.
+    pub(crate) fn has_processes(&self, uid: &str) -> bool {
+        let groups = self.classes().map(|class| self.path(&format!("{class}/pod{uid}")));
+        let mut trees = self.trees.iter().chain(&self.hybrid);
+        trees.any(|tree| groups.iter().any(|group| removal::is_populated(&join(tree, group))))
+    }
+
     /// The UIDs of the pods that have a cgroup.
     pub(crate) fn pods(&self) -> Vec<String> {
         let classes = self.classes().map(|class| self.path(&class));

@@ -40,6 +40,13 @@ pub(super) async fn remove(directories: &[PathBuf]) -> io::Result<()> {
     }
 }
 
+/// Whether a cgroup or one of its descendants has a process.
+pub(super) fn is_populated(cgroup: &Path) -> bool {
+    bottom_up(cgroup)
+        .iter()
+        .any(|cgroup| std::fs::read(cgroup.join("cgroup.procs")).is_ok_and(|procs| !procs.is_empty()))
+}
+
 /// The cgroup after its descendants; nothing if it does not exist.
 fn bottom_up(cgroup: &Path) -> Vec<PathBuf> {
     let descendants = subdirectories(cgroup).flat_map(|(_, child)| bottom_up(&child));

@@ -352,3 +352,28 @@ async fn only_orphans_are_removed() {
     drain.spawn("test", pleg::run(node.kubelet(), Cache::of([]), Drain::new()));
     node.until("the removal", |node| node.called("remove sandbox") == 1).await;
 }
+
+#[tokio::test]
+async fn the_sweep_spares_another_clusters_pods_and_unrelated_directories() {
+    const UID: &str = "3f0c1a52-7b1e-4c55-9d40-5a6e2b8c9d01";
+    const PROCESS: &str = "cgroups/kubepods/besteffort/podUID/db/cgroup.procs";
+
+    for (files, is_swept) in [
+        (&["pods/UID/etc-hosts"][..], true),
+        (&["pods/UID/allocation.json", PROCESS], true),
+        (&[PROCESS], true),
+        (&["pods/UID/etc-hosts", PROCESS], false),
+        (&["pods-logs/shop_db_UID/0.log", PROCESS], false),
+        (&["pods/manifests/web.yaml", "pods-logs/my_app_logs/a"], false),
+    ] {
+        let node = Node::new();
+        for file in files {
+            let path = node.directory.path().join(file.replace("UID", UID));
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "77\n").unwrap();
+        }
+
+        let found = super::orphans::find(node.kubelet().shared(), |_| false);
+        assert_eq!(Vec::from_iter(found), Vec::from_iter(is_swept.then_some(UID)), "{files:?}");
+    }
+}
