@@ -88,6 +88,7 @@ impl HostArgs {
         Ok(Findings::from_iter([
             preflight::examine(host, super::support::redact)?,
             problems.into(),
+            self.bin_dir.iter().map(|_| preflight::bin_dir(host)).collect(),
             data_links::problems(&host.root, host.settings.data_dir.as_deref()).into(),
         ]))
     }

@@ -260,8 +260,8 @@ fn remove_kubelet_data(host: &Host, scope: &Scope) -> Result<()> {
     let root = host.path(host.cluster.config.kubelet_root());
     let Some(real) = resolve(&root)? else { return Ok(()) };
     let is_alone = matches!(scope, Scope::All);
-    let is_chosen =
-        host.cluster.config.extra_flag(Component::Kubelet, "root-dir").is_some() || root.is_symlink();
+    let is_chosen = host.cluster.config.extra_flag(Component::Kubelet, "root-dir").is_some()
+        || !real.ends_with("kubelet");
     let may_hold_data = resolve(&host.volume_directory()).is_err()
         || stored::kept(host).iter().any(|path| path.starts_with(&real));
     if is_alone && !is_chosen && !may_hold_data {

@@ -44,6 +44,7 @@ enum Purpose {
     Volumes,
     Backups,
     Pods,
+    Binaries,
 }
 
 /// A directory that a setting names, on the host below `root`.
@@ -94,6 +95,12 @@ pub(crate) fn directories_at_risk(host: &Host) -> Vec<String> {
         Some(directory.finding(&directory.risk()?))
     })
     .collect()
+}
+
+/// Warns if the services would not find their binaries after a boot.
+pub(crate) fn bin_dir(host: &Host) -> Findings {
+    let directory = Directory::new(&host.root, Purpose::Binaries, &host.binaries.directory);
+    Findings::from(Vec::from_iter(directory.risk().map(|risk| directory.finding(&risk)))).into_warnings()
 }
 
 fn first_data_directory(root: &Path, proposal: &Proposal) -> Findings {
@@ -182,12 +189,13 @@ impl Purpose {
             Self::Volumes => "the kubelet's --local-volume-dir",
             Self::Backups => "backup.directory",
             Self::Pods => "the kubelet's --root-dir",
+            Self::Binaries => "--bin-dir",
         }
     }
 
     fn path(self, config: &Config) -> PathBuf {
         match self {
-            Self::Data => DEFAULT.into(),
+            Self::Data | Self::Binaries => DEFAULT.into(),
             Self::Volumes => config.volume_directory(),
             Self::Backups => config.backup.directory.clone(),
             Self::Pods => config.kubelet_root(),
@@ -446,6 +454,16 @@ mod tests {
             examine(root.path(), &proposal, Some(&host)).assert("", fields);
             examine(root.path(), &proposal, None).assert(when_joining, fields);
             assert_eq!(directories_at_risk(&host).is_empty(), when_set.is_empty(), "{fields}");
+        }
+    }
+
+    #[test]
+    fn binaries_in_memory_get_a_warning() {
+        let root = tempfile::tempdir().unwrap();
+        let mut host = host(root.path());
+        for (path, expected) in [("/srv/bin", ""), ("/run/bin", "warning: --bin-dir /run/bin is in memory")] {
+            host.binaries.directory = path.into();
+            bin_dir(&host).assert(expected, path);
         }
     }
 

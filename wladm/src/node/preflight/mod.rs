@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::addresses::virtual_ip;
 pub(super) use self::directories::Directory;
-pub(crate) use self::directories::directories_at_risk;
+pub(crate) use self::directories::{bin_dir, directories_at_risk};
 pub(crate) use self::ports::control_planes;
 pub(crate) use self::proposal::Proposal;
 use super::runtime::{self, Containerd};
